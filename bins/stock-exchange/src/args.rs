@@ -1,14 +1,16 @@
-use std::{net::SocketAddr, path::PathBuf, str::FromStr, time::Duration};
+//! The command line: the commands `serve` and `bench`, and the flags of the load run that needs no service.
+
+use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use bench::{
     ExitStatus, Report, RunArgs,
-    format::{parse_count, parse_duration, seconds},
+    format::{parse_duration, seconds},
 };
 use binkit::{Backend, count_in};
 use clap::{Parser, Subcommand};
 use exchange::Setup;
 
-use crate::{serving, socket_load};
+use crate::{serving, socket_load, symbols::Symbols};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -17,13 +19,13 @@ Examples:
                                              only the owners of the tokens trade
   curl --json '{\"id\":\"a1\",\"symbol\":\"OAK\",\"side\":\"buy\",\"price\":1005,\"quantity\":10}' \\
       http://127.0.0.1:8090/orders           places an order there
-  stock-exchange bench --duration 20s        sends orders there over WebSockets, and checks the answers
+  stock-exchange bench --duration 20s        sends orders there over WebSockets, and checks the responses
 
 Examples of load runs, which need no service:
   stock-exchange --serve 127.0.0.1:8090      traders and their live page, until Ctrl-C
   stock-exchange --duration 20s              2,000 traders and 8 symbols in memory, at full speed
   stock-exchange --backend redis --duration 20s
-                                             orders and answers over Redis, which may lose any
+                                             orders and responses over Redis, which may lose any
   stock-exchange --backend redis-cluster --duration 20s
                                              over a cluster
   stock-exchange --backend kafka --duration 20s
@@ -70,46 +72,14 @@ pub struct Args {
 pub(crate) enum Command {
     /// Run an exchange as a service until Ctrl-C
     Serve(serving::Args),
-    /// Send orders to a running service over WebSockets, and check the answers
+    /// Send orders to a running service over WebSockets, and check the responses
     Bench(socket_load::Args),
 }
 
-/// The symbols that are traded.
-#[derive(Clone, Debug)]
-pub(crate) struct Symbols(pub(crate) Vec<String>);
-
-const NAMES: [&str; 16] = [
-    "OAK", "ELM", "ASH", "FIR", "YEW", "BAY", "FIG", "IVY", "PINE", "TEAK", "PALM", "PLUM", "LIME", "PEAR",
-    "ROSE", "REED",
-];
-
-impl Symbols {
-    /// Names for this many symbols.
-    pub(crate) fn first(count: usize) -> Self {
-        let name = |place: usize| match place / NAMES.len() {
-            0 => NAMES[place].to_owned(),
-            round => format!("{}{}", NAMES[place % NAMES.len()], round + 1),
-        };
-        Self((0..count).map(name).collect())
-    }
-}
-
-impl FromStr for Symbols {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        match parse_count(text) {
-            Ok(count @ 1..=1_000) => Ok(Self::first(count as usize)),
-            Ok(count) => Err(format!("{count}: use 1 to 1000")),
-            Err(_) => Ok(Self(text.split(',').map(|name| name.trim().to_owned()).collect())),
-        }
-    }
-}
-
 /// The default of `--requests`.
-const REQUESTS: u64 = 10_000_000;
-/// The longest run.
-const EVER: Duration = Duration::from_secs(30 * 24 * 3600);
+const DEFAULT_REQUESTS: u64 = 10_000_000;
+/// The duration of a run that only Ctrl-C ends.
+const UNTIL_INTERRUPTED: Duration = Duration::from_secs(30 * 24 * 3600);
 
 impl Args {
     /// Fails if the flags contradict each other.
@@ -129,10 +99,10 @@ impl Args {
     /// The settings of the run. A run with `--serve` lasts until it is interrupted, unless the flags limit
     /// it.
     pub(crate) fn run(&self) -> RunArgs {
-        let is_open = self.serve.is_some() && self.run.requests == REQUESTS;
+        let is_unlimited = self.serve.is_some() && self.run.requests == DEFAULT_REQUESTS;
         RunArgs {
             concurrency: Some(self.traders as usize),
-            duration: self.run.duration.or(is_open.then_some(EVER)),
+            duration: self.run.duration.or(is_unlimited.then_some(UNTIL_INTERRUPTED)),
             ..self.run.clone()
         }
     }

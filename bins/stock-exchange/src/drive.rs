@@ -1,4 +1,10 @@
+//! Dispatches the commands, and sets up the load run that needs no service.
+//!
+//! That run has four parts on one bus: the exchange in a task of its own, a gateway for the simulated
+//! traders, and a fast and a slow subscriber of the prices.
+
 use std::{
+    net::SocketAddr,
     sync::{Arc, atomic::AtomicU64},
     time::Duration,
 };
@@ -17,17 +23,16 @@ use servicekit::http;
 use tokio::sync::watch;
 
 use crate::{
-    Args,
-    args::Command,
-    exchange_task::{ExchangeTask, NAME, Tally},
+    args::{Args, Command},
+    exchange_task::{Counts, ExchangeTask, NAME},
     journal::Journal,
-    prices::{Close, Values, follow},
+    prices::{FinalQuotes, Values, follow},
     serving, socket_load,
-    workload::{RunState, TradeWorkload, carried_out},
+    workload::{RunState, TradeWorkload, executed_commands},
 };
 
-/// An order without an answer is sent again after this time, or after twice as long at the latest.
-const PATIENCE: Duration = Duration::from_millis(500);
+/// An order without a response is sent again after this time, or after twice as long at the latest.
+const RETRY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs the service or the load test that the flags describe.
 ///
@@ -47,7 +52,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let url = args.url.as_deref().unwrap_or_else(|| args.backend.url());
 
     match args.backend {
-        Backend::Memory => trade(args, &runtime, &Memory::new(), Vec::new),
+        Backend::Memory => run_on_bus(args, &runtime, &Memory::new(), Vec::new),
         Backend::Redis | Backend::RedisCluster => {
             let config = servers::config("--url", url)?;
             let connect = async {
@@ -58,14 +63,14 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
             };
 
             let bus = runtime.block_on(connect)?;
-            trade(args, &runtime, &bus, || {
+            run_on_bus(args, &runtime, &bus, || {
                 runtime.block_on(servers::memory(&config))
             })
         }
         #[cfg(feature = "kafka")]
         Backend::Kafka | Backend::KafkaCluster => {
             let bus = runtime.block_on(binkit::kafka::bus(url, "exchange"))?;
-            let status = trade(args, &runtime, &bus, Vec::new);
+            let status = run_on_bus(args, &runtime, &bus, Vec::new);
             let removed = runtime.block_on(bus.remove_topics());
             status.and_then(|status| Ok(removed.map(|()| status)?))
         }
@@ -73,114 +78,126 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     }
 }
 
-/// Opens the exchange on `bus`, and runs the traders.
-fn trade<B: Bus + Clone + 'static>(
+/// Opens the exchange on `bus`, and runs the traders. `backend_facts` is called at the end, for the report.
+fn run_on_bus<B: Bus + Clone + 'static>(
     args: &Args,
     runtime: &Runtime,
     bus: &B,
-    more: impl FnOnce() -> Vec<Fact>,
+    backend_facts: impl FnOnce() -> Vec<Fact>,
 ) -> anyhow::Result<ExitStatus> {
     let setup = args.setup();
     let run = args.run();
     let config = run.config(None);
+    // An invalid setup is an error in the flags.
     Exchange::new(setup.clone()).map_err(|error| Usage(error.to_string()))?;
 
-    let ceiling = alone(setup.clone())?;
+    let ceiling = measure_engine(setup.clone())?;
     let (journal, exchange) = Journal::open(args.journal.as_deref(), &setup)?;
-    let carried_out_before = carried_out(&exchange);
+    let executed_before = executed_commands(&exchange);
     let page = Page::new();
     let is_over = watch::Sender::new(false);
     let is_delivered = watch::Sender::new(false);
 
     if let Some(address) = args.serve {
-        let listener = runtime.block_on(http::listen("--serve", address))?;
-        bench::complain(&format!("the page is at http://{}", listener.local_addr()?));
-        let mut is_delivered = is_delivered.subscribe();
-        let ended = async move { drop(is_delivered.wait_for(|is_delivered| *is_delivered).await) };
-        runtime.spawn(http::serve(listener, page.router(), Box::pin(ended)));
+        serve_page(runtime, address, &page, is_delivered.subscribe())?;
     }
 
     let symbols = setup.symbols.len();
-    let tally = Arc::new(Mutex::new(Tally {
-        lives: 1,
-        ..Tally::default()
+    let counts = Arc::new(Mutex::new(Counts {
+        starts: 1,
+        ..Counts::default()
     }));
-    let close = Arc::new(Close::new(None));
+    let final_quotes = Arc::new(FinalQuotes::new(None));
     let values = Arc::new(Values::new(symbols));
 
     let open = async {
         let venue = Venue::open(bus.clone(), NAME, exchange).await?;
-        let mut followers = Vec::new();
+        let mut subscribers = Vec::new();
         for is_slow in [false, true] {
             let prices = Prices::follow(bus, NAME).await?;
-            followers.push(binkit::spawn(follow(
+            subscribers.push(binkit::spawn(follow(
                 prices,
                 symbols,
                 is_slow,
-                Arc::clone(&close),
+                Arc::clone(&final_quotes),
             )));
         }
 
         binkit::spawn(Arc::clone(&values).drift(run.seed));
-        let gateway = Gateway::open(bus.clone(), NAME, "traders", PATIENCE).await?;
-        Ok::<_, backends::Error>((venue, followers, gateway))
+        let gateway = Gateway::open(bus.clone(), NAME, "traders", RETRY_TIMEOUT).await?;
+        Ok::<_, backends::Error>((venue, subscribers, gateway))
     };
 
-    let (venue, followers, gateway) = runtime.block_on(open)?;
-    let floor = ExchangeTask {
+    let (venue, subscribers, gateway) = runtime.block_on(open)?;
+    let exchange_task = ExchangeTask {
         bus: bus.clone(),
         venue,
         journal,
         page,
         restart: args.restart,
         is_over: is_over.subscribe(),
-        close,
+        final_quotes,
         is_delivered: is_delivered.subscribe(),
-        tally: Arc::clone(&tally),
+        counts: Arc::clone(&counts),
     };
 
-    let shared = Arc::new(RunState {
+    let state = Arc::new(RunState {
         gateway,
         values,
         symbols: symbols as u32,
-        carried_out_before,
+        executed_before,
         answered: AtomicU64::new(0),
-        wrong: AtomicU64::new(0),
-        tally,
+        mismatched: AtomicU64::new(0),
+        counts,
         is_over,
         is_delivered,
-        floor: Mutex::new(Some(runtime.spawn(floor.run()))),
-        followers: Mutex::new(followers),
-        followed: Mutex::default(),
+        exchange_task: Mutex::new(Some(runtime.spawn(exchange_task.run()))),
+        subscribers: Mutex::new(subscribers),
+        read_counts: Mutex::default(),
     });
 
     let complete = |report: &mut Report| {
         args.describe(report);
         report.ceilings.push(ceiling);
-        add_facts(&shared, report);
-        report.facts.extend(more());
+        add_facts(&state, report);
+        report.facts.extend(backend_facts());
     };
 
     binkit::drive(
         "stock-exchange",
         &run,
         &config,
-        TradeWorkload(Arc::clone(&shared)),
+        TradeWorkload(Arc::clone(&state)),
         complete,
     )
 }
 
+/// Serves the page until the final prices are delivered.
+fn serve_page(
+    runtime: &Runtime,
+    address: SocketAddr,
+    page: &Page,
+    mut is_delivered: watch::Receiver<bool>,
+) -> anyhow::Result<()> {
+    let listener = runtime.block_on(http::listen("--serve", address))?;
+    bench::complain(&format!("the page is at http://{}", listener.local_addr()?));
+
+    let ended = async move { drop(is_delivered.wait_for(|is_delivered| *is_delivered).await) };
+    runtime.spawn(http::serve(listener, page.router(), Box::pin(ended)));
+    Ok(())
+}
+
 /// Adds the figures of the exchange.
-fn add_facts(shared: &RunState, report: &mut Report) {
-    let tally = *shared.tally.lock();
-    report.add_fact("trades", grouped(tally.trades));
+fn add_facts(state: &RunState, report: &mut Report) {
+    let counts = *state.counts.lock();
+    report.add_fact("trades", grouped(counts.trades));
     report.add_fact(
         "repeated orders",
-        format!("{}, each executed once", grouped(tally.repeated)),
+        format!("{}, each executed once", grouped(counts.repeated)),
     );
 
-    if tally.lives > 1 {
-        report.add_fact("lives of the engine", tally.lives);
+    if counts.starts > 1 {
+        report.add_fact("lives of the engine", counts.starts);
     }
 
     let names = [
@@ -188,19 +205,19 @@ fn add_facts(shared: &RunState, report: &mut Report) {
         "prices read by a slow subscriber",
     ];
 
-    for (name, (read, skipped)) in names.into_iter().zip(shared.followed.lock().iter()) {
+    for (name, counts) in names.into_iter().zip(state.read_counts.lock().iter()) {
         let value = format!(
             "{}; {} were replaced by newer ones",
-            grouped(*read),
-            grouped(*skipped)
+            grouped(counts.read),
+            grouped(counts.skipped)
         );
         report.add_fact(name, value);
     }
 }
 
 /// Measures the upper limit of the engine: a third of a second of orders in one thread, without a bus.
-fn alone(setup: Setup) -> anyhow::Result<Ceiling> {
-    const TIME: Duration = Duration::from_millis(300);
+fn measure_engine(setup: Setup) -> anyhow::Result<Ceiling> {
+    const DURATION: Duration = Duration::from_millis(300);
 
     let traders = u64::from(setup.traders);
     let symbols = setup.symbols.len() as u64;
@@ -209,7 +226,7 @@ fn alone(setup: Setup) -> anyhow::Result<Ceiling> {
     let began = clock.now();
 
     let mut orders = 0_u64;
-    while clock.now().since(began) < TIME {
+    while clock.now().since(began) < DURATION {
         for _ in 0..1_000 {
             let mut rng = Rng::new(1, orders);
             let trader = (orders % traders) as u32;

@@ -1,4 +1,5 @@
-//! Runs the engine: takes orders, writes the journal, sends answers and prices, and shows the market.
+//! The exchange side of a load run: one task that takes orders from the bus, writes the journal, publishes
+//! responses and prices, and updates the page.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,7 +14,7 @@ use tokio::{
     time::{Interval, MissedTickBehavior, interval},
 };
 
-use crate::{journal::Journal, prices::Close};
+use crate::{journal::Journal, prices::FinalQuotes};
 
 /// The engine, and everything that belongs to it.
 pub(crate) struct ExchangeTask<B: Bus> {
@@ -21,13 +22,14 @@ pub(crate) struct ExchangeTask<B: Bus> {
     pub(crate) venue: Venue<B>,
     pub(crate) journal: Journal,
     pub(crate) page: Page,
+    /// After this time, the engine is dropped and restored from its journal, once.
     pub(crate) restart: Option<Duration>,
-    /// Whether all traders have their answers.
+    /// Whether all traders have their responses.
     pub(crate) is_over: watch::Receiver<bool>,
-    pub(crate) close: Arc<Close>,
-    /// Whether all followers have the last prices.
+    pub(crate) final_quotes: Arc<FinalQuotes>,
+    /// Whether all subscribers have the last prices.
     pub(crate) is_delivered: watch::Receiver<bool>,
-    pub(crate) tally: Arc<Mutex<Tally>>,
+    pub(crate) counts: Arc<Mutex<Counts>>,
 }
 
 /// The exchange and its journal at the end of the run.
@@ -35,35 +37,36 @@ pub(crate) type FinalExchange = anyhow::Result<(Exchange, Journal)>;
 
 /// Counts of what has happened so far.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct Counts {
     pub(crate) orders: u64,
     pub(crate) trades: u64,
     pub(crate) refused: u64,
-    /// Commands that came again, and were not carried out twice.
+    /// Commands that came again, and were not executed twice.
     pub(crate) repeated: u64,
-    pub(crate) lives: u64,
+    /// How often the engine was started.
+    pub(crate) starts: u64,
 }
 
 /// The name of the exchange on its bus.
 pub(crate) const NAME: &str = "market";
 /// How often prices are sent, if they have changed.
-const QUOTES: Duration = Duration::from_millis(10);
+const QUOTE_INTERVAL: Duration = Duration::from_millis(10);
 /// One time in this many, all prices are sent, changed or not.
-const ALL: u64 = 50;
-const FRAMES: Duration = Duration::from_millis(100);
-/// The most trades that a page can still show.
-const KEPT: usize = 4_096;
+const FULL_QUOTE_EVERY: u64 = 50;
+const PAGE_INTERVAL: Duration = Duration::from_millis(100);
+/// The maximum number of trades that are kept for the next update of the page.
+const MAX_PAGE_TRADES: usize = 4_096;
 
 impl<B: Bus + Clone> ExchangeTask<B> {
     /// Runs until the run is over, and returns what is left.
     pub(crate) async fn run(mut self) -> FinalExchange {
         let clock = PreciseClock::new();
         let began = clock.now();
-        let mut quotes = every(QUOTES);
-        let mut frames = every(FRAMES);
-        let mut told = 0_u64;
+        let mut quotes = every(QUOTE_INTERVAL);
+        let mut page_updates = every(PAGE_INTERVAL);
+        let mut quote_rounds = 0_u64;
         let mut trades = Vec::new();
-        let mut second = (clock.now(), Tally::default(), Tally::default());
+        let mut rates = Rates::new(began);
 
         let mut is_over = self.is_over.clone();
         loop {
@@ -74,34 +77,35 @@ impl<B: Bus + Clone> ExchangeTask<B> {
                     self.journal.events.add(&batch.events);
                     self.count(&batch.events, batch.repeated, &mut trades);
                     if self.restart.is_some_and(|after| clock.now().since(began) >= after) {
-                        // No trader got an answer to these orders, so all of them come again.
+                        // No trader got a response to these orders, so all of them come again.
                         self.restart().await?;
                         continue;
                     }
-                    // A trader without an answer sends the order again.
-                    let _ = self.venue.tell(batch).await;
+                    // A trader without a response sends the order again.
+                    let _ = self.venue.publish(batch).await;
                 }
                 _ = quotes.tick() => {
                     // If this fails, a newer price follows.
-                    let _ = self.venue.quote(told.is_multiple_of(ALL)).await;
-                    told += 1;
+                    let _ = self.venue.publish_quotes(quote_rounds.is_multiple_of(FULL_QUOTE_EVERY)).await;
+                    quote_rounds += 1;
                 }
-                _ = frames.tick() => self.show(&mut trades, &mut second, clock.now()),
+                _ = page_updates.tick() => self.show(&mut trades, &mut rates, clock.now()),
                 () = async { drop(is_over.wait_for(|is_over| *is_over).await) } => break,
             }
         }
 
         // Prices are final once they have been sent.
-        let _ = self.venue.quote(true).await;
+        let _ = self.venue.publish_quotes(true).await;
         let last: Arc<[Quote]> = self.venue.quotes().collect();
-        self.close.send_replace(Some(last));
+        self.final_quotes.send_replace(Some(last));
 
+        // The bus may lose them, so they are repeated until every subscriber has them.
         while !*self.is_delivered.borrow() {
-            let _ = self.venue.quote(true).await;
+            let _ = self.venue.publish_quotes(true).await;
             quotes.tick().await;
         }
 
-        self.show(&mut trades, &mut second, clock.now());
+        self.show(&mut trades, &mut rates, clock.now());
         Ok((self.venue.into_exchange(), self.journal))
     }
 
@@ -110,55 +114,41 @@ impl<B: Bus + Clone> ExchangeTask<B> {
         self.restart = None;
         let (exchange, _) = self.journal.replay()?;
         self.venue = Venue::open(self.bus.clone(), NAME, exchange).await?;
-        self.tally.lock().lives += 1;
+        self.counts.lock().starts += 1;
         Ok(())
     }
 
+    /// Counts the events of a batch, and keeps its trades for the page.
     fn count(&self, events: &[Event], repeated: u64, trades: &mut Vec<Trade>) {
-        let mut tally = self.tally.lock();
-        tally.repeated += repeated;
+        let mut counts = self.counts.lock();
+        counts.repeated += repeated;
 
         for event in events {
             match event {
                 Event::Trade(trade) => {
-                    tally.trades += 1;
+                    counts.trades += 1;
                     trades.push(*trade);
                 }
-                Event::Answer(answer) => {
-                    tally.orders += 1;
-                    tally.refused += u64::from(matches!(answer.outcome, Outcome::Refused(_)));
+                Event::Answer(response) => {
+                    counts.orders += 1;
+                    counts.refused += u64::from(matches!(response.outcome, Outcome::Refused(_)));
                 }
             }
         }
 
-        trades.drain(..trades.len().saturating_sub(KEPT));
+        trades.drain(..trades.len().saturating_sub(MAX_PAGE_TRADES));
     }
 
-    fn show(&self, trades: &mut Vec<Trade>, second: &mut (Time, Tally, Tally), now: Time) {
-        let tally = *self.tally.lock();
-        let (since, before, rate) = second;
-
-        let passed = now.since(*since).as_secs_f64();
-        if passed >= 1.0 {
-            let per_s = |now: u64, before: u64| ((now - before) as f64 / passed) as u64;
-            let orders = per_s(tally.orders, before.orders);
-            let trades = per_s(tally.trades, before.trades);
-
-            *rate = Tally {
-                orders,
-                trades,
-                ..tally
-            };
-
-            *since = now;
-            *before = tally;
-        }
+    /// Updates the page, and clears the trades that it has got.
+    fn show(&self, trades: &mut Vec<Trade>, rates: &mut Rates, now: Time) {
+        let counts = *self.counts.lock();
+        rates.update(counts, now);
 
         let figures = [
-            ("Orders a second", quantity(rate.orders as f64)),
-            ("Trades a second", quantity(rate.trades as f64)),
-            ("Orders", grouped(tally.orders)),
-            ("Trades", grouped(tally.trades)),
+            ("Orders a second", quantity(rates.orders_per_s)),
+            ("Trades a second", quantity(rates.trades_per_s)),
+            ("Orders", grouped(counts.orders)),
+            ("Trades", grouped(counts.trades)),
             ("Traders", grouped(self.venue.exchange().setup().traders.into())),
         ];
 
@@ -170,8 +160,40 @@ impl<B: Bus + Clone> ExchangeTask<B> {
     }
 }
 
-fn every(time: Duration) -> Interval {
-    let mut interval = interval(time);
+/// The rates that the page shows, measured over about a second.
+struct Rates {
+    /// When the current measurement began, and the counts at that time.
+    since: Time,
+    counts: Counts,
+    orders_per_s: f64,
+    trades_per_s: f64,
+}
+
+impl Rates {
+    fn new(now: Time) -> Self {
+        Self {
+            since: now,
+            counts: Counts::default(),
+            orders_per_s: 0.0,
+            trades_per_s: 0.0,
+        }
+    }
+
+    fn update(&mut self, counts: Counts, now: Time) {
+        let seconds = now.since(self.since).as_secs_f64();
+        if seconds < 1.0 {
+            return;
+        }
+
+        self.orders_per_s = ((counts.orders - self.counts.orders) as f64 / seconds).floor();
+        self.trades_per_s = ((counts.trades - self.counts.trades) as f64 / seconds).floor();
+        self.since = now;
+        self.counts = counts;
+    }
+}
+
+fn every(period: Duration) -> Interval {
+    let mut interval = interval(period);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     interval
 }

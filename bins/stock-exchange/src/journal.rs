@@ -1,4 +1,5 @@
-//! The journal of a load run, and its replay.
+//! The journal of a load run. It hashes all events, so that the run can check at its end that a replay gives
+//! the same ones.
 
 use std::{
     env,
@@ -16,7 +17,7 @@ use exchange::{
 };
 use xxhash_rust::xxh3::Xxh3;
 
-/// The journal. A batch is written before its answers and prices are sent.
+/// The journal. A batch is written before its responses and prices are sent.
 pub(crate) struct Journal {
     file: JournalFile,
     /// Whether the file remains after the run, so that its content has to survive a crash.
@@ -53,7 +54,7 @@ impl Journal {
     /// temporary file that disappears with this process.
     pub(crate) fn open(path: Option<&Path>, setup: &Setup) -> anyhow::Result<(Self, Exchange)> {
         let is_kept = path.is_some();
-        let path = path.map_or_else(temporary, Path::to_owned);
+        let path = path.map_or_else(temporary_path, Path::to_owned);
         let mut events = Digest::default();
         let (file, market) =
             JournalFile::open(&path, setup, |event| events.add(&[event])).context("--journal")?;
@@ -64,10 +65,10 @@ impl Journal {
         }
 
         let exchange = market.into_exchange();
-        let own = exchange.setup();
-        if own != setup {
-            let traders = own.traders;
-            let symbols = own.symbols.join(",");
+        let stored = exchange.setup();
+        if stored != setup {
+            let traders = stored.traders;
+            let symbols = stored.symbols.join(",");
             let path = path.display();
             return Err(Usage(format!(
                 "--journal: {path} belongs to another exchange; continue it with --traders {traders} --symbols {symbols}"
@@ -109,7 +110,8 @@ impl Journal {
     }
 }
 
-fn temporary() -> PathBuf {
+/// A path for a journal that no other run uses.
+fn temporary_path() -> PathBuf {
     #[expect(clippy::disallowed_methods, reason = "the time makes the name unique")]
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)

@@ -1,9 +1,9 @@
 //! A stock exchange as a service, and its load tests.
 //!
 //! `serve` runs the service, and `bench` sends orders to it. Without a command, the binary is a load test of
-//! an exchange with thousands of traders. Each order goes over a bus to the engine, and has one answer.
-//! Prices go back to all followers; a slow one gets the newest. At the end, cash and shares are counted, and
-//! the journal is replayed. `--serve` shows the market in a browser.
+//! an exchange with thousands of traders. Each order goes over a bus to the engine, and has one response.
+//! Prices go back to all subscribers; a slow one gets the newest. At the end, cash and shares are counted,
+//! and the journal is replayed. `--serve` shows the market in a browser.
 
 mod args;
 mod drive;
@@ -13,6 +13,7 @@ mod prices;
 mod serving;
 mod socket_client;
 mod socket_load;
+mod symbols;
 mod workload;
 
 pub use args::Args;

@@ -1,4 +1,5 @@
-//! Followers of the prices: the traders, and a slow reader.
+//! Prices in a load run: what the simulated traders think that symbols are worth, and the subscribers that
+//! read the prices which the exchange publishes.
 
 use std::{
     sync::{
@@ -25,15 +26,15 @@ struct Value {
 }
 
 /// The last prices, once the market has closed.
-pub(crate) type Close = watch::Sender<Option<Arc<[Quote]>>>;
+pub(crate) type FinalQuotes = watch::Sender<Option<Arc<[Quote]>>>;
 
 /// The pause of the slow reader after each price.
-const SLOWLY: Duration = Duration::from_millis(20);
+const SLOW_READ_DELAY: Duration = Duration::from_millis(20);
 /// How often values change.
-const NEWS: Duration = Duration::from_millis(50);
-/// The least number of decisions on a symbol between two changes of its value. So its book keeps up with the
-/// value, however few orders there are.
-const FOLLOWED: u32 = 1_000;
+const DRIFT_INTERVAL: Duration = Duration::from_millis(50);
+/// The minimum number of decisions on a symbol between two changes of its value. So its book keeps up with
+/// the value, however few orders there are.
+const MIN_DECISIONS: u32 = 1_000;
 
 impl Values {
     pub(crate) fn new(symbols: usize) -> Self {
@@ -53,27 +54,27 @@ impl Values {
 
     /// Changes the values now and then.
     pub(crate) async fn drift(self: Arc<Self>, seed: u64) {
-        let mut news = interval(NEWS);
-        news.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = interval(DRIFT_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
         let mut rng = Rng::new(seed, u64::MAX);
         loop {
-            news.tick().await;
+            ticks.tick().await;
             self.change(&mut rng);
         }
     }
 
-    /// Changes the values that traders have followed, by up to two thousandths.
+    /// Changes the values that traders have used often enough, by up to two thousandths.
     fn change(&self, rng: &mut Rng) {
-        for value in self
-            .0
-            .iter()
-            .filter(|value| value.decisions.load(Ordering::Relaxed) >= FOLLOWED)
-        {
+        for value in &self.0 {
+            if value.decisions.load(Ordering::Relaxed) < MIN_DECISIONS {
+                continue;
+            }
+
             value.decisions.store(0, Ordering::Relaxed);
-            let now = u64::from(value.ticks.load(Ordering::Relaxed));
-            let most = now / 500 + 2;
-            let next = now + rng.below(2 * most + 1) - most;
+            let current = u64::from(value.ticks.load(Ordering::Relaxed));
+            let max_step = current / 500 + 2;
+            let next = current + rng.below(2 * max_step + 1) - max_step;
             value
                 .ticks
                 .store(next.clamp(1_000, 200_000) as u32, Ordering::Relaxed);
@@ -81,17 +82,23 @@ impl Values {
     }
 }
 
-/// Reads prices until it has those of the close. Returns how many it read, and how many it skipped for newer
-/// ones.
+/// What a subscriber has seen of the prices.
+pub(crate) struct ReadCounts {
+    pub(crate) read: u64,
+    /// The quotes that newer ones replaced before they were read.
+    pub(crate) skipped: u64,
+}
+
+/// Reads prices until it has the final ones.
 pub(crate) async fn follow(
     mut prices: Prices,
     symbols: usize,
     is_slow: bool,
-    close: Arc<Close>,
-) -> (u64, u64) {
+    final_quotes: Arc<FinalQuotes>,
+) -> ReadCounts {
     let mut last = vec![Quote::default(); symbols];
     let mut read = 0;
-    let close = close.subscribe();
+    let final_quotes = final_quotes.subscribe();
 
     while let Some(quote) = prices.next().await {
         read += 1;
@@ -99,16 +106,19 @@ pub(crate) async fn follow(
             *last = quote;
         }
 
-        if close.borrow().as_deref() == Some(&last[..]) {
+        if final_quotes.borrow().as_deref() == Some(&last[..]) {
             break;
         }
 
         if is_slow {
-            sleep(SLOWLY).await;
+            sleep(SLOW_READ_DELAY).await;
         }
     }
 
-    (read, prices.skipped())
+    ReadCounts {
+        read,
+        skipped: prices.skipped(),
+    }
 }
 
 #[cfg(test)]
@@ -120,12 +130,16 @@ mod tests {
         let values = Values::new(2);
         let mut rng = Rng::new(1, 0);
         let ticks = |symbol: usize| values.0[symbol].ticks.load(Ordering::Relaxed);
-        (0..FOLLOWED).for_each(|_| _ = values.get(1));
+        for _ in 0..MIN_DECISIONS {
+            values.get(1);
+        }
         values.change(&mut rng);
 
         let moved = ticks(1);
         assert!(moved != 5_700 && moved.abs_diff(5_700) <= 13, "{moved}");
-        (0..100).for_each(|_| values.change(&mut rng));
+        for _ in 0..100 {
+            values.change(&mut rng);
+        }
         assert_eq!([ticks(0), ticks(1)], [2_000, moved]);
     }
 }

@@ -1,16 +1,16 @@
-//! Runs the exchange as a service.
+//! The command `serve`: opens or creates the journal, and runs the exchange as an HTTP service.
 
 use std::{fs, path::PathBuf};
 
 use anyhow::Context;
 use bench::{ExitStatus, Usage, format::parse_count};
-use binkit::Runtime;
+use binkit::{Runtime, count_in};
 use clap::ValueEnum;
 use exchange::{Market, Setup, http::Service as Exchange, journal::JournalFile};
 use servicekit::{Server, Service, ServiceArgs};
 use tokio::task::spawn_blocking;
 
-use crate::args::Symbols;
+use crate::symbols::Symbols;
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(mut_args(|arg| SERVICE.explain(arg)))]
@@ -29,6 +29,9 @@ pub(crate) struct Args {
     /// Highest price of an order, in ticks [default: 1048576]
     #[arg(long, value_name = "TICKS")]
     highest_price: Option<u32>,
+    /// Maximum number of open orders of one trader; a trader who has more in the journal keeps them
+    #[arg(long, value_name = "N", default_value = "10k", value_parser = count_in::<usize>(1..=10_000_000))]
+    max_open_orders: usize,
     /// Replace the journal by a snapshot when it has grown by this many bytes, or by the length of the last
     /// snapshot if that is longer
     #[arg(long, value_name = "BYTES", default_value = "64M", value_parser = parse_count)]
@@ -69,8 +72,9 @@ async fn run(args: &Args) -> anyhow::Result<()> {
                 spawn_blocking(move || args.open(path)).await?
             };
 
-            let Some((market, journal)) = server.unless_asked(server.stand_by(open)).await.transpose()?
-            else {
+            // While another process has the journal, this one stands by, until it is asked to end.
+            let opened = server.unless_asked(server.stand_by(open)).await;
+            let Some((market, journal)) = opened.transpose()? else {
                 return server.close().await;
             };
             (market, Some(journal))
@@ -78,6 +82,8 @@ async fn run(args: &Args) -> anyhow::Result<()> {
     };
 
     let exchange = Exchange::start(market, journal, server.access().clone())?;
+    exchange.set_max_open_orders(args.max_open_orders);
+
     let health = exchange.clone();
     server.serve(exchange.router(), move || {
         let exchange = health.clone();
@@ -97,7 +103,7 @@ impl Args {
     fn setup(&self) -> Setup {
         let symbols = self.symbols.clone().unwrap_or_else(|| Symbols::first(8));
         Setup {
-            // The first trader who sends a request.
+            // An exchange needs one account. The first trader gets it, and further ones are added.
             traders: 1,
             symbols: symbols.0,
             highest: self.highest_price.unwrap_or(1 << 20),
@@ -109,39 +115,41 @@ impl Args {
     /// The file of the journal; `None` if the exchange is in memory alone.
     fn journal(&self) -> anyhow::Result<Option<PathBuf>> {
         let service = &self.service;
-        let folder = match service.backend.as_deref() {
+        let directory = match service.backend.as_deref() {
             Some("memory:" | "memory") => return Ok(None),
             Some(url) if url.contains("://") || binkit::Backend::from_str(url, true).is_ok() => {
                 // The message leaves out the URL, which may have a password.
                 let text =
-                    "the journal of an exchange is a file; name its folder with --data, or use memory:";
+                    "the journal of an exchange is a file; name its directory with --data, or use memory:";
                 return Err(Usage(format!("--backend: {text}")).into());
             }
-            Some(folder) if folder.contains(':') && !folder.starts_with(['.', '/']) => {
-                return Err(Usage("--backend: name a folder with --data, or use memory:".to_owned()).into());
+            Some(directory) if directory.contains(':') && !directory.starts_with(['.', '/']) => {
+                return Err(
+                    Usage("--backend: name a directory with --data, or use memory:".to_owned()).into(),
+                );
             }
-            Some(folder) => folder.into(),
+            Some(directory) => directory.into(),
             None if service.memory => return Ok(None),
             None => service.folder(&SERVICE),
         };
 
         let name = service.checked_name(&SERVICE, "an exchange")?;
-        Ok(Some(folder.join(format!("{name}.journal"))))
+        Ok(Some(directory.join(format!("{name}.journal"))))
     }
 
     /// Continues or creates the journal.
     fn open(&self, path: PathBuf) -> anyhow::Result<(Market, JournalFile)> {
-        if let Some(folder) = path.parent() {
-            fs::create_dir_all(folder).with_context(|| format!("--data {}", folder.display()))?;
+        if let Some(directory) = path.parent() {
+            fs::create_dir_all(directory).with_context(|| format!("--data {}", directory.display()))?;
         }
 
         let (mut journal, mut market) = JournalFile::open(path, &self.setup(), |_| {})?;
-        journal.set_growth(self.snapshot_after);
+        journal.set_compaction_threshold(self.snapshot_after);
 
-        if journal.cut() > 0 {
+        if journal.truncated_bytes() > 0 {
             tracing::warn!(
                 "cut off an incomplete record of {} bytes, which was not acknowledged",
-                journal.cut()
+                journal.truncated_bytes()
             );
         }
 
@@ -158,7 +166,7 @@ impl Args {
 
     /// Checks that the flags do not contradict an existing journal.
     fn check(&self, setup: &Setup) -> anyhow::Result<()> {
-        for (flag, value, own) in [
+        for (flag, given, stored) in [
             ("--cash", self.cash, setup.cash),
             ("--shares", self.shares, setup.shares),
             (
@@ -167,9 +175,9 @@ impl Args {
                 setup.highest.into(),
             ),
         ] {
-            if value.is_some_and(|value| value != own) {
+            if given.is_some_and(|given| given != stored) {
                 return Err(Usage(format!(
-                    "{flag}: this exchange was created with {own}, which cannot be changed"
+                    "{flag}: this exchange was created with {stored}, which cannot be changed"
                 ))
                 .into());
             }

@@ -1,4 +1,7 @@
-//! A connection to the WebSocket of an exchange, which many callers share.
+//! A client for the WebSocket of an exchange, which many callers share.
+//!
+//! One task sends the queued orders in batches. Another one reads the messages of the service, and wakes each
+//! caller by the id of its order.
 
 use std::{borrow::Cow, sync::Arc, time::Duration};
 
@@ -23,7 +26,7 @@ use url::Url;
 
 type Socket = WebSocketStream<TcpStream>;
 
-/// Sends orders, and returns the answer to each. Orders that are sent at the same time share a message.
+/// Sends orders, and returns the response to each. Orders that are sent at the same time share a message.
 #[derive(Clone, Debug)]
 pub(crate) struct SocketClient {
     orders: mpsc::Sender<NewOrder>,
@@ -31,7 +34,7 @@ pub(crate) struct SocketClient {
 }
 
 /// The callers by the ids of their orders; `None` once the connection has ended.
-type Waiting = Option<HashMap<Box<str>, oneshot::Sender<Answer>>>;
+type Waiting = Option<HashMap<Box<str>, oneshot::Sender<Response>>>;
 
 /// An order as the service takes it.
 #[derive(Clone, Debug, Serialize)]
@@ -48,9 +51,9 @@ fn as_text<S: Serializer>(symbol: &str, to: S) -> Result<S::Ok, S::Error> {
     to.serialize_str(symbol)
 }
 
-/// The answer to an order.
+/// The response to an order.
 #[derive(Clone, Debug)]
-pub(crate) enum Answer {
+pub(crate) enum Response {
     /// The number of the order among those of its trader.
     Placed(u64),
     /// The reason.
@@ -86,25 +89,25 @@ struct Book<'a> {
     symbol: &'a str,
 }
 
-/// The orders that wait to be sent, and the most in a message.
-const TOGETHER: usize = 256;
+/// The capacity of the queue, and the maximum number of orders in a message.
+const MAX_BATCH: usize = 256;
 /// How long a server may take to answer at all.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl SocketClient {
     /// Connects as a trader, who has a token or just a name. Needs a Tokio runtime.
     pub(crate) async fn connect(service: &Url, name: &str, token: Option<&str>) -> anyhow::Result<Self> {
         let (sink, stream) = open(service, name, token, Some("")).await?.split();
-        let (orders, queue) = mpsc::channel(TOGETHER);
+        let (orders, queue) = mpsc::channel(MAX_BATCH);
         let waiting = Arc::new(Mutex::new(Some(HashMap::new())));
         binkit::spawn(send(queue, sink));
         binkit::spawn(receive(stream, Arc::clone(&waiting)));
         Ok(Self { orders, waiting })
     }
 
-    /// Sends an order, and waits for the answer.
-    pub(crate) async fn place(&self, order: NewOrder) -> anyhow::Result<Answer> {
-        let (sender, answer) = oneshot::channel();
+    /// Sends an order, and waits for the response.
+    pub(crate) async fn place(&self, order: NewOrder) -> anyhow::Result<Response> {
+        let (sender, response) = oneshot::channel();
         match &mut *self.waiting.lock() {
             Some(waiting) => waiting.insert(order.id.clone(), sender),
             None => bail!("the service has closed the connection"),
@@ -114,7 +117,7 @@ impl SocketClient {
             .send(order)
             .await
             .context("the connection has ended")?;
-        answer.await.context("the service has closed the connection")
+        response.await.context("the service has closed the connection")
     }
 }
 
@@ -133,11 +136,12 @@ pub(crate) async fn symbols(service: &Url, name: &str, token: Option<&str>) -> a
         bail!("the service has closed the connection")
     };
 
-    timeout(PATIENCE, find)
+    timeout(CONNECT_TIMEOUT, find)
         .await
         .context("the service sends no books")?
 }
 
+/// Opens a WebSocket that gets the books of `symbols`, separated by commas; `None` stands for all.
 async fn open(
     service: &Url,
     name: &str,
@@ -179,7 +183,7 @@ async fn open(
         anyhow::Ok(client_async(request, stream).await?.0)
     };
 
-    timeout(PATIENCE, connect)
+    timeout(CONNECT_TIMEOUT, connect)
         .await
         .map_err(Into::into)
         .and_then(|connected| connected)
@@ -188,9 +192,10 @@ async fn open(
         })
 }
 
+/// Sends the queued orders, as many in a message as are waiting.
 async fn send(mut queue: mpsc::Receiver<NewOrder>, mut sink: SplitSink<Socket, Message>) {
     let mut orders = Vec::new();
-    while queue.recv_many(&mut orders, TOGETHER).await > 0 {
+    while queue.recv_many(&mut orders, MAX_BATCH).await > 0 {
         // Numbers and names can always be written as JSON.
         let text = serde_json::to_string(&orders).unwrap_or_default();
         orders.clear();
@@ -202,6 +207,7 @@ async fn send(mut queue: mpsc::Receiver<NewOrder>, mut sink: SplitSink<Socket, M
     let _ = sink.close().await;
 }
 
+/// Passes each response to the caller that waits for it.
 async fn receive(mut stream: SplitStream<Socket>, waiting: Arc<Mutex<Waiting>>) {
     while let Some(Ok(message)) = stream.next().await {
         let Message::Text(text) = message else { continue };
@@ -212,19 +218,19 @@ async fn receive(mut stream: SplitStream<Socket>, waiting: Arc<Mutex<Waiting>>) 
         let placed = update
             .orders
             .iter()
-            .map(|order| (order.id, Answer::Placed(order.number)));
+            .map(|order| (order.id, Response::Placed(order.number)));
         let refused = update
             .errors
             .iter()
-            .filter_map(|error| Some((error.id?, Answer::Refused((*error.detail).into()))));
+            .filter_map(|error| Some((error.id?, Response::Refused((*error.detail).into()))));
 
         let mut waiting = waiting.lock();
         let Some(waiting) = &mut *waiting else { break };
 
-        for (id, answer) in placed.chain(refused) {
-            // An order that changes later has its answer already.
+        for (id, response) in placed.chain(refused) {
+            // An order that changes later has its response already.
             if let Some(sender) = waiting.remove(id) {
-                let _ = sender.send(answer);
+                let _ = sender.send(response);
             }
         }
     }

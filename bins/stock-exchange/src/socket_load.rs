@@ -1,4 +1,7 @@
-//! Sends orders to a running service over WebSockets, and checks that each counts once.
+//! The command `bench`: sends orders to a running service over WebSockets, and checks that each counts once.
+//!
+//! The service numbers the orders of a trader consecutively. So the range of the numbers in its responses
+//! shows how many orders it has executed, and an order that was executed twice would widen that range.
 
 use std::{
     fs,
@@ -17,7 +20,7 @@ use parking_lot::Mutex;
 use service::Role;
 use url::Url;
 
-use crate::socket_client::{Answer, NewOrder, SocketClient, symbols};
+use crate::socket_client::{NewOrder, Response, SocketClient, symbols};
 
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("concurrency", |arg| arg.help("Number of orders in flight [default: 1024]")))]
@@ -69,7 +72,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     #[expect(clippy::disallowed_methods, reason = "the time makes the ids unique")]
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
 
-    let workload = Orders {
+    let workload = OrderWorkload {
         accounts,
         symbols,
         run: format!("{:x}", now.as_micros()),
@@ -110,6 +113,7 @@ impl Args {
             let token = words.next();
             let roles: Vec<Role> = words.filter_map(|role| role.parse().ok()).collect();
 
+            // A token without roles has all of them.
             let may_trade =
                 roles.is_empty() || [Role::Read, Role::Write].iter().all(|role| roles.contains(role));
             if let (Some(name), Some(token), true) = (name, token, may_trade) {
@@ -129,7 +133,7 @@ impl Args {
     }
 }
 
-struct Orders {
+struct OrderWorkload {
     accounts: Vec<Account>,
     symbols: Vec<Arc<str>>,
     /// Begins the ids of this run.
@@ -148,46 +152,56 @@ struct Numbers {
     lowest: u64,
     highest: u64,
     orders: u64,
-    /// The orders that the exchange refused. They have numbers, too.
+    /// The orders that were refused. They may have used up numbers, too.
     refused: u64,
     /// The last order, with its number.
     last: Option<(NewOrder, u64)>,
 }
 
+/// An order without its id. `symbol` is an index.
+#[derive(Clone, Copy, Hash)]
+struct OrderInput {
+    symbol: usize,
+    is_buy: bool,
+    price: u32,
+    quantity: u32,
+}
+
+/// Sends one order at a time. Several workers share an account.
 struct Worker {
     id: usize,
     orders: u64,
     last: Option<NewOrder>,
 }
 
+// Indexes into `classes`.
 const PLACED: u8 = 0;
 const REFUSED: u8 = 1;
 const FAILED: u8 = 2;
 
-impl Orders {
+impl OrderWorkload {
     fn account(&self, worker: usize) -> &Account {
         &self.accounts[worker % self.accounts.len()]
     }
 
-    /// Sends the last order of each trader again.
+    /// Sends the last order of each trader again, and returns how many got the number that they had.
     async fn repeat(&self) -> anyhow::Result<usize> {
-        let mut alike = 0;
+        let mut unchanged = 0;
         for account in &self.accounts {
             let last = account.numbers.lock().last.clone();
             let Some((order, number)) = last else { continue };
-            let again = account.client.place(order).await?;
-            alike += usize::from(matches!(again, Answer::Placed(again) if again == number));
+            let repeated = account.client.place(order).await?;
+            unchanged += usize::from(matches!(repeated, Response::Placed(repeated) if repeated == number));
         }
 
-        Ok(alike)
+        Ok(unchanged)
     }
 }
 
-impl Workload for Orders {
+impl Workload for OrderWorkload {
     type Worker = Worker;
-    /// The symbol, the side, the price and the quantity.
-    type Input = (usize, bool, u32, u32);
-    type Output = anyhow::Result<Answer>;
+    type Input = OrderInput;
+    type Output = anyhow::Result<Response>;
 
     fn classes(&self) -> &'static [Class] {
         &[
@@ -215,24 +229,30 @@ impl Workload for Orders {
     }
 
     /// Every buyer pays what every seller asks for, so the books remain small.
-    fn input(&self, _index: u64, rng: &mut Rng) -> (usize, bool, u32, u32) {
+    fn input(&self, _index: u64, rng: &mut Rng) -> OrderInput {
         let is_buy = rng.below(2) == 0;
-        let away = rng.below(3) as u32;
-        let price = if is_buy { 10_000 + away } else { 10_000 - away };
+        let distance = rng.below(3) as u32;
+        let price = if is_buy {
+            10_000 + distance
+        } else {
+            10_000 - distance
+        };
 
-        (
-            rng.below(self.symbols.len() as u64) as usize,
+        OrderInput {
+            symbol: rng.below(self.symbols.len() as u64) as usize,
             is_buy,
             price,
-            1 + rng.below(100) as u32,
-        )
+            quantity: 1 + rng.below(100) as u32,
+        }
     }
 
-    async fn op(
-        &self,
-        worker: &mut Worker,
-        &(symbol, is_buy, price, quantity): &Self::Input,
-    ) -> Self::Output {
+    async fn op(&self, worker: &mut Worker, input: &OrderInput) -> Self::Output {
+        let OrderInput {
+            symbol,
+            is_buy,
+            price,
+            quantity,
+        } = *input;
         worker.orders += 1;
 
         let order = NewOrder {
@@ -247,9 +267,9 @@ impl Workload for Orders {
         self.account(worker.id).client.place(order).await
     }
 
-    fn settle(&self, worker: &mut Worker, _: Self::Input, answer: Self::Output) -> Outcome {
-        match answer {
-            Ok(Answer::Placed(number)) => {
+    fn settle(&self, worker: &mut Worker, _: Self::Input, response: Self::Output) -> Outcome {
+        match response {
+            Ok(Response::Placed(number)) => {
                 let mut numbers = self.account(worker.id).numbers.lock();
                 numbers.lowest = if numbers.orders == 0 {
                     number
@@ -265,7 +285,7 @@ impl Workload for Orders {
                 }
                 Outcome::Class(PLACED)
             }
-            Ok(Answer::Refused(reason)) => {
+            Ok(Response::Refused(reason)) => {
                 self.account(worker.id).numbers.lock().refused += 1;
                 Outcome::Error(REFUSED, reason)
             }
@@ -281,27 +301,34 @@ impl Workload for Orders {
             .collect();
 
         let answered: u64 = all.iter().map(|numbers| numbers.orders).sum();
-        let counted: u64 = all
+        let executed: u64 = all
             .iter()
             .filter(|numbers| numbers.orders > 0)
             .map(|numbers| numbers.highest - numbers.lowest + 1)
             .sum();
 
         let refused: u64 = all.iter().map(|numbers| numbers.refused).sum();
-        let again = binkit::wait(self.repeat());
+        let repeated = binkit::wait(self.repeat());
         let traders = all.iter().filter(|numbers| numbers.last.is_some()).count();
 
         vec![
             Invariant::new(
                 "each order was carried out once",
-                // After an interruption, some orders lack their answer.
-                counted >= answered && (run.interrupted || counted <= answered + refused),
-                format!("{} answered, {} carried out", grouped(answered), grouped(counted)),
+                // After an interruption, some orders lack their response.
+                executed >= answered && (run.interrupted || executed <= answered + refused),
+                format!(
+                    "{} answered, {} carried out",
+                    grouped(answered),
+                    grouped(executed)
+                ),
             ),
             Invariant::new(
                 "a repeated order counts once",
-                again.as_ref().is_ok_and(|alike| *alike == traders),
-                again.map_or_else(|error| error.to_string(), |alike| format!("{alike} of {traders}")),
+                repeated.as_ref().is_ok_and(|unchanged| *unchanged == traders),
+                repeated.map_or_else(
+                    |error| error.to_string(),
+                    |unchanged| format!("{unchanged} of {traders}"),
+                ),
             ),
         ]
     }

@@ -1,4 +1,7 @@
-//! Traders, who place orders around what they think that a symbol is worth.
+//! The simulated traders of the load run without a service, and the checks at its end.
+//!
+//! Each trader has one command in flight. It places orders around what it thinks that a symbol is worth, and
+//! now and then replaces or cancels one.
 
 use std::{
     sync::{
@@ -10,13 +13,15 @@ use std::{
 
 use backends::Result;
 use bench::{BoxError, Class, ClassKind, Invariant, Outcome, Rng, RunFacts, Workload, format::grouped};
-use exchange::{Action, Answer, Exchange, Gateway, Kind, Order, OrderId, Outcome as Done, Side, Trader};
+use exchange::{
+    Action, Exchange, Gateway, Kind, Order, OrderId, Outcome as CommandOutcome, Response, Side, Trader,
+};
 use parking_lot::Mutex;
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
 
 use crate::{
-    exchange_task::{FinalExchange, Tally},
-    prices::Values,
+    exchange_task::{Counts, FinalExchange},
+    prices::{ReadCounts, Values},
 };
 
 /// All traders.
@@ -28,18 +33,20 @@ pub(crate) struct RunState {
     pub(crate) values: Arc<Values>,
     pub(crate) symbols: u32,
     /// The commands in the journal when the run began.
-    pub(crate) carried_out_before: u64,
+    pub(crate) executed_before: u64,
     /// Orders that have been answered.
     pub(crate) answered: AtomicU64,
-    /// Answers to another order than the last one.
-    pub(crate) wrong: AtomicU64,
-    pub(crate) tally: Arc<Mutex<Tally>>,
+    /// Responses to another order than the last one.
+    pub(crate) mismatched: AtomicU64,
+    pub(crate) counts: Arc<Mutex<Counts>>,
+    /// Set when all traders have their responses.
     pub(crate) is_over: watch::Sender<bool>,
+    /// Set when all subscribers have the final prices.
     pub(crate) is_delivered: watch::Sender<bool>,
-    pub(crate) floor: Mutex<Option<JoinHandle<FinalExchange>>>,
-    /// The followers of the prices. Each returns how many prices it read and skipped.
-    pub(crate) followers: Mutex<Vec<JoinHandle<(u64, u64)>>>,
-    pub(crate) followed: Mutex<Vec<(u64, u64)>>,
+    pub(crate) exchange_task: Mutex<Option<JoinHandle<FinalExchange>>>,
+    /// The subscribers of the prices, and what they have returned.
+    pub(crate) subscribers: Mutex<Vec<JoinHandle<ReadCounts>>>,
+    pub(crate) read_counts: Mutex<Vec<ReadCounts>>,
 }
 
 /// One trader.
@@ -51,14 +58,16 @@ pub(crate) struct TraderState {
     resting: Vec<(u32, OrderId)>,
 }
 
+// Indexes into `classes`.
 const PLACED: u8 = 0;
 const CANCELLED: u8 = 1;
 const REFUSED: u8 = 2;
 const FAILED: u8 = 3;
 
-/// The most orders that a trader leaves in the books.
-const RESTING: usize = 8;
-const PATIENCE: Duration = Duration::from_secs(30);
+/// The maximum number of orders that a trader leaves in the books.
+const MAX_RESTING: usize = 8;
+/// How long a subscriber may take to get the final prices.
+const FINAL_QUOTES_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl RunState {
     /// The next command of a trader.
@@ -68,20 +77,15 @@ impl RunState {
         let value = self.values.get(symbol);
         let side = if rng.below(2) == 0 { Side::Buy } else { Side::Sell };
 
-        // The price is mostly a little off the value, and sometimes crosses it.
-        let away = |rng: &mut Rng, value: u32| (rng.below(20) * rng.below(20)) as u32 * value / 100_000;
-        let price = |rng: &mut Rng, value: u32, side| match side {
-            Side::Buy => value + value / 5_000 - away(rng, value),
-            Side::Sell => value - value / 5_000 + away(rng, value),
-        };
-
-        if !trader_state.resting.is_empty() && (choice < 25 || trader_state.resting.len() > RESTING) {
+        // `choice` is a percentile: 25 % cancel the oldest order, 5 % replace the newest, and the rest place
+        // one.
+        if !trader_state.resting.is_empty() && (choice < 25 || trader_state.resting.len() > MAX_RESTING) {
             let (symbol, order) = trader_state.resting.remove(0);
             return (symbol, Action::Cancel(order));
         }
 
         if let Some(&(symbol, order)) = trader_state.resting.last().filter(|_| choice < 30) {
-            let price = price(rng, self.values.get(symbol), side);
+            let price = price_near(rng, self.values.get(symbol), side);
             return (
                 symbol,
                 Action::Replace {
@@ -100,7 +104,7 @@ impl RunState {
             _ => Kind::Limit,
         };
 
-        let price = price(rng, value, side);
+        let price = price_near(rng, value, side);
         let quantity = 1 + rng.below(100) as u32;
 
         (
@@ -114,29 +118,32 @@ impl RunState {
         )
     }
 
-    async fn end(&self, is_interrupted: bool) -> anyhow::Result<Vec<Invariant>> {
+    /// Ends the subscribers and the exchange, and checks what the run has left.
+    async fn finish_and_check(&self, is_interrupted: bool) -> anyhow::Result<Vec<Invariant>> {
         self.is_over.send_replace(true);
-        let followers = std::mem::take(&mut *self.followers.lock());
-        let all = followers.len();
+        let subscribers = std::mem::take(&mut *self.subscribers.lock());
+        let subscriber_count = subscribers.len();
 
         let mut up_to_date = 0;
-        for follower in followers {
-            if let Ok(Ok(read)) = timeout(PATIENCE, follower).await {
+        for subscriber in subscribers {
+            if let Ok(Ok(read)) = timeout(FINAL_QUOTES_TIMEOUT, subscriber).await {
                 up_to_date += 1;
-                self.followed.lock().push(read);
+                self.read_counts.lock().push(read);
             }
         }
 
         self.is_delivered.send_replace(true);
-        let floor = self.floor.lock().take();
-        let Some(floor) = floor else { return Ok(Vec::new()) };
-        let (exchange, mut journal) = floor.await??;
-        let (again, events) = journal.replay()?;
+        let exchange_task = self.exchange_task.lock().take();
+        let Some(exchange_task) = exchange_task else {
+            return Ok(Vec::new());
+        };
+        let (exchange, mut journal) = exchange_task.await??;
+        let (replayed, events) = journal.replay()?;
         let answered = self.answered.load(Ordering::Relaxed);
-        let wrong = self.wrong.load(Ordering::Relaxed);
-        let carried_out = carried_out(&exchange) - self.carried_out_before;
+        let mismatched = self.mismatched.load(Ordering::Relaxed);
+        let executed = executed_commands(&exchange) - self.executed_before;
 
-        // After an interruption, each trader may lack the answer to its last command.
+        // After an interruption, each trader may lack the response to its last command.
         let in_flight = if is_interrupted {
             u64::from(exchange.setup().traders)
         } else {
@@ -147,11 +154,11 @@ impl RunState {
         Ok(vec![
             Invariant::new(
                 "each order was executed once and has one answer",
-                wrong == 0 && (answered..=answered + in_flight).contains(&carried_out),
+                mismatched == 0 && (answered..=answered + in_flight).contains(&executed),
                 format!(
-                    "{} answered, {} executed, {wrong} mixed up",
+                    "{} answered, {} executed, {mismatched} mixed up",
                     grouped(answered),
-                    grouped(carried_out)
+                    grouped(executed)
                 ),
             ),
             Invariant::new(
@@ -163,7 +170,7 @@ impl RunState {
             ),
             Invariant::new(
                 "the journal gives the same bytes again",
-                events.value() == journal.events.value() && again.state() == exchange.state(),
+                events.value() == journal.events.value() && replayed.state() == exchange.state(),
                 format!(
                     "{} bytes, {} trades",
                     grouped(journal.len()),
@@ -172,15 +179,27 @@ impl RunState {
             ),
             Invariant::new(
                 "every price subscriber has the last prices, however slow it is",
-                up_to_date == all,
-                format!("{up_to_date} of {all}"),
+                up_to_date == subscriber_count,
+                format!("{up_to_date} of {subscriber_count}"),
             ),
         ])
     }
 }
 
+/// A price that mostly lies a little on the passive side of `value`, and sometimes crosses it.
+fn price_near(rng: &mut Rng, value: u32, side: Side) -> u32 {
+    let overlap = value / 5_000;
+    // The product of two draws is usually small.
+    let distance = (rng.below(20) * rng.below(20)) as u32 * value / 100_000;
+
+    match side {
+        Side::Buy => value + overlap - distance,
+        Side::Sell => value - overlap + distance,
+    }
+}
+
 /// The number of commands that an exchange has executed.
-pub(crate) fn carried_out(exchange: &Exchange) -> u64 {
+pub(crate) fn executed_commands(exchange: &Exchange) -> u64 {
     (0..exchange.setup().traders)
         .filter_map(|trader| exchange.last(trader))
         .map(|last| last.number)
@@ -191,7 +210,7 @@ impl Workload for TradeWorkload {
     type Worker = TraderState;
     /// The seed that decides the commands.
     type Input = u64;
-    type Output = Result<Answer>;
+    type Output = Result<Response>;
 
     fn classes(&self) -> &'static [Class] {
         &[
@@ -226,30 +245,32 @@ impl Workload for TradeWorkload {
         rng.next_u64()
     }
 
-    async fn op(&self, trader_state: &mut TraderState, seed: &u64) -> Result<Answer> {
+    async fn op(&self, trader_state: &mut TraderState, seed: &u64) -> Result<Response> {
         let (symbol, action) = self.0.decide(trader_state, &mut Rng::new(*seed, 0));
-        let answer = trader_state.trader.say(symbol, action).await?;
-        if let Done::Placed(placed) = answer.outcome
+        let response = trader_state.trader.send(symbol, action).await?;
+        if let CommandOutcome::Placed(placed) = response.outcome
             && let (Action::Place(_), Some(order)) = (action, placed.resting)
         {
             trader_state.resting.push((symbol, order));
         }
 
-        Ok(answer)
+        Ok(response)
     }
 
-    fn settle(&self, trader_state: &mut TraderState, _: u64, answer: Result<Answer>) -> Outcome {
-        match answer {
-            Ok(answer) => {
-                let is_next = trader_state.number.is_none_or(|last| answer.number == last + 1);
-                trader_state.number = Some(answer.number);
+    fn settle(&self, trader_state: &mut TraderState, _: u64, response: Result<Response>) -> Outcome {
+        match response {
+            Ok(response) => {
+                let is_next = trader_state.number.is_none_or(|last| response.number == last + 1);
+                trader_state.number = Some(response.number);
                 self.0.answered.fetch_add(1, Ordering::Relaxed);
-                self.0.wrong.fetch_add(u64::from(!is_next), Ordering::Relaxed);
+                self.0
+                    .mismatched
+                    .fetch_add(u64::from(!is_next), Ordering::Relaxed);
 
-                Outcome::Class(match answer.outcome {
-                    Done::Placed(_) => PLACED,
-                    Done::Cancelled(_) => CANCELLED,
-                    Done::Refused(_) => REFUSED,
+                Outcome::Class(match response.outcome {
+                    CommandOutcome::Placed(_) => PLACED,
+                    CommandOutcome::Cancelled(_) => CANCELLED,
+                    CommandOutcome::Refused(_) => REFUSED,
                 })
             }
             Err(error) => Outcome::Error(FAILED, error.to_string().into()),
@@ -257,7 +278,7 @@ impl Workload for TradeWorkload {
     }
 
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
-        let ended = binkit::wait(self.0.end(run.interrupted));
+        let ended = binkit::wait(self.0.finish_and_check(run.interrupted));
         ended.unwrap_or_else(|error| {
             let name = "the exchange came to its end";
             vec![Invariant::new(name, false, format!("{error:#}"))]

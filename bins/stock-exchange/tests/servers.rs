@@ -25,7 +25,7 @@ fn run(backend: &str, _: &&str, url: &str) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Kills a server while orders and answers go through it, and restarts it.
+/// Kills a server while orders and responses go through it, and restarts it.
 fn killed(program: &str) -> Result<(), Failed> {
     let mut server = RedisServer::builder(program).start()?;
     let flags = format!(

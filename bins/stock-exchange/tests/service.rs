@@ -24,22 +24,22 @@ use xxhash_rust::xxh3::xxh3_128;
 const PROGRAM: &str = env!("CARGO_BIN_EXE_stock-exchange");
 const TRADERS: usize = 6;
 /// The requests that a trader sends at once.
-const TOGETHER: u64 = 8;
-const PATIENCE: Duration = Duration::from_secs(60);
+const BATCH: u64 = 8;
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Set `EXCHANGE_KILLS=100` for the long test.
 fn kills() -> usize {
     env::var("EXCHANGE_KILLS").map_or(20, |kills| kills.parse().unwrap())
 }
 
-/// Starts the service in an empty folder.
+/// Starts the service in an empty directory.
 fn start() -> (Server, PathBuf) {
     let mut journal = PathBuf::new();
-    let arguments = |port: u16, folder: &Path| {
-        journal = folder.join("new/exchange.journal");
+    let arguments = |port: u16, directory: &Path| {
+        journal = directory.join("new/exchange.journal");
         let flags = format!(
             "serve --listen 127.0.0.1:{port} --symbols OAK,ELM --snapshot-after 2k --data {}/new",
-            folder.display()
+            directory.display()
         );
         flags.split(' ').map(str::to_owned).collect()
     };
@@ -54,13 +54,13 @@ struct Http(BufReader<TcpStream>);
 impl Http {
     fn connect(address: SocketAddr) -> io::Result<Self> {
         let stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         stream.set_nodelay(true)?;
         Ok(Self(BufReader::new(stream)))
     }
 
     /// Sends a request such as `GET /symbols`, and returns the body of a successful answer.
-    fn ask(&mut self, what: &str, body: &str) -> io::Result<Value> {
+    fn request(&mut self, what: &str, body: &str) -> io::Result<Value> {
         let request = format!(
             "{what} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
             body.len()
@@ -94,7 +94,7 @@ impl Http {
 }
 
 fn get(address: SocketAddr, path: &str) -> io::Result<Value> {
-    Http::connect(address)?.ask(&format!("GET {path}"), "")
+    Http::connect(address)?.request(&format!("GET {path}"), "")
 }
 
 /// The connection of a trader.
@@ -118,8 +118,8 @@ impl Trader {
         Some(Self::Socket(Box::new(client(url, stream).ok()?.0)))
     }
 
-    /// Sends requests about different orders, and passes each answer to `take`; `None` if the connection ends
-    /// before.
+    /// Sends requests about different orders, and passes each response to `take`; `None` if the connection
+    /// ends before.
     fn send(&mut self, requests: &[Value], mut take: impl FnMut(Value)) -> Option<()> {
         let is_cancel = |request: &Value| request.get("action").is_some();
         match self {
@@ -127,9 +127,9 @@ impl Trader {
                 for request in requests {
                     let id = request["id"].as_str().unwrap();
                     let order = if is_cancel(request) {
-                        http.ask(&format!("DELETE /orders/{id}?trader=trader-{number}"), "")
+                        http.request(&format!("DELETE /orders/{id}?trader=trader-{number}"), "")
                     } else {
-                        http.ask(
+                        http.request(
                             &format!("POST /orders?trader=trader-{number}"),
                             &request.to_string(),
                         )
@@ -176,7 +176,7 @@ fn order(id: &str) -> Value {
 /// The orders of a trader by id, as the service described them last.
 type Orders = BTreeMap<String, Value>;
 
-/// Adds what an answer says, which must not contradict earlier ones.
+/// Adds what a response says, which must not contradict earlier ones.
 fn note(known: &mut Orders, order: Value) {
     if let Some(before) = known.get(order["id"].as_str().unwrap()) {
         assert_eq!(before["number"], order["number"], "the order was executed twice");
@@ -208,7 +208,7 @@ fn trade(
     address: SocketAddr,
     kill: usize,
     trader: usize,
-    answers: &AtomicUsize,
+    responses: &AtomicUsize,
     is_over: &AtomicBool,
 ) -> (Orders, Vec<Value>) {
     let mut known = Orders::new();
@@ -220,13 +220,13 @@ fn trade(
     for message in 0.. {
         let open = known.values().find(|order| order["status"] == "open");
         let cancel = open.map(|order| json!({"action": "cancel", "id": order["id"]}));
-        sent = (1..TOGETHER)
-            .map(|place| order(&format!("{kill}-{message}-{place}")))
+        sent = (1..BATCH)
+            .map(|index| order(&format!("{kill}-{message}-{index}")))
             .chain(cancel)
             .collect();
 
         let answered = connection.send(&sent, |order| {
-            answers.fetch_add(1, SeqCst);
+            responses.fetch_add(1, SeqCst);
             note(&mut known, order);
         });
 
@@ -273,19 +273,19 @@ fn what_was_acknowledged_is_there_once_after_kills() {
 
     let mut known: [Orders; TRADERS] = Default::default();
     for kill in 0..kills() {
-        let answers = AtomicUsize::new(0);
+        let responses = AtomicUsize::new(0);
         let is_over = AtomicBool::new(false);
 
         let (trades, results) = thread::scope(|scope| {
-            let answers = &answers;
+            let responses = &responses;
             let is_over = &is_over;
             let _end = End(is_over);
             let traders: Vec<_> = (0..TRADERS)
-                .map(|trader| scope.spawn(move || trade(address, kill, trader, answers, is_over)))
+                .map(|trader| scope.spawn(move || trade(address, kill, trader, responses, is_over)))
                 .collect();
             let enough = 1 + random.below(100) as usize;
 
-            eventually(PATIENCE, "orders are placed", || answers.load(SeqCst) >= enough);
+            eventually(TIMEOUT, "orders are placed", || responses.load(SeqCst) >= enough);
             check_journal(address, &journal);
             let trades = get(address, "/trades/OAK?limit=1000").unwrap();
             server.kill().unwrap();
@@ -331,7 +331,11 @@ fn what_was_acknowledged_is_there_once_after_kills() {
         let market = check_journal(address, &journal);
         let mut bought = 0;
         for (trader, known) in known.iter().enumerate() {
-            let trader = market.trader(&format!("trader-{trader}")).unwrap();
+            // A trader who has sent nothing yet has no account.
+            let Some(trader) = market.trader(&format!("trader-{trader}")) else {
+                assert!(known.is_empty(), "kill {kill}: an account is lost");
+                continue;
+            };
             let numbers = known.values().map(|order| order["number"].as_u64().unwrap());
             let orders = market.orders(trader).map(|order| order.number);
             assert!(
@@ -385,13 +389,44 @@ fn the_load_over_websockets_checks_a_service() {
     server.terminate().unwrap();
 }
 
+/// The books of this exchange would take 256 GB if they had a level for every price.
+#[cfg(target_os = "linux")]
+#[test]
+fn the_limits_fit_under_a_cap_on_memory() {
+    let arguments = |port: u16, _: &Path| {
+        // The cap is on address space, of which every thread and every arena of the allocator reserves some.
+        let script = format!(
+            "ulimit -v 1000000; MALLOC_ARENA_MAX=2 TOKIO_WORKER_THREADS=2 exec '{PROGRAM}' serve --backend memory: \
+             --listen 127.0.0.1:{port} --symbols 1000 --highest-price 16777216 --max-open-orders 3"
+        );
+        vec!["-c".to_owned(), script]
+    };
+    let server = Server::start("/bin/sh", arguments, |address| get(address, "/symbols").map(drop)).unwrap();
+    let mut http = Http::connect(server.addr()).unwrap();
+
+    let sell =
+        |symbol| json!({"symbol": symbol, "side": "sell", "price": 1 << 24, "quantity": 1}).to_string();
+    for symbol in ["OAK", "ELM", "ASH"] {
+        assert_eq!(
+            http.request("POST /orders", &sell(symbol)).unwrap()["status"],
+            "open"
+        );
+    }
+
+    let refused = http.request("POST /orders", &sell("FIR")).unwrap_err();
+    assert!(
+        refused.to_string().contains("may have 3 open orders"),
+        "{refused}"
+    );
+}
+
 #[test]
 fn a_second_service_stands_by_and_takes_over() {
     let (mut first, journal) = start();
-    let folder = journal.parent().unwrap().display();
+    let directory = journal.parent().unwrap().display();
 
     let arguments = |port: u16, _: &Path| {
-        format!("serve --listen 127.0.0.1:{port} --data {folder}")
+        format!("serve --listen 127.0.0.1:{port} --data {directory}")
             .split(' ')
             .map(str::to_owned)
             .collect()
@@ -412,16 +447,16 @@ fn a_second_service_stands_by_and_takes_over() {
     let symbols = get(first.addr(), "/symbols").unwrap();
     first.kill().unwrap();
     let has_taken_over = || get(second.addr(), "/symbols").is_ok_and(|own| own == symbols);
-    eventually(PATIENCE, "the second service has the exchange", has_taken_over);
+    eventually(TIMEOUT, "the second service has the exchange", has_taken_over);
 }
 
 #[test]
 fn other_settings_are_refused_with_a_reason() {
     let (mut server, journal) = start();
-    let folder = journal.parent().unwrap().display();
+    let directory = journal.parent().unwrap().display();
 
     let serve = |flags: &str| {
-        Binary::new(PROGRAM).run(&format!("serve --listen 127.0.0.1:0 --data {folder} {flags}"))
+        Binary::new(PROGRAM).run(&format!("serve --listen 127.0.0.1:0 --data {directory} {flags}"))
     };
 
     server.kill().unwrap();

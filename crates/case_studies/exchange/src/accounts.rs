@@ -1,9 +1,13 @@
-//! The cash and the shares of traders: what is free, and what resting orders hold back.
+//! The cash and the shares of traders.
+//!
+//! A balance has two parts: what is *free* for new orders, and what is *held* for orders that rest in a book.
+//! A resting buy holds cash, a resting sell holds shares. In a trade, the *taker* (the incoming order) pays
+//! from what is free, and the *maker* (the resting order) from what is held.
 
 use super::{
-    book::Met,
+    book::MatchEvent,
     order::{Resting, Side},
-    wire::{Unreadable, Wire},
+    wire::{DecodeError, Wire},
 };
 
 /// An amount of cash, or of the shares of one symbol, that a trader has.
@@ -46,8 +50,8 @@ impl Accounts {
     /// The shares of one symbol that a trader has; zero for an unknown trader or symbol.
     #[must_use]
     pub fn shares(&self, trader: u32, symbol: u32) -> Balance {
-        let is_there = (symbol as usize) < self.symbols;
-        let shares = self.shares.get(self.place(trader, symbol)).filter(|_| is_there);
+        let is_known = (symbol as usize) < self.symbols;
+        let shares = self.shares.get(self.index(trader, symbol)).filter(|_| is_known);
         shares.copied().unwrap_or_default()
     }
 
@@ -55,15 +59,15 @@ impl Accounts {
     pub(super) fn free(&self, trader: u32, symbol: u32, side: Side) -> u64 {
         match side {
             Side::Buy => self.cash[trader as usize].free,
-            Side::Sell => self.shares[self.place(trader, symbol)].free,
+            Side::Sell => self.shares[self.index(trader, symbol)].free,
         }
     }
 
     /// Settles a match of an order of `taker` with a resting order.
     #[inline]
-    pub(super) fn settle(&mut self, taker: u32, symbol: u32, side: Side, met: Met) {
-        match met {
-            Met::Trade {
+    pub(super) fn settle(&mut self, taker: u32, symbol: u32, side: Side, event: MatchEvent) {
+        match event {
+            MatchEvent::Trade {
                 owner,
                 price,
                 quantity,
@@ -71,39 +75,40 @@ impl Accounts {
             } => {
                 let value = u64::from(price) * u64::from(quantity);
                 let shares = u64::from(quantity);
-                let of_taker = self.place(taker, symbol);
-                let of_owner = self.place(owner, symbol);
+                let taker_shares = self.index(taker, symbol);
+                let maker_shares = self.index(owner, symbol);
                 let taker = taker as usize;
-                let owner = owner as usize;
+                let maker = owner as usize;
 
                 match side {
                     Side::Buy => {
                         self.cash[taker].free -= value;
-                        self.cash[owner].free += value;
-                        self.shares[of_owner].held -= shares;
-                        self.shares[of_taker].free += shares;
+                        self.cash[maker].free += value;
+                        self.shares[maker_shares].held -= shares;
+                        self.shares[taker_shares].free += shares;
                     }
                     Side::Sell => {
-                        self.shares[of_taker].free -= shares;
-                        self.shares[of_owner].free += shares;
-                        self.cash[owner].held -= value;
+                        self.shares[taker_shares].free -= shares;
+                        self.shares[maker_shares].free += shares;
+                        self.cash[maker].held -= value;
                         self.cash[taker].free += value;
                     }
                 }
             }
-            Met::Own { price, quantity, .. } => self.release(taker, symbol, side.opposite(), price, quantity),
+            MatchEvent::Own { price, quantity, .. } => {
+                self.release(taker, symbol, side.opposite(), price, quantity);
+            }
         }
     }
 
     pub(super) fn write(&self, out: &mut Vec<u8>) {
-        self.cash
-            .iter()
-            .chain(&self.shares)
-            .for_each(|balance| balance.write(out));
+        for balance in self.cash.iter().chain(&self.shares) {
+            balance.write(out);
+        }
     }
 
     /// Reads the balances of as many traders and symbols as there are.
-    pub(super) fn read(&mut self, from: &mut &[u8]) -> Result<(), Unreadable> {
+    pub(super) fn read(&mut self, from: &mut &[u8]) -> Result<(), DecodeError> {
         for balance in self.cash.iter_mut().chain(&mut self.shares) {
             *balance = Balance::read(from)?;
         }
@@ -136,33 +141,29 @@ impl Accounts {
 
     /// Holds back what a new resting order needs.
     pub(super) fn hold(&mut self, trader: u32, symbol: u32, side: Side, price: u32, quantity: u32) {
-        let (balance, amount) = self.needed(trader, symbol, side, price, quantity);
+        let (balance, amount) = self.balance_for(trader, symbol, side, price, quantity);
         balance.free -= amount;
         balance.held += amount;
     }
 
     /// Frees what an order held back when it leaves the book.
     pub(super) fn release(&mut self, trader: u32, symbol: u32, side: Side, price: u32, quantity: u32) {
-        let (balance, amount) = self.needed(trader, symbol, side, price, quantity);
+        let (balance, amount) = self.balance_for(trader, symbol, side, price, quantity);
         balance.held -= amount;
         balance.free += amount;
     }
 
-    /// Adds what a resting order has to hold back.
-    pub(super) fn need(&mut self, owner: u32, symbol: u32, order: Resting) {
-        let (balance, amount) = self.needed(owner, symbol, order.side, order.price, order.left);
+    /// Counts what a resting order has to hold, without taking it from what is free. For an audit.
+    pub(super) fn add_held(&mut self, owner: u32, symbol: u32, order: Resting) {
+        let (balance, amount) = self.balance_for(owner, symbol, order.side, order.price, order.left);
         balance.held += amount;
     }
 
+    /// Checks that all traders together still have what they began with, `cash` and `shares` each, and that
+    /// they hold the same amounts as in `held`.
     pub(super) fn audit(&self, held: &Self, cash: u64, shares: u64) -> Result<(), String> {
-        let sum = |balances: &mut dyn Iterator<Item = &Balance>| -> u128 {
-            balances
-                .map(|balance| u128::from(balance.free) + u128::from(balance.held))
-                .sum()
-        };
-
         let traders = self.cash.len() as u128;
-        let found = sum(&mut self.cash.iter());
+        let found = total(self.cash.iter());
 
         let expected = u128::from(cash) * traders;
         if found != expected {
@@ -170,7 +171,7 @@ impl Accounts {
         }
 
         for symbol in 0..self.symbols {
-            let found = sum(&mut self.shares[symbol..].iter().step_by(self.symbols));
+            let found = total(self.shares[symbol..].iter().step_by(self.symbols));
             let expected = u128::from(shares) * traders;
             if found != expected {
                 return Err(format!(
@@ -179,16 +180,16 @@ impl Accounts {
             }
         }
 
-        let ours = self.cash.iter().chain(&self.shares).map(|balance| balance.held);
-        let theirs = held.cash.iter().chain(&held.shares).map(|balance| balance.held);
-        match ours.zip(theirs).find(|(ours, theirs)| ours != theirs) {
-            Some((ours, theirs)) => Err(format!("{ours} are reserved for orders that need {theirs}")),
+        let actual = self.cash.iter().chain(&self.shares).map(|balance| balance.held);
+        let expected = held.cash.iter().chain(&held.shares).map(|balance| balance.held);
+        match actual.zip(expected).find(|(actual, expected)| actual != expected) {
+            Some((actual, expected)) => Err(format!("{actual} are reserved for orders that need {expected}")),
             None => Ok(()),
         }
     }
 
     /// The balance that an order draws on, and the amount that it holds back there.
-    fn needed(
+    fn balance_for(
         &mut self,
         trader: u32,
         symbol: u32,
@@ -196,17 +197,38 @@ impl Accounts {
         price: u32,
         quantity: u32,
     ) -> (&mut Balance, u64) {
-        let place = self.place(trader, symbol);
+        let index = self.index(trader, symbol);
         match side {
             Side::Buy => (
                 &mut self.cash[trader as usize],
                 u64::from(price) * u64::from(quantity),
             ),
-            Side::Sell => (&mut self.shares[place], quantity.into()),
+            Side::Sell => (&mut self.shares[index], quantity.into()),
         }
     }
 
-    fn place(&self, trader: u32, symbol: u32) -> usize {
+    /// The index of a balance in `shares`.
+    fn index(&self, trader: u32, symbol: u32) -> usize {
         trader as usize * self.symbols + symbol as usize
+    }
+}
+
+fn total<'a>(balances: impl Iterator<Item = &'a Balance>) -> u128 {
+    balances
+        .map(|balance| u128::from(balance.free) + u128::from(balance.held))
+        .sum()
+}
+
+impl Wire for Balance {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.free.write(out);
+        self.held.write(out);
+    }
+
+    fn read(from: &mut &[u8]) -> Result<Self, DecodeError> {
+        Ok(Self {
+            free: u64::read(from)?,
+            held: u64::read(from)?,
+        })
     }
 }

@@ -1,12 +1,19 @@
 //! The orders of one symbol, in price-time priority: the best price first, and the oldest order first at each
 //! price.
+//!
+//! A *resting* order waits in the book. It occupies a *slot* of one table, and the slots of the orders at one
+//! price form a doubly linked list: a *level*. An [`OrderId`] is the index of the slot in its low 32 bits,
+//! and the *generation* of the slot in its high ones, so an id finds its order without a search, and is never
+//! reused.
 
-use super::{
-    order::{Kind, Order, OrderId, Placed, Refusal, Resting, Side},
-    prices::Prices,
-};
+use crate::order::{Kind, Order, OrderId, Placed, Refusal, Resting, Side};
 
+mod levels;
+mod price_set;
 mod state;
+
+use levels::Levels;
+use price_set::PriceSet;
 
 /// The order book of one symbol.
 ///
@@ -15,13 +22,15 @@ mod state;
 /// need no search.
 ///
 /// ```
-/// use exchange::{Book, Kind, Met, Order, Side};
+/// use exchange::{Book, Kind, MatchEvent, Order, Side};
 ///
 /// let mut book = Book::new(100_000);
 /// let sell = Order { side: Side::Sell, kind: Kind::Limit, price: 1_000, quantity: 5 };
 /// book.place(1, sell, |_| {}).unwrap();
 /// let buy = Order { side: Side::Buy, kind: Kind::Market, price: 0, quantity: 3 };
-/// let placed = book.place(2, buy, |met| assert!(matches!(met, Met::Trade { owner: 1, price: 1_000, .. })));
+/// let placed = book.place(2, buy, |event| {
+///     assert!(matches!(event, MatchEvent::Trade { owner: 1, price: 1_000, .. }));
+/// });
 /// assert_eq!(placed.unwrap().filled, 3);
 /// ```
 #[derive(Clone, Debug)]
@@ -31,9 +40,10 @@ pub struct Book {
     /// The first free slot.
     free: u32,
     /// Indexed by price. The book is never crossed, so a price belongs to one side.
-    levels: Box<[Level]>,
+    levels: Levels,
     /// The prices that have orders.
-    prices: Prices,
+    prices: PriceSet,
+    max_price: u32,
     /// The highest bid; 0 without one.
     bid: u32,
     /// The lowest ask; above every price without one.
@@ -42,7 +52,7 @@ pub struct Book {
 
 /// What happens when an incoming order meets a resting one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Met {
+pub enum MatchEvent {
     /// They trade at the price of the resting order.
     Trade {
         /// The resting order.
@@ -55,6 +65,7 @@ pub enum Met {
         quantity: u32,
     },
     /// Both have the same owner: the resting order leaves the book instead of trading.
+    #[doc(alias = "SelfTrade")]
     Own {
         /// The resting order.
         order: OrderId,
@@ -65,15 +76,16 @@ pub enum Met {
     },
 }
 
-/// 32 bytes, so that no slot spans two cache lines.
+/// A resting order, or a free slot for one. It has 32 bytes, so that no slot spans two cache lines.
 #[derive(Clone, Copy, Debug, Default)]
 struct Slot {
     /// Counts how often the slot was freed, so that order ids never repeat.
-    turn: u32,
+    generation: u32,
     owner: u32,
     price: u32,
-    /// Zero in a free slot.
+    /// The shares that have not traded yet; zero in a free slot.
     left: u32,
+    /// The quantity, including what has traded.
     whole: u32,
     /// The next order at the same price, or the next free slot; 0 without one.
     next: u32,
@@ -82,32 +94,31 @@ struct Slot {
     is_post_only: bool,
 }
 
-#[derive(Clone, Copy, Debug, Default, bytemuck::Zeroable)]
-#[repr(C)]
-struct Level {
-    first: u32,
-    last: u32,
-    quantity: u64,
-}
+// A page of levels is removed when its word in the set of prices becomes empty.
+const _: () = assert!(levels::PAGE_LEN == price_set::BITS as usize);
 
+/// The slot index that ends a list.
 const NONE: u32 = 0;
+/// The best ask of a book without one: above every price.
 const NO_ASK: u32 = u32::MAX;
 /// The highest price that a book supports.
-pub(super) const HIGHEST: u32 = 1 << 24;
-/// The most orders that can rest at once.
-const MOST: usize = 1 << 24;
+pub(super) const MAX_PRICE: u32 = 1 << 24;
+/// The maximum number of orders that can rest at once.
+const MAX_ORDERS: usize = 1 << 24;
 
 impl Book {
-    /// An empty book for prices from 1 to `highest`, which is capped at 2^24. It takes 16 bytes for each
-    /// price that is used.
+    /// An empty book for prices from 1 to `max_price`, which is capped at 2^24.
+    ///
+    /// Its memory grows with its orders: 32 bytes for each, 1 KiB for each range of 64 prices that has one,
+    /// and 2 bits for each price below the highest one that was used.
     #[must_use]
-    pub fn new(highest: u32) -> Self {
-        let highest = highest.clamp(1, HIGHEST);
+    pub fn new(max_price: u32) -> Self {
         Self {
             slots: vec![Slot::default()],
             free: NONE,
-            levels: bytemuck::allocation::zeroed_slice_box(highest as usize + 1),
-            prices: Prices::new(highest),
+            levels: Levels::default(),
+            prices: PriceSet::default(),
+            max_price: max_price.clamp(1, MAX_PRICE),
             bid: 0,
             ask: NO_ASK,
         }
@@ -123,7 +134,7 @@ impl Book {
         &mut self,
         owner: u32,
         order: Order,
-        mut on_match: impl FnMut(Met),
+        mut on_match: impl FnMut(MatchEvent),
     ) -> Result<Placed, Refusal> {
         let Order {
             side,
@@ -137,17 +148,17 @@ impl Book {
         }
 
         let limit = if kind == Kind::Market {
-            self.worst(side)
+            self.market_limit(side)
         } else {
             price
         };
 
-        if limit == 0 || limit > self.highest() {
+        if limit == 0 || limit > self.max_price() {
             return Err(Refusal::Price);
         }
 
         let rests = matches!(kind, Kind::Limit | Kind::PostOnly);
-        if rests && self.free == NONE && self.slots.len() > MOST {
+        if rests && self.free == NONE && self.slots.len() > MAX_ORDERS {
             return Err(Refusal::Full);
         }
 
@@ -155,11 +166,11 @@ impl Book {
             return Err(Refusal::WouldTrade);
         }
 
-        if kind == Kind::FillOrKill && self.reach(owner, side, limit, quantity).0 < quantity {
+        if kind == Kind::FillOrKill && self.fillable(owner, side, limit, quantity).0 < quantity {
             return Err(Refusal::NotWhole);
         }
 
-        let (filled, value) = self.take(owner, side, limit, quantity, &mut on_match);
+        let (filled, value) = self.match_order(owner, side, limit, quantity, &mut on_match);
         let mut placed = Placed {
             filled,
             value,
@@ -177,8 +188,8 @@ impl Book {
                 ..Slot::default()
             };
 
-            let at = self.enter(slot);
-            placed.resting = Some(self.name(at));
+            let index = self.insert(slot);
+            placed.resting = Some(self.id_of(index));
         }
 
         Ok(placed)
@@ -198,31 +209,32 @@ impl Book {
         order: OrderId,
         price: u32,
         quantity: u32,
-        mut on_match: impl FnMut(Met),
+        mut on_match: impl FnMut(MatchEvent),
     ) -> Result<Placed, Refusal> {
-        let at = self.locate(owner, order).ok_or(Refusal::Unknown)?;
-        let slot = self.slots[at as usize];
+        let index = self.find_slot(owner, order).ok_or(Refusal::Unknown)?;
+        let slot = self.slots[index as usize];
 
         if quantity == 0 {
             return Err(Refusal::Quantity);
         }
 
-        if price == 0 || price > self.highest() {
+        if price == 0 || price > self.max_price() {
             return Err(Refusal::Price);
         }
 
         let side = slot.side();
         let left = quantity.saturating_sub(slot.whole - slot.left);
         if left == 0 {
-            self.unlink(at);
-            self.release(at);
+            self.unlink(index);
+            self.release(index);
             return Ok(Placed::default());
         }
 
+        // An order that only shrinks keeps its priority.
         if price == slot.price && left <= slot.left {
-            self.levels[price as usize].quantity -= u64::from(slot.left - left);
+            self.levels[price].quantity -= u64::from(slot.left - left);
 
-            self.slots[at as usize] = Slot {
+            self.slots[index as usize] = Slot {
                 left,
                 whole: quantity,
                 ..slot
@@ -238,10 +250,11 @@ impl Book {
             return Err(Refusal::WouldTrade);
         }
 
-        self.unlink(at);
-        let (filled, value) = self.take(owner, side, price, left, &mut on_match);
+        // Any other change is a new order in the old slot.
+        self.unlink(index);
+        let (filled, value) = self.match_order(owner, side, price, left, &mut on_match);
         if filled == left {
-            self.release(at);
+            self.release(index);
             return Ok(Placed {
                 filled,
                 value,
@@ -249,14 +262,14 @@ impl Book {
             });
         }
 
-        self.slots[at as usize] = Slot {
+        self.slots[index as usize] = Slot {
             price,
             left: left - filled,
             whole: quantity,
             ..slot
         };
 
-        self.link(at);
+        self.link(index);
 
         Ok(Placed {
             filled,
@@ -268,17 +281,17 @@ impl Book {
     /// Removes an order from the book; `None` if `owner` has no such order there.
     #[inline]
     pub fn cancel(&mut self, owner: u32, order: OrderId) -> Option<Resting> {
-        let at = self.locate(owner, order)?;
-        let resting = self.slots[at as usize].resting();
-        self.unlink(at);
-        self.release(at);
+        let index = self.find_slot(owner, order)?;
+        let resting = self.slots[index as usize].resting();
+        self.unlink(index);
+        self.release(index);
         Some(resting)
     }
 
     /// A resting order; `None` if `owner` has no such order in the book.
     #[must_use]
     pub fn order(&self, owner: u32, order: OrderId) -> Option<Resting> {
-        Some(self.slots[self.locate(owner, order)? as usize].resting())
+        Some(self.slots[self.find_slot(owner, order)? as usize].resting())
     }
 
     /// The best price of a side: the highest bid or the lowest ask.
@@ -297,26 +310,26 @@ impl Book {
             Side::Sell => self.prices.above(*price),
         };
         let prices = std::iter::successors(self.best(side), next);
-        prices.map(move |price| (price, self.levels[price as usize].quantity))
+        prices.map(move |price| (price, self.levels[price].quantity))
     }
 
     /// All orders of a side with their ids and owners, in the order in which they trade.
     pub fn orders(&self, side: Side) -> impl Iterator<Item = (OrderId, u32, Resting)> {
         let at_price = move |(price, _): (u32, u64)| {
-            let next = move |at: &u32| Some(self.slots[*at as usize].next).filter(|next| *next != NONE);
-            std::iter::successors(Some(self.levels[price as usize].first), next)
+            let next = move |index: &u32| Some(self.slots[*index as usize].next).filter(|next| *next != NONE);
+            std::iter::successors(Some(self.levels[price].first), next)
         };
 
-        self.depth(side).flat_map(at_price).map(move |at| {
-            let slot = &self.slots[at as usize];
-            (self.name(at), slot.owner, slot.resting())
+        self.depth(side).flat_map(at_price).map(move |index| {
+            let slot = &self.slots[index as usize];
+            (self.id_of(index), slot.owner, slot.resting())
         })
     }
 
     /// How many shares an order of `owner` would trade at once at this price or better ones, and what they
     /// cost.
     #[must_use]
-    pub fn reach(&self, owner: u32, side: Side, limit: u32, quantity: u32) -> (u32, u64) {
+    pub fn fillable(&self, owner: u32, side: Side, limit: u32, quantity: u32) -> (u32, u64) {
         let mut left = quantity;
         let mut value = 0;
         for (_, other, resting) in self.orders(side.opposite()) {
@@ -341,18 +354,19 @@ impl Book {
 
     /// The highest price that the book supports.
     #[must_use]
-    pub fn highest(&self) -> u32 {
-        self.levels.len() as u32 - 1
+    pub const fn max_price(&self) -> u32 {
+        self.max_price
     }
 
     /// The price that matches every order of the other side.
-    pub(super) fn worst(&self, side: Side) -> u32 {
+    pub(super) fn market_limit(&self, side: Side) -> u32 {
         match side {
-            Side::Buy => self.highest(),
+            Side::Buy => self.max_price(),
             Side::Sell => 1,
         }
     }
 
+    /// Whether an order at this price would trade at once.
     fn crosses(&self, side: Side, price: u32) -> bool {
         match side {
             Side::Buy => price >= self.ask,
@@ -362,13 +376,13 @@ impl Book {
 
     /// Trades up to `quantity` shares; returns the number traded and their cost.
     #[inline]
-    fn take(
+    fn match_order(
         &mut self,
         owner: u32,
         side: Side,
         limit: u32,
         quantity: u32,
-        on_match: &mut impl FnMut(Met),
+        on_match: &mut impl FnMut(MatchEvent),
     ) -> (u32, u64) {
         if !self.crosses(side, limit) {
             return (0, 0);
@@ -380,12 +394,14 @@ impl Book {
         }
     }
 
+    /// Trades with the resting orders from the best price to `limit`; returns the shares traded and their
+    /// cost. `BUY` is the side of the incoming order, so that each side gets a loop without that branch.
     fn sweep<const BUY: bool>(
         &mut self,
         owner: u32,
         limit: u32,
         quantity: u32,
-        on_match: &mut impl FnMut(Met),
+        on_match: &mut impl FnMut(MatchEvent),
     ) -> (u32, u64) {
         let mut left = quantity;
         let mut value = 0;
@@ -397,14 +413,14 @@ impl Book {
                 break;
             }
 
-            let level = &mut self.levels[price as usize];
-            let mut at = level.first;
-            while at != NONE && left > 0 {
-                let maker = &mut self.slots[at as usize];
-                let order = OrderId(u64::from(maker.turn) << 32 | u64::from(at));
+            let level = &mut self.levels[price];
+            let mut index = level.first;
+            while index != NONE && left > 0 {
+                let maker = &mut self.slots[index as usize];
+                let order = order_id(index, maker.generation);
 
                 let quantity = if maker.owner == owner {
-                    on_match(Met::Own {
+                    on_match(MatchEvent::Own {
                         order,
                         price,
                         quantity: maker.left,
@@ -415,7 +431,7 @@ impl Book {
                     left -= quantity;
                     value += u64::from(price) * u64::from(quantity);
 
-                    on_match(Met::Trade {
+                    on_match(MatchEvent::Trade {
                         order,
                         owner: maker.owner,
                         price,
@@ -433,17 +449,17 @@ impl Book {
                 }
 
                 let next = maker.next;
-                free(maker, at, &mut self.free);
-                at = next;
+                free_slot(maker, index, &mut self.free);
+                index = next;
             }
 
-            level.first = at;
-
-            if at == NONE {
+            // The orders before this slot have left the level.
+            level.first = index;
+            if index == NONE {
                 level.last = NONE;
-                self.abandon(price);
+                self.remove_level(price);
             } else {
-                self.slots[at as usize].previous = NONE;
+                self.slots[index as usize].previous = NONE;
             }
         }
 
@@ -452,48 +468,43 @@ impl Book {
 
     /// The slot of an order of `owner`.
     #[inline]
-    fn locate(&self, owner: u32, order: OrderId) -> Option<u32> {
-        let turn = (order.0 >> 32) as u32;
-        let at = order.0 as u32;
-        let slot = self.slots.get(at as usize)?;
-        (slot.turn == turn && slot.left > 0 && slot.owner == owner).then_some(at)
+    fn find_slot(&self, owner: u32, order: OrderId) -> Option<u32> {
+        let (index, generation) = split_id(order);
+        let slot = self.slots.get(index as usize)?;
+        (slot.generation == generation && slot.left > 0 && slot.owner == owner).then_some(index)
     }
 
-    fn name(&self, at: u32) -> OrderId {
-        OrderId(u64::from(self.slots[at as usize].turn) << 32 | u64::from(at))
+    /// The id of the order in a slot.
+    fn id_of(&self, index: u32) -> OrderId {
+        order_id(index, self.slots[index as usize].generation)
     }
 
     /// Adds an order to the book; returns its slot.
     #[inline]
-    fn enter(&mut self, slot: Slot) -> u32 {
-        let at = self.free;
-        let at = match self.slots.get_mut(at as usize).filter(|_| at != NONE) {
-            Some(place) => {
-                self.free = place.next;
-
-                *place = Slot {
-                    turn: place.turn,
-                    next: NONE,
-                    ..slot
-                };
-
-                at
-            }
-            None => {
-                self.slots.push(slot);
-                self.slots.len() as u32 - 1
-            }
+    fn insert(&mut self, slot: Slot) -> u32 {
+        let index = if self.free == NONE {
+            self.slots.push(slot);
+            self.slots.len() as u32 - 1
+        } else {
+            let index = self.free;
+            let reused = &mut self.slots[index as usize];
+            self.free = reused.next;
+            *reused = Slot {
+                generation: reused.generation,
+                ..slot
+            };
+            index
         };
 
-        self.link(at);
-        at
+        self.link(index);
+        index
     }
 
     /// Appends an order to the list of its price.
     #[inline]
-    fn link(&mut self, at: u32) {
-        let slot = &mut self.slots[at as usize];
-        let level = &mut self.levels[slot.price as usize];
+    fn link(&mut self, index: u32) {
+        let slot = &mut self.slots[index as usize];
+        let level = self.levels.get_or_insert(slot.price);
         level.quantity += u64::from(slot.left);
         slot.next = NONE;
         slot.previous = level.last;
@@ -501,10 +512,10 @@ impl Book {
         let price = slot.price;
         let is_buy = slot.is_buy;
         let last = level.last;
-        level.last = at;
+        level.last = index;
 
         if last == NONE {
-            level.first = at;
+            level.first = index;
             self.prices.insert(price);
 
             if is_buy {
@@ -513,21 +524,22 @@ impl Book {
                 self.ask = self.ask.min(price);
             }
         } else {
-            self.slots[last as usize].next = at;
+            self.slots[last as usize].next = index;
         }
     }
 
+    /// Removes an order from the list of its price.
     #[inline]
-    fn unlink(&mut self, at: u32) {
+    fn unlink(&mut self, index: u32) {
         let Slot {
             price,
             left,
             next,
             previous,
             ..
-        } = self.slots[at as usize];
+        } = self.slots[index as usize];
 
-        let level = &mut self.levels[price as usize];
+        let level = &mut self.levels[price];
         level.quantity -= u64::from(left);
 
         match previous {
@@ -541,14 +553,17 @@ impl Book {
         }
 
         if level.first == NONE {
-            self.abandon(price);
+            self.remove_level(price);
         }
     }
 
     /// Updates the best prices after the last order at a price has gone.
     #[inline]
-    fn abandon(&mut self, price: u32) {
-        self.prices.remove(price);
+    fn remove_level(&mut self, price: u32) {
+        if self.prices.remove(price) {
+            self.levels.remove_page(price);
+        }
+
         if price == self.bid {
             self.bid = self.prices.below(price).unwrap_or(0);
         } else if price == self.ask {
@@ -557,19 +572,31 @@ impl Book {
     }
 
     #[inline]
-    fn release(&mut self, at: u32) {
-        free(&mut self.slots[at as usize], at, &mut self.free);
+    fn release(&mut self, index: u32) {
+        free_slot(&mut self.slots[index as usize], index, &mut self.free);
     }
 }
 
-/// Frees a slot, unless its ids would repeat.
+/// The id of the order in a slot.
 #[inline]
-fn free(slot: &mut Slot, at: u32, first: &mut u32) {
+fn order_id(index: u32, generation: u32) -> OrderId {
+    OrderId(u64::from(generation) << 32 | u64::from(index))
+}
+
+/// The index and the generation of the slot that an id names.
+#[inline]
+const fn split_id(id: OrderId) -> (u32, u32) {
+    (id.0 as u32, (id.0 >> 32) as u32)
+}
+
+/// Puts a slot at the head of the free list. A slot whose generation is used up is retired instead.
+#[inline]
+fn free_slot(slot: &mut Slot, index: u32, free_list: &mut u32) {
     slot.left = 0;
-    if slot.turn < u32::MAX {
-        slot.turn += 1;
-        slot.next = *first;
-        *first = at;
+    if slot.generation < u32::MAX {
+        slot.generation += 1;
+        slot.next = *free_list;
+        *free_list = index;
     }
 }
 

@@ -1,12 +1,18 @@
 //! The matching engine: traders, their cash and shares, and the order books.
+//!
+//! A command is checked against the last command number of its trader, and against their free cash or shares.
+//! Then the book of its symbol matches it, and each match moves cash and shares at once. What an order needs
+//! while it rests in the book is *held*: the trader cannot spend it on another order.
 
 use backends::{Error, ErrorKind, Result};
+use hashbrown::HashSet;
 
 use super::{
     accounts::{Accounts, Balance},
-    book::{self, Book, Met},
-    order::{Kind, Order, OrderId, Placed, Refusal, Side},
-    wire::{Unreadable, Wire},
+    book::{self, Book, MatchEvent},
+    command::{Action, Command, Outcome, Reply, Response, Trade},
+    order::{Kind, Order, OrderId, Refusal, Side},
+    wire::{DecodeError, Wire},
 };
 
 /// The initial state of an exchange.
@@ -18,6 +24,7 @@ pub struct Setup {
     /// this list.
     pub symbols: Vec<String>,
     /// The highest price, in ticks, up to 2^24.
+    #[doc(alias = "max_price")]
     pub highest: u32,
     /// The initial cash of each trader, in ticks.
     pub cash: u64,
@@ -25,147 +32,83 @@ pub struct Setup {
     pub shares: u64,
 }
 
-/// A command of a trader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Command {
-    /// The trader.
-    pub trader: u32,
-    /// The number of the command; each trader counts from 1. A repeated command is executed once.
-    pub number: u64,
-    /// The index of the symbol in [`Setup::symbols`].
-    pub symbol: u32,
-    /// What to do.
-    pub action: Action,
-}
-
-/// What a command asks for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Action {
-    /// Places a new order.
-    Place(Order),
-    /// Changes the price or the quantity of a resting order: see [`Book::replace`].
-    Replace {
-        /// The order to change.
-        order: OrderId,
-        /// The new price.
-        price: u32,
-        /// The new quantity, including what has already traded.
-        quantity: u32,
-    },
-    /// Cancels a resting order.
-    Cancel(OrderId),
-    /// Asks for the last answer again, when the client does not know the number of its last command. It has
-    /// no number of its own.
-    Resume,
-}
-
-/// The answer to a command: one for each number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Answer {
-    /// The trader.
-    pub trader: u32,
-    /// The number of the command.
-    pub number: u64,
-    /// The result of the command.
-    pub outcome: Outcome,
-    /// The cash of the trader after the command.
-    pub cash: Balance,
-    /// The trader's shares of the symbol after the command, including trades with orders of others in the
-    /// meantime.
-    pub shares: Balance,
-}
-
-/// The result of a command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Outcome {
-    /// The order was accepted.
-    Placed(Placed),
-    /// The order left the book with this many shares untraded.
-    Cancelled(u32),
-    /// The command was refused and changed nothing.
-    Refused(Refusal),
-}
-
-/// A trade between two orders.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Trade {
-    /// The index of the symbol.
-    pub symbol: u32,
-    /// The side of the incoming order.
-    pub side: Side,
-    /// The resting order, which set the price.
-    pub order: OrderId,
-    /// The price of the trade.
-    pub price: u32,
-    /// The number of shares.
-    pub quantity: u32,
-}
-
-/// An answer, and whether its command was executed just now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reply {
-    /// The command was executed: it belongs in the journal.
-    New(Answer),
-    /// The command was not executed: it is a repetition, or it is invalid.
-    Known(Answer),
-    /// The command is older than the last one of its trader, so its answer is no longer awaited.
-    Stale,
-}
-
 /// The matching engine: a pure function of its setup and the sequence of commands.
 ///
 /// Traders cannot spend more than they have, since resting orders hold back what they need. The total cash
 /// therefore never changes, and neither does the total number of shares of each symbol.
+///
+/// ```
+/// use exchange::{Action, Command, Exchange, Kind, Order, Reply, Setup, Side};
+///
+/// let setup = Setup { traders: 1, symbols: vec!["ACME".into()], highest: 1_000, cash: 10_000, shares: 0 };
+/// let mut exchange = Exchange::new(setup)?;
+/// let order = Order { side: Side::Buy, kind: Kind::Limit, price: 100, quantity: 5 };
+/// let command = Command { trader: 0, number: 1, symbol: 0, action: Action::Place(order) };
+///
+/// assert!(matches!(exchange.apply(&command, |_| {}), Reply::New(_)));
+/// assert!(matches!(exchange.apply(&command, |_| {}), Reply::Known(_))); // a repetition counts once
+/// assert_eq!(exchange.accounts().cash(0).held, 500);
+/// # Ok::<(), backends::Error>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct Exchange {
     setup: Setup,
     books: Vec<Book>,
     accounts: Accounts,
-    /// The last answer of each trader.
-    last: Vec<Answer>,
+    /// The last response of each trader.
+    last: Vec<Response>,
 }
 
-/// The most balances of shares (traders times symbols) that an exchange supports.
-const MOST: u64 = 1 << 26;
+/// The maximum number of balances of shares (traders times symbols) that an exchange supports.
+const MAX_BALANCES: u64 = 1 << 26;
 
 impl Setup {
     fn check(&self) -> Result<()> {
-        let error = |text: &str| Err(Error::new(ErrorKind::Invalid, "memory", "setup", text));
-        let Setup {
-            traders,
-            symbols,
-            highest,
-            cash,
-            shares,
-        } = self;
-
-        let is_name = |name: &String| {
-            let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-            (1..=32).contains(&name.len()) && name.bytes().all(is_letter)
-        };
-
-        let balances = u64::from(*traders) * symbols.len() as u64;
-        if balances == 0 || balances > MOST {
-            return error("traders x symbols must be from 1 to 2^26");
+        let balances = u64::from(self.traders) * self.symbols.len() as u64;
+        if balances == 0 || balances > MAX_BALANCES {
+            return Err(invalid_setup("traders x symbols must be from 1 to 2^26"));
         }
 
-        if !symbols.iter().all(is_name) || (1..symbols.len()).any(|at| symbols[..at].contains(&symbols[at])) {
-            return error("each symbol needs a unique name of 1 to 32 letters, digits, - and _");
-        }
-
-        if !(1..=book::HIGHEST).contains(highest) {
-            return error("the highest price must be from 1 to 2^24");
-        }
-
-        if [cash, shares]
+        let mut names = HashSet::new();
+        if !self
+            .symbols
             .iter()
-            .any(|each| each.checked_mul(u64::from(*traders)).is_none())
+            .all(|name| is_symbol_name(name) && names.insert(name))
         {
-            return error("the total cash or shares of all traders are too large");
+            return Err(invalid_setup(
+                "each symbol needs a unique name of 1 to 32 letters, digits, - and _",
+            ));
+        }
+
+        if !(1..=book::MAX_PRICE).contains(&self.highest) {
+            return Err(invalid_setup("the highest price must be from 1 to 2^24"));
+        }
+
+        // One trader may come to own everything.
+        if self
+            .cash
+            .max(self.shares)
+            .checked_mul(self.traders.into())
+            .is_none()
+        {
+            return Err(invalid_setup(
+                "the total cash or shares of all traders are too large",
+            ));
         }
 
         Ok(())
     }
+}
+
+fn is_symbol_name(name: &str) -> bool {
+    (1..=32).contains(&name.len())
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+}
+
+fn invalid_setup(text: &str) -> Error {
+    Error::new(ErrorKind::Invalid, "memory", "setup", text)
 }
 
 impl Exchange {
@@ -173,7 +116,7 @@ impl Exchange {
     ///
     /// # Errors
     ///
-    /// `Invalid`, with the reason, if the setup is not valid.
+    /// [`Invalid`](ErrorKind::Invalid), with the reason, if the setup is not valid.
     pub fn new(setup: Setup) -> Result<Self> {
         setup.check()?;
 
@@ -187,7 +130,7 @@ impl Exchange {
 
         let accounts = Accounts::new(*traders, symbols.len(), *cash, *shares);
         let last = (0..*traders)
-            .map(|trader| first_answer(&accounts, trader))
+            .map(|trader| initial_response(&accounts, trader))
             .collect();
         let books = symbols.iter().map(|_| Book::new(*highest)).collect();
 
@@ -202,13 +145,13 @@ impl Exchange {
     /// Executes a command, unless it is a repetition. Calls `on_trade` for each trade before it returns.
     pub fn apply(&mut self, command: &Command, mut on_trade: impl FnMut(Trade)) -> Reply {
         let symbol = command.symbol;
-        self.execute(command, |side, met| {
-            if let Met::Trade {
+        self.execute(command, |side, event| {
+            if let MatchEvent::Trade {
                 order,
                 price,
                 quantity,
                 ..
-            } = met
+            } = event
             {
                 on_trade(Trade {
                     symbol,
@@ -221,9 +164,9 @@ impl Exchange {
         })
     }
 
-    /// The same, but calls `on_match` for each resting order that the command has met, with the side of the
-    /// incoming order.
-    pub fn execute(&mut self, command: &Command, on_match: impl FnMut(Side, Met)) -> Reply {
+    /// Executes a command, unless it is a repetition. Calls `on_match` for each resting order that it
+    /// matches, with the side of the incoming order.
+    pub fn execute(&mut self, command: &Command, on_match: impl FnMut(Side, MatchEvent)) -> Reply {
         let Command {
             trader,
             number,
@@ -235,7 +178,7 @@ impl Exchange {
             let outcome = Outcome::Refused(Refusal::Trader);
             let none = Balance::default();
 
-            return Reply::Known(Answer {
+            return Reply::Known(Response {
                 trader,
                 number,
                 outcome,
@@ -253,32 +196,30 @@ impl Exchange {
         }
 
         if number > last.number + 1 {
-            return Reply::Known(Answer {
+            return Reply::Known(Response {
                 number,
                 outcome: Outcome::Refused(Refusal::Number),
                 ..*last
             });
         }
 
-        let outcome = match (self.books.get(symbol as usize), action) {
-            (None, _) => Outcome::Refused(Refusal::Symbol),
-            (_, Action::Place(order)) => self.place(trader, symbol, order, on_match),
-            (
-                _,
-                Action::Replace {
-                    order,
-                    price,
-                    quantity,
-                },
-            ) => self.replace(trader, symbol, order, price, quantity, on_match),
-            (_, Action::Cancel(order)) => self.cancel(trader, symbol, order),
-            (_, Action::Resume) => Outcome::Refused(Refusal::Unknown),
+        let outcome = match action {
+            _ if symbol as usize >= self.books.len() => Outcome::Refused(Refusal::Symbol),
+            Action::Place(order) => self.place(trader, symbol, order, on_match),
+            Action::Replace {
+                order,
+                price,
+                quantity,
+            } => self.replace(trader, symbol, order, price, quantity, on_match),
+            Action::Cancel(order) => self.cancel(trader, symbol, order),
+            // It was handled above.
+            Action::Resume => Outcome::Refused(Refusal::Unknown),
         };
 
         let cash = self.accounts.cash(trader);
         let shares = self.accounts.shares(trader, symbol);
 
-        let answer = Answer {
+        let response = Response {
             trader,
             number,
             outcome,
@@ -286,8 +227,8 @@ impl Exchange {
             shares,
         };
 
-        self.last[trader as usize] = answer;
-        Reply::New(answer)
+        self.last[trader as usize] = response;
+        Reply::New(response)
     }
 
     fn place(
@@ -295,7 +236,7 @@ impl Exchange {
         trader: u32,
         symbol: u32,
         order: Order,
-        mut on_match: impl FnMut(Side, Met),
+        mut on_match: impl FnMut(Side, MatchEvent),
     ) -> Outcome {
         let Order {
             side,
@@ -307,22 +248,22 @@ impl Exchange {
         let Self { books, accounts, .. } = self;
         let book = &mut books[symbol as usize];
 
-        let (price, needs) = match (side, kind) {
+        let required = match (side, kind) {
+            // A market order has no price, so it needs what the shares in the book cost.
             (Side::Buy, Kind::Market) => {
-                let highest = book.worst(side);
-                (highest, book.reach(trader, side, highest, quantity).1)
+                let (_, cost) = book.fillable(trader, side, book.max_price(), quantity);
+                cost
             }
-            (Side::Buy, _) => (price, u64::from(price) * u64::from(quantity)),
-            (Side::Sell, _) => (price, quantity.into()),
+            (Side::Buy, _) => u64::from(price) * u64::from(quantity),
+            (Side::Sell, _) => quantity.into(),
         };
-
-        if needs > accounts.free(trader, symbol, side) {
+        if required > accounts.free(trader, symbol, side) {
             return Outcome::Refused(Refusal::Funds);
         }
 
-        let placed = book.place(trader, order, |met| {
-            accounts.settle(trader, symbol, side, met);
-            on_match(side, met);
+        let placed = book.place(trader, order, |event| {
+            accounts.settle(trader, symbol, side, event);
+            on_match(side, event);
         });
 
         match placed {
@@ -343,7 +284,7 @@ impl Exchange {
         order: OrderId,
         price: u32,
         quantity: u32,
-        mut on_match: impl FnMut(Side, Met),
+        mut on_match: impl FnMut(Side, MatchEvent),
     ) -> Outcome {
         let Self { books, accounts, .. } = self;
         let book = &mut books[symbol as usize];
@@ -353,19 +294,21 @@ impl Exchange {
 
         let side = before.side;
         let left = quantity.saturating_sub(before.whole - before.left);
+
+        // The new order may use what the old one holds. A refusal holds it again.
         accounts.release(trader, symbol, side, before.price, before.left);
 
-        let needs = match side {
+        let required = match side {
             Side::Buy => u64::from(price) * u64::from(left),
             Side::Sell => left.into(),
         };
 
-        let replaced = if needs > accounts.free(trader, symbol, side) {
+        let replaced = if required > accounts.free(trader, symbol, side) {
             Err(Refusal::Funds)
         } else {
-            let settle = |met| {
-                accounts.settle(trader, symbol, side, met);
-                on_match(side, met);
+            let settle = |event| {
+                accounts.settle(trader, symbol, side, event);
+                on_match(side, event);
             };
             book.replace(trader, order, price, quantity, settle)
         };
@@ -399,7 +342,7 @@ impl Exchange {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the exchange supports no more traders.
+    /// [`Invalid`](ErrorKind::Invalid) if the exchange supports no more traders.
     pub fn add_trader(&mut self) -> Result<u32> {
         let trader = self.setup.traders;
         let setup = Setup {
@@ -410,7 +353,7 @@ impl Exchange {
         setup.check()?;
         self.setup = setup;
         self.accounts.add_trader(self.setup.cash, self.setup.shares);
-        self.last.push(first_answer(&self.accounts, trader));
+        self.last.push(initial_response(&self.accounts, trader));
         Ok(trader)
     }
 
@@ -418,7 +361,8 @@ impl Exchange {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a name that is taken or malformed, and if the exchange supports no more symbols.
+    /// [`Invalid`](ErrorKind::Invalid) for a name that is taken or malformed, and if the exchange supports no
+    /// more symbols.
     pub fn add_symbol(&mut self, name: &str) -> Result<u32> {
         let mut setup = self.setup.clone();
         setup.symbols.push(name.to_owned());
@@ -431,17 +375,21 @@ impl Exchange {
 
     /// Writes everything but the setup, with all on which later commands depend.
     pub(super) fn write(&self, out: &mut Vec<u8>) {
-        self.last.iter().for_each(|answer| answer.write(out));
+        for response in &self.last {
+            response.write(out);
+        }
         self.accounts.write(out);
-        self.books.iter().for_each(|book| book.write(out));
+        for book in &self.books {
+            book.write(out);
+        }
     }
 
     /// Reads what [`write`](Self::write) has written, into an exchange with the same setup.
-    pub(super) fn read(&mut self, from: &mut &[u8]) -> Result<(), Unreadable> {
+    pub(super) fn read(&mut self, from: &mut &[u8]) -> Result<(), DecodeError> {
         for (trader, last) in (0..).zip(&mut self.last) {
-            *last = Answer::read(from)?;
+            *last = Response::read(from)?;
             if last.trader != trader {
-                return Err(Unreadable::Wrong);
+                return Err(DecodeError::Malformed);
             }
         }
 
@@ -451,7 +399,7 @@ impl Exchange {
         }
 
         // Later commands rely on what is checked here.
-        self.audit().map_err(|_| Unreadable::Wrong)
+        self.audit().map_err(|_| DecodeError::Malformed)
     }
 
     /// The setup: the initial one, and the traders and symbols that were added.
@@ -472,9 +420,9 @@ impl Exchange {
         &self.accounts
     }
 
-    /// The last answer of a trader.
+    /// The last response of a trader.
     #[must_use]
-    pub fn last(&self, trader: u32) -> Option<&Answer> {
+    pub fn last(&self, trader: u32) -> Option<&Response> {
         self.last.get(trader as usize)
     }
 
@@ -496,7 +444,9 @@ impl Exchange {
         let mut held = Accounts::new(*traders, symbols.len(), 0, 0);
         for (symbol, book) in (0..).zip(&self.books) {
             let orders = book.orders(Side::Buy).chain(book.orders(Side::Sell));
-            orders.for_each(|(_, owner, order)| held.need(owner, symbol, order));
+            for (_, owner, order) in orders {
+                held.add_held(owner, symbol, order);
+            }
 
             if let (Some(bid), Some(ask)) = (book.best(Side::Buy), book.best(Side::Sell))
                 && bid >= ask
@@ -512,9 +462,9 @@ impl Exchange {
     }
 }
 
-/// The last answer of a trader who has sent no command.
-fn first_answer(accounts: &Accounts, trader: u32) -> Answer {
-    Answer {
+/// The last response of a trader who has sent no command.
+fn initial_response(accounts: &Accounts, trader: u32) -> Response {
+    Response {
         trader,
         number: 0,
         outcome: Outcome::Refused(Refusal::Unknown),

@@ -1,3 +1,8 @@
+//! The client side of the bus: sends the commands of many traders to a venue, until each has its response.
+//!
+//! A trader puts its command into a shared table and waits. One task publishes the commands in that table,
+//! and publishes them again while they have no response. Another task passes each response to its trader.
+
 use std::{sync::Arc, time::Duration};
 
 use backends::{Error, ErrorKind, Result};
@@ -10,17 +15,34 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 
-use super::{
-    Action, Answer, Command, Outcome, Refusal,
-    venue::{ANSWERS, ORDERS, VERSION, lossless, topic},
+use crate::{
+    command::{Action, Command, Outcome, Response},
+    order::Refusal,
+    topics::{self, ORDERS, RESPONSES, VERSION},
     wire::Wire,
 };
 
 /// Connects many traders to an exchange.
 ///
 /// It publishes the commands of its traders in batches, and repeats each command until it is answered. The
-/// exchange executes a repeated command once, so each command gets exactly one answer, even over a bus that
-/// loses messages. Dropping the gateway disconnects its traders, which then get `Closed`.
+/// exchange executes a repeated command once, so each command gets exactly one response, even over a bus that
+/// loses messages. Dropping the gateway disconnects its traders, which then get
+/// [`Closed`](ErrorKind::Closed).
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use exchange::{Action, Gateway, Kind, Order, Side};
+///
+/// # async fn example(bus: pubsub::Memory) -> backends::Result<()> {
+/// let gateway = Gateway::open(bus, "market", "gateway-1", Duration::from_millis(500)).await?;
+/// let mut trader = gateway.trader(0)?;
+/// let order = Order { side: Side::Buy, kind: Kind::Limit, price: 100, quantity: 5 };
+/// let response = trader.send(0, Action::Place(order)).await?;
+/// println!("{:?}, and {} ticks are free", response.outcome, response.cash.free);
+/// # Ok(())
+/// # }
+/// ```
 pub struct Gateway {
     pending: Arc<PendingCommands>,
     tasks: [AbortHandle; 2],
@@ -36,11 +58,11 @@ pub struct Trader {
     trader: u32,
     /// The number of the last command; unknown at first.
     last: Option<u64>,
-    /// Receives the answer to the command that was sent.
-    waiting: Option<oneshot::Receiver<Answer>>,
+    /// Receives the response to the command that was sent.
+    waiting: Option<oneshot::Receiver<Response>>,
 }
 
-/// The commands of all traders that have no answer yet.
+/// The commands of all traders that have no response yet.
 #[derive(Debug, Default)]
 struct PendingCommands {
     state: Mutex<State>,
@@ -50,50 +72,55 @@ struct PendingCommands {
 
 #[derive(Debug, Default)]
 struct State {
+    /// An entry for each trader with a handle, with the command that awaits its response.
     by_trader: HashMap<u32, Option<PendingCommand>>,
     /// The traders whose commands are to be sent.
-    next: Vec<u32>,
+    queue: Vec<u32>,
     is_closed: bool,
 }
 
 #[derive(Debug)]
 struct PendingCommand {
     command: Command,
-    sender: oneshot::Sender<Answer>,
+    sender: oneshot::Sender<Response>,
     /// Whether the command is among those to be sent.
-    is_next: bool,
-    /// How many retry intervals have passed without an answer.
+    is_queued: bool,
+    /// How many retry intervals have passed without a response.
     ticks: u32,
 }
 
-/// The most commands in a message.
-const TOGETHER: usize = 2_048;
+/// The maximum number of commands in a message.
+const MAX_BATCH: usize = 2_048;
 
 impl Gateway {
     /// Connects to the exchange named `exchange`. `gateway` is a name that no other gateway of the exchange
-    /// has. A command without an answer is sent again after one to two times `patience`. Needs a Tokio
+    /// has. A command without a response is sent again after one to two times `timeout`. Needs a Tokio
     /// runtime with time enabled.
+    ///
+    /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// The errors of [`Bus::subscribe`], and `Invalid` for names that are not valid tokens of a topic.
+    /// [`Invalid`](ErrorKind::Invalid) for names that are not valid tokens of a topic. Any other kind means
+    /// that
+    /// [`Bus::subscribe`] has failed.
     pub async fn open(
         bus: impl Bus + 'static,
         exchange: &str,
         gateway: &str,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Self> {
-        let of = |kind| Topic::parse(&format!("{}.{gateway}", topic(exchange, kind)?));
-        let orders = of(ORDERS)?;
-        let answers = of(ANSWERS)?;
-        let answers = bus.subscribe(&answers.into(), lossless(&bus)).await?;
+        let orders = topics::topic(exchange, ORDERS, gateway)?;
+        let responses = topics::topic(exchange, RESPONSES, gateway)?;
+        let responses = bus.subscribe(&responses.into(), topics::lossless(&bus)).await?;
+
         let pending = Arc::new(PendingCommands::default());
-        let sending = tokio::spawn(send(Arc::clone(&pending), bus, orders, patience));
-        let hearing = tokio::spawn(dispatch_answers(Arc::clone(&pending), answers));
+        let sending = tokio::spawn(publish_commands(Arc::clone(&pending), bus, orders, timeout));
+        let receiving = tokio::spawn(dispatch_responses(Arc::clone(&pending), responses));
 
         Ok(Self {
             pending,
-            tasks: [sending.abort_handle(), hearing.abort_handle()],
+            tasks: [sending.abort_handle(), receiving.abort_handle()],
         })
     }
 
@@ -101,7 +128,7 @@ impl Gateway {
     ///
     /// # Errors
     ///
-    /// `Conflict` while this gateway has another handle of the trader.
+    /// [`Conflict`](ErrorKind::Conflict) while this gateway has another handle of the trader.
     pub fn trader(&self, trader: u32) -> Result<Trader> {
         let mut state = self.pending.state.lock();
         if state.by_trader.contains_key(&trader) {
@@ -121,44 +148,38 @@ impl Gateway {
 }
 
 impl Trader {
-    /// Sends a command, and waits for its answer.
+    /// Sends a command, and waits for its response.
     ///
     /// # Errors
     ///
-    /// `Closed` if the gateway was dropped or its bus closed: the command may have been executed. An order
-    /// that the exchange refuses is not an error, but an [`Outcome`].
+    /// [`Closed`](ErrorKind::Closed) if the gateway was dropped or its bus closed: the command may have been
+    /// executed. An order that the exchange refuses is not an error, but an [`Outcome`].
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have sent its command. The next call waits for that answer first, and discards it.
-    pub async fn say(&mut self, symbol: u32, action: Action) -> Result<Answer> {
-        // A dropped call may have left an answer to wait for.
-        self.receive_answer().await?;
+    /// A dropped call may have sent its command. The next call waits for that response first, and discards
+    /// it.
+    pub async fn send(&mut self, symbol: u32, action: Action) -> Result<Response> {
+        // A dropped call may have left a response to wait for.
+        self.receive_response().await?;
 
         let last = match self.last {
             Some(last) => last,
-            None => {
-                self.ask(Command {
-                    trader: self.trader,
-                    number: 0,
-                    symbol,
-                    action: Action::Resume,
-                })
-                .await?
-                .number
-            }
+            // The exchange knows the number of this trader's last command.
+            None => self.request(0, symbol, Action::Resume).await?.number,
         };
 
-        self.ask(Command {
-            trader: self.trader,
-            number: last + 1,
-            symbol,
-            action,
-        })
-        .await
+        self.request(last + 1, symbol, action).await
     }
 
-    async fn ask(&mut self, command: Command) -> Result<Answer> {
+    /// Queues one command for the gateway, and waits for its response.
+    async fn request(&mut self, number: u64, symbol: u32, action: Action) -> Result<Response> {
+        let command = Command {
+            trader: self.trader,
+            number,
+            symbol,
+            action,
+        };
         let (sender, waiting) = oneshot::channel();
         {
             let mut state = self.pending.state.lock();
@@ -171,36 +192,36 @@ impl Trader {
                 Some(PendingCommand {
                     command,
                     sender,
-                    is_next: true,
+                    is_queued: true,
                     ticks: 0,
                 }),
             );
 
-            state.next.push(self.trader);
-            if state.next.len() == 1 {
+            state.queue.push(self.trader);
+            if state.queue.len() == 1 {
                 self.pending.wake.notify_one();
             }
         }
 
         self.waiting = Some(waiting);
-        self.receive_answer().await?.ok_or_else(closed)
+        self.receive_response().await?.ok_or_else(closed)
     }
 
-    /// Waits for the pending answer, if there is one.
-    async fn receive_answer(&mut self) -> Result<Option<Answer>> {
+    /// Waits for the pending response, if there is one.
+    async fn receive_response(&mut self) -> Result<Option<Response>> {
         let Some(waiting) = &mut self.waiting else {
             return Ok(None);
         };
 
-        let answer = waiting.await;
+        let response = waiting.await;
         self.waiting = None;
-        let answer = answer.map_err(|_| closed())?;
+        let response = response.map_err(|_| closed())?;
 
         // After a failover, the exchange may know fewer commands than this handle: then ask it for the last
         // number again.
-        let is_known = answer.outcome != Outcome::Refused(Refusal::Number);
-        self.last = is_known.then_some(answer.number);
-        Ok(Some(answer))
+        let is_known = response.outcome != Outcome::Refused(Refusal::Number);
+        self.last = is_known.then_some(response.number);
+        Ok(Some(response))
     }
 }
 
@@ -212,15 +233,16 @@ impl Drop for Trader {
 
 impl PendingCommands {
     /// Encodes the commands that are to be sent; `None` if there are none.
-    fn collect(&self) -> Option<Vec<u8>> {
+    fn next_batch(&self) -> Option<Vec<u8>> {
         let mut state = self.state.lock();
-        let State { by_trader, next, .. } = &mut *state;
+        let State { by_trader, queue, .. } = &mut *state;
 
+        // A trader in the queue may be gone, or have its response by now; then the message stays empty.
         let mut out = vec![VERSION];
-        while out.len() == 1 && !next.is_empty() {
-            for trader in next.drain(..next.len().min(TOGETHER)) {
+        while out.len() == 1 && !queue.is_empty() {
+            for trader in queue.drain(..queue.len().min(MAX_BATCH)) {
                 if let Some(Some(pending)) = by_trader.get_mut(&trader) {
-                    pending.is_next = false;
+                    pending.is_queued = false;
                     pending.command.write(&mut out);
                 }
             }
@@ -232,78 +254,80 @@ impl PendingCommands {
     /// Schedules commands for repetition that have waited for more than `ticks` retry intervals.
     fn repeat(&self, ticks: u32) {
         let mut state = self.state.lock();
-        let State { by_trader, next, .. } = &mut *state;
+        let State { by_trader, queue, .. } = &mut *state;
         for (trader, slot) in by_trader {
             if let Some(pending) = slot {
                 pending.ticks += 1;
-                if pending.ticks > ticks && !pending.is_next {
-                    pending.is_next = true;
-                    next.push(*trader);
+                if pending.ticks > ticks && !pending.is_queued {
+                    pending.is_queued = true;
+                    queue.push(*trader);
                 }
             }
         }
     }
 
-    /// Passes each answer to the trader that waits for it. Repeated answers are dropped.
-    fn answer(&self, answers: Vec<Answer>) {
-        let mut replies = Vec::with_capacity(answers.len());
+    /// Passes each response to the trader that waits for it. Repeated responses are dropped.
+    fn complete(&self, responses: Vec<Response>) {
+        let mut replies = Vec::with_capacity(responses.len());
         {
             let mut state = self.state.lock();
-            for answer in answers {
+            for response in responses {
                 let is_for = |pending: &mut PendingCommand| {
-                    pending.command.action == Action::Resume || pending.command.number == answer.number
+                    pending.command.action == Action::Resume || pending.command.number == response.number
                 };
 
                 let pending = state
                     .by_trader
-                    .get_mut(&answer.trader)
+                    .get_mut(&response.trader)
                     .and_then(|slot| slot.take_if(is_for));
-                replies.extend(pending.map(|pending| (pending.sender, answer)));
+                replies.extend(pending.map(|pending| (pending.sender, response)));
             }
         }
 
         // Send after the lock is released: a trader that wakes up takes the lock for its next command.
-        for (sender, answer) in replies {
-            let _ = sender.send(answer);
+        for (sender, response) in replies {
+            let _ = sender.send(response);
         }
     }
 
-    /// Ends all waits for answers, which can no longer come.
+    /// Ends all waits for responses, which can no longer come.
     fn close(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
-        state.by_trader.values_mut().for_each(|slot| *slot = None);
+        for command in state.by_trader.values_mut() {
+            *command = None;
+        }
     }
 }
 
-async fn send(pending: Arc<PendingCommands>, bus: impl Bus, orders: Topic, patience: Duration) {
-    let mut late = interval(patience.max(Duration::from_millis(1)));
-    late.set_missed_tick_behavior(MissedTickBehavior::Delay);
+/// Publishes new commands at once, and others again when they have had no response for `timeout`.
+async fn publish_commands(pending: Arc<PendingCommands>, bus: impl Bus, orders: Topic, timeout: Duration) {
+    let mut retry = interval(timeout.max(Duration::from_millis(1)));
+    retry.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
     loop {
         tokio::select! {
-            () = pending.wake.notified() => {}
-            _ = late.tick() => pending.repeat(1),
-        }
+                    () = pending.wake.notified() => {}
+                    // The first tick may come right after a command was sent, so only the second one counts.
+        _ = retry.tick() => pending.repeat(1),
+                }
 
-        while let Some(commands) = pending.collect() {
+        while let Some(commands) = pending.next_batch() {
             // If the bus does not take the message, its commands are repeated later.
             let _ = bus.publish(Message::new(&orders, commands)).await;
         }
     }
 }
 
-async fn dispatch_answers(pending: Arc<PendingCommands>, mut answers: Subscription) {
-    while let Some(event) = answers.next().await {
+/// Passes the responses to their traders, until the bus is closed.
+async fn dispatch_responses(pending: Arc<PendingCommands>, mut responses: Subscription) {
+    while let Some(event) = responses.next().await {
         match event {
             Event::Message(message) => {
-                let answers = message
-                    .payload()
-                    .strip_prefix(&[VERSION])
-                    .and_then(Answer::read_all);
-                pending.answer(answers.unwrap_or_default());
+                pending.complete(topics::decode(&message).unwrap_or_default());
             }
             Event::Lagged(_) | Event::Gap(_) => {
+                // Responses may have been lost, so every pending command is sent again at once.
                 pending.repeat(0);
                 pending.wake.notify_one();
             }
@@ -318,14 +342,16 @@ fn closed() -> Error {
     Error::new(
         ErrorKind::Closed,
         "exchange",
-        "say",
+        "send",
         "the connection to the exchange was closed",
     )
 }
 
 impl Drop for Gateway {
     fn drop(&mut self) {
-        self.tasks.iter().for_each(AbortHandle::abort);
+        for task in &self.tasks {
+            task.abort();
+        }
         self.pending.close();
     }
 }

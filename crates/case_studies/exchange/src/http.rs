@@ -1,18 +1,16 @@
-//! The exchange as an HTTP service with accounts, a WebSocket and a live page. Feature `http`.
+//! The exchange as an HTTP service with accounts, a WebSocket and a live page.
 //!
-//! | path | what |
-//! |---|---|
-//! | `/` | the page |
-//! | `/orders` | `POST` places an order; `GET` lists one's own |
-//! | `/orders/ID` | `GET`, `PATCH` and `DELETE` show, change and cancel an order |
-//! | `/account` | one's own cash and shares |
-//! | `/symbols`, `/book/SYMBOL`, `/trades/SYMBOL` | the market |
-//! | `/ws` | a WebSocket with all of that |
-//! | `/state` | the length of the journal and a digest of the state, for operators |
-//! | `/openapi.json` | the description of the API |
+//! The [README](crate) lists its routes, and `/openapi.json` describes them.
 //!
-//! A sequencer executes the orders of all clients one after the other in a thread of its own. It answers them
-//! once their records are on disk, which those that arrive meanwhile share.
+//! # The way of an order
+//!
+//! 1. A handler, or the task of a WebSocket, checks the token and the JSON of the order.
+//! 2. It queues the order for the *sequencer*: one thread that owns the [`Market`], and executes the orders
+//!    of all clients one after the other.
+//! 3. The sequencer refuses the order if trading is paused, or if its trader has too many open orders. Such a
+//!    refusal is not written to the journal, so a replay does not depend on either setting.
+//! 4. It writes all orders that have arrived meanwhile to the journal as one record, and waits for the disk.
+//! 5. Only then do the responses leave, and the traders whose orders were matched are notified.
 //!
 //! ```
 //! # async fn f() -> backends::Result<()> {
@@ -30,90 +28,90 @@
 
 use std::{sync::Arc, time::Duration};
 
-use axum::{
-    Router,
-    extract::FromRequestParts,
-    http::{StatusCode, request::Parts},
-};
+use axum::{Router, http::StatusCode};
 use backends::{Error, Result};
-use service::{Access, Permit, Problem, Role, request::parameter};
+use service::{Access, Problem, Role, openapi::refuse_unknown_parameters};
 use tokio::{sync::watch, time::timeout};
 
-use super::{Market, journal::JournalFile, page::Page};
+use crate::{journal::JournalFile, market::Market, page::Page};
 
 mod api;
+mod context;
 mod journal_writer;
-mod message;
+mod operator;
+mod order_request;
 mod outbox;
+mod publisher;
+mod request;
 mod sequencer;
 mod socket;
+mod view;
+mod worker;
 
+use context::Context;
 use sequencer::Sequencer;
 
 /// The service. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Service(Arc<Inner>);
-
-#[derive(Debug)]
-struct Inner {
-    access: Access,
+pub struct Service {
+    context: Arc<Context>,
     page: Page,
-    sequencer: Sequencer,
-    /// The names of the symbols, which do not change while the service runs.
-    symbols: Arc<[String]>,
-    highest: u32,
-    /// Whether sockets have to end. Each socket has a receiver.
-    closing: watch::Sender<bool>,
 }
 
-/// The name of the trader who does not say one, on a service without tokens.
-const ANYONE: &str = "anyone";
+/// How long [`Service::close`] waits for WebSockets to send their last messages.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Service {
+    /// How many open orders a trader may have, unless [`set_max_open_orders`](Self::set_max_open_orders) is
+    /// called.
+    pub const DEFAULT_MAX_OPEN_ORDERS: usize = 10_000;
+
     /// Starts to execute orders. Without a journal, the market is gone with the process. The owners of the
     /// tokens of `access` are the traders; without tokens, a request may name its trader: `?trader=ann`.
     /// Needs a Tokio runtime with time enabled.
     ///
     /// # Errors
     ///
-    /// `Unavailable` if no thread can be started.
+    /// [`Unavailable`](backends::ErrorKind::Unavailable) if no thread can be started.
     pub fn start(market: Market, journal: Option<JournalFile>, access: Access) -> Result<Self> {
         let setup = market.exchange().setup();
         let symbols = setup.symbols.clone().into();
-        let highest = setup.highest;
-        let page = Page::new();
-        let sequencer = Sequencer::start(market, journal, page.clone())?;
-        let closing = watch::Sender::new(false);
+        let max_price = setup.highest;
 
-        Ok(Self(Arc::new(Inner {
+        let page = Page::new();
+        let sequencer = Sequencer::start(market, journal, page.clone(), Self::DEFAULT_MAX_OPEN_ORDERS)?;
+        let context = Context {
             access,
-            page,
             sequencer,
             symbols,
-            highest,
-            closing,
-        })))
+            max_price,
+            closing: watch::Sender::new(false),
+        };
+        Ok(Self {
+            context: Arc::new(context),
+            page,
+        })
+    }
+
+    /// Sets how many open orders one trader may have, in all books together. At the limit, further limit and
+    /// post-only orders get 422. A trader who has more already keeps them.
+    pub fn set_max_open_orders(&self, max: usize) {
+        self.context.sequencer.set_max_open_orders(max);
     }
 
     /// The router. It needs the addresses of clients: serve it with
     /// `into_make_service_with_connect_info::<SocketAddr>()`.
     pub fn router(&self) -> Router {
-        let access = &self.0.access;
-        let routes = self.0.page.router_with_orders(access).merge(api::routes(&self.0));
+        let access = &self.context.access;
+        let routes = self.page.service_router(access).merge(api::routes(&self.context));
 
-        let not_allowed = async || {
-            Problem::new(
-                StatusCode::METHOD_NOT_ALLOWED,
-                "this method is not allowed for this path",
-            )
-        };
-
-        let not_found = async || Problem::not_found("there is nothing at this path");
-        access
+        let router = access
             .guard(routes, Role::Read, Role::Write)
-            .merge(api::open_routes(&self.0))
+            .merge(operator::routes(&self.context))
+            .merge(api::description_route());
+        refuse_unknown_parameters(router, api::DESCRIPTION)
             .merge(access.login("Stock exchange"))
-            .method_not_allowed_fallback(not_allowed)
+            .method_not_allowed_fallback(method_not_allowed)
             .fallback(not_found)
     }
 
@@ -123,9 +121,10 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// `Closed` after [`close`](Self::close), and after the journal could not be written.
+    /// [`Closed`](backends::ErrorKind::Closed) after [`close`](Self::close), and after the journal could not
+    /// be written.
     pub async fn health(&self) -> Result<()> {
-        self.0.sequencer.read(|_| ()).await
+        self.context.sequencer.read(|_| ()).await
     }
 
     /// Waits until the journal cannot be written, and returns the reason. The service accepts no orders from
@@ -133,69 +132,28 @@ impl Service {
     ///
     /// Cancel safe.
     pub async fn failed(&self) -> Error {
-        self.0.sequencer.failed().await
+        self.context.sequencer.failed().await
     }
 
-    /// Answers the orders that have arrived, closes all WebSockets, and accepts no more orders.
+    /// Executes the orders that have arrived, closes all WebSockets, and accepts no more orders.
     ///
     /// Cancel safe.
     pub async fn close(&self) {
-        const PATIENCE: Duration = Duration::from_secs(1);
-        self.0.sequencer.close().await;
-        self.0.closing.send_replace(true);
+        self.context.sequencer.close().await;
+        self.context.closing.send_replace(true);
+
         // A client that reads nothing cannot be notified.
-        let _ = timeout(PATIENCE, self.0.closing.closed()).await;
+        let _ = timeout(CLOSE_TIMEOUT, self.context.closing.closed()).await;
     }
 }
 
-impl Inner {
-    fn symbol(&self, name: &str) -> Option<u32> {
-        (0..)
-            .zip(&*self.symbols)
-            .find(|(_, symbol)| *symbol == name)
-            .map(|(at, _)| at)
-    }
-
-    /// The same for a symbol in the URL of a request: 404 if there is none.
-    fn known_symbol(&self, name: &str) -> Result<u32, Problem> {
-        self.symbol(name)
-            .ok_or_else(|| Problem::not_found(format!("there is no symbol {name:?}")))
-    }
-
-    /// The name of a symbol.
-    fn name(&self, symbol: u32) -> &str {
-        self.symbols.get(symbol as usize).map_or("", String::as_str)
-    }
+async fn method_not_allowed() -> Problem {
+    Problem::new(
+        StatusCode::METHOD_NOT_ALLOWED,
+        "this method is not allowed for this path",
+    )
 }
 
-/// Extracts the name of the trader who sends a request. The route has to be [guarded](Access::guard).
-struct Trader(Arc<str>);
-
-impl FromRequestParts<Arc<Inner>> for Trader {
-    type Rejection = Problem;
-
-    async fn from_request_parts(parts: &mut Parts, service: &Arc<Inner>) -> Result<Self, Problem> {
-        let named = parameter(&parts.uri, "trader");
-        if service.access.is_open() {
-            let name = named.as_deref().unwrap_or(ANYONE);
-            let is_name = (1..=64).contains(&name.len()) && !name.contains(char::is_control);
-            let problem = || Problem::bad_request("the name of a trader has 1 to 64 bytes");
-
-            return if is_name {
-                Ok(Self(name.into()))
-            } else {
-                Err(problem())
-            };
-        }
-
-        match parts.extensions.get::<Permit>() {
-            Some(Permit { owner, .. }) if named.is_none_or(|name| *name == **owner) => {
-                Ok(Self(Arc::clone(owner)))
-            }
-            _ => Err(Problem::new(
-                StatusCode::FORBIDDEN,
-                "the token belongs to another trader",
-            )),
-        }
-    }
+async fn not_found() -> Problem {
+    Problem::not_found("there is nothing at this path")
 }

@@ -1,33 +1,55 @@
+//! The engine as users know it: traders have names, orders have ids of their choice, and the past is kept.
+//!
+//! The [`Exchange`] inside knows only numbers. A market translates, and follows each order through its
+//! trades. Every method that changes it appends entries to a `journal` buffer; replaying them gives the same
+//! market.
+
 use std::{collections::VecDeque, fmt, sync::Arc};
 
 use backends::{Error, ErrorKind, Result};
 use hashbrown::HashMap;
 
-use super::{
-    Quote,
-    book::Met,
-    engine::{Action, Command, Exchange, Outcome, Reply, Setup, Trade},
-    journal::{Entry, Event},
-    order::{Order, OrderId, Refusal, Side},
+use crate::{
+    book::MatchEvent,
+    command::{Action, Command, Outcome, Reply, Trade},
+    engine::{Exchange, Setup},
+    journal::{
+        entry::{Entry, Event},
+        frame::corrupt,
+    },
+    order::{Order, Refusal, Side},
+    quote::Quote,
 };
 
+mod client_order;
 mod client_orders;
 mod state;
 
-pub(super) use client_orders::Change;
+pub use client_order::{CancelReason, ClientOrder, Status};
+pub(crate) use client_orders::Change;
 use client_orders::ClientOrders;
-pub use client_orders::{ClientOrder, Status};
 
 /// An exchange as its users know it: traders have names, and orders have ids that their traders chose.
 ///
 /// It is a pure function of its setup and its journal, like the [`Exchange`] in it.
+///
+/// ```
+/// use exchange::{Market, Setup};
+///
+/// let setup = Setup { traders: 1, symbols: vec!["ACME".into()], highest: 1_000, cash: 10_000, shares: 100 };
+/// let market = Market::new(setup)?; // or from a journal
+/// let acme = market.symbol("ACME").unwrap();
+/// assert_eq!(market.trades(acme).len(), 0);
+/// assert_eq!(market.trader("ann"), None); // until her first order
+/// # Ok::<(), backends::Error>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct Market {
     exchange: Exchange,
     /// By number. An exchange may have further traders, without names.
     names: Vec<Arc<str>>,
     numbers: HashMap<Arc<str>, u32>,
-    symbols: Vec<Symbol>,
+    symbols: Vec<SymbolHistory>,
     /// In milliseconds since 1970.
     time: u64,
     orders: ClientOrders,
@@ -61,37 +83,33 @@ pub enum Rejection {
     Finished,
 }
 
+/// The trades of one symbol.
 #[derive(Clone, Debug, Default)]
-struct Symbol {
+struct SymbolHistory {
     trades: VecDeque<PastTrade>,
     /// The number of all trades.
     count: u64,
     volume: u64,
 }
 
-/// The trades of a symbol that are kept.
-const TRADES: usize = 1_000;
+/// How many trades of a symbol are kept.
+const MAX_TRADES: usize = 1_000;
 
 impl Market {
     /// Opens a market with empty books.
     ///
     /// # Errors
     ///
-    /// The errors of [`Exchange::new`].
+    /// [`Invalid`](ErrorKind::Invalid), with the reason, if the setup is not valid.
     pub fn new(setup: Setup) -> Result<Self> {
-        let symbols = vec![Symbol::default(); setup.symbols.len()];
-        let exchange = Exchange::new(setup)?;
-        let names = Vec::new();
-        let numbers = HashMap::new();
-        let orders = ClientOrders::default();
-
+        let symbols = vec![SymbolHistory::default(); setup.symbols.len()];
         Ok(Self {
-            exchange,
-            names,
-            numbers,
+            exchange: Exchange::new(setup)?,
+            names: Vec::new(),
+            numbers: HashMap::new(),
             symbols,
             time: 0,
-            orders,
+            orders: ClientOrders::default(),
         })
     }
 
@@ -119,13 +137,23 @@ impl Market {
         self.names.len()
     }
 
+    /// The names of the traders, by their numbers.
+    pub(super) fn names(&self) -> &[Arc<str>] {
+        &self.names
+    }
+
+    /// How many orders of a trader rest in the books.
+    pub(super) fn open_orders(&self, trader: u32) -> usize {
+        self.orders.open_count(trader)
+    }
+
     /// The index of the symbol with this name.
     #[must_use]
     pub fn symbol(&self, name: &str) -> Option<u32> {
         (0..)
             .zip(&self.exchange.setup().symbols)
             .find(|(_, symbol)| *symbol == name)
-            .map(|(at, _)| at)
+            .map(|(index, _)| index)
     }
 
     /// An order of a trader, unless it was finished before the last 10,000 ones.
@@ -152,7 +180,7 @@ impl Market {
     #[must_use]
     pub fn quote(&self, symbol: u32) -> Option<Quote> {
         let book = self.exchange.book(symbol)?;
-        let Symbol { trades, volume, .. } = &self.symbols[symbol as usize];
+        let SymbolHistory { trades, volume, .. } = &self.symbols[symbol as usize];
         let last = trades.back().map_or(0, |trade| trade.price);
 
         let mut quote = Quote {
@@ -162,7 +190,7 @@ impl Market {
             ..Quote::default()
         };
 
-        quote.look(book);
+        quote.set_best_prices(book);
         Some(quote)
     }
 
@@ -179,7 +207,7 @@ impl Market {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the exchange supports no more traders.
+    /// [`Invalid`](ErrorKind::Invalid) if the exchange supports no more traders.
     pub(super) fn admit(&mut self, name: &str, journal: &mut Vec<u8>) -> Result<u32> {
         if let Some(trader) = self.trader(name) {
             return Ok(trader);
@@ -212,10 +240,10 @@ impl Market {
     ///
     /// # Errors
     ///
-    /// The errors of [`Exchange::add_symbol`].
-    pub(super) fn list(&mut self, name: &str, journal: &mut Vec<u8>) -> Result<()> {
+    /// [`Invalid`](ErrorKind::Invalid) for a name that is taken or malformed.
+    pub(super) fn add_symbol(&mut self, name: &str, journal: &mut Vec<u8>) -> Result<()> {
         self.exchange.add_symbol(name)?;
-        self.symbols.push(Symbol::default());
+        self.symbols.push(SymbolHistory::default());
         Entry::Symbol(name).write(journal);
         Ok(())
     }
@@ -235,18 +263,19 @@ impl Market {
         journal: &mut Vec<u8>,
     ) -> Result<(&ClientOrder, bool), Rejection> {
         let number = self.next_number(trader);
-        let own;
+        let generated;
 
         let id = match id {
             Some(id) => id,
             None => {
-                own = format!("~{number}");
-                &own
+                // No id of a client begins with a tilde.
+                generated = format!("~{number}");
+                &generated
             }
         };
 
         let is_new = match self.order(trader, id) {
-            Some(known) if (known.symbol, known.first) != (symbol, order) => return Err(Rejection::Taken),
+            Some(known) if (known.symbol, known.original) != (symbol, order) => return Err(Rejection::Taken),
             Some(_) => false,
             None => {
                 let command = Command {
@@ -315,25 +344,25 @@ impl Market {
         }
     }
 
-    /// The orders that have changed since the last call, in their order.
-    pub(super) fn take_changes(&mut self) -> std::vec::Drain<'_, Change> {
-        self.orders.changes.drain(..)
+    /// Appends the orders that have changed since the last call to `changes`, in their order.
+    pub(super) fn take_changes(&mut self, changes: &mut Vec<Change>) {
+        changes.append(&mut self.orders.changes);
     }
 
     /// Repeats an entry of a journal.
     ///
     /// # Errors
     ///
-    /// `Corrupt` if it has another effect than at first.
+    /// [`Corrupt`](ErrorKind::Corrupt) if it has another effect than at first.
     pub(super) fn replay(&mut self, entry: Entry<'_>, on_event: &mut impl FnMut(Event)) -> Result<()> {
-        let missing = || super::journal::corrupt("a command is missing in the journal");
+        let missing = || corrupt("a command is missing in the journal");
         let (id, command) = match entry {
             Entry::Time(time) => {
                 self.time = time;
                 return Ok(());
             }
             Entry::Trader(name) => return self.admit(name, &mut Vec::new()).map(|_| ()),
-            Entry::Symbol(name) => return self.list(name, &mut Vec::new()),
+            Entry::Symbol(name) => return self.add_symbol(name, &mut Vec::new()),
             Entry::Order(id, command) => (Some(id), command),
             Entry::Command(command) => (None, command),
         };
@@ -356,6 +385,7 @@ impl Market {
         self.exchange.last(trader).map_or(0, |last| last.number) + 1
     }
 
+    /// Executes the replacement or cancellation of an order.
     fn change(
         &mut self,
         trader: u32,
@@ -374,8 +404,8 @@ impl Market {
         let reply = self.execute(None, &command, &mut |_| {});
         Entry::Command(command).write(journal);
 
-        if let Reply::New(answer) = reply
-            && let Outcome::Refused(refusal) = answer.outcome
+        if let Reply::New(response) = reply
+            && let Outcome::Refused(refusal) = response.outcome
         {
             return Err(Rejection::Refused(refusal));
         }
@@ -383,118 +413,61 @@ impl Market {
         self.order(trader, id).ok_or(Rejection::Unknown)
     }
 
-    /// Executes a command, and updates the orders that it has met.
+    /// Executes a command, and updates the orders that it has matched.
     fn execute(&mut self, id: Option<&str>, command: &Command, on_event: &mut impl FnMut(Event)) -> Reply {
-        let Self {
-            exchange,
-            symbols,
-            time,
-            orders,
-            ..
-        } = self;
-
-        let Command {
-            trader,
-            number,
-            symbol,
-            action,
-        } = *command;
-
-        let time = *time;
-        let reply = exchange.execute(command, |side, met| {
-            if let (
-                Met::Trade {
-                    order,
-                    price,
-                    quantity,
-                    ..
-                },
-                Some(symbols),
-            ) = (met, symbols.get_mut(symbol as usize))
+        let symbol = command.symbol;
+        let reply = self.exchange.execute(command, |side, event| {
+            if let MatchEvent::Trade {
+                order,
+                price,
+                quantity,
+                ..
+            } = event
             {
-                symbols.add(PastTrade {
-                    number: symbols.count + 1,
-                    time,
-                    side,
-                    price,
-                    quantity,
-                });
-
-                on_event(Event::Trade(Trade {
+                let trade = Trade {
                     symbol,
                     side,
                     order,
                     price,
                     quantity,
-                }));
+                };
+                self.symbols[symbol as usize].add(trade, self.time);
+                on_event(Event::Trade(trade));
             }
 
-            orders.met(symbol, met);
+            self.orders.on_match(symbol, event);
         });
 
-        let Reply::New(answer) = reply else { return reply };
-        on_event(Event::Answer(answer));
+        let Reply::New(response) = reply else { return reply };
+        on_event(Event::Answer(response));
 
-        match (id, action) {
+        match (id, command.action) {
             (Some(id), Action::Place(order)) => {
-                let id = id.into();
-                let status = Status::Open;
-                let first = order;
-                let filled = 0;
-                let value = 0;
-                let resting = None;
-
-                let order = ClientOrder {
-                    id,
-                    number,
-                    symbol,
-                    order,
-                    filled,
-                    value,
-                    status,
-                    time,
-                    first,
-                    resting,
-                };
-
-                orders.placed(trader, order, answer.outcome);
+                let order = ClientOrder::new(id, command, order, self.time, response.outcome);
+                self.orders.insert(command.trader, order);
             }
-            _ => orders.answered(symbol, action, answer.outcome),
+            (_, action) => self.orders.on_outcome(symbol, action, response.outcome),
         }
 
         reply
     }
 }
 
-impl Symbol {
-    fn add(&mut self, trade: PastTrade) {
+impl SymbolHistory {
+    fn add(&mut self, trade: Trade, time: u64) {
         self.count += 1;
         self.volume += u64::from(trade.quantity);
-        if self.trades.len() == TRADES {
+
+        if self.trades.len() == MAX_TRADES {
             self.trades.pop_front();
         }
-        self.trades.push_back(trade);
-    }
-}
-
-impl PastTrade {
-    /// The trade as the page shows it. The resting order is not known any more.
-    #[cfg(feature = "http")]
-    pub(super) const fn of(&self, symbol: u32) -> Trade {
-        let Self {
-            side,
-            price,
-            quantity,
-            ..
-        } = *self;
-
-        Trade {
-            symbol,
-            side,
-            order: OrderId(0),
-            price,
-            quantity,
-        }
+        self.trades.push_back(PastTrade {
+            number: self.count,
+            time,
+            side: trade.side,
+            price: trade.price,
+            quantity: trade.quantity,
+        });
     }
 }
 

@@ -1,4 +1,7 @@
-//! Orders, and what becomes of them. Prices are in whole ticks from 1, quantities in whole shares.
+//! Orders, and what becomes of them.
+//!
+//! Prices are whole *ticks*, from 1; quantities are whole shares. An order *rests* while it waits in the book
+//! for a counterpart.
 
 use std::fmt;
 
@@ -62,8 +65,10 @@ pub struct Resting {
     /// The price.
     pub price: u32,
     /// The number of shares that have not traded yet.
+    #[doc(alias = "remaining")]
     pub left: u32,
     /// The whole quantity, including what has already traded.
+    #[doc(alias = "quantity")]
     pub whole: u32,
 }
 
@@ -84,6 +89,7 @@ pub enum Refusal {
     /// A [`Kind::PostOnly`] order would have traded at once.
     WouldTrade,
     /// A [`Kind::FillOrKill`] order would not have been filled completely.
+    #[doc(alias = "NotFillable")]
     NotWhole,
     /// The trader has no such order in the book: it was filled or cancelled, or belongs to another trader.
     Unknown,

@@ -1,4 +1,4 @@
-//! A web page with live books, trades and prices. Feature `http`.
+//! A web page with live books, trades and prices.
 //!
 //! | path | what |
 //! |---|---|
@@ -9,20 +9,26 @@ use std::{collections::VecDeque, sync::Arc};
 
 use axum::{
     Router,
-    http::header,
-    response::{Html, IntoResponse},
-    routing::get,
+    http::HeaderMap,
+    response::{Html, Response},
+    routing::{MethodRouter, get},
 };
 use parking_lot::Mutex;
 use serde::Serialize;
 use service::{
-    Access,
-    page::{FOLLOW, LOGOUT, Live, document, document_at},
+    Access, Role,
+    page::{FOLLOW, LOGOUT, Live, document},
+    response::html,
 };
 
-use super::{Exchange, Quote, Side, Trade};
+use crate::{command::Trade, engine::Exchange, order::Side, quote::Quote};
 
 /// The content of the page. Clones share it.
+///
+/// ```
+/// let page = exchange::page::Page::new();
+/// let router = page.router(); // for axum::serve; then call `page.show(..)` ten times a second
+/// ```
 #[derive(Clone)]
 pub struct Page(Arc<Inner>);
 
@@ -35,24 +41,27 @@ struct Inner {
 #[derive(Default)]
 struct History {
     prices: VecDeque<u32>,
-    trades: VecDeque<(u32, u32, bool)>,
+    trades: VecDeque<TradeRow>,
 }
 
 /// A figure above the books: its label, and its value with the unit.
 pub type Figure = (&'static str, String);
 
-/// A symbol as the browser gets it: prices in ticks, and trades as price, quantity and whether the incoming
-/// order was buying.
-#[derive(Serialize)]
+/// A trade as the browser gets it: the price, the quantity, and whether the incoming order was buying.
+type TradeRow = (u32, u32, bool);
+
+/// A symbol as the browser gets it. Prices are in ticks; `bids` and `asks` have a price and its quantity.
+#[derive(Clone, Serialize)]
 struct Symbol<'a> {
     name: &'a str,
     volume: u64,
     bids: Vec<(u32, u64)>,
     asks: Vec<(u32, u64)>,
     prices: Vec<u32>,
-    trades: Vec<(u32, u32, bool)>,
+    trades: Vec<TradeRow>,
 }
 
+/// An event of the stream. In a change, the symbols have only their new prices and trades.
 #[derive(Serialize)]
 struct Snapshot<'a> {
     symbols: Vec<Symbol<'a>>,
@@ -60,8 +69,10 @@ struct Snapshot<'a> {
 }
 
 /// The number of prices in a chart: one minute at ten updates a second.
-const LINE: usize = 600;
-const TRADES: usize = 16;
+const CHART_LEN: usize = 600;
+/// The number of trades that are kept for a symbol.
+const MAX_TRADES: usize = 16;
+/// The number of prices on each side of a book.
 const DEPTH: usize = 10;
 
 impl Page {
@@ -88,97 +99,112 @@ impl Page {
         figures: &[Figure],
     ) -> serde_json::Result<()> {
         let names = &exchange.setup().symbols;
-        let mut history = self.0.symbols.lock();
-        history.resize_with(names.len(), History::default);
+        let mut histories = self.0.symbols.lock();
+        histories.resize_with(names.len(), History::default);
 
-        let mut all = Vec::new();
-        let mut new = Vec::new();
+        let mut state = Snapshot {
+            symbols: Vec::new(),
+            figures,
+        };
+        let mut change = Snapshot {
+            symbols: Vec::new(),
+            figures,
+        };
         for quote in quotes {
-            let (Some(history), Some(book)) = (
-                history.get_mut(quote.symbol as usize),
-                exchange.book(quote.symbol),
-            ) else {
+            let Some(book) = exchange.book(quote.symbol) else {
                 continue;
             };
 
-            let own = trades
-                .iter()
-                .rev()
-                .filter(|trade| trade.symbol == quote.symbol)
-                .take(TRADES);
-
-            let mut own: Vec<_> = own
-                .map(|trade| (trade.price, trade.quantity, trade.side == Side::Buy))
-                .collect();
-            own.reverse();
-
             // A chart begins with the first trade.
             let price = Some(quote.last).filter(|last| *last > 0);
-            keep(&mut history.prices, price, LINE);
-            keep(&mut history.trades, own.iter().copied(), TRADES);
-
-            let symbol = |prices, trades| Symbol {
+            let changed = Symbol {
                 name: &names[quote.symbol as usize],
                 volume: quote.volume,
                 bids: book.depth(Side::Buy).take(DEPTH).collect(),
                 asks: book.depth(Side::Sell).take(DEPTH).collect(),
-                prices,
-                trades,
+                prices: price.into_iter().collect(),
+                trades: last_trades(trades, quote.symbol),
             };
 
-            all.push(symbol(
-                history.prices.iter().copied().collect(),
-                history.trades.iter().copied().collect(),
-            ));
-            new.push(symbol(price.into_iter().collect(), own));
+            let history = &mut histories[quote.symbol as usize];
+            push_bounded(&mut history.prices, &changed.prices, CHART_LEN);
+            push_bounded(&mut history.trades, &changed.trades, MAX_TRADES);
+
+            state.symbols.push(Symbol {
+                prices: history.prices.iter().copied().collect(),
+                trades: history.trades.iter().copied().collect(),
+                ..changed.clone()
+            });
+            change.symbols.push(changed);
         }
 
-        self.0.live.advance(
-            &Snapshot {
-                symbols: all,
-                figures,
-            },
-            &Snapshot {
-                symbols: new,
-                figures,
-            },
-        )
+        self.0.live.advance(&state, &change)
     }
 
     /// The router that serves the paths of the page.
     pub fn router(&self) -> Router {
-        let html = document(TITLE, &format!("{BODY}<script>\n{FOLLOW}{SCRIPT}</script>"));
-        self.serve(Html(html))
+        let header = HEADER.replace("{{user}}", "");
+        let body = format!("{header}{MARKET}<script>\n{FOLLOW}{MARKET_SCRIPT}</script>");
+        self.routes(get(Html(document(TITLE, &body))))
     }
 
-    /// The same with the orders of the trader who looks at it, for the service in [`http`](super::http).
-    pub(super) fn router_with_orders(&self, access: &Access) -> Router {
-        let orders = ORDERS.replace("{{trader}}", if access.is_open() { NAME } else { LOGOUT });
-        let body = format!("{BODY}{orders}<script>\n{FOLLOW}{SCRIPT}{ORDERS_SCRIPT}</script>");
-
-        // No other site may show it in a frame, where a click on that site could send an order.
-        const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'; \
-                              img-src data:; form-action 'self'; base-uri 'self'; frame-ancestors 'none'";
-
-        let headers = [
-            (header::CONTENT_SECURITY_POLICY, POLICY),
-            (header::REFERRER_POLICY, "same-origin"),
-        ];
-        self.serve((headers, Html(document_at(access.public_url(), TITLE, &body))))
+    /// The router for the service in [`http`](crate::http), whose page also has the forms of its viewer.
+    pub(super) fn service_router(&self, access: &Access) -> Router {
+        let access = access.clone();
+        self.routes(get(move |headers: HeaderMap| async move {
+            service_page(&access, &headers)
+        }))
     }
 
-    fn serve(&self, page: impl IntoResponse + Clone + Send + Sync + 'static) -> Router {
+    fn routes(&self, page: MethodRouter) -> Router {
         let live = self.0.live.clone();
         Router::new()
-            .route("/", get(move || async { page }))
+            .route("/", page)
             .route("/events", get(move || async move { live.events() }))
     }
 }
 
-/// Appends to the queue, and keeps its newest `most` entries.
-fn keep<T>(newest: &mut VecDeque<T>, more: impl IntoIterator<Item = T>, most: usize) {
-    newest.extend(more);
-    newest.drain(..newest.len().saturating_sub(most));
+/// The page with the parts that the roles of its viewer allow.
+fn service_page(access: &Access, headers: &HeaderMap) -> Response {
+    let mut body = HEADER.replace("{{user}}", if access.is_open() { NAME_FORM } else { LOGOUT });
+    let mut script = format!("{FOLLOW}{MARKET_SCRIPT}");
+
+    // The order form comes first, so that a phone shows it without scrolling.
+    if access.may(headers, Role::Write) {
+        body += ORDERS;
+        script += ORDERS_SCRIPT;
+    }
+    body += MARKET;
+    if access.may(headers, Role::Operate) {
+        body += OPERATOR;
+        script += OPERATOR_SCRIPT;
+    }
+
+    html(
+        access.public_url(),
+        POLICY,
+        TITLE,
+        &format!("{body}<script>\n{script}</script>"),
+    )
+}
+
+/// The last trades of one symbol, the oldest first.
+fn last_trades(trades: &[Trade], symbol: u32) -> Vec<TradeRow> {
+    let mut rows: Vec<_> = trades
+        .iter()
+        .rev()
+        .filter(|trade| trade.symbol == symbol)
+        .take(MAX_TRADES)
+        .map(|trade| (trade.price, trade.quantity, trade.side == Side::Buy))
+        .collect();
+    rows.reverse();
+    rows
+}
+
+/// Appends to a queue, and keeps its newest `max_len` entries.
+fn push_bounded<T: Copy>(queue: &mut VecDeque<T>, new: &[T], max_len: usize) {
+    queue.extend(new);
+    queue.drain(..queue.len().saturating_sub(max_len));
 }
 
 impl Default for Page {
@@ -190,9 +216,19 @@ impl Default for Page {
 backends::impl_debug!(Page { live: 0.live });
 
 const TITLE: &str = "Stock exchange";
-const BODY: &str = include_str!("page/body.html");
-const SCRIPT: &str = include_str!("page/script.js");
+const HEADER: &str = include_str!("page/header.html");
+const MARKET: &str = include_str!("page/market.html");
+const MARKET_SCRIPT: &str = include_str!("page/market.js");
 const ORDERS: &str = include_str!("page/orders.html");
-const NAME: &str = "<form><input name=\"trader\" maxlength=\"64\" required placeholder=\"Your name\" aria-label=\"Your name\">\
-                    <button class=\"quiet\">Trade</button></form>";
 const ORDERS_SCRIPT: &str = include_str!("page/orders.js");
+const OPERATOR: &str = include_str!("page/operator.html");
+const OPERATOR_SCRIPT: &str = include_str!("page/operator.js");
+
+/// Where a trader says who they are, on a service without tokens.
+const NAME_FORM: &str = "<form><input name=\"trader\" maxlength=\"64\" required placeholder=\"Your name\" \
+                         aria-label=\"Your name\"><button class=\"quiet\">Trade</button></form>";
+
+/// No other site may show the page in a frame, where a click on that site could send an order.
+const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
+                      connect-src 'self'; img-src data:; form-action 'self'; base-uri 'self'; \
+                      frame-ancestors 'none'";

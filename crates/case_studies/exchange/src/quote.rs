@@ -1,11 +1,14 @@
+//! Market data on the bus: the best prices of a symbol, and a subscription to them.
+
 use backends::{Error, Result};
 use bytes::Bytes;
-use pubsub::{Bus, Event, Options, Overflow, Pattern, Subscription};
+use pubsub::{Bus, Event, Options, Overflow, Subscription};
 
-use super::{
-    Book, Side,
-    venue::{PRICES, VERSION, topic},
-    wire::{Unreadable, Wire},
+use crate::{
+    book::Book,
+    order::Side,
+    topics::{self, PRICES, VERSION},
+    wire::{DecodeError, Wire},
 };
 
 /// The prices of a symbol at one moment; 0 where there is none.
@@ -24,6 +27,16 @@ pub struct Quote {
 }
 
 /// The newest prices of all symbols. A slow reader skips prices, and never gets outdated ones.
+///
+/// ```
+/// # async fn example(bus: pubsub::Memory) -> backends::Result<()> {
+/// let mut prices = exchange::Prices::follow(&bus, "market").await?;
+/// while let Some(quote) = prices.next().await {
+///     println!("symbol {}: {} bid, {} asked", quote.symbol, quote.bid, quote.ask);
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct Prices {
     quotes: Subscription,
@@ -31,8 +44,8 @@ pub struct Prices {
 }
 
 impl Quote {
-    /// Takes the best prices of the book.
-    pub(super) fn look(&mut self, book: &Book) {
+    /// Copies the best bid and ask from the book.
+    pub(super) fn set_best_prices(&mut self, book: &Book) {
         self.bid = book.best(Side::Buy).unwrap_or(0);
         self.ask = book.best(Side::Sell).unwrap_or(0);
     }
@@ -46,24 +59,18 @@ impl Quote {
 
 impl Wire for Quote {
     fn write(&self, out: &mut Vec<u8>) {
-        [self.symbol, self.bid, self.ask, self.last]
-            .iter()
-            .for_each(|number| number.write(out));
+        for number in [self.symbol, self.bid, self.ask, self.last] {
+            number.write(out);
+        }
         self.volume.write(out);
     }
 
-    fn read(from: &mut &[u8]) -> Result<Self, Unreadable> {
-        let mut number = || u32::read(from);
-        let symbol = number()?;
-        let bid = number()?;
-        let ask = number()?;
-        let last = number()?;
-
+    fn read(from: &mut &[u8]) -> Result<Self, DecodeError> {
         Ok(Self {
-            symbol,
-            bid,
-            ask,
-            last,
+            symbol: u32::read(from)?,
+            bid: u32::read(from)?,
+            ask: u32::read(from)?,
+            last: u32::read(from)?,
             volume: u64::read(from)?,
         })
     }
@@ -72,11 +79,15 @@ impl Wire for Quote {
 impl Prices {
     /// Follows the prices of the exchange with this name.
     ///
+    /// Cancel safe.
+    ///
     /// # Errors
     ///
-    /// The errors of [`Bus::subscribe`], and `Invalid` for a name that no exchange can have.
+    /// [`Invalid`](backends::ErrorKind::Invalid) for a name that no exchange can have. Any other kind means
+    /// that
+    /// [`Bus::subscribe`] has failed.
     pub async fn follow(bus: &impl Bus, exchange: &str) -> Result<Self, Error> {
-        let pattern = Pattern::parse(&format!("{}.*", topic(exchange, PRICES)?))?;
+        let pattern = topics::pattern(exchange, PRICES)?;
         let quotes = bus
             .subscribe(&pattern, Options::new().overflow(Overflow::Conflate))
             .await?;
@@ -88,12 +99,7 @@ impl Prices {
         loop {
             match self.quotes.next().await? {
                 Event::Message(message) => {
-                    let quote = message
-                        .payload()
-                        .strip_prefix(&[VERSION])
-                        .and_then(Quote::read_all);
-
-                    if let Some([quote]) = quote.as_deref() {
+                    if let Some([quote]) = topics::decode::<Quote>(&message).as_deref() {
                         return Some(*quote);
                     }
                 }

@@ -1,29 +1,49 @@
+//! The server side of the bus: receives the commands of gateways, executes them, and publishes responses,
+//! trades and prices.
+
 use std::collections::BTreeMap;
 
-use backends::{Error, ErrorKind, Result};
-use pubsub::{Bus, Event, Message, Options, Overflow, Pattern, Subscription, Topic};
+use backends::Result;
+use pubsub::{Bus, Event, Message, Subscription, Topic};
 
-use super::{
-    Action, Command, Exchange, Quote, Reply, Trade,
-    journal::{self, Event as Happened},
+use crate::{
+    command::{Action, Command, Reply},
+    engine::Exchange,
+    journal,
+    quote::Quote,
+    topics::{self, ORDERS, PRICES, RESPONSES, TRADES, VERSION},
     wire::Wire,
 };
 
-/// The engine on a bus: it receives and answers the commands of [`Gateway`](super::Gateway)s.
+/// The engine on a bus: it executes the commands of [`Gateway`](super::Gateway)s.
 ///
 /// The owner calls each step, and so decides what happens in between: write the journal after
-/// [`receive`](Self::receive) and before [`tell`](Self::tell).
+/// [`receive`](Self::receive) and before [`publish`](Self::publish).
 ///
 /// | topic | what |
 /// |---|---|
 /// | `NAME-orders.GATEWAY` | the commands of the traders of a gateway |
-/// | `NAME-answers.GATEWAY` | the answers |
+/// | `NAME-answers.GATEWAY` | the responses |
 /// | `NAME-trades.SYMBOL` | every trade |
 /// | `NAME-prices.SYMBOL` | the newest prices |
 ///
-/// Messages may be lost: gateways repeat unanswered commands, and the venue answers a repeated command again
+/// Messages may be lost: gateways repeat unanswered commands, and the venue responds to a repeated command again
 /// without executing it twice. A trader that misses a trade sees its effect in the balances of the next
-/// answer.
+/// response.
+///
+/// ```
+/// use exchange::{Exchange, Venue};
+///
+/// async fn serve(bus: pubsub::Memory, exchange: Exchange, journal: &mut Vec<u8>) -> backends::Result<()> {
+///     let mut venue = Venue::open(bus, "market", exchange).await?;
+///     while let Some(batch) = venue.receive().await {
+///         journal.extend_from_slice(&batch.journal); // durable before anyone learns the results
+///         venue.publish(batch).await?;
+///         venue.publish_quotes(false).await?;
+///     }
+///     Ok(())
+/// }
+/// ```
 #[derive(Debug)]
 pub struct Venue<B> {
     bus: B,
@@ -34,6 +54,7 @@ pub struct Venue<B> {
     feeds: Vec<MarketData>,
 }
 
+/// The topics and the newest prices of one symbol.
 #[derive(Debug)]
 struct MarketData {
     trades: Topic,
@@ -48,75 +69,43 @@ struct MarketData {
 pub struct Batch {
     /// The executed commands, for the journal.
     pub journal: Vec<u8>,
-    /// The trades and answers, in order.
-    pub events: Vec<Happened>,
+    /// The trades and responses, in order.
+    pub events: Vec<journal::Event>,
     /// The number of commands that were repetitions.
     pub repeated: u64,
-    /// By the topic of the gateway.
-    answers: BTreeMap<Topic, Vec<u8>>,
+    /// The encoded responses, by the topic of their gateway.
+    responses: BTreeMap<Topic, Vec<u8>>,
 }
 
-pub(super) const ORDERS: &str = "orders";
-pub(super) const ANSWERS: &str = "answers";
-const TRADES: &str = "trades";
-pub(super) const PRICES: &str = "prices";
-/// The first byte of every message.
-pub(super) const VERSION: u8 = 1;
-/// The most messages in a batch.
-const TOGETHER: usize = 64;
-
-/// `NAME-KIND`. It is one token, since brokers keep topics together that share their first token.
-pub(super) fn topic(exchange: &str, kind: &str) -> Result<Topic> {
-    match Topic::parse(&format!("{exchange}-{kind}")) {
-        Ok(topic) if !exchange.contains('.') => Ok(topic),
-        Ok(_) => Err(Error::new(
-            ErrorKind::Invalid,
-            "pubsub",
-            "parse",
-            "the name of an exchange cannot contain a dot",
-        )),
-        Err(error) => Err(error),
-    }
-}
-
-/// On a bus with back pressure, publishers wait, so no command has to be repeated.
-pub(super) fn lossless(bus: &impl Bus) -> Options {
-    let can_wait = bus.capability().back_pressure;
-    Options::new().overflow(if can_wait {
-        Overflow::Block
-    } else {
-        Overflow::DropOldest
-    })
-}
+/// The maximum number of messages in a batch.
+const MAX_BATCH: usize = 64;
 
 impl<B: Bus> Venue<B> {
     /// Opens the venue under this name on the bus.
     ///
+    /// Cancel safe.
+    ///
     /// # Errors
     ///
-    /// The errors of [`Bus::subscribe`], and `Invalid` for a name that is not a valid token of a topic.
+    /// [`Invalid`](backends::ErrorKind::Invalid) for a name that is not a valid token of a topic. Any other
+    /// kind means that
+    /// [`Bus::subscribe`] has failed.
     pub async fn open(bus: B, name: &str, exchange: Exchange) -> Result<Self> {
-        let orders = Pattern::parse(&format!("{}.*", topic(name, ORDERS)?))?;
-        let feed = |(place, symbol): (u32, &String)| {
-            let of = |kind| Topic::parse(&format!("{}.{symbol}", topic(name, kind)?));
-            let quote = Quote {
-                symbol: place,
-                ..Quote::default()
-            };
-
-            Ok(MarketData {
-                trades: of(TRADES)?,
-                prices: of(PRICES)?,
-                quote,
+        let mut feeds = Vec::new();
+        for (index, symbol) in (0..).zip(&exchange.setup().symbols) {
+            feeds.push(MarketData {
+                trades: topics::topic(name, TRADES, symbol)?,
+                prices: topics::topic(name, PRICES, symbol)?,
+                quote: Quote {
+                    symbol: index,
+                    ..Quote::default()
+                },
                 published: None,
-            })
-        };
+            });
+        }
 
-        let feeds = (0..)
-            .zip(&exchange.setup().symbols)
-            .map(feed)
-            .collect::<Result<_>>()?;
-        let orders = bus.subscribe(&orders, lossless(&bus)).await?;
+        let orders = topics::pattern(name, ORDERS)?;
+        let orders = bus.subscribe(&orders, topics::lossless(&bus)).await?;
 
         Ok(Self {
             bus,
@@ -131,35 +120,41 @@ impl<B: Bus> Venue<B> {
     ///
     /// Cancel safe: a dropped call has executed nothing.
     pub async fn receive(&mut self) -> Option<Batch> {
-        let mut event = self.orders.next().await?;
+        let first = self.orders.next().await?;
         let mut batch = Batch::default();
-        for left in (0..TOGETHER).rev() {
+
+        let mut next = Some(first);
+        let mut received = 0;
+        while let Some(event) = next.take() {
             match event {
-                Event::Message(message) => self.take(&message, &mut batch),
-                // Gateways repeat unanswered commands.
+                Event::Message(message) => self.execute(&message, &mut batch),
+                // Gateways repeat the commands that get no response.
                 Event::Lagged(_) | Event::Gap(_) => {}
                 Event::Closed => return None,
             }
 
-            match self.orders.try_next().filter(|_| left > 0) {
-                Some(next) => event = next,
-                None => break,
+            received += 1;
+            if received < MAX_BATCH {
+                next = self.orders.try_next();
             }
         }
 
         Some(batch)
     }
 
-    /// Publishes the answers to the commands, and the trades.
+    /// Publishes the responses to the commands, and the trades.
+    ///
+    /// A dropped call may have published a part. Gateways then repeat their commands, but trades are not
+    /// published again.
     ///
     /// # Errors
     ///
     /// The error of the first message that the bus did not take. The caller need not publish it again:
     /// gateways repeat unanswered commands.
-    pub async fn tell(&mut self, batch: Batch) -> Result<()> {
+    pub async fn publish(&mut self, batch: Batch) -> Result<()> {
         let mut trades = vec![Vec::new(); self.feeds.len()];
         for event in &batch.events {
-            if let Happened::Trade(trade) = event {
+            if let journal::Event::Trade(trade) = event {
                 let trades = &mut trades[trade.symbol as usize];
                 if trades.is_empty() {
                     trades.push(VERSION);
@@ -168,35 +163,33 @@ impl<B: Bus> Venue<B> {
             }
         }
 
-        let answers = batch
-            .answers
-            .into_iter()
-            .map(|(topic, answers)| Message::new(&topic, answers));
+        let mut messages = Vec::new();
+        for (topic, responses) in batch.responses {
+            messages.push(Message::new(&topic, responses));
+        }
+        for (feed, trades) in self.feeds.iter().zip(trades) {
+            if !trades.is_empty() {
+                messages.push(Message::new(&feed.trades, trades));
+            }
+        }
 
-        let trades = self
-            .feeds
-            .iter()
-            .zip(trades)
-            .filter(|(_, trades)| !trades.is_empty());
-
-        let trades = trades.map(|(feed, trades)| Message::new(&feed.trades, trades));
-        let messages = answers.chain(trades).collect();
         self.bus.publish_batch(messages).await.into_iter().collect()
     }
 
     /// Publishes the prices that changed since the last call, or all prices if `all` is set. Publish all
     /// regularly, so that a reader that missed a price does not keep an old one for long.
     ///
+    /// After a dropped call, a price may be missing until the next call with `all`.
+    ///
     /// # Errors
     ///
     /// The error of the first message that the bus did not take.
-    pub async fn quote(&mut self, all: bool) -> Result<()> {
+    pub async fn publish_quotes(&mut self, all: bool) -> Result<()> {
         let mut messages = Vec::new();
         for feed in &mut self.feeds {
-            self.exchange
-                .book(feed.quote.symbol)
-                .iter()
-                .for_each(|book| feed.quote.look(book));
+            if let Some(book) = self.exchange.book(feed.quote.symbol) {
+                feed.quote.set_best_prices(book);
+            }
 
             if all || feed.published != Some(feed.quote) {
                 feed.published = Some(feed.quote);
@@ -227,47 +220,38 @@ impl<B: Bus> Venue<B> {
         self.feeds.iter().map(|feed| feed.quote)
     }
 
-    fn take(&mut self, message: &Message, batch: &mut Batch) {
-        let commands = message
-            .payload()
-            .strip_prefix(&[VERSION])
-            .and_then(Command::read_all);
+    /// Executes the commands in a message, and adds their results to the batch.
+    fn execute(&mut self, message: &Message, batch: &mut Batch) {
         let gateway = message.topic().tokens().next_back().unwrap_or_default();
-        let answers =
-            topic(&self.name, ANSWERS).and_then(|topic| Topic::parse(&format!("{topic}.{gateway}")));
-
-        // Messages in another format get no answer.
-        let (Some(commands), Ok(answers)) = (commands, answers) else {
+        let Ok(reply_topic) = topics::topic(&self.name, RESPONSES, gateway) else {
+            return;
+        };
+        // Messages in another format get no response.
+        let Some(commands) = topics::decode::<Command>(message) else {
             return;
         };
 
-        let answers = batch.answers.entry(answers).or_insert_with(|| vec![VERSION]);
+        let responses = batch
+            .responses
+            .entry(reply_topic)
+            .or_insert_with(|| vec![VERSION]);
         for command in commands {
-            let events = &mut batch.events;
-            let feeds = &mut self.feeds;
-
             let reply = self.exchange.apply(&command, |trade| {
-                let Trade {
-                    symbol,
-                    price,
-                    quantity,
-                    ..
-                } = trade;
-
-                let quote = &mut feeds[symbol as usize].quote;
-                (quote.last, quote.volume) = (price, quote.volume + u64::from(quantity));
-                events.push(Happened::Trade(trade));
+                let quote = &mut self.feeds[trade.symbol as usize].quote;
+                quote.last = trade.price;
+                quote.volume += u64::from(trade.quantity);
+                batch.events.push(journal::Event::Trade(trade));
             });
 
             match reply {
-                Reply::New(answer) => {
-                    journal::note(&command, &mut batch.journal);
-                    answer.write(answers);
-                    batch.events.push(Happened::Answer(answer));
+                Reply::New(response) => {
+                    journal::append_command(&command, &mut batch.journal);
+                    response.write(responses);
+                    batch.events.push(journal::Event::Answer(response));
                 }
-                Reply::Known(answer) => {
+                Reply::Known(response) => {
                     batch.repeated += u64::from(command.action != Action::Resume);
-                    answer.write(answers);
+                    response.write(responses);
                 }
                 Reply::Stale => batch.repeated += 1,
             }

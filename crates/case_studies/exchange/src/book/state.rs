@@ -1,128 +1,146 @@
-//! A book as bytes, with everything on which later orders depend: also the free slots, from which later
-//! orders get their ids.
+//! A book in a snapshot, with everything on which later orders depend.
+//!
+//! All numbers are variable-length integers. In this order:
+//!
+//! 1. the number of slots in the table of the book;
+//! 2. each resting order, by priority: its id, owner, price, remaining and total quantity, and a byte of
+//!    flags;
+//! 3. the next id of each free slot, in the order in which the slots are reused. Later orders get these ids.
+//!
+//! Both lists end with the id 0.
 
-use super::{Book, MOST, NONE, Slot};
+use super::{Book, MAX_ORDERS, NONE, Slot, split_id};
 use crate::{
     order::{OrderId, Side},
-    wire::{Unreadable, Wire},
+    wire::{DecodeError, Wire},
 };
 
 /// Ends a list of orders or of free slots. No order has this id.
 const END: OrderId = OrderId(0);
-/// Marks a slot that was not read yet.
+/// In `Slot::previous`, marks a slot that was not read yet. So a slot that is listed twice is detected.
 const UNREAD: u32 = u32::MAX;
+
+const FLAG_BUY: u8 = 1;
+const FLAG_POST_ONLY: u8 = 2;
 
 impl Book {
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         (self.slots.len() as u64).write(out);
 
-        for (id, owner, _) in self.orders(Side::Buy).chain(self.orders(Side::Sell)) {
-            let Slot {
-                price,
-                left,
-                whole,
-                is_buy,
-                is_post_only,
-                ..
-            } = self.slots[place(id)];
-
+        for (id, ..) in self.orders(Side::Buy).chain(self.orders(Side::Sell)) {
+            let (index, _) = split_id(id);
             id.write(out);
-            [owner, price, left, whole]
-                .iter()
-                .for_each(|number| number.write(out));
-            out.push(u8::from(is_buy) | u8::from(is_post_only) << 1);
+            self.slots[index as usize].write(out);
         }
-
         END.write(out);
+
         let mut free = self.free;
         while free != NONE {
-            self.name(free).write(out);
+            self.id_of(free).write(out);
             free = self.slots[free as usize].next;
         }
-
         END.write(out);
     }
 
     /// Reads what [`write`](Self::write) has written, for an exchange with that many traders.
-    pub(crate) fn read(highest: u32, traders: u32, from: &mut &[u8]) -> Result<Self, Unreadable> {
-        let mut book = Self::new(highest);
+    pub(crate) fn read(max_price: u32, traders: u32, from: &mut &[u8]) -> Result<Self, DecodeError> {
         let slots = u64::read(from)?;
-        if !(1..=MOST as u64 + 1).contains(&slots) {
-            return Err(Unreadable::Wrong);
+        if !(1..=MAX_ORDERS as u64 + 1).contains(&slots) {
+            return Err(DecodeError::Malformed);
         }
 
-        book.slots = vec![
-            Slot {
-                previous: UNREAD,
-                ..Slot::default()
-            };
-            slots as usize
-        ];
+        let mut book = Self::new(max_price);
+        let unread = Slot {
+            previous: UNREAD,
+            ..Slot::default()
+        };
+        book.slots.resize(slots as usize, unread);
 
-        book.slots[0] = Slot::default();
-
-        while let Some((at, turn)) = book.next_slot(from)? {
-            let mut number = || u32::read(from);
-            let owner = number()?;
-            let price = number()?;
-            let left = number()?;
-            let whole = number()?;
-            let flags = u8::read(from)?;
-
-            let is_valid = owner < traders && (1..=book.highest()).contains(&price);
-            if !is_valid || !(1..=whole).contains(&left) || flags > 3 {
-                return Err(Unreadable::Wrong);
-            }
-
-            let is_buy = flags & 1 > 0;
-            let is_post_only = flags & 2 > 0;
-
-            book.slots[at as usize] = Slot {
-                turn,
-                owner,
-                price,
-                left,
-                whole,
-                is_buy,
-                is_post_only,
-                ..Slot::default()
-            };
-
-            book.link(at);
-        }
-
-        let mut last = NONE;
-        while let Some((at, turn)) = book.next_slot(from)? {
-            book.slots[at as usize] = Slot {
-                turn,
-                ..Slot::default()
-            };
-
-            match last {
-                NONE => book.free = at,
-                _ => book.slots[last as usize].next = at,
-            }
-            last = at;
-        }
-
+        book.read_orders(traders, from)?;
+        book.read_free_slots(from)?;
         Ok(book)
     }
 
-    /// Reads the id of an order or of a free slot; `None` at the end of the list.
-    fn next_slot(&self, from: &mut &[u8]) -> Result<Option<(u32, u32)>, Unreadable> {
+    fn read_orders(&mut self, traders: u32, from: &mut &[u8]) -> Result<(), DecodeError> {
+        while let Some((index, generation)) = self.read_id(from)? {
+            let slot = Slot::read(from)?;
+            let is_valid = slot.owner < traders
+                && (1..=self.max_price).contains(&slot.price)
+                && (1..=slot.whole).contains(&slot.left);
+            if !is_valid {
+                return Err(DecodeError::Malformed);
+            }
+
+            self.slots[index as usize] = Slot { generation, ..slot };
+            self.link(index);
+        }
+
+        Ok(())
+    }
+
+    fn read_free_slots(&mut self, from: &mut &[u8]) -> Result<(), DecodeError> {
+        let mut previous = NONE;
+        while let Some((index, generation)) = self.read_id(from)? {
+            self.slots[index as usize] = Slot {
+                generation,
+                ..Slot::default()
+            };
+            match previous {
+                NONE => self.free = index,
+                _ => self.slots[previous as usize].next = index,
+            }
+            previous = index;
+        }
+
+        Ok(())
+    }
+
+    /// Reads an id, and returns the index and the generation of its slot; `None` at the end of the list.
+    fn read_id(&self, from: &mut &[u8]) -> Result<Option<(u32, u32)>, DecodeError> {
         let id = OrderId::read(from)?;
         if id == END {
             return Ok(None);
         }
 
-        match self.slots.get(place(id)) {
-            Some(slot) if slot.previous == UNREAD => Ok(Some((id.0 as u32, (id.0 >> 32) as u32))),
-            _ => Err(Unreadable::Wrong),
+        let (index, generation) = split_id(id);
+        match self.slots.get(index as usize) {
+            Some(slot) if slot.previous == UNREAD => Ok(Some((index, generation))),
+            _ => Err(DecodeError::Malformed),
         }
     }
 }
 
-/// The index of the slot of an order.
-const fn place(id: OrderId) -> usize {
-    id.0 as u32 as usize
+/// The order in a slot. The generation is a part of its id, and the links follow from the sequence.
+impl Wire for Slot {
+    fn write(&self, out: &mut Vec<u8>) {
+        for number in [self.owner, self.price, self.left, self.whole] {
+            number.write(out);
+        }
+
+        let buy = if self.is_buy { FLAG_BUY } else { 0 };
+        let post_only = if self.is_post_only { FLAG_POST_ONLY } else { 0 };
+        out.push(buy | post_only);
+    }
+
+    fn read(from: &mut &[u8]) -> Result<Self, DecodeError> {
+        let owner = u32::read(from)?;
+        let price = u32::read(from)?;
+        let left = u32::read(from)?;
+        let whole = u32::read(from)?;
+
+        let flags = u8::read(from)?;
+        if flags > FLAG_BUY | FLAG_POST_ONLY {
+            return Err(DecodeError::Malformed);
+        }
+
+        Ok(Self {
+            owner,
+            price,
+            left,
+            whole,
+            is_buy: flags & FLAG_BUY != 0,
+            is_post_only: flags & FLAG_POST_ONLY != 0,
+            ..Self::default()
+        })
+    }
 }

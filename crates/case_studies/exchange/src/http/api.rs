@@ -1,236 +1,234 @@
-//! The HTTP API. `api.json` describes it, and a test checks that the two agree.
+//! The routes for traders: orders, the account, and the market. `api.json` describes them, and a test checks
+//! that the two agree.
+//!
+//! No handler touches the market itself. It hands a request, or a function that reads, to the *sequencer*:
+//! the one thread that owns the market.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{
     Router,
-    body::to_bytes,
     extract::{Request as HttpRequest, State},
     http::{StatusCode, Uri, header},
-    response::{IntoResponse, Response},
+    response::Response,
     routing::get,
 };
 use serde::{Deserialize, Serialize};
 use service::{
-    Problem, Role,
-    request::{Names, has_type, number, parameter},
-    response::{Answer, json, with_header},
+    Problem,
+    request::{Names, number, parameter},
+    response::{json, with_header},
 };
-use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
-    Inner, Trader,
-    message::{BookView, OrderRequest, OrderView, TradeView},
-    sequencer::Request,
+    context::{App, Context, Trader},
+    order_request::{OrderRequest, invalid, json_body},
+    request::Request,
     socket,
+    view::{BalanceView, BookView, OrderView, TradeView},
 };
-use crate::{Balance, Status};
+use crate::{
+    accounts::Balance,
+    market::{ClientOrder, Market, Rejection, Status},
+    quote::Quote,
+};
 
-type App = State<Arc<Inner>>;
+/// The description of the API in OpenAPI 3.1.
+pub(super) const DESCRIPTION: &str = include_str!("api.json");
 
-pub(super) fn routes(service: &Arc<Inner>) -> Router {
+/// The routes that need the role `read`, or `write` for a change.
+pub(super) fn routes(app: &Arc<Context>) -> Router {
     Router::new()
-        .route("/orders", get(orders).post(place))
-        .route("/orders/{id}", get(order).patch(replace).delete(cancel))
-        .route("/account", get(account))
-        .route("/symbols", get(symbols))
-        .route("/book/{symbol}", get(book))
-        .route("/trades/{symbol}", get(trades))
+        .route("/orders", get(list_orders).post(place_order))
+        .route(
+            "/orders/{id}",
+            get(get_order).patch(replace_order).delete(cancel_order),
+        )
+        .route("/account", get(get_account))
+        .route("/symbols", get(list_symbols))
+        .route("/book/{symbol}", get(get_book))
+        .route("/trades/{symbol}", get(list_trades))
         .route("/ws", get(socket::open))
-        .with_state(Arc::clone(service))
+        .with_state(Arc::clone(app))
 }
 
-/// The routes that need no token with the role `read`.
-pub(super) fn open_routes(service: &Arc<Inner>) -> Router {
-    Router::new()
-        .route("/state", get(state))
-        .route("/openapi.json", get(describe))
-        .with_state(Arc::clone(service))
+/// The route of the description, which needs no token.
+pub(super) fn description_route() -> Router {
+    let response = ([(header::CONTENT_TYPE, "application/json")], DESCRIPTION);
+    Router::new().route("/openapi.json", get(response))
 }
 
-/// The description of the API in `OpenAPI` 3.1.
-async fn describe() -> Response {
-    (
-        [(header::CONTENT_TYPE, "application/json")],
-        include_str!("api.json"),
-    )
-        .into_response()
-}
-
-async fn place(State(app): App, Trader(trader): Trader, request: HttpRequest) -> Answer {
-    let ask: OrderRequest = body(request).await?;
-    if !ask.is_new_order() {
-        let detail = "a new order has no action: use PATCH or DELETE for others";
-        return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail));
+async fn place_order(
+    State(app): App,
+    Trader(trader): Trader,
+    request: HttpRequest,
+) -> Result<Response, Problem> {
+    let body: OrderRequest = json_body(request).await?;
+    if !body.is_new_order() {
+        return Err(invalid(
+            "a new order has no action: use PATCH or DELETE for others",
+        ));
     }
 
-    let request = ask.request(&app)?;
-    let (order, is_new) = app
-        .sequencer
-        .execute(trader, request)
-        .await?
-        .map_err(|(_, rejection)| rejection)?;
+    let accepted = app.sequencer.execute(trader, body.validate(&app)?).await?;
 
-    let status = if is_new {
+    let status = if accepted.is_new {
         StatusCode::CREATED
     } else {
         StatusCode::OK
     };
-
-    let location = format!("{}/orders/{}", app.access.public_url().path(), order.id);
-    Ok(with_header(
-        json(status, &OrderView::new(&app, &order)),
-        header::LOCATION,
-        &location,
-    ))
+    let response = json(status, &OrderView::new(&app.symbols, &accepted.order));
+    let location = format!("{}/orders/{}", app.access.public_url().path(), accepted.order.id);
+    Ok(with_header(response, header::LOCATION, &location))
 }
 
-async fn replace(
+async fn replace_order(
     State(app): App,
     Names(id): Names<String>,
     Trader(trader): Trader,
     request: HttpRequest,
-) -> Answer {
+) -> Result<Response, Problem> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
-    struct Change {
+    struct Body {
         price: u32,
         quantity: u32,
     }
 
-    let Change { price, quantity } = body(request).await?;
-    change(
-        &app,
-        trader,
-        Request::Replace {
-            id: id.into(),
-            price,
-            quantity,
-        },
-    )
-    .await
+    let Body { price, quantity } = json_body(request).await?;
+    let request = Request::Replace {
+        id: id.into(),
+        price,
+        quantity,
+    };
+    let accepted = app.sequencer.execute(trader, request).await?;
+    Ok(order_response(&app, &accepted.order))
 }
 
-async fn cancel(State(app): App, Names(id): Names<String>, Trader(trader): Trader) -> Answer {
-    change(&app, trader, Request::Cancel { id: id.into() }).await
+async fn cancel_order(
+    State(app): App,
+    Names(id): Names<String>,
+    Trader(trader): Trader,
+) -> Result<Response, Problem> {
+    let request = Request::Cancel { id: id.into() };
+    let accepted = app.sequencer.execute(trader, request).await?;
+    Ok(order_response(&app, &accepted.order))
 }
 
-async fn change(app: &Inner, trader: Arc<str>, request: Request) -> Answer {
-    let (order, _) = app
+async fn get_order(
+    State(app): App,
+    Names(id): Names<String>,
+    Trader(trader): Trader,
+) -> Result<Response, Problem> {
+    let order = app
         .sequencer
-        .execute(trader, request)
-        .await?
-        .map_err(|(_, rejection)| rejection)?;
-    Ok(json(StatusCode::OK, &OrderView::new(app, &order)))
+        .read(move |market| market.order(market.trader(&trader)?, &id).cloned())
+        .await?;
+    Ok(order_response(&app, &order.ok_or(Rejection::Unknown)?))
 }
 
-async fn order(State(app): App, Names(id): Names<String>, Trader(trader): Trader) -> Answer {
-    let find = move |market: &super::Market| market.order(market.trader(&trader)?, &id).cloned();
-    let order = app.sequencer.read(move |seen| find(seen.market)).await?;
-    let order = order.ok_or_else(|| Problem::not_found("there is no order with this id"))?;
-    Ok(json(StatusCode::OK, &OrderView::new(&app, &order)))
+fn order_response(app: &Context, order: &ClientOrder) -> Response {
+    json(StatusCode::OK, &OrderView::new(&app.symbols, order))
 }
 
-async fn orders(State(app): App, Trader(trader): Trader, uri: Uri) -> Answer {
+async fn list_orders(State(app): App, Trader(trader): Trader, uri: Uri) -> Result<Response, Problem> {
     #[derive(Serialize)]
-    struct Orders<'a> {
+    struct Body<'a> {
         orders: Vec<OrderView<'a>>,
         next: Option<u64>,
     }
 
     let limit = number(&uri, "limit", 100, 1..=1_000)? as usize;
     let before = number(&uri, "before", u64::MAX, 1..=u64::MAX)?;
-
-    let is_all = match parameter(&uri, "status").as_deref() {
-        None | Some("open") => false,
-        Some("all") => true,
+    let only_open = match parameter(&uri, "status").as_deref() {
+        None | Some("open") => true,
+        Some("all") => false,
         Some(_) => return Err(Problem::bad_request("status must be open or all")),
     };
 
-    let mut orders = app
-        .sequencer
-        .read(move |seen| {
-            let trader = seen.market.trader(&trader).unwrap_or(u32::MAX);
-            let orders = seen
-                .market
-                .orders(trader)
-                .rev()
-                .filter(|order| order.number < before);
-
-            let orders = orders.filter(|order| is_all || order.status == Status::Open);
-            orders.take(limit + 1).cloned().collect::<Vec<_>>()
-        })
-        .await?;
-
+    // One more than the limit shows whether there is a next page.
+    let read = move |market: &Market| newest_orders(market, &trader, before, only_open, limit + 1);
+    let mut orders = app.sequencer.read(read).await?;
     let has_more = orders.len() > limit;
     orders.truncate(limit);
-    let next = orders.last().filter(|_| has_more).map(|order| order.number);
-    let orders = orders.iter().map(|order| OrderView::new(&app, order)).collect();
-    Ok(json(StatusCode::OK, &Orders { orders, next }))
+
+    let body = Body {
+        orders: orders
+            .iter()
+            .map(|order| OrderView::new(&app.symbols, order))
+            .collect(),
+        next: orders.last().filter(|_| has_more).map(|order| order.number),
+    };
+    Ok(json(StatusCode::OK, &body))
 }
 
-async fn account(State(app): App, Trader(trader): Trader) -> Answer {
-    #[derive(Serialize)]
-    struct Amount {
-        free: u64,
-        held: u64,
-    }
+/// The orders of a trader with numbers below `before`, the newest first.
+fn newest_orders(
+    market: &Market,
+    trader: &str,
+    before: u64,
+    only_open: bool,
+    limit: usize,
+) -> Vec<ClientOrder> {
+    let Some(trader) = market.trader(trader) else {
+        return Vec::new();
+    };
 
+    market
+        .orders(trader)
+        .rev()
+        .filter(|order| order.number < before && (!only_open || order.status == Status::Open))
+        .take(limit)
+        .cloned()
+        .collect()
+}
+
+async fn get_account(State(app): App, Trader(trader): Trader) -> Result<Response, Problem> {
     #[derive(Serialize)]
-    struct Account<'a> {
+    struct Body<'a> {
         trader: &'a str,
-        cash: Amount,
-        shares: std::collections::BTreeMap<&'a str, Amount>,
+        cash: BalanceView,
+        shares: BTreeMap<&'a str, BalanceView>,
     }
 
-    let amount = |Balance { free, held }| Amount { free, held };
     let name = Arc::clone(&trader);
+    let (cash, shares) = app.sequencer.read(move |market| balances(market, &name)).await?;
 
-    let (cash, shares) = app
-        .sequencer
-        .read(move |seen| {
-            let exchange = seen.market.exchange();
-            let setup = exchange.setup();
-            let accounts = exchange.accounts();
-            let symbols = 0..setup.symbols.len() as u32;
-
-            match seen.market.trader(&name) {
-                Some(trader) => (
-                    accounts.cash(trader),
-                    symbols.map(|symbol| accounts.shares(trader, symbol)).collect(),
-                ),
-                // A trader has an account from the first order on.
-                None => {
-                    let free = |free| Balance { free, held: 0 };
-                    (
-                        free(setup.cash),
-                        symbols.map(|_| free(setup.shares)).collect::<Vec<_>>(),
-                    )
-                }
-            }
-        })
-        .await?;
-
-    let shares = app
-        .symbols
-        .iter()
-        .map(String::as_str)
-        .zip(shares.into_iter().map(amount))
-        .collect();
-
-    Ok(json(
-        StatusCode::OK,
-        &Account {
-            trader: &trader,
-            cash: amount(cash),
-            shares,
-        },
-    ))
+    let symbols = app.symbols.iter().map(String::as_str);
+    let body = Body {
+        trader: &trader,
+        cash: cash.into(),
+        shares: symbols.zip(shares.into_iter().map(BalanceView::from)).collect(),
+    };
+    Ok(json(StatusCode::OK, &body))
 }
 
-async fn symbols(State(app): App) -> Answer {
+/// The cash of a trader, and their shares by symbol.
+fn balances(market: &Market, trader: &str) -> (Balance, Vec<Balance>) {
+    let setup = market.exchange().setup();
+    let symbols = setup.symbols.len();
+
+    // An account is opened by its first order. Until then, the trader sees what it will begin with.
+    let Some(trader) = market.trader(trader) else {
+        let cash = Balance {
+            free: setup.cash,
+            held: 0,
+        };
+        let shares = Balance {
+            free: setup.shares,
+            held: 0,
+        };
+        return (cash, vec![shares; symbols]);
+    };
+
+    let accounts = market.exchange().accounts();
+    let shares = (0..symbols as u32).map(|symbol| accounts.shares(trader, symbol));
+    (accounts.cash(trader), shares.collect())
+}
+
+async fn list_symbols(State(app): App) -> Result<Response, Problem> {
     #[derive(Serialize)]
-    struct Listed<'a> {
+    struct Symbol<'a> {
         symbol: &'a str,
         bid: Option<u32>,
         ask: Option<u32>,
@@ -239,53 +237,47 @@ async fn symbols(State(app): App) -> Answer {
     }
 
     #[derive(Serialize)]
-    struct Symbols<'a> {
-        symbols: Vec<Listed<'a>>,
+    struct Body<'a> {
+        symbols: Vec<Symbol<'a>>,
         highest_price: u32,
     }
 
-    let count = app.symbols.len() as u32;
-    let quotes = app.sequencer.read(move |seen| {
-        (0..count)
-            .filter_map(|at| seen.market.quote(at))
-            .collect::<Vec<_>>()
-    });
-
-    let price = |price| Some(price).filter(|price| *price > 0);
-    let quotes = quotes.await?;
-    let symbols = quotes.iter().map(|quote| Listed {
-        symbol: app.name(quote.symbol),
-        bid: price(quote.bid),
-        ask: price(quote.ask),
-        last: price(quote.last),
+    let quotes = app.sequencer.read(all_quotes).await?;
+    let symbols = quotes.iter().map(|quote| Symbol {
+        symbol: app.symbol_name(quote.symbol),
+        bid: known_price(quote.bid),
+        ask: known_price(quote.ask),
+        last: known_price(quote.last),
         volume: quote.volume,
     });
 
-    Ok(json(
-        StatusCode::OK,
-        &Symbols {
-            symbols: symbols.collect(),
-            highest_price: app.highest,
-        },
-    ))
+    let body = Body {
+        symbols: symbols.collect(),
+        highest_price: app.max_price,
+    };
+    Ok(json(StatusCode::OK, &body))
 }
 
-async fn book(State(app): App, Names(name): Names<String>, uri: Uri) -> Answer {
+fn all_quotes(market: &Market) -> Vec<Quote> {
+    (0..).map_while(|symbol| market.quote(symbol)).collect()
+}
+
+/// A quote has 0 where there is no price.
+fn known_price(price: u32) -> Option<u32> {
+    (price > 0).then_some(price)
+}
+
+async fn get_book(State(app): App, Names(name): Names<String>, uri: Uri) -> Result<Response, Problem> {
     let symbol = app.known_symbol(&name)?;
     let depth = number(&uri, "depth", 10, 1..=1_000)? as usize;
-    let book = app
-        .sequencer
-        .read(move |seen| serde_json::to_value(BookView::new(seen.market, symbol, depth)));
-    let book = book
-        .await?
-        .map_err(|_| Problem::unavailable("the book cannot be read"))?;
 
-    Ok(json(StatusCode::OK, &book))
+    let read = move |market: &Market| json(StatusCode::OK, &BookView::new(market, symbol, depth));
+    Ok(app.sequencer.read(read).await?)
 }
 
-async fn trades(State(app): App, Names(name): Names<String>, uri: Uri) -> Answer {
+async fn list_trades(State(app): App, Names(name): Names<String>, uri: Uri) -> Result<Response, Problem> {
     #[derive(Serialize)]
-    struct Trades {
+    struct Body {
         symbol: String,
         trades: Vec<TradeView>,
     }
@@ -293,61 +285,14 @@ async fn trades(State(app): App, Names(name): Names<String>, uri: Uri) -> Answer
     let symbol = app.known_symbol(&name)?;
     let limit = number(&uri, "limit", 100, 1..=1_000)? as usize;
 
-    let trades = app.sequencer.read(move |seen| {
-        seen.market
+    let read = move |market: &Market| {
+        market
             .trades(symbol)
             .rev()
             .take(limit)
             .map(TradeView::from)
-            .collect::<Vec<_>>()
-    });
-
-    Ok(json(
-        StatusCode::OK,
-        &Trades {
-            symbol: name,
-            trades: trades.await?,
-        },
-    ))
-}
-
-async fn state(State(app): App, request: HttpRequest) -> Answer {
-    #[derive(Serialize)]
-    struct State {
-        journal: u64,
-        digest: String,
-    }
-
-    app.access.permit(&request, Role::Operate)?;
-    let (journal, state) = app
-        .sequencer
-        .read(|seen| (seen.journal, seen.market.state()))
-        .await?;
-
-    Ok(json(
-        StatusCode::OK,
-        &State {
-            journal,
-            digest: format!("{:032x}", xxh3_128(&state)),
-        },
-    ))
-}
-
-/// Reads a body in JSON, of up to 16 KiB.
-async fn body<T: serde::de::DeserializeOwned>(request: HttpRequest) -> Result<T, Problem> {
-    const MOST: usize = 16 << 10;
-
-    if !has_type(request.headers(), "application/json") {
-        // A form on another site cannot send this content type.
-        return Err(Problem::new(
-            StatusCode::UNSUPPORTED_MEDIA_TYPE,
-            "send application/json",
-        ));
-    }
-
-    let body = to_bytes(request.into_body(), MOST).await;
-    let body =
-        body.map_err(|_| Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "an order has at most 16 KiB"))?;
-    serde_json::from_slice(&body)
-        .map_err(|error| Problem::bad_request(format!("this is not a valid order: {error}")))
+            .collect()
+    };
+    let trades = app.sequencer.read(read).await?;
+    Ok(json(StatusCode::OK, &Body { symbol: name, trades }))
 }

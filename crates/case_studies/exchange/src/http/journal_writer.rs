@@ -1,24 +1,29 @@
+//! Writes the journal of the service, and compacts it without holding up orders.
+//!
+//! Compaction replaces a long journal by a snapshot of the market. Another thread writes that snapshot, while
+//! orders go on to the old file.
+
 use std::thread::{self, JoinHandle};
 
 use backends::{Error, ErrorKind, Result};
 
 use crate::{
     Market,
-    journal::{JournalFile, Snapshot},
+    journal::{JournalFile, file::snapshot::Snapshot},
 };
 
 /// Writes the journal, and replaces it by a snapshot when it has become long.
 pub(super) struct JournalWriter {
     journal: JournalFile,
     /// The thread that writes the new file.
-    shortening: Option<JoinHandle<Result<Snapshot>>>,
+    compaction: Option<JoinHandle<Result<Snapshot>>>,
 }
 
 impl JournalWriter {
     pub(super) const fn new(journal: JournalFile) -> Self {
         Self {
             journal,
-            shortening: None,
+            compaction: None,
         }
     }
 
@@ -33,35 +38,41 @@ impl JournalWriter {
         self.journal.sync()
     }
 
-    /// Begins or ends the replacement of a long journal. All that led to `market` has to be in it.
-    pub(super) fn shorten(&mut self, market: &Market) {
-        if self.shortening.as_ref().is_some_and(JoinHandle::is_finished) {
+    /// Stores whether trading is paused, and waits until that is on disk.
+    pub(super) fn set_paused(&self, is_paused: bool) -> Result<()> {
+        self.journal.set_paused(is_paused)
+    }
+
+    /// Begins a compaction if the journal is long, or completes one whose snapshot is written. All that led
+    /// to `market` has to be in the journal.
+    pub(super) fn compact(&mut self, market: &Market) {
+        if self.compaction.as_ref().is_some_and(JoinHandle::is_finished) {
             self.finish();
-        } else if self.shortening.is_none() && self.journal.is_long() {
+        } else if self.compaction.is_none() && self.journal.needs_compaction() {
             let write = self.journal.snapshot(market);
-            self.shortening = thread::Builder::new()
+            self.compaction = thread::Builder::new()
                 .name("snapshot".to_owned())
                 .spawn(write)
                 .ok();
         }
     }
 
-    /// Waits for the end of a replacement.
+    /// Waits for the snapshot that is being written, and lets it replace the journal.
     fn finish(&mut self) {
-        let Some(thread) = self.shortening.take() else {
+        let Some(thread) = self.compaction.take() else {
             return;
         };
 
-        let ended = thread.join().unwrap_or_else(|_| {
+        let written = thread.join().unwrap_or_else(|_| {
             Err(Error::new(
                 ErrorKind::Unavailable,
                 "disk",
-                "shorten",
+                "compact",
                 "the thread that writes it has failed",
             ))
         });
 
-        if let Err(error) = ended.and_then(|snapshot| self.journal.replace(snapshot)) {
+        if let Err(error) = written.and_then(|snapshot| self.journal.replace(snapshot)) {
             // The journal stays as it is. The next attempt follows when it has grown further.
             #[cfg(feature = "tracing")]
             tracing::warn!(target: "patterns.exchange", %error, "the journal of the exchange cannot be shortened");

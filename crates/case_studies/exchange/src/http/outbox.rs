@@ -1,14 +1,19 @@
+//! The queue from the thread that executes orders to one WebSocket.
+
+use std::mem;
+
 use parking_lot::Mutex;
-use service::Problem;
 use tokio::sync::Notify;
 
-use super::sequencer::Answer;
-use crate::ClientOrder;
+use super::request::Outcome;
+use crate::market::ClientOrder;
 
-/// What a WebSocket has to tell its trader about orders.
+/// What a WebSocket has to send to its trader about orders. Pushing never waits, and yet the queue is
+/// bounded:
 ///
-/// Answers are never dropped: a socket reads no further requests while too many of them wait. Other changes
-/// are, if the client is too slow: then it gets all its open orders again.
+/// - The outcomes of requests are never dropped, but a socket reads no further requests while too many wait.
+/// - Other changes are dropped if the client is too slow. The socket is then *behind*, and has to subscribe
+///   again, which gives it all open orders.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     queue: Mutex<Queue>,
@@ -18,81 +23,69 @@ pub(super) struct Outbox {
 #[derive(Debug, Default)]
 struct Queue {
     items: Vec<Item>,
+    /// How many of the items are changes.
     changes: usize,
     is_behind: bool,
-    is_awake: bool,
+    /// Whether the socket was woken, and has not taken the items yet.
+    is_notified: bool,
 }
 
 #[derive(Debug)]
 pub(super) enum Item {
-    /// The answer to a request of this socket.
-    Answer(Answer),
-    /// The answer to a request that did not reach the exchange.
-    Problem(Option<Box<str>>, Problem),
-    /// An order that has changed since.
+    /// The outcome of a request of this socket.
+    Outcome(Outcome),
+    /// An order that has changed for another reason, such as a trade.
     Change(ClientOrder),
-    /// All open orders.
-    Open(Vec<ClientOrder>),
+    /// All open orders of the trader.
+    OpenOrders(Vec<ClientOrder>),
 }
 
-/// The most changes that wait for a client.
-const CHANGES: usize = 4_096;
+/// The maximum number of changes that wait for a client.
+const MAX_CHANGES: usize = 4_096;
 
 impl Outbox {
-    pub(super) fn answer(&self, answer: Answer) {
-        self.push(Item::Answer(answer));
+    pub(super) fn push_outcome(&self, outcome: Outcome) {
+        self.push(&mut self.queue.lock(), Item::Outcome(outcome));
     }
 
-    pub(super) fn refuse(&self, id: Option<Box<str>>, problem: Problem) {
-        self.push(Item::Problem(id, problem));
-    }
-
-    pub(super) fn change(&self, order: &ClientOrder) {
-        {
-            let mut queue = self.queue.lock();
-            if queue.is_behind {
-                return;
-            }
-
-            queue.changes += 1;
-
-            if queue.changes > CHANGES {
-                queue.is_behind = true;
-                queue
-                    .items
-                    .retain(|item| matches!(item, Item::Answer(_) | Item::Problem(..)));
-                return;
-            }
+    pub(super) fn push_change(&self, order: &ClientOrder) {
+        let mut queue = self.queue.lock();
+        if queue.is_behind {
+            return;
         }
 
-        self.push(Item::Change(order.clone()));
+        queue.changes += 1;
+        if queue.changes > MAX_CHANGES {
+            queue.is_behind = true;
+            queue.items.retain(|item| matches!(item, Item::Outcome(_)));
+        } else {
+            self.push(&mut queue, Item::Change(order.clone()));
+        }
     }
 
-    /// Changes follow from here on.
-    pub(super) fn open(&self, orders: Vec<ClientOrder>) {
-        self.queue.lock().is_behind = false;
-        self.push(Item::Open(orders));
+    /// Brings the socket up to date: changes follow from here on.
+    pub(super) fn push_open_orders(&self, orders: Vec<ClientOrder>) {
+        let mut queue = self.queue.lock();
+        queue.is_behind = false;
+        self.push(&mut queue, Item::OpenOrders(orders));
     }
 
-    /// Waits for items. Returns them, and whether changes were dropped.
+    /// Waits for items. Returns them, and whether the socket is behind.
     ///
     /// Cancel safe.
     pub(super) async fn take(&self) -> (Vec<Item>, bool) {
         self.wake.notified().await;
+
         let mut queue = self.queue.lock();
-        queue.is_awake = false;
+        queue.is_notified = false;
         queue.changes = 0;
-        (std::mem::take(&mut queue.items), queue.is_behind)
+        (mem::take(&mut queue.items), queue.is_behind)
     }
 
-    fn push(&self, item: Item) {
-        let was_awake = {
-            let mut queue = self.queue.lock();
-            queue.items.push(item);
-            std::mem::replace(&mut queue.is_awake, true)
-        };
-
-        if !was_awake {
+    fn push(&self, queue: &mut Queue, item: Item) {
+        queue.items.push(item);
+        if !queue.is_notified {
+            queue.is_notified = true;
             self.wake.notify_one();
         }
     }

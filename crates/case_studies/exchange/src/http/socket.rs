@@ -1,4 +1,8 @@
-//! The WebSocket: the books, the trades and the orders of the trader, and requests about them.
+//! The WebSocket of a trader: it takes requests about orders, and sends their outcomes, later changes of the
+//! orders, and the books.
+//!
+//! One task serves a connection. It passes requests to the *sequencer*, the thread that executes all orders,
+//! and finds their outcomes in its [`Outbox`].
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,323 +11,355 @@ use axum::{
         FromRequestParts, Request as HttpRequest, State,
         ws::{CloseFrame, Message, Utf8Bytes, WebSocket, WebSocketUpgrade, close_code},
     },
-    http::StatusCode,
+    http::{StatusCode, Uri},
+    response::Response,
 };
-use futures_util::{FutureExt, SinkExt, StreamExt, stream::SplitStream};
+use futures_util::{
+    FutureExt, SinkExt, StreamExt,
+    stream::{SplitSink, SplitStream},
+};
 use serde::Serialize;
-use service::{News, Problem, Role, request::parameter, response::Answer};
+use service::{
+    News, Problem, Role,
+    request::{form, json, parameter},
+};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::{
-    Inner, Trader,
-    message::{OrderRequest, OrderView},
+    context::{App, Context, Trader},
+    order_request::OrderRequest,
     outbox::{Item, Outbox},
-    sequencer::{Books, Reply, Request},
+    publisher::Books,
+    request::{Refused, Request},
+    view::OrderView,
 };
 
-/// A WebSocket and its trader.
 struct Socket {
-    service: Arc<Inner>,
+    app: Arc<Context>,
     trader: Arc<str>,
     may_trade: bool,
-    /// The symbols whose books it gets; all if there is no list.
+    /// The symbols whose books it gets; `None` for all.
     symbols: Option<Vec<u32>>,
     outbox: Arc<Outbox>,
-    /// The requests without an answer.
+    /// The requests whose outcome has not been sent yet.
     in_flight: usize,
 }
 
-/// The most requests of a client that wait for an answer. Further messages are not read until then.
-const IN_FLIGHT: usize = 4_096;
-/// The longest message, in bytes.
-const LONGEST: usize = 256 << 10;
+/// While this many requests are in flight, no further message is read.
+const MAX_IN_FLIGHT: usize = 4_096;
+/// The maximum length of a message, in bytes.
+const MAX_MESSAGE_LEN: usize = 256 << 10;
+/// The maximum length of a list of requests. More valid ones do not fit into a message, and each invalid one
+/// costs an error that is longer than itself.
+const MAX_REQUESTS_PER_MESSAGE: usize = 10_000;
 /// Proxies close silent connections.
-const SILENCE: Duration = Duration::from_secs(20);
+const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// A client that reads nothing for so long is gone.
-const PATIENCE: Duration = Duration::from_secs(30);
+const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The handler of `/ws`.
 pub(super) async fn open(
-    State(service): State<Arc<Inner>>,
+    State(app): App,
     Trader(trader): Trader,
     request: HttpRequest,
-) -> Answer {
-    let may_trade = service.access.permit(&request, Role::Write).is_ok();
-    let symbols = match parameter(request.uri(), "symbols") {
-        None => None,
-        Some(names) => {
-            let names = names.split(',').filter(|name| !name.is_empty());
-            Some(
-                names
-                    .map(|name| service.known_symbol(name))
-                    .collect::<Result<_, _>>()?,
-            )
-        }
-    };
-
-    let (mut parts, _) = request.into_parts();
-    let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &()).await;
-    let upgrade =
-        upgrade.map_err(|_| Problem::new(StatusCode::UPGRADE_REQUIRED, "open this path as a WebSocket"))?;
+) -> Result<Response, Problem> {
+    // A socket takes orders: with a misspelt `trader`, they would be those of another trader.
+    let query = request.uri().query().unwrap_or_default();
+    form(query.as_bytes(), &["trader", "symbols"])?;
 
     let socket = Socket {
-        service,
+        may_trade: app.access.may(request.headers(), Role::Write),
+        symbols: wanted_symbols(&app, request.uri())?,
+        app,
         trader,
-        may_trade,
-        symbols,
         outbox: Arc::default(),
         in_flight: 0,
     };
 
-    Ok(upgrade
-        .max_message_size(LONGEST)
-        .on_upgrade(|stream| socket.run(stream)))
+    let (mut parts, _) = request.into_parts();
+    let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &())
+        .await
+        .map_err(|_| Problem::new(StatusCode::UPGRADE_REQUIRED, "open this path as a WebSocket"))?;
+
+    // A whole frame is buffered before the length of its message is checked, so both need the limit.
+    let upgrade = upgrade
+        .max_message_size(MAX_MESSAGE_LEN)
+        .max_frame_size(MAX_MESSAGE_LEN);
+    Ok(upgrade.on_upgrade(|connection| socket.run(connection)))
+}
+
+/// The symbols that the parameter `symbols` lists; `None` without the parameter.
+fn wanted_symbols(app: &Context, uri: &Uri) -> Result<Option<Vec<u32>>, Problem> {
+    let Some(names) = parameter(uri, "symbols") else {
+        return Ok(None);
+    };
+
+    let mut symbols = Vec::new();
+    for name in names.split(',').filter(|name| !name.is_empty()) {
+        symbols.push(app.known_symbol(name)?);
+    }
+    Ok(Some(symbols))
 }
 
 impl Socket {
-    async fn run(mut self, socket: WebSocket) {
-        let mut closing = self.service.closing.subscribe();
-        let (mut sink, mut stream) = socket.split();
-        let mut books = self.service.sequencer.books();
+    async fn run(mut self, connection: WebSocket) {
+        let (mut sink, mut stream) = connection.split();
+        let mut closing = self.app.closing.subscribe();
+        let mut books = self.app.sequencer.books();
         let wants_books = self.symbols.as_ref().is_none_or(|symbols| !symbols.is_empty());
 
-        if !self.follow().await {
+        let mut ping = interval(PING_INTERVAL);
+        ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        ping.reset();
+
+        if !self.subscribe().await {
             return;
         }
-
-        let mut silence = interval(SILENCE);
-        silence.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        silence.reset();
+        // The first message has the open orders. Books and requests wait until it is sent.
+        let mut is_started = false;
 
         loop {
             let messages = tokio::select! {
-                received = stream.next(), if self.in_flight < IN_FLIGHT => match received {
-                    Some(Ok(message)) => {
-                        if self.receive(message, &mut stream).await {
-                            continue;
-                        }
-                        break;
+                received = stream.next(), if is_started && self.in_flight < MAX_IN_FLIGHT => {
+                    let Some(Ok(message)) = received else { return };
+                    if !self.receive(message, &mut stream).await {
+                        return;
                     }
-                    _ => break,
-                },
+                    continue;
+                }
                 (items, is_behind) = self.outbox.take() => {
-                    if is_behind && !self.follow().await {
-                        break;
+                    if is_behind && !self.subscribe().await {
+                        return;
                     }
-                    self.updates(&items)
+                    is_started = true;
+                    self.order_messages(&items)
                 }
-                Some(news) = books.next(), if wants_books => {
-                    let (News::State(books) | News::Change(books)) = news;
-                    self.books(&books).into_iter().collect()
+                Some(update) = books.next(), if is_started && wants_books => {
+                    let (News::State(books) | News::Change(books)) = update;
+                    self.books_message(&books).into_iter().collect()
                 }
-                _ = silence.tick() => vec![Message::Ping(Default::default())],
-                () = async { drop(closing.wait_for(|closing| *closing).await) } => {
-                    let last = self.outbox.take().now_or_never().map(|(items, _)| self.updates(&items));
-                    let frame = CloseFrame { code: close_code::RESTART, reason: Utf8Bytes::from_static("the service ends") };
-                    last.into_iter().flatten().chain([Message::Close(Some(frame))]).collect()
-                }
+                _ = ping.tick() => vec![Message::Ping(Default::default())],
+                () = closing.wait_for(|closing| *closing).map(drop) => break,
             };
 
-            let is_last = matches!(messages.last(), Some(Message::Close(_)));
-            let sending = async {
-                for message in messages {
-                    sink.feed(message).await?;
-                }
-                sink.flush().await
-            };
-
-            if !matches!(timeout(PATIENCE, sending).await, Ok(Ok(()))) || is_last {
-                break;
+            if !send(&mut sink, messages).await {
+                return;
             }
         }
+
+        send(&mut sink, self.last_messages()).await;
     }
 
-    /// Asks for all open orders, and for every change from then on.
-    async fn follow(&self) -> bool {
-        self.service
+    /// Asks for all open orders, and for every change from then on. Returns whether the service still runs.
+    async fn subscribe(&self) -> bool {
+        let trader = Arc::clone(&self.trader);
+        self.app
             .sequencer
-            .follow(Arc::clone(&self.trader), Arc::clone(&self.outbox))
+            .subscribe(trader, Arc::clone(&self.outbox))
             .await
             .is_ok()
     }
 
-    /// Takes a message and those that have arrived behind it. Returns whether the connection stays open.
+    /// Submits the requests in a message, together with those in the messages that have arrived behind it.
+    /// Returns whether the connection stays open.
     async fn receive(&mut self, first: Message, stream: &mut SplitStream<WebSocket>) -> bool {
         let mut requests = Vec::new();
-        let mut next = Some(first);
-
-        let mut goes_on = true;
-        while let Some(message) = next.take() {
-            match message {
-                Message::Text(text) => self.parse(&text, &mut requests),
-                Message::Binary(_) => self.refuse(None, Problem::bad_request("send text")),
-                Message::Close(_) => goes_on = false,
-                Message::Ping(_) | Message::Pong(_) => {}
-            }
-
-            if goes_on && self.in_flight < IN_FLIGHT {
-                match stream.next().now_or_never() {
-                    Some(Some(Ok(message))) => next = Some(message),
-                    Some(_) => goes_on = false,
-                    None => {}
-                }
-            }
+        let mut is_open = self.read_message(first, &mut requests);
+        while is_open && self.in_flight < MAX_IN_FLIGHT {
+            let Some(received) = stream.next().now_or_never() else {
+                break;
+            };
+            is_open = match received {
+                Some(Ok(message)) => self.read_message(message, &mut requests),
+                _ => false,
+            };
         }
 
         if requests.is_empty() {
-            return goes_on;
+            return is_open;
         }
 
-        let reply = Reply::Socket(Arc::clone(&self.outbox));
-        self.service
+        let trader = Arc::clone(&self.trader);
+        let submitted = self
+            .app
             .sequencer
-            .submit(Arc::clone(&self.trader), requests, reply)
-            .await
-            .is_ok()
-            && goes_on
+            .submit(trader, requests, Arc::clone(&self.outbox))
+            .await;
+        is_open && submitted.is_ok()
     }
 
-    /// Reads a request or a list of them.
-    fn parse(&mut self, text: &str, requests: &mut Vec<Request>) {
-        let asks = if text.trim_start().starts_with('[') {
-            serde_json::from_str::<Vec<OrderRequest>>(text)
-        } else {
-            serde_json::from_str::<OrderRequest>(text).map(|ask| vec![ask])
+    /// Adds the valid requests of a message to `requests`, and refuses the others. Returns whether the
+    /// connection stays open.
+    fn read_message(&mut self, message: Message, requests: &mut Vec<Request>) -> bool {
+        let parsed = match message {
+            Message::Text(text) => parse(&text),
+            Message::Binary(_) => Err(Problem::bad_request("send text")),
+            Message::Ping(_) | Message::Pong(_) => return true,
+            Message::Close(_) => return false,
         };
 
-        let asks = match asks {
-            Ok(asks) => asks,
-            Err(error) => {
-                return self.refuse(
-                    None,
-                    Problem::bad_request(format!("this is not a valid order: {error}")),
-                );
-            }
-        };
-
-        for ask in asks {
-            let request = if self.may_trade {
-                ask.request(&self.service)
-            } else {
-                Err(Problem::new(
-                    StatusCode::FORBIDDEN,
-                    "this needs a token with the role write",
-                ))
-            };
-
-            match request {
-                Ok(request) => {
-                    self.in_flight += 1;
-                    requests.push(request);
+        match parsed {
+            Ok(list) => {
+                self.in_flight += list.len();
+                for request in list {
+                    match self.validate(&request) {
+                        Ok(valid) => requests.push(valid),
+                        Err(problem) => self.refuse(request.into_id(), problem),
+                    }
                 }
-                Err(problem) => self.refuse(ask.into_id(), problem),
+            }
+            Err(problem) => {
+                self.in_flight += 1;
+                self.refuse(None, problem);
             }
         }
+
+        true
     }
 
-    /// Answers a request that does not reach the exchange.
-    fn refuse(&mut self, id: Option<Box<str>>, problem: Problem) {
-        self.in_flight += 1;
-        self.outbox.refuse(id, problem);
+    fn validate(&self, request: &OrderRequest) -> Result<Request, Problem> {
+        if !self.may_trade {
+            return Err(Problem::new(
+                StatusCode::FORBIDDEN,
+                "this needs a token with the role write",
+            ));
+        }
+        request.validate(&self.app)
     }
 
-    /// The messages about orders.
-    fn updates(&mut self, items: &[Item]) -> Vec<Message> {
+    /// Refuses a request that does not reach the sequencer.
+    fn refuse(&self, id: Option<Box<str>>, problem: Problem) {
+        self.outbox.push_outcome(Err(Refused { id, problem }));
+    }
+
+    /// Encodes the items of the outbox.
+    fn order_messages(&mut self, items: &[Item]) -> Vec<Message> {
+        self.in_flight -= items
+            .iter()
+            .filter(|item| matches!(item, Item::Outcome(_)))
+            .count();
+
+        let symbols = &self.app.symbols;
         let mut messages = Vec::new();
-        let mut update = Update::default();
+        let mut update = OrderUpdate::default();
         for item in items {
-            self.in_flight -= usize::from(matches!(item, Item::Answer(_) | Item::Problem(..)));
-
             match item {
-                Item::Answer(Ok((order, _))) | Item::Change(order) => {
-                    update.orders.push(OrderView::new(&self.service, order));
-                }
-                Item::Answer(Err((id, rejection))) => {
-                    update
-                        .errors
-                        .push(Failure::new(id.as_deref(), &(*rejection).into()));
-                }
-                Item::Problem(id, problem) => update.errors.push(Failure::new(id.as_deref(), problem)),
-                Item::Open(orders) => {
-                    // What follows in a message of its own is newer.
-                    messages.extend(update.message());
-                    let open = orders
-                        .iter()
-                        .map(|order| OrderView::new(&self.service, order))
-                        .collect();
-
-                    messages.extend(
-                        Update {
-                            open: Some(open),
-                            ..Update::default()
-                        }
-                        .message(),
+                Item::Outcome(Ok(accepted)) => update.orders.push(OrderView::new(symbols, &accepted.order)),
+                Item::Outcome(Err(refused)) => update.errors.push(ErrorView::new(refused)),
+                Item::Change(order) => update.orders.push(OrderView::new(symbols, order)),
+                Item::OpenOrders(orders) => {
+                    // They get a message of their own, so that the client sees what is older and what is
+                    // newer.
+                    update.flush(&mut messages);
+                    update.open = Some(
+                        orders
+                            .iter()
+                            .map(|order| OrderView::new(symbols, order))
+                            .collect(),
                     );
-
-                    update = Update::default();
+                    update.flush(&mut messages);
                 }
             }
         }
 
-        messages.extend(update.message());
+        update.flush(&mut messages);
         messages
     }
 
-    /// The message with those of the books that the client wants.
-    fn books(&self, books: &Books) -> Option<Message> {
-        let is_wanted = |symbol| {
-            self.symbols
-                .as_ref()
-                .is_none_or(|symbols| symbols.contains(symbol))
-        };
-
+    /// The message with those of the books that the client wants; `None` if it wants none of them.
+    fn books_message(&self, books: &Books) -> Option<Message> {
         let wanted: Vec<_> = books
             .iter()
-            .filter(|(symbol, _)| is_wanted(symbol))
+            .filter(|(symbol, _)| self.symbols.as_ref().is_none_or(|wanted| wanted.contains(symbol)))
             .map(|(_, book)| book.as_str())
             .collect();
-        (!wanted.is_empty()).then(|| Message::Text(format!("{{\"books\":[{}]}}", wanted.join(",")).into()))
+        if wanted.is_empty() {
+            return None;
+        }
+
+        Some(Message::text(format!(r#"{{"books":[{}]}}"#, wanted.join(","))))
     }
+
+    /// What is still in the outbox when the service ends, and the frame that closes the connection.
+    fn last_messages(&mut self) -> Vec<Message> {
+        let (items, _) = self.outbox.take().now_or_never().unwrap_or_default();
+        let mut messages = self.order_messages(&items);
+
+        let reason = Utf8Bytes::from_static("the service ends");
+        messages.push(Message::Close(Some(CloseFrame {
+            code: close_code::RESTART,
+            reason,
+        })));
+        messages
+    }
+}
+
+/// Reads a request or a list of them.
+fn parse(text: &str) -> Result<Vec<OrderRequest>, Problem> {
+    if !text.trim_start().starts_with('[') {
+        return Ok(vec![json(text.as_bytes())?]);
+    }
+
+    let list: Vec<OrderRequest> = json(text.as_bytes())?;
+    if list.len() > MAX_REQUESTS_PER_MESSAGE {
+        let detail = format!("a message has at most {MAX_REQUESTS_PER_MESSAGE} requests");
+        return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail));
+    }
+    Ok(list)
+}
+
+/// Sends messages, and returns whether the client has taken them in time.
+async fn send(sink: &mut SplitSink<WebSocket, Message>, messages: Vec<Message>) -> bool {
+    let sending = async {
+        for message in messages {
+            sink.feed(message).await?;
+        }
+        sink.flush().await
+    };
+    matches!(timeout(SEND_TIMEOUT, sending).await, Ok(Ok(())))
 }
 
 /// A message about orders.
 #[derive(Default, Serialize)]
-struct Update<'a> {
+struct OrderUpdate<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     open: Option<Vec<OrderView<'a>>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     orders: Vec<OrderView<'a>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    errors: Vec<Failure<'a>>,
+    errors: Vec<ErrorView<'a>>,
+}
+
+impl OrderUpdate<'_> {
+    /// Appends this update to `messages`, unless it is empty, and begins a new one.
+    fn flush(&mut self, messages: &mut Vec<Message>) {
+        if self.open.is_none() && self.orders.is_empty() && self.errors.is_empty() {
+            return;
+        }
+
+        // Numbers and names can always be written as JSON.
+        messages.extend(serde_json::to_string(self).map(Message::text));
+        *self = Self::default();
+    }
 }
 
 /// Why a request was refused.
 #[derive(Serialize)]
-struct Failure<'a> {
+struct ErrorView<'a> {
     /// The id of the order, if the request had one.
     id: Option<&'a str>,
     title: &'static str,
     status: u16,
-    detail: Box<str>,
+    detail: &'a str,
 }
 
-impl Update<'_> {
-    fn message(&self) -> Option<Message> {
-        if self.open.is_none() && self.orders.is_empty() && self.errors.is_empty() {
-            return None;
-        }
-        serde_json::to_string(self)
-            .ok()
-            .map(|text| Message::Text(text.into()))
-    }
-}
-
-impl<'a> Failure<'a> {
-    fn new(id: Option<&'a str>, problem: &Problem) -> Self {
+impl<'a> ErrorView<'a> {
+    fn new(Refused { id, problem }: &'a Refused) -> Self {
         Self {
-            id,
+            id: id.as_deref(),
             title: problem.title(),
             status: problem.status().as_u16(),
-            detail: problem.detail().into(),
+            detail: problem.detail(),
         }
     }
 }

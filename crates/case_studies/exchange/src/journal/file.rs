@@ -1,3 +1,8 @@
+//! A journal in a file: locking, recovery after a crash, and appending.
+//!
+//! Each write is one *record*: a frame with a length and a checksum. Opening the file replays all complete
+//! records, and cuts off an incomplete one at the end.
+
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Read, Seek, SeekFrom, Write},
@@ -9,24 +14,24 @@ use backends::{Error, ErrorKind, Result};
 use rustix::fs::{FlockOperation, flock};
 
 use super::{
-    Event, Market, Part, Replay, Setup, begin,
-    entry::{Content, FRAMES, write_frame},
+    Event, Part, Replay,
+    frame::{Content, FRAMES, corrupt, write_frame},
+    header,
 };
+use crate::{engine::Setup, market::Market};
 
-mod snapshot;
+mod pause;
+pub(crate) mod snapshot;
 
-#[cfg(feature = "http")]
-pub(crate) use snapshot::Snapshot;
-
-/// A journal in a file, which one process at a time can write. Feature `journal`.
+/// A journal in a file, which one process at a time can write.
 ///
 /// What was written before [`sync`](Self::sync) survives `kill -9` and a power cut. A record that was not
 /// written completely is cut off when the file is opened again.
 ///
 /// ```
-/// # let folder = testkit::Scratch::new().map_err(|_| backends::Error::never("no folder"))?;
-/// # let path = folder.path().join("x.journal");
-/// use exchange::{Action, Command, Kind, Order, Setup, Side, journal::JournalFile, journal::note};
+/// # let directory = testkit::Scratch::new().unwrap();
+/// # let path = directory.path().join("x.journal");
+/// use exchange::{Action, Command, Kind, Order, Setup, Side, journal::JournalFile, journal::append_command};
 ///
 /// let setup = Setup { traders: 2, symbols: vec!["ACME".into()], highest: 1_000, cash: 10_000, shares: 100 };
 /// let (mut journal, market) = JournalFile::open(&path, &setup, |_| {})?;
@@ -35,9 +40,9 @@ pub(crate) use snapshot::Snapshot;
 /// let command = Command { trader: 1, number: 1, symbol: 0, action: Action::Place(order) };
 /// let mut batch = Vec::new();
 /// exchange.apply(&command, |_| {});
-/// note(&command, &mut batch);
+/// append_command(&command, &mut batch);
 /// journal.write(&batch)?;
-/// journal.sync()?; // before the trader gets the answer
+/// journal.sync()?; // before the trader gets the response
 /// drop(journal);
 ///
 /// let (_, market) = JournalFile::open(&path, &setup, |_| {})?;
@@ -49,112 +54,114 @@ pub struct JournalFile {
     file: File,
     path: PathBuf,
     len: u64,
-    cut: u64,
-    /// The frame that is written.
+    /// The length of the incomplete record that was cut off when the file was opened.
+    truncated_bytes: u64,
+    /// The buffer for the frame that is written.
     frame: Vec<u8>,
-    /// The length of the state with which it begins.
-    state: u64,
-    /// Its length at the last attempt to shorten it.
-    tried: u64,
-    /// By how much it grows before it is shortened.
-    growth: u64,
-    /// Whether the file has replaced another one, and its folder is not on disk yet.
+    /// The length of the snapshot with which the file begins; 0 without one.
+    snapshot_len: u64,
+    /// The length of the file when a compaction last began that has not succeeded; else 0.
+    len_at_attempt: u64,
+    /// By how many bytes the file grows before it is compacted.
+    compaction_threshold: u64,
+    /// Whether the file has replaced another one, and its directory is not on disk yet.
     is_renamed: bool,
 }
 
 /// The number of bytes that are read at once.
-const PIECE: u64 = 1 << 20;
-const GROWTH: u64 = 64_000_000;
+const CHUNK_LEN: u64 = 1 << 20;
+const DEFAULT_COMPACTION_THRESHOLD: u64 = 64_000_000;
 
 impl JournalFile {
     /// Opens a journal, or creates it with this setup, and rebuilds the exchange. An existing journal keeps
-    /// its own setup. Calls `tell` for each event since its beginning, or since the snapshot with which it
-    /// begins. Blocks the thread.
+    /// its own setup. Calls `on_event` for each event since its beginning, or since the snapshot with which
+    /// it begins. Blocks the thread.
     ///
     /// # Errors
     ///
-    /// `Unavailable` if another process has the journal open; `Corrupt` if it cannot be read; `Config` if the
-    /// file cannot be opened or created.
-    pub fn open(path: impl Into<PathBuf>, setup: &Setup, tell: impl FnMut(Event)) -> Result<(Self, Market)> {
+    /// [`Unavailable`](ErrorKind::Unavailable) if another process has the journal open;
+    /// [`Corrupt`](ErrorKind::Corrupt) if it cannot be read; [`Config`](ErrorKind::Config) if the file cannot
+    /// be opened or created.
+    pub fn open(
+        path: impl Into<PathBuf>,
+        setup: &Setup,
+        on_event: impl FnMut(Event),
+    ) -> Result<(Self, Market)> {
         let path = path.into();
-        let failed = |error| failed("open", ErrorKind::Config, &path, error);
+        let open_error = |error| io_error("open", ErrorKind::Config, &path, error);
+        let file = open_locked(&path)?;
 
-        let file = loop {
-            let options = OpenOptions::new()
-                .read(true)
-                .write(true)
-                .create(true)
-                .truncate(false)
-                .open(&path);
-
-            let file = options.map_err(failed)?;
-            if let Err(error) = lock(&file) {
-                let text = format!("another process has the journal {} open", path.display());
-                return Err(Error::new(ErrorKind::Unavailable, BACKEND, "open", text).with_source(error));
-            }
-
-            // Its former owner may have replaced the file meanwhile.
-            let own = file.metadata().map_err(failed)?;
-            let named = fs::metadata(&path);
-            if named.is_ok_and(|named| (named.dev(), named.ino()) == (own.dev(), own.ino())) {
-                break file;
-            }
-        };
-
-        // The new file has to be in the folder of the journal itself.
-        let path = path.canonicalize().map_err(failed)?;
-        snapshot::remove_new(&path).map_err(failed)?;
+        // A snapshot has to be written beside the file itself, not beside a link to it.
+        let real_path = path.canonicalize().map_err(open_error)?;
+        snapshot::remove_temporary(&real_path).map_err(open_error)?;
 
         let mut journal = Self {
             file,
-            path: path.clone(),
+            path: real_path,
             len: 0,
-            cut: 0,
+            truncated_bytes: 0,
             frame: Vec::new(),
-            state: 0,
-            tried: 0,
-            growth: GROWTH,
+            snapshot_len: 0,
+            len_at_attempt: 0,
+            compaction_threshold: DEFAULT_COMPACTION_THRESHOLD,
             is_renamed: false,
         };
 
-        if !journal.is_unfinished().map_err(failed)? {
-            let (replay, rest) = journal.read(tell)?;
-            let has_frames = matches!(replay.part, Part::Frames);
-
-            let Some(market) = replay.into_market() else {
-                return Err(super::corrupt(
-                    "the journal ends within its setup or its snapshot",
-                ));
-            };
-
-            journal.cut = rest;
-            journal.file.set_len(journal.len).map_err(failed)?;
-            journal.file.seek(SeekFrom::End(0)).map_err(failed)?;
-
-            if !has_frames {
-                journal.append(FRAMES)?;
-            }
-
-            journal.sync()?;
-            return Ok((journal, market));
-        }
-
-        let market = Market::new(setup.clone())?;
-        journal.file.set_len(0).map_err(failed)?;
-        journal.file.seek(SeekFrom::Start(0)).map_err(failed)?;
-        journal.append(&[&begin(setup), FRAMES].concat())?;
-        journal.sync()?;
-        sync_folder(&path).map_err(failed)?;
+        let market = if journal.is_unfinished().map_err(open_error)? {
+            journal.create(setup)?
+        } else {
+            journal.recover(on_event)?
+        };
         Ok((journal, market))
     }
 
-    /// Appends executed commands, as [`note`](super::note) encodes them. They are one record: after a crash,
-    /// all of them are there or none. Blocks the thread.
+    /// Makes the file a new journal.
+    fn create(&mut self, setup: &Setup) -> Result<Market> {
+        let market = Market::new(setup.clone())?;
+
+        self.truncate(0)?;
+        self.append(&[&header(setup), FRAMES].concat())?;
+        self.sync()?;
+
+        // A journal that was deleted may have left its pause behind. This also puts the name of the new file
+        // on disk.
+        self.set_paused(false)?;
+        Ok(market)
+    }
+
+    /// Replays the file, and prepares it for further records.
+    fn recover(&mut self, on_event: impl FnMut(Event)) -> Result<Market> {
+        let (replay, incomplete) = self.read(on_event)?;
+        let has_frames = matches!(replay.part, Part::Frames);
+        let Some(market) = replay.into_market() else {
+            return Err(corrupt("the journal ends within its setup or its snapshot"));
+        };
+
+        self.truncated_bytes = incomplete;
+        self.truncate(self.len)?;
+        if !has_frames {
+            self.append(FRAMES)?;
+        }
+        self.sync()?;
+
+        Ok(market)
+    }
+
+    /// Cuts the file to `len` bytes, and continues to write there.
+    fn truncate(&mut self, len: u64) -> Result<()> {
+        let open_error = |error| io_error("open", ErrorKind::Config, &self.path, error);
+        self.file.set_len(len).map_err(open_error)?;
+        self.file.seek(SeekFrom::End(0)).map_err(open_error)?;
+        Ok(())
+    }
+
+    /// Appends executed commands, as [`append_command`](super::append_command) encodes them. They are one
+    /// record: after a crash, all of them are there or none. Blocks the thread.
     ///
     /// # Errors
     ///
-    /// `Unavailable` if the disk fails. The record may then be incomplete, so open the journal again before
-    /// the next one.
+    /// [`Unavailable`](ErrorKind::Unavailable) if the disk fails. The record may then be incomplete, so open
+    /// the journal again before the next one.
     pub fn write(&mut self, commands: &[u8]) -> Result<()> {
         self.write_frame(Content::Commands, commands)
     }
@@ -164,15 +171,16 @@ impl JournalFile {
     ///
     /// # Errors
     ///
-    /// The errors of [`Exchange::add_symbol`](crate::Exchange::add_symbol) and of [`write`](Self::write).
+    /// [`Invalid`](ErrorKind::Invalid) for a name that is taken or malformed;
+    /// [`Unavailable`](ErrorKind::Unavailable) if the disk fails.
     pub fn add_symbol(&mut self, market: &mut Market, name: &str) -> Result<()> {
         let mut entries = Vec::new();
-        market.list(name, &mut entries)?;
+        market.add_symbol(name, &mut entries)?;
         self.write_entries(&entries)?;
         self.sync()
     }
 
-    /// Appends what a [`Market`] has noted.
+    /// Appends entries that a [`Market`] has encoded, as one record.
     pub(crate) fn write_entries(&mut self, entries: &[u8]) -> Result<()> {
         self.write_frame(Content::Entries, entries)
     }
@@ -181,26 +189,28 @@ impl JournalFile {
     ///
     /// # Errors
     ///
-    /// `Unavailable` if the disk fails: what was written since the last call may be lost.
+    /// [`Unavailable`](ErrorKind::Unavailable) if the disk fails: what was written since the last call may be
+    /// lost.
     pub fn sync(&self) -> Result<()> {
         self.file
             .sync_data()
-            .map_err(|error| failed("sync", ErrorKind::Unavailable, &self.path, error))
+            .map_err(|error| io_error("sync", ErrorKind::Unavailable, &self.path, error))
     }
 
-    /// Rebuilds the exchange from the beginning of the journal, and calls `tell` for each event. Blocks the
-    /// thread.
+    /// Rebuilds the exchange from the beginning of the journal, and calls `on_event` for each event. Blocks
+    /// the thread.
     ///
     /// # Errors
     ///
-    /// The errors of [`Replay::read`], and `Unavailable` if the disk fails.
-    pub fn replay(&mut self, tell: impl FnMut(Event)) -> Result<Market> {
-        let (replay, rest) = self.read(tell)?;
+    /// [`Corrupt`](ErrorKind::Corrupt) if the journal cannot be read; [`Unavailable`](ErrorKind::Unavailable)
+    /// if the disk fails.
+    pub fn replay(&mut self, on_event: impl FnMut(Event)) -> Result<Market> {
+        let (replay, rest) = self.read(on_event)?;
         self.file
             .seek(SeekFrom::End(0))
-            .map_err(|error| failed("replay", ErrorKind::Unavailable, &self.path, error))?;
+            .map_err(|error| io_error("replay", ErrorKind::Unavailable, &self.path, error))?;
         let market = replay.into_market().filter(|_| rest == 0);
-        market.ok_or_else(|| super::corrupt("the journal ends within a record"))
+        market.ok_or_else(|| corrupt("the journal ends within a record"))
     }
 
     /// The length in bytes.
@@ -217,19 +227,19 @@ impl JournalFile {
 
     /// The length of the incomplete record that was cut off when the journal was opened; usually 0.
     #[must_use]
-    pub const fn cut(&self) -> u64 {
-        self.cut
+    pub const fn truncated_bytes(&self) -> u64 {
+        self.truncated_bytes
     }
 
     /// Whether the file is new, or the process that created it died before it accepted orders. After a power
     /// cut, the file may have its length and only zeros as content.
     fn is_unfinished(&mut self) -> io::Result<bool> {
         /// Longer than every setup.
-        const MOST: u64 = 1 << 20;
+        const MAX_HEADER_LEN: u64 = 1 << 20;
 
         let mut bytes = Vec::new();
         self.file.seek(SeekFrom::Start(0))?;
-        (&self.file).take(MOST).read_to_end(&mut bytes)?;
+        (&self.file).take(MAX_HEADER_LEN).read_to_end(&mut bytes)?;
 
         let end = bytes
             .iter()
@@ -242,28 +252,33 @@ impl JournalFile {
             return Ok(false);
         };
 
+        // Without a market, the file ends within its header.
         let Some(market) = &replay.market else {
-            return Ok(bytes.len() < MOST as usize);
+            return Ok(bytes.len() < MAX_HEADER_LEN as usize);
         };
 
-        let is_start = begin(market.exchange().setup()).len() + rest.len() == end;
+        // The header is whole. It is unfinished if only a part of the marker of frames, or zeros, follow it.
+        let has_no_commands = header(market.exchange().setup()).len() + rest.len() == end;
         let is_cut = !rest.is_empty() || end < bytes.len();
-        Ok(is_start && is_cut && matches!(replay.part, Part::Commands) && FRAMES.starts_with(rest))
+        Ok(has_no_commands && is_cut && matches!(replay.part, Part::Commands) && FRAMES.starts_with(rest))
     }
 
     /// Replays the file. Returns the length of what follows its last complete record, and sets `len` to the
     /// end of that record.
-    fn read(&mut self, mut tell: impl FnMut(Event)) -> Result<(Replay, u64)> {
-        let failed = |error| failed("read", ErrorKind::Unavailable, &self.path, error);
-        self.file.seek(SeekFrom::Start(0)).map_err(failed)?;
+    fn read(&mut self, mut on_event: impl FnMut(Event)) -> Result<(Replay, u64)> {
+        let read_error = |error| io_error("read", ErrorKind::Unavailable, &self.path, error);
+        self.file.seek(SeekFrom::Start(0)).map_err(read_error)?;
         let mut replay = Replay::default();
         let mut bytes = Vec::new();
 
         let mut total = 0;
         loop {
-            let read = (&self.file).take(PIECE).read_to_end(&mut bytes).map_err(failed)?;
+            let read = (&self.file)
+                .take(CHUNK_LEN)
+                .read_to_end(&mut bytes)
+                .map_err(read_error)?;
             total += read as u64;
-            let rest = replay.read(&bytes, &mut tell)?.len();
+            let rest = replay.read(&bytes, &mut on_event)?.len();
             bytes.drain(..bytes.len() - rest);
 
             if read == 0 {
@@ -273,14 +288,14 @@ impl JournalFile {
 
         let rest = bytes.len() as u64;
         self.len = total - rest;
-        self.state = replay.snapshot;
+        self.snapshot_len = replay.snapshot_len;
         Ok((replay, rest))
     }
 
     fn write_frame(&mut self, content: Content, bytes: &[u8]) -> Result<()> {
         if self.is_renamed {
-            let synced = sync_folder(&self.path);
-            synced.map_err(|error| failed("write", ErrorKind::Unavailable, &self.path, error))?;
+            let synced = sync_directory(&self.path);
+            synced.map_err(|error| io_error("write", ErrorKind::Unavailable, &self.path, error))?;
             self.is_renamed = false;
         }
 
@@ -295,7 +310,7 @@ impl JournalFile {
 
     fn append(&mut self, bytes: &[u8]) -> Result<()> {
         let written = self.file.write_all(bytes);
-        written.map_err(|error| failed("write", ErrorKind::Unavailable, &self.path, error))?;
+        written.map_err(|error| io_error("write", ErrorKind::Unavailable, &self.path, error))?;
         self.len += bytes.len() as u64;
         Ok(())
     }
@@ -305,18 +320,55 @@ backends::impl_debug!(JournalFile { path, len });
 
 const BACKEND: &str = "disk";
 
+/// Opens or creates the file at `path`, and locks it.
+fn open_locked(path: &Path) -> Result<File> {
+    let open_error = |error| io_error("open", ErrorKind::Config, path, error);
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).create(true).truncate(false);
+
+    loop {
+        let file = options.open(path).map_err(open_error)?;
+        if let Err(error) = lock(&file) {
+            let text = format!("another process has the journal {} open", path.display());
+            return Err(Error::new(ErrorKind::Unavailable, BACKEND, "open", text).with_source(error));
+        }
+
+        // Its former owner may have replaced the file by a snapshot between the two steps above.
+        let locked = file.metadata().map_err(open_error)?;
+        if fs::metadata(path).is_ok_and(|named| (named.dev(), named.ino()) == (locked.dev(), locked.ino())) {
+            return Ok(file);
+        }
+    }
+}
+
+/// The path of the journal with a suffix, such as `x.journal.new`.
+fn sibling(journal: &Path, suffix: &str) -> PathBuf {
+    let mut path = journal.as_os_str().to_owned();
+    path.push(suffix);
+    path.into()
+}
+
+fn remove_if_exists(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
 /// Takes the lock, unless another process has it.
 fn lock(file: &File) -> io::Result<()> {
     Ok(flock(file, FlockOperation::NonBlockingLockExclusive)?)
 }
 
-/// Waits until the name of a new file is on disk, which is in its folder.
-fn sync_folder(path: &Path) -> io::Result<()> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+/// Waits until the name of a new file is on disk, which is in its directory.
+fn sync_directory(path: &Path) -> io::Result<()> {
+    let directory = path
+        .parent()
+        .filter(|directory| !directory.as_os_str().is_empty());
+    File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-fn failed(op: &'static str, kind: ErrorKind, path: &Path, error: io::Error) -> Error {
+fn io_error(op: &'static str, kind: ErrorKind, path: &Path, error: io::Error) -> Error {
     let text = format!("the journal {}: {error}", path.display());
     Error::new(kind, BACKEND, op, text).with_source(error)
 }

@@ -1,4 +1,7 @@
 //! The orders of all traders, by the ids that the traders chose.
+//!
+//! An order has three keys: that id; the *number* of the command that placed it, which gives the orders of a
+//! trader their sequence; and, while it rests in a book, the engine's [`OrderId`], by which trades name it.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -7,50 +10,13 @@ use std::{
 
 use hashbrown::HashMap;
 
+use super::client_order::{CancelReason, ClientOrder, Status};
 use crate::{
-    book::Met,
-    engine::{Action, Outcome},
-    journal::{read_text, write_text},
-    order::{Order, OrderId, Refusal},
-    wire::{Unreadable, Wire},
+    book::MatchEvent,
+    command::{Action, Outcome},
+    order::OrderId,
+    wire::{DecodeError, Wire},
 };
-
-/// An order, and what has become of it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClientOrder {
-    /// The id that the trader chose.
-    pub id: Arc<str>,
-    /// The number of the command; later orders have higher ones.
-    pub number: u64,
-    /// The index of the symbol.
-    pub symbol: u32,
-    /// The order, as it was replaced last. Its quantity includes what has traded.
-    pub order: Order,
-    /// The shares that have traded.
-    pub filled: u32,
-    /// Their total price.
-    pub value: u64,
-    /// Whether it can still trade.
-    pub status: Status,
-    /// When it was placed, in milliseconds since 1970.
-    pub time: u64,
-    /// The order as it was placed.
-    pub(super) first: Order,
-    pub(super) resting: Option<OrderId>,
-}
-
-/// Whether an order can still trade.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Status {
-    /// It rests in the book.
-    Open,
-    /// All its shares have traded.
-    Filled,
-    /// It has left the book, or never rested there, with shares that have not traded.
-    Cancelled,
-    /// The exchange has refused it.
-    Refused(Refusal),
-}
 
 /// An order that has changed, and its trader.
 #[derive(Clone, Debug)]
@@ -62,7 +28,7 @@ pub(crate) struct Change {
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClientOrders {
     /// By trader.
-    traders: Vec<OwnOrders>,
+    traders: Vec<TraderOrders>,
     /// The trader and the number of each resting order, by symbol and id.
     resting: HashMap<(u32, OrderId), (u32, u64)>,
     /// The orders that changed since they were taken from here.
@@ -71,20 +37,21 @@ pub(super) struct ClientOrders {
 
 /// The orders of a trader.
 #[derive(Clone, Debug, Default)]
-struct OwnOrders {
+struct TraderOrders {
     by_number: BTreeMap<u64, ClientOrder>,
+    /// The number of each order, by the id that the trader chose.
     ids: HashMap<Arc<str>, u64>,
     /// The orders that cannot trade any more, the oldest first.
     finished: VecDeque<u64>,
 }
 
-/// The finished orders of a trader that are kept. As long as an order is there, a repetition of it counts
+/// How many finished orders of a trader are kept. As long as an order is there, a repetition of it counts
 /// once.
-const FINISHED: usize = 10_000;
+const MAX_FINISHED: usize = 10_000;
 
 impl ClientOrders {
     pub(super) fn add_trader(&mut self) {
-        self.traders.push(OwnOrders::default());
+        self.traders.push(TraderOrders::default());
     }
 
     pub(super) fn of(&self, trader: u32) -> impl DoubleEndedIterator<Item = &ClientOrder> {
@@ -99,24 +66,15 @@ impl ClientOrders {
         own.by_number.get(own.ids.get(id)?)
     }
 
-    /// Adds an order that has just been placed, with its outcome.
-    pub(super) fn placed(&mut self, trader: u32, mut order: ClientOrder, outcome: Outcome) {
-        match outcome {
-            Outcome::Placed(placed) => {
-                order.filled = placed.filled;
-                order.value = placed.value;
-                order.resting = placed.resting;
+    /// How many orders of a trader are open.
+    pub(super) fn open_count(&self, trader: u32) -> usize {
+        self.traders
+            .get(trader as usize)
+            .map_or(0, |own| own.by_number.len() - own.finished.len())
+    }
 
-                order.status = match placed.resting {
-                    Some(_) => Status::Open,
-                    None if placed.filled == order.order.quantity => Status::Filled,
-                    None => Status::Cancelled,
-                };
-            }
-            Outcome::Refused(refusal) => order.status = Status::Refused(refusal),
-            Outcome::Cancelled(_) => order.status = Status::Cancelled,
-        }
-
+    /// Adds an order that has just been placed.
+    pub(super) fn insert(&mut self, trader: u32, order: ClientOrder) {
         let Some(own) = self.traders.get_mut(trader as usize) else {
             return;
         };
@@ -129,26 +87,26 @@ impl ClientOrders {
 
         let number = order.number;
         own.by_number.insert(number, order);
-        self.changed(trader, number);
+        self.record_change(trader, number);
     }
 
-    /// Updates a resting order that an incoming one has met.
-    pub(super) fn met(&mut self, symbol: u32, met: Met) {
-        let (Met::Trade { order, .. } | Met::Own { order, .. }) = met;
-        self.update(symbol, order, |order| match met {
-            Met::Trade { price, quantity, .. } => {
+    /// Updates a resting order that an incoming one has matched.
+    pub(super) fn on_match(&mut self, symbol: u32, event: MatchEvent) {
+        let (MatchEvent::Trade { order, .. } | MatchEvent::Own { order, .. }) = event;
+        self.update(symbol, order, |order| match event {
+            MatchEvent::Trade { price, quantity, .. } => {
                 order.filled += quantity;
                 order.value += u64::from(price) * u64::from(quantity);
                 if order.filled == order.order.quantity {
                     order.status = Status::Filled;
                 }
             }
-            Met::Own { .. } => order.status = Status::Cancelled,
+            MatchEvent::Own { .. } => order.cancel(CancelReason::SelfTrade),
         });
     }
 
     /// Updates an order that its trader has replaced or cancelled.
-    pub(super) fn answered(&mut self, symbol: u32, action: Action, outcome: Outcome) {
+    pub(super) fn on_outcome(&mut self, symbol: u32, action: Action, outcome: Outcome) {
         match (action, outcome) {
             (
                 Action::Replace {
@@ -158,25 +116,12 @@ impl ClientOrders {
                 },
                 Outcome::Placed(placed),
             ) => {
-                self.update(symbol, order, |order| {
-                    order.filled += placed.filled;
-                    order.value += placed.value;
-
-                    // An order that has already traded the new quantity leaves the book.
-                    order.order = Order {
-                        price,
-                        quantity: quantity.max(order.filled),
-                        ..order.order
-                    };
-
-                    if placed.resting.is_none() {
-                        order.status = Status::Filled;
-                    }
-                });
+                self.update(symbol, order, |order| order.replace(price, quantity, placed));
             }
             (Action::Cancel(order), Outcome::Cancelled(_)) => {
-                self.update(symbol, order, |order| order.status = Status::Cancelled);
+                self.update(symbol, order, |order| order.cancel(CancelReason::Requested));
             }
+            // A refusal changes nothing.
             _ => {}
         }
     }
@@ -198,11 +143,11 @@ impl ClientOrders {
             self.resting.remove(&(symbol, resting));
         }
 
-        self.changed(trader, number);
+        self.record_change(trader, number);
     }
 
-    /// Notes that an order has changed, and keeps a finished one for a while.
-    fn changed(&mut self, trader: u32, number: u64) {
+    /// Records that an order has changed. If it has finished, the oldest finished one may be forgotten.
+    fn record_change(&mut self, trader: u32, number: u64) {
         let Some(own) = self.traders.get_mut(trader as usize) else {
             return;
         };
@@ -222,7 +167,7 @@ impl ClientOrders {
 
         own.finished.push_back(number);
 
-        if own.finished.len() > FINISHED
+        if own.finished.len() > MAX_FINISHED
             && let Some(oldest) = own
                 .finished
                 .pop_front()
@@ -232,19 +177,57 @@ impl ClientOrders {
         }
     }
 
+    /// Writes the orders of a trader, and then the numbers of the finished ones in the order in which they
+    /// ended.
     pub(super) fn write(&self, trader: u32, out: &mut Vec<u8>) {
         let Some(own) = self.traders.get(trader as usize) else {
             return;
         };
         (own.by_number.len() as u64).write(out);
-        own.by_number.values().for_each(|order| order.write(out));
-        own.finished.iter().for_each(|number| number.write(out));
+        for order in own.by_number.values() {
+            order.write(out);
+        }
+        for number in &own.finished {
+            number.write(out);
+        }
+    }
+
+    /// Writes the trader, the number and the reason of each order that was cancelled for a known reason.
+    pub(super) fn write_cancel_reasons(&self, out: &mut Vec<u8>) {
+        for (trader, own) in (0_u32..).zip(&self.traders) {
+            for order in own.by_number.values() {
+                let Some(reason) = order.cancel_reason else {
+                    continue;
+                };
+                trader.write(out);
+                order.number.write(out);
+                reason.write(out);
+            }
+        }
+    }
+
+    /// Reads what [`write_cancel_reasons`](Self::write_cancel_reasons) has written.
+    pub(super) fn read_cancel_reasons(&mut self, mut bytes: &[u8]) -> Result<(), DecodeError> {
+        while !bytes.is_empty() {
+            let trader = u32::read(&mut bytes)?;
+            let number = u64::read(&mut bytes)?;
+            let reason = CancelReason::read(&mut bytes)?;
+
+            let own = self
+                .traders
+                .get_mut(trader as usize)
+                .ok_or(DecodeError::Malformed)?;
+            let order = own.by_number.get_mut(&number).ok_or(DecodeError::Malformed)?;
+            order.cancel_reason = Some(reason);
+        }
+
+        Ok(())
     }
 
     /// Adds a trader with the orders that [`write`](Self::write) has written.
-    pub(super) fn read(&mut self, from: &mut &[u8]) -> Result<(), Unreadable> {
+    pub(super) fn read(&mut self, from: &mut &[u8]) -> Result<(), DecodeError> {
         let trader = self.traders.len() as u32;
-        let mut own = OwnOrders::default();
+        let mut own = TraderOrders::default();
 
         let mut orders = Vec::new();
         for _ in 0..u64::read(from)? {
@@ -266,67 +249,5 @@ impl ClientOrders {
         own.finished = (0..finished).map(|_| u64::read(from)).collect::<Result<_, _>>()?;
         self.traders.push(own);
         Ok(())
-    }
-}
-
-impl ClientOrder {
-    fn write(&self, out: &mut Vec<u8>) {
-        write_text(&self.id, out);
-        [self.order, self.first].iter().for_each(|order| order.write(out));
-        let resting = self.resting.map_or(0, |resting| resting.0 + 1);
-
-        for number in [
-            self.number,
-            self.symbol.into(),
-            self.filled.into(),
-            self.value,
-            self.time,
-            resting,
-        ] {
-            number.write(out);
-        }
-
-        out.push(match self.status {
-            Status::Open => 0,
-            Status::Filled => 1,
-            Status::Cancelled => 2,
-            Status::Refused(refusal) => 3 + refusal as u8,
-        });
-    }
-
-    fn read(from: &mut &[u8]) -> Result<Self, Unreadable> {
-        let id = read_text(from)?.into();
-        let order = Order::read(from)?;
-        let first = Order::read(from)?;
-        let number = u64::read(from)?;
-        let symbol = u32::read(from)?;
-        let filled = u32::read(from)?;
-        let value = u64::read(from)?;
-        let time = u64::read(from)?;
-
-        let resting = u64::read(from)?;
-        let status = match u8::read(from)? {
-            0 => Status::Open,
-            1 => Status::Filled,
-            2 => Status::Cancelled,
-            tag => {
-                let refusal = Refusal::ALL.get(usize::from(tag) - 3);
-                Status::Refused(*refusal.ok_or(Unreadable::Wrong)?)
-            }
-        };
-
-        let resting = resting.checked_sub(1).map(OrderId);
-        Ok(Self {
-            id,
-            number,
-            symbol,
-            order,
-            filled,
-            value,
-            status,
-            time,
-            first,
-            resting,
-        })
     }
 }

@@ -1,30 +1,42 @@
-//! A market as bytes, with everything on which later orders depend.
+//! A market in a snapshot, with everything on which later orders depend.
+//!
+//! The *state* is, in this order: the header of a journal, the engine, the time, each trader's name and
+//! orders, and each symbol's trades. Numbers are variable-length integers, so a `u32` and a `u64` are encoded
+//! alike.
+//!
+//! Why orders were cancelled is stored apart from the state, since nothing depends on it.
 
-use backends::Result;
+use std::sync::Arc;
 
-use super::{Market, PastTrade, Symbol, client_orders::ClientOrders};
+use backends::{Error, Result};
+
+use super::{Market, PastTrade, SymbolHistory};
 use crate::{
     engine::Setup,
-    journal::{begin, corrupt, read_text, write_text},
+    journal::{frame::corrupt, setup::header},
     order::Side,
-    wire::{Unreadable, Wire},
+    wire::{DecodeError, Wire, read_text, write_text},
 };
 
 impl Market {
     /// The whole state in its portable binary encoding. The same journal gives the same bytes.
     #[must_use]
     pub fn state(&self) -> Vec<u8> {
-        let mut out = begin(self.exchange.setup());
+        let mut out = header(self.exchange.setup());
         self.exchange.write(&mut out);
         self.time.write(&mut out);
-        (self.names.len() as u64).write(&mut out);
+
+        (self.names.len() as u32).write(&mut out);
 
         for (trader, name) in (0..).zip(&self.names) {
             write_text(name, &mut out);
             self.orders.write(trader, &mut out);
         }
 
-        self.symbols.iter().for_each(|symbol| symbol.write(&mut out));
+        for symbol in &self.symbols {
+            symbol.write(&mut out);
+        }
+
         out
     }
 
@@ -33,89 +45,103 @@ impl Market {
     ///
     /// # Errors
     ///
-    /// `Corrupt` if the bytes are no such state.
+    /// [`Corrupt`](backends::ErrorKind::Corrupt) if the bytes are no such state.
     pub(crate) fn with_state(setup: Setup, state: &[u8]) -> Result<Self> {
         let mut market = Self::new(setup)?;
         let mut rest = state;
-        let read = market.read(&mut rest);
-        read.ok()
-            .filter(|()| rest.is_empty())
-            .ok_or_else(|| corrupt("the snapshot in the journal is damaged"))?;
+        if market.read(&mut rest).is_err() || !rest.is_empty() {
+            return Err(damaged_snapshot());
+        }
+
         Ok(market)
     }
 
-    fn read(&mut self, from: &mut &[u8]) -> Result<(), Unreadable> {
+    /// Encodes why orders were cancelled.
+    pub(crate) fn cancel_reasons(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.orders.write_cancel_reasons(&mut out);
+        out
+    }
+
+    /// Adds what [`cancel_reasons`](Self::cancel_reasons) has encoded to a market that has the same state.
+    pub(crate) fn read_cancel_reasons(&mut self, bytes: &[u8]) -> Result<()> {
+        self.orders
+            .read_cancel_reasons(bytes)
+            .map_err(|_| damaged_snapshot())
+    }
+
+    /// Reads the state into a new market.
+    fn read(&mut self, from: &mut &[u8]) -> Result<(), DecodeError> {
         self.exchange.read(from)?;
         self.time = u64::read(from)?;
-        self.orders = ClientOrders::default();
 
         let names = u32::read(from)?;
         if names > self.exchange.setup().traders {
-            return Err(Unreadable::Wrong);
+            return Err(DecodeError::Malformed);
         }
 
         for trader in 0..names {
             let name = read_text(from)?.into();
-            self.names.push(std::sync::Arc::clone(&name));
+            self.names.push(Arc::clone(&name));
             self.numbers.insert(name, trader);
             self.orders.read(from)?;
         }
 
         for symbol in &mut self.symbols {
-            *symbol = Symbol::read(from)?;
+            *symbol = SymbolHistory::read(from)?;
         }
+
         Ok(())
     }
 }
 
-impl Wire for Symbol {
-    fn write(&self, out: &mut Vec<u8>) {
-        [self.count, self.volume, self.trades.len() as u64]
-            .iter()
-            .for_each(|number| number.write(out));
+fn damaged_snapshot() -> Error {
+    corrupt("the snapshot in the journal is damaged")
+}
 
-        for PastTrade {
-            number,
-            time,
-            side,
-            price,
-            quantity,
-        } in &self.trades
-        {
-            [*number, *time].iter().for_each(|number| number.write(out));
-            out.push(*side as u8);
-            [*price, *quantity].iter().for_each(|number| number.write(out));
+impl Wire for SymbolHistory {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.count.write(out);
+        self.volume.write(out);
+
+        (self.trades.len() as u64).write(out);
+        for trade in &self.trades {
+            trade.write(out);
         }
     }
 
-    fn read(from: &mut &[u8]) -> Result<Self, Unreadable> {
+    fn read(from: &mut &[u8]) -> Result<Self, DecodeError> {
         let count = u64::read(from)?;
         let volume = u64::read(from)?;
-        let trades = u64::read(from)?;
 
-        let trade = |_| {
-            let number = u64::read(from)?;
-            let time = u64::read(from)?;
-
-            let side = match u8::read(from)? {
-                0 => Side::Buy,
-                1 => Side::Sell,
-                _ => return Err(Unreadable::Wrong),
-            };
-
-            Ok(PastTrade {
-                number,
-                time,
-                side,
-                price: u32::read(from)?,
-                quantity: u32::read(from)?,
-            })
-        };
-
+        let kept = u64::read(from)?;
+        let trades = (0..kept)
+            .map(|_| PastTrade::read(from))
+            .collect::<Result<_, _>>()?;
         Ok(Self {
+            trades,
             count,
             volume,
-            trades: (0..trades).map(trade).collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+impl Wire for PastTrade {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.number.write(out);
+        self.time.write(out);
+        self.side.write(out);
+        self.price.write(out);
+        self.quantity.write(out);
+    }
+
+    fn read(from: &mut &[u8]) -> Result<Self, DecodeError> {
+        Ok(Self {
+            number: u64::read(from)?,
+            time: u64::read(from)?,
+            side: Side::read(from)?,
+            price: u32::read(from)?,
+            quantity: u32::read(from)?,
         })
     }
 }
@@ -161,7 +187,7 @@ mod tests {
                 }
             });
 
-            market.take_changes();
+            market.take_changes(&mut Vec::new());
         }
 
         assert!(3 * accepted >= requests, "{accepted} of {requests}");
@@ -187,7 +213,7 @@ mod tests {
             trade(&mut market, &mut random, requests);
             let state = market.state();
             let setup = market.exchange().setup().clone();
-            let len = begin(&setup).len();
+            let len = header(&setup).len();
             let mut again = Market::with_state(setup.clone(), &state[len..]).unwrap();
             assert!(again.state() == state, "after {requests} requests");
 

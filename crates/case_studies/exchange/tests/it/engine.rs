@@ -3,7 +3,7 @@
 use backends::ErrorKind;
 use exchange::{
     Action, Command, Exchange, Kind, Order, OrderId, Outcome, Refusal, Reply, Setup, Side,
-    journal::{Event, Replay, begin, note},
+    journal::{Event, Replay, append_command, header},
 };
 use testkit::SplitMix64;
 
@@ -49,7 +49,7 @@ pub(super) fn action(random: &mut SplitMix64, known: &[OrderId]) -> Action {
 #[test]
 fn cash_and_shares_are_conserved_and_the_journal_gives_the_same_bytes() {
     let setup = setup(20);
-    let mut journal = begin(&setup);
+    let mut journal = header(&setup);
     let mut exchange = Exchange::new(setup).unwrap();
     let mut random = SplitMix64(11);
     let mut events = Vec::new();
@@ -70,14 +70,14 @@ fn cash_and_shares_are_conserved_and_the_journal_gives_the_same_bytes() {
         };
 
         let reply = exchange.apply(&command, |trade| Event::Trade(trade).write(&mut events));
-        let Reply::New(answer) = reply else {
+        let Reply::New(response) = reply else {
             panic!("{command:?}: {reply:?}")
         };
 
-        Event::Answer(answer).write(&mut events);
-        note(&command, &mut journal);
+        Event::Answer(response).write(&mut events);
+        append_command(&command, &mut journal);
 
-        match answer.outcome {
+        match response.outcome {
             Outcome::Placed(placed) => known.extend(placed.resting),
             Outcome::Refused(refusal) => refused[refusal as usize] += 1,
             Outcome::Cancelled(_) => {}
@@ -139,11 +139,11 @@ fn each_number_is_carried_out_once_and_answered_alike() {
     };
 
     let first = say(1, Action::Place(order));
-    let Reply::New(answer) = exchange.apply(&first, |_| {}) else {
+    let Reply::New(response) = exchange.apply(&first, |_| {}) else {
         panic!("it is new")
     };
 
-    assert_eq!((answer.cash.free, answer.cash.held), (390_000, 10_000));
+    assert_eq!((response.cash.free, response.cash.held), (390_000, 10_000));
     // The same command, a `Resume`, and another order with the same number.
     for again in [
         first,
@@ -156,7 +156,7 @@ fn each_number_is_carried_out_once_and_answered_alike() {
             }),
         ),
     ] {
-        assert_eq!(exchange.apply(&again, |_| {}), Reply::Known(answer));
+        assert_eq!(exchange.apply(&again, |_| {}), Reply::Known(response));
     }
 
     let Reply::Known(early) = exchange.apply(&say(3, Action::Place(order)), |_| {}) else {
@@ -172,11 +172,11 @@ fn each_number_is_carried_out_once_and_answered_alike() {
     assert_eq!(exchange.accounts().cash(1).held, 20_000);
 
     let stranger = Command { trader: 2, ..first };
-    let Reply::Known(answer) = exchange.apply(&stranger, |_| {}) else {
+    let Reply::Known(response) = exchange.apply(&stranger, |_| {}) else {
         panic!("there are two")
     };
 
-    assert_eq!(answer.outcome, Outcome::Refused(Refusal::Trader));
+    assert_eq!(response.outcome, Outcome::Refused(Refusal::Trader));
     exchange.audit().unwrap();
 }
 
@@ -208,7 +208,7 @@ fn a_trader_cannot_spend_more_than_the_balance() {
         };
 
         match exchange.apply(&command, |_| {}) {
-            Reply::New(answer) => answer.outcome,
+            Reply::New(response) => response.outcome,
             reply => panic!("{reply:?}"),
         }
     };
@@ -277,7 +277,7 @@ fn what_makes_no_exchange_or_no_journal_is_refused() {
     assert_eq!(read(b"exchange jour"), Ok(13));
     assert_eq!(read(b"another journal"), Err(ErrorKind::Corrupt));
 
-    let mut journal = begin(&good);
+    let mut journal = header(&good);
     let order = Order {
         side: Side::Buy,
         kind: Kind::Limit,
@@ -286,7 +286,7 @@ fn what_makes_no_exchange_or_no_journal_is_refused() {
     };
 
     // The first command of the trader is missing.
-    note(
+    append_command(
         &Command {
             trader: 1,
             number: 2,

@@ -1,6 +1,6 @@
 use std::{collections::HashMap, env};
 
-use exchange::{Book, Kind, Met, Order, OrderId, Side};
+use exchange::{Book, Kind, MatchEvent, Order, OrderId, Side};
 use testkit::SplitMix64;
 
 use super::reference::{Fill, Reference};
@@ -50,15 +50,15 @@ fn every_fill_is_that_of_the_reference_book() {
         let pick = known[random.below(KNOWN as u64) as usize];
 
         let mut fills = Vec::new();
-        let mut hear = |met| {
-            let (order, price, quantity) = match met {
-                Met::Trade {
+        let mut hear = |event| {
+            let (order, price, quantity) = match event {
+                MatchEvent::Trade {
                     order,
                     price,
                     quantity,
                     ..
                 } => (order, price, quantity),
-                Met::Own { order, price, .. } => (order, price, 0),
+                MatchEvent::Own { order, price, .. } => (order, price, 0),
             };
 
             fills.push((names[&order], price, quantity));

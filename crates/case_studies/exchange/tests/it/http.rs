@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, path::Path, sync::Arc};
 
 use axum::{
+    Router,
     body::{Body, to_bytes},
     extract::ConnectInfo,
     http::{HeaderMap, Request},
@@ -14,16 +15,21 @@ use testkit::Scratch;
 use tower_service::Service as _;
 
 mod description;
+mod limits;
+mod operator;
 mod socket;
 
 const TOKENS: &str = "ann 6fd1c0a8f1e94d0b read write\nben 0e5d1f7c66aa4d3c read write\nops 5f6e1f7c66aa4d3c operate\n\
                       eve 71aa1f7c66aa4d3c read";
 
 /// A service without sockets.
-struct Site(Service);
+struct Site {
+    service: Service,
+    router: Router,
+}
 
 #[derive(Debug)]
-struct Answer {
+struct Response {
     status: u16,
     headers: HeaderMap,
     text: String,
@@ -54,17 +60,24 @@ fn access(tokens: &str) -> Access {
 }
 
 impl Site {
+    fn new(service: Service) -> Self {
+        Self {
+            router: service.router(),
+            service,
+        }
+    }
+
     fn open(tokens: &str) -> Self {
-        Self(Service::start(Market::new(setup()).unwrap(), None, access(tokens)).unwrap())
+        Self::new(Service::start(Market::new(setup()).unwrap(), None, access(tokens)).unwrap())
     }
 
     fn with_journal(path: &Path) -> Self {
         let (journal, market) = JournalFile::open(path, &setup(), |_| {}).unwrap();
-        Self(Service::start(market, Some(journal), access(TOKENS)).unwrap())
+        Self::new(Service::start(market, Some(journal), access(TOKENS)).unwrap())
     }
 
     /// Sends a request such as `POST /orders` with the token of a trader.
-    async fn ask(&self, trader: &str, what: &str, body: &Value) -> Answer {
+    async fn request(&self, trader: &str, what: &str, body: &Value) -> Response {
         let (method, path) = what.split_once(' ').unwrap();
         let token = token(trader);
         let mut request = Request::builder()
@@ -82,24 +95,29 @@ impl Site {
             .extensions_mut()
             .insert(ConnectInfo(SocketAddr::from(([192, 0, 2, 1], 40_000))));
 
-        let (parts, body) = self.0.router().call(request).await.unwrap().into_parts();
+        let (parts, body) = self.router.clone().call(request).await.unwrap().into_parts();
         let text = String::from_utf8(to_bytes(body, 1 << 20).await.unwrap().to_vec()).unwrap();
 
-        Answer {
+        Response {
             status: parts.status.as_u16(),
             headers: parts.headers,
             text,
         }
     }
 
+    /// Places an order, and returns the status of the response.
+    async fn place(&self, trader: &str, order: &Value) -> u16 {
+        self.request(trader, "POST /orders", order).await.status
+    }
+
     async fn get(&self, trader: &str, path: &str) -> Value {
-        let answer = self.ask(trader, &format!("GET {path}"), &Value::Null).await;
-        assert_eq!(answer.status, 200, "{path}: {}", answer.text);
-        answer.json()
+        let response = self.request(trader, &format!("GET {path}"), &Value::Null).await;
+        assert_eq!(response.status, 200, "{path}: {}", response.text);
+        response.json()
     }
 }
 
-impl Answer {
+impl Response {
     fn json(&self) -> Value {
         serde_json::from_str(&self.text).unwrap()
     }
@@ -119,22 +137,22 @@ fn order(id: &str, side: &str, price: u32, quantity: u32) -> Value {
 
 #[tokio::test]
 async fn an_order_counts_once_also_after_a_restart() {
-    let folder = Scratch::new().unwrap();
-    let path = folder.path().join("x.journal");
+    let directory = Scratch::new().unwrap();
+    let path = directory.path().join("x.journal");
     let mut site = Site::with_journal(&path);
     let sell = order("a", "sell", 1_000, 10);
-    assert_eq!(site.ask("ann", "POST /orders", &sell).await.status, 201);
+    assert_eq!(site.request("ann", "POST /orders", &sell).await.status, 201);
 
     // Another trader has ids of their own.
     assert_eq!(
-        site.ask("ben", "POST /orders", &order("a", "buy", 1_005, 4))
+        site.request("ben", "POST /orders", &order("a", "buy", 1_005, 4))
             .await
             .json()["filled"],
         4
     );
 
     let fund = site
-        .ask("ben", "POST /orders", &order("b", "buy", 1_005, 4_000))
+        .request("ben", "POST /orders", &order("b", "buy", 1_005, 4_000))
         .await;
 
     assert_eq!(
@@ -145,7 +163,7 @@ async fn an_order_counts_once_also_after_a_restart() {
     );
 
     for round in 0..3 {
-        let again = site.ask("ann", "POST /orders", &sell).await;
+        let again = site.request("ann", "POST /orders", &sell).await;
         assert_eq!(
             (again.status, again.json()["filled"].as_u64()),
             (200, Some(4)),
@@ -155,14 +173,14 @@ async fn an_order_counts_once_also_after_a_restart() {
 
         // It was refused, and is not tried again.
         assert_eq!(
-            site.ask("ben", "POST /orders", &order("b", "buy", 1_005, 4_000))
+            site.request("ben", "POST /orders", &order("b", "buy", 1_005, 4_000))
                 .await
                 .text,
             fund.text
         );
 
         assert_eq!(
-            site.ask("ann", "POST /orders", &order("a", "sell", 1_001, 10))
+            site.request("ann", "POST /orders", &order("a", "sell", 1_001, 10))
                 .await
                 .status,
             409
@@ -187,10 +205,10 @@ async fn an_order_counts_once_also_after_a_restart() {
         );
 
         let state = site.get("ops", "/state").await;
-        site.0.close().await;
+        site.service.close().await;
 
         assert_eq!(
-            site.ask("ann", "POST /orders", &order("late", "sell", 1_000, 1))
+            site.request("ann", "POST /orders", &order("late", "sell", 1_000, 1))
                 .await
                 .status,
             503
@@ -201,7 +219,7 @@ async fn an_order_counts_once_also_after_a_restart() {
     }
 
     assert_eq!(
-        site.ask("ann", "DELETE /orders/a", &Value::Null).await.json()["status"],
+        site.request("ann", "DELETE /orders/a", &Value::Null).await.json()["status"],
         "cancelled"
     );
     assert_eq!(site.get("eve", "/book/OAK").await["asks"], json!([]));
@@ -212,7 +230,7 @@ async fn a_trader_sees_what_becomes_of_the_orders() {
     let site = Site::open(TOKENS);
     for (id, price) in [("a", 1_000), ("b", 1_001), ("c", 1_002)] {
         assert_eq!(
-            site.ask("ann", "POST /orders", &order(id, "sell", price, 10))
+            site.request("ann", "POST /orders", &order(id, "sell", price, 10))
                 .await
                 .status,
             201
@@ -220,23 +238,23 @@ async fn a_trader_sees_what_becomes_of_the_orders() {
     }
 
     let changed = site
-        .ask("ann", "PATCH /orders/c", &json!({"price": 999, "quantity": 5}))
+        .request("ann", "PATCH /orders/c", &json!({"price": 999, "quantity": 5}))
         .await;
     assert_eq!(changed.json()["price"], 999);
 
     assert_eq!(
-        site.ask("ben", "POST /orders", &order("x", "buy", 1_000, 12))
+        site.request("ben", "POST /orders", &order("x", "buy", 1_000, 12))
             .await
             .json()["value"],
         11_995
     );
 
     let unnamed = json!({"symbol": "ELM", "side": "buy", "price": 7, "quantity": 1});
-    let own = site.ask("ann", "POST /orders", &unnamed).await;
+    let own = site.request("ann", "POST /orders", &unnamed).await;
     let location = own.headers["location"].to_str().unwrap().to_owned();
 
     assert_eq!(
-        site.ask(
+        site.request(
             "ann",
             &format!("DELETE {}", &location["/market".len()..]),
             &Value::Null
@@ -280,7 +298,7 @@ async fn a_trader_sees_what_becomes_of_the_orders() {
 
     // An order never trades with another one of its trader: the resting one leaves the book.
     assert_eq!(
-        site.ask("ann", "POST /orders", &order("d", "buy", 1_000, 1))
+        site.request("ann", "POST /orders", &order("d", "buy", 1_000, 1))
             .await
             .json()["status"],
         "open"
@@ -290,17 +308,83 @@ async fn a_trader_sees_what_becomes_of_the_orders() {
 }
 
 #[tokio::test]
+async fn a_cancelled_order_says_why_also_after_a_snapshot() {
+    let directory = Scratch::new().unwrap();
+    let path = directory.path().join("x.journal");
+    let mut site = Site::with_journal(&path);
+
+    site.place("ann", &order("own", "sell", 1_000, 1)).await;
+    site.place("ann", &order("asked", "buy", 1_000, 1)).await;
+    site.request("ann", "DELETE /orders/asked", &Value::Null).await;
+    site.place(
+        "ann",
+        &json!({"id": "rest", "symbol": "OAK", "side": "buy", "type": "market", "quantity": 1}),
+    )
+    .await;
+
+    for _ in 0..2 {
+        for (id, why) in [
+            ("own", "same trader"),
+            ("asked", "asked for it"),
+            ("rest", "no more shares"),
+        ] {
+            let order = site.get("ann", &format!("/orders/{id}")).await;
+            assert_eq!(order["status"], "cancelled");
+            assert!(
+                order["reason"]
+                    .as_str()
+                    .is_some_and(|reason| reason.contains(why)),
+                "{order}"
+            );
+        }
+
+        site.service.close().await;
+        let (mut journal, market) = JournalFile::open(&path, &setup(), |_| {}).unwrap();
+        journal.compact(&market).unwrap();
+        drop(journal);
+        site = Site::with_journal(&path);
+    }
+}
+
+#[tokio::test]
+async fn a_write_refuses_what_it_does_not_know() {
+    let site = Site::open("");
+    let sell = order("a", "sell", 1_000, 10);
+    site.place("", &sell).await;
+
+    for (request, body) in [
+        ("POST /orders?trder=ann", order("b", "sell", 1_000, 1)),
+        ("DELETE /orders/a?quantity=1", Value::Null),
+        ("PATCH /orders/a?side=buy", json!({"price": 5, "quantity": 5})),
+        (
+            "PATCH /orders/a",
+            json!({"price": 5, "quantity": 5, "side": "buy"}),
+        ),
+        ("PATCH /orders/a", json!([5, 5])),
+        ("PATCH /trading?symbol=OAK", json!({"paused": true})),
+        ("PATCH /trading", json!({"paused": true, "symbol": "OAK"})),
+        ("GET /ws?trder=ann", Value::Null),
+    ] {
+        let response = site.request("", request, &body).await;
+        assert_eq!(response.status, 400, "{request}: {}", response.text);
+    }
+
+    assert_eq!(site.get("", "/book/OAK").await["asks"], json!([[1_000, 10]]));
+    assert_eq!(site.get("", "/trading").await["paused"], false);
+}
+
+#[tokio::test]
 async fn without_tokens_a_request_names_its_trader() {
     let site = Site::open("");
     assert_eq!(
-        site.ask("", "POST /orders?trader=ann", &order("a", "sell", 1_000, 10))
+        site.request("", "POST /orders?trader=ann", &order("a", "sell", 1_000, 10))
             .await
             .status,
         201
     );
 
     assert_eq!(
-        site.ask("", "POST /orders?trader=ben", &order("a", "buy", 1_000, 10))
+        site.request("", "POST /orders?trader=ben", &order("a", "buy", 1_000, 10))
             .await
             .json()["filled"],
         10
@@ -308,26 +392,28 @@ async fn without_tokens_a_request_names_its_trader() {
 
     assert_eq!(site.get("", "/account").await["trader"], "anyone");
     assert_eq!(
-        site.ask("", "GET /account?trader=", &Value::Null).await.status,
+        site.request("", "GET /account?trader=", &Value::Null)
+            .await
+            .status,
         400
     );
 
     let site = Site::open(TOKENS);
     assert_eq!(
-        site.ask("ann", "GET /account?trader=ben", &Value::Null)
+        site.request("ann", "GET /account?trader=ben", &Value::Null)
             .await
             .status,
         403
     );
 
     assert_eq!(
-        site.ask("eve", "POST /orders", &order("a", "sell", 1_000, 10))
+        site.request("eve", "POST /orders", &order("a", "sell", 1_000, 10))
             .await
             .status,
         403
     );
 
-    assert_eq!(site.ask("", "GET /book/OAK", &Value::Null).await.status, 401);
+    assert_eq!(site.request("", "GET /book/OAK", &Value::Null).await.status, 401);
 }
 
 #[tokio::test]
@@ -357,13 +443,13 @@ async fn orders_that_make_no_sense_are_refused_with_a_reason() {
         (with("time", json!(1)), 400, "`time`"),
         (json!([]), 400, ""),
     ] {
-        let answer = site.ask("ann", "POST /orders", &order).await;
-        assert_eq!(answer.status, status, "{order}: {}", answer.text);
+        let response = site.request("ann", "POST /orders", &order).await;
+        assert_eq!(response.status, status, "{order}: {}", response.text);
 
         assert!(
-            answer.json()["detail"].as_str().unwrap().contains(why),
+            response.json()["detail"].as_str().unwrap().contains(why),
             "{order}: {}",
-            answer.text
+            response.text
         );
     }
 
@@ -372,18 +458,18 @@ async fn orders_that_make_no_sense_are_refused_with_a_reason() {
         json!({"free": 500, "held": 0})
     );
 
-    let answer = site.ask("ann", "GET /orders/%ff", &Value::Null).await;
+    let response = site.request("ann", "GET /orders/%ff", &Value::Null).await;
     assert_eq!(
-        (answer.status, answer.json()["status"].as_u64()),
+        (response.status, response.json()["status"].as_u64()),
         (400, Some(400))
     );
 }
 
 #[tokio::test]
 async fn orders_from_many_clients_are_executed_once_each() {
-    let folder = Scratch::new().unwrap();
+    let directory = Scratch::new().unwrap();
     let clients = 64;
-    let site = Arc::new(Site::with_journal(&folder.path().join("x.journal")));
+    let site = Arc::new(Site::with_journal(&directory.path().join("x.journal")));
 
     let tasks = (0..clients).map(|client| {
         let site = Arc::clone(&site);
@@ -392,7 +478,7 @@ async fn orders_from_many_clients_are_executed_once_each() {
                 // Two clients send each order.
                 let id = format!("{}-{number}", client / 2);
                 assert!(
-                    site.ask("ann", "POST /orders", &order(&id, "sell", 1_000, 1))
+                    site.request("ann", "POST /orders", &order(&id, "sell", 1_000, 1))
                         .await
                         .status
                         < 300

@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use backends::{ErrorKind, Result};
 use exchange::{
     Command, Exchange, Reply, Side,
-    journal::{JournalFile, begin, note},
+    journal::{JournalFile, append_command, header},
 };
 use testkit::{Scratch, SplitMix64};
 
@@ -35,7 +35,7 @@ fn trade(exchange: &mut Exchange, random: &mut SplitMix64, commands: usize) -> V
         };
 
         assert!(matches!(exchange.apply(&command, |_| {}), Reply::New(_)));
-        note(&command, &mut journal);
+        append_command(&command, &mut journal);
     }
 
     journal
@@ -47,9 +47,9 @@ fn open(path: &Path) -> Result<(JournalFile, Exchange)> {
 
 #[test]
 fn it_continues_from_the_last_complete_record() {
-    let folder = Scratch::new().unwrap();
+    let directory = Scratch::new().unwrap();
     let mut random = SplitMix64(3);
-    let path = folder.path().join("x.journal");
+    let path = directory.path().join("x.journal");
     let (mut journal, mut exchange) = open(&path).unwrap();
 
     // The length of the file after each record, with the state.
@@ -103,11 +103,11 @@ fn it_continues_from_the_last_complete_record() {
 
 #[test]
 fn a_journal_of_an_earlier_release_is_continued() {
-    let folder = Scratch::new().unwrap();
+    let directory = Scratch::new().unwrap();
     let mut random = SplitMix64(4);
-    let path = folder.path().join("x.journal");
+    let path = directory.path().join("x.journal");
     let mut exchange = Exchange::new(setup(4)).unwrap();
-    let mut old = begin(&setup(4));
+    let mut old = header(&setup(4));
     old.extend(trade(&mut exchange, &mut random, 100));
     fs::write(&path, &old).unwrap();
 
@@ -120,14 +120,14 @@ fn a_journal_of_an_earlier_release_is_continued() {
     assert!(fs::read(&path).unwrap().starts_with(&old));
     // Its last command may be incomplete.
     fs::write(&path, &old[..old.len() - 1]).unwrap();
-    assert!(open(&path).unwrap().0.cut() > 0);
+    assert!(open(&path).unwrap().0.truncated_bytes() > 0);
 }
 
 #[test]
 fn a_snapshot_replaces_what_led_to_it() {
-    let folder = Scratch::new().unwrap();
+    let directory = Scratch::new().unwrap();
     let mut random = SplitMix64(5);
-    let path = folder.path().join("x.journal");
+    let path = directory.path().join("x.journal");
     let (mut journal, mut exchange) = open(&path).unwrap();
 
     let mut snapshot = 0;
@@ -135,7 +135,7 @@ fn a_snapshot_replaces_what_led_to_it() {
         journal.write(&trade(&mut exchange, &mut random, 3_000)).unwrap();
         let market = journal.replay(|_| {}).unwrap();
         let before = journal.len() as usize;
-        journal.shorten(&market).unwrap();
+        journal.compact(&market).unwrap();
         snapshot = journal.len() as usize;
         assert!(
             snapshot < before,
@@ -152,18 +152,18 @@ fn a_snapshot_replaces_what_led_to_it() {
         drop(journal);
 
         // What a process leaves that was killed while it wrote a snapshot.
-        fs::write(folder.path().join("x.journal.new"), "exchange").unwrap();
+        fs::write(directory.path().join("x.journal.new"), "exchange").unwrap();
         let again;
         (journal, again) = open(&path).unwrap();
         assert!(again.state() == exchange.state(), "round {round}");
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
     }
 
     drop(journal);
 
     // A part of a snapshot is no exchange, and neither is a damaged one.
     let whole = fs::read(&path).unwrap();
-    let start = begin(exchange.setup()).len() + 30;
+    let start = header(exchange.setup()).len() + 30;
     for at in (start..snapshot).step_by(211) {
         let mut damaged = whole.clone();
         damaged[at] ^= 0x20;

@@ -3,6 +3,8 @@
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
 mod bugs;
+#[cfg(feature = "journal")]
+mod deprecated;
 mod engine;
 mod fills;
 #[cfg(feature = "http")]
@@ -12,7 +14,7 @@ mod journal;
 mod reference;
 mod way;
 
-use exchange::{Book, Kind, Met, Order, OrderId, Placed, Refusal, Side};
+use exchange::{Book, Kind, MatchEvent, Order, OrderId, Placed, Refusal, Side};
 
 fn order(side: Side, kind: Kind, price: u32, quantity: u32) -> Order {
     Order {
@@ -26,8 +28,8 @@ fn order(side: Side, kind: Kind, price: u32, quantity: u32) -> Order {
 /// Places an order; also returns its trades as price and quantity.
 fn place(book: &mut Book, owner: u32, order: Order) -> (Result<Placed, Refusal>, Vec<(u32, u32)>) {
     let mut trades = Vec::new();
-    let placed = book.place(owner, order, |met| {
-        if let Met::Trade { price, quantity, .. } = met {
+    let placed = book.place(owner, order, |event| {
+        if let MatchEvent::Trade { price, quantity, .. } = event {
             trades.push((price, quantity));
         }
     });

@@ -11,7 +11,7 @@ use std::{
 use backends::{ErrorKind, Result};
 use exchange::{
     Action, Exchange, Gateway, Kind, Order, Outcome, Prices, Side, Venue,
-    journal::{Replay, begin},
+    journal::{Replay, header},
 };
 use pubsub::{Bus, Capability, Memory, Message, Options, Pattern, Subscription};
 use testkit::SplitMix64;
@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::engine::{action, setup};
 
-const PATIENCE: Duration = Duration::from_millis(3);
+const TIMEOUT: Duration = Duration::from_millis(3);
 const LONG: Duration = Duration::from_secs(30);
 
 /// Of every five messages, it loses one and repeats another.
@@ -70,14 +70,14 @@ async fn every_order_is_answered_once_though_messages_get_lost_and_the_venue_sta
 
     let bus = Lossy(Memory::new(), Arc::default());
     let exchange = Exchange::new(setup(TRADERS)).unwrap();
-    let mut journal = begin(exchange.setup());
+    let mut journal = header(exchange.setup());
     let mut venue = Venue::open(bus.clone(), "test", exchange).await.unwrap();
 
     let gateways = [0, 1].map(|gateway| {
         let bus = bus.clone();
         async move {
             Arc::new(
-                Gateway::open(bus, "test", &format!("g{gateway}"), PATIENCE)
+                Gateway::open(bus, "test", &format!("g{gateway}"), TIMEOUT)
                     .await
                     .unwrap(),
             )
@@ -95,9 +95,12 @@ async fn every_order_is_answered_once_though_messages_get_lost_and_the_venue_sta
 
             let mut known = vec![];
             for order in 1..=ORDERS {
-                let answer = trader.say(number % 3, action(&mut random, &known)).await.unwrap();
-                assert_eq!((answer.trader, answer.number), (number, order));
-                if let Outcome::Placed(placed) = answer.outcome {
+                let response = trader
+                    .send(number % 3, action(&mut random, &known))
+                    .await
+                    .unwrap();
+                assert_eq!((response.trader, response.number), (number, order));
+                if let Outcome::Placed(placed) = response.outcome {
                     known.extend(placed.resting);
                 }
             }
@@ -117,7 +120,7 @@ async fn every_order_is_answered_once_though_messages_get_lost_and_the_venue_sta
 
     let venue = timeout(LONG, async {
         while !trading.iter().all(tokio::task::JoinHandle::is_finished) {
-            let Ok(batch) = timeout(PATIENCE, venue.receive()).await else {
+            let Ok(batch) = timeout(TIMEOUT, venue.receive()).await else {
                 continue;
             };
 
@@ -137,8 +140,8 @@ async fn every_order_is_answered_once_though_messages_get_lost_and_the_venue_sta
                 continue;
             }
 
-            venue.tell(batch).await.unwrap();
-            venue.quote(false).await.unwrap();
+            venue.publish(batch).await.unwrap();
+            venue.publish_quotes(false).await.unwrap();
         }
 
         venue
@@ -173,16 +176,16 @@ async fn a_slow_reader_of_prices_gets_the_newest() {
                 price,
                 quantity: 1,
             };
-            trader.say(1, Action::Place(order)).await.unwrap();
+            trader.send(1, Action::Place(order)).await.unwrap();
         }
     });
 
     while !trading.is_finished() {
-        let Ok(batch) = timeout(PATIENCE, venue.receive()).await else {
+        let Ok(batch) = timeout(TIMEOUT, venue.receive()).await else {
             continue;
         };
-        venue.tell(batch.unwrap()).await.unwrap();
-        venue.quote(false).await.unwrap();
+        venue.publish(batch.unwrap()).await.unwrap();
+        venue.publish_quotes(false).await.unwrap();
     }
 
     trading.await.unwrap();
@@ -202,11 +205,11 @@ async fn a_slow_reader_of_prices_gets_the_newest() {
 #[tokio::test]
 async fn traders_are_told_when_the_way_is_closed() {
     let bus = Memory::new();
-    let gateway = Gateway::open(bus.clone(), "test", "g", PATIENCE).await.unwrap();
+    let gateway = Gateway::open(bus.clone(), "test", "g", TIMEOUT).await.unwrap();
     let mut trader = gateway.trader(0).unwrap();
     assert_eq!(gateway.trader(0).unwrap_err().kind(), ErrorKind::Conflict);
 
-    let waiting = tokio::spawn(async move { trader.say(0, Action::Resume).await });
+    let waiting = tokio::spawn(async move { trader.send(0, Action::Resume).await });
     // There is no venue to answer.
     tokio::task::yield_now().await;
     bus.close().await.unwrap();
@@ -216,7 +219,7 @@ async fn traders_are_told_when_the_way_is_closed() {
     assert!(gateway.trader(0).is_ok());
 
     assert_eq!(
-        Gateway::open(Memory::new(), "a.b", "g", PATIENCE)
+        Gateway::open(Memory::new(), "a.b", "g", TIMEOUT)
             .await
             .unwrap_err()
             .kind(),

@@ -8,7 +8,12 @@ use testkit::{
 };
 
 pub(crate) fn trials() -> Trials {
-    pages::trials(&[("exchange", exchange), ("exchange_service", exchange_service)])
+    pages::trials(&[
+        ("exchange", exchange),
+        ("exchange_service", exchange_service),
+        ("exchange_order_form", order_form),
+        ("exchange_roles", roles),
+    ])
 }
 
 fn exchange(browser: &mut Browser, width: u32) -> Result<(), Failed> {
@@ -80,63 +85,148 @@ fn exchange(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     look(&mut shown)
 }
 
+const TOKENS: &str = "ann 6fd1c0a8f1e94d0b read write\n\
+                      ben 0e5d1f7c66aa4d3c read write\n\
+                      eve 71aa1f7c66aa4d3c read\n\
+                      ops 5f6e1f7c66aa4d3c read write operate";
+
+/// Waits until the text of an element contains `text`.
+fn until_text(page: &mut Page<'_>, selector: &str, text: &str) -> Result<(), Failed> {
+    page.until(&format!(
+        "document.querySelector({selector:?})?.textContent.includes({text:?})"
+    ))
+}
+
+/// Replaces the value of a field.
+fn set(page: &mut Page<'_>, id: &str, value: &str) -> Result<(), Failed> {
+    page.value(&format!(
+        "by({id:?}).value = {value:?}; by({id:?}).dispatchEvent(new Event('input', {{ bubbles: true }}))"
+    ))?;
+    Ok(())
+}
+
+fn log_in(page: &mut Page<'_>, name: &str) -> Result<(), Failed> {
+    let line = TOKENS.lines().find(|line| line.starts_with(name)).unwrap();
+
+    page.until("location.pathname === '/market/login'")?;
+    look(page)?;
+    page.write("#token", line.split(' ').nth(1).unwrap())?;
+    page.click("form button")?;
+    page.until("document.querySelectorAll('#symbols button').length === 2")?;
+    look(page)
+}
+
+/// Places an order for 10 shares, at the market without a price, and waits for the report.
+fn place(page: &mut Page<'_>, side: &str, symbol: &str, price: &str, report: &str) -> Result<(), Failed> {
+    page.click(&format!("#order input[value={side}]"))?;
+    set(page, "symbol", symbol)?;
+    set(page, "type", if price.is_empty() { "market" } else { "limit" })?;
+    set(page, "price", price)?;
+
+    page.click("#send:enabled")?;
+    until_text(page, "#sent", report)?;
+    look(page)
+}
+
 /// Two traders use the service below a path.
 fn exchange_service(browser: &mut Browser, width: u32) -> Result<(), Failed> {
-    const TOKENS: &str = "ann 6fd1c0a8f1e94d0b\nben 0e5d1f7c66aa4d3c";
+    let page = &mut browser.open(&exchange_below_a_path(TOKENS)?, width)?;
 
-    let address = exchange_below_a_path(TOKENS)?;
-    let mut page = browser.open(&address, width)?;
-    let log_in = |page: &mut Page<'_>, trader: usize| {
-        page.until("location.pathname === '/market/login'")?;
-        look(page)?;
-        page.write("#token", TOKENS.split_whitespace().nth(2 * trader + 1).unwrap())?;
-        page.click("form button")?;
-        page.until("document.querySelector('#link')?.textContent === 'live'")?;
-        page.until("document.querySelectorAll('#symbols button').length === 2")?;
-        look(page)
-    };
+    log_in(page, "ann")?;
+    place(page, "sell", "ELM", "10.05", "sell 10 ELM: open, 0 traded")?;
+    page.click("header form button")?;
 
-    let mut order = |trader: usize, side: &str, price: &str, symbol: u32| {
-        log_in(&mut page, trader)?;
-        page.click(&format!("#symbols button:nth-child({symbol})"))?;
+    log_in(page, "ben")?;
+    place(page, "buy", "ELM", "", "buy 10 ELM: filled, 10 traded at 10.05")?;
+    until_text(page, "#own tr", "at 10.05")?;
+    place(page, "buy", "ELM", "", "cancelled (the book had no more shares")?;
+    page.click("header form button")?;
 
-        if !price.is_empty() {
-            page.write("#price", price)?;
-        }
-
-        page.click(&format!("#order button[value={side}]"))?;
-        page.until("document.querySelector('#sent').textContent.includes('traded')")?;
-        look(&mut page)?;
-
-        let said = page
-            .value("document.querySelector('#sent').textContent")?
-            .to_string();
-        page.click(".trader form button")?;
-        Ok::<_, Failed>(said)
-    };
-
-    assert_eq!(order(0, "sell", "10.05", 2)?, "\"sell 10 ELM: open, 0 traded\"");
-    assert_eq!(order(1, "buy", "", 2)?, "\"buy 10 ELM: filled, 10 traded\"");
-    assert_eq!(order(0, "buy", "9.5", 1)?, "\"buy 10 OAK: open, 0 traded\"");
-
-    log_in(&mut page, 0)?;
-    page.until("document.querySelector('#own tr').innerText.includes('9.50')")?;
-    page.until("document.querySelector('#own tr:nth-child(2)').innerText.includes('filled')")?;
+    log_in(page, "ann")?;
+    place(page, "buy", "OAK", "9,5", "buy 10 OAK: open, 0 traded")?;
+    until_text(page, "#own tr", "9.50")?;
+    until_text(page, "#own tr:nth-child(2)", "filled")?;
+    until_text(
+        page,
+        "#account",
+        "ann has 100,005.50 and 1,000 OAK free; open orders hold 95.00",
+    )?;
     page.until("document.querySelectorAll('#bids td.number').length === 2")?;
-    page.click("#own button")?;
-    page.until("document.querySelector('#own tr').innerText.includes('cancelled')")?;
-    page.until("document.querySelectorAll('#bids td.number').length === 0")?;
-    page.click("#symbols button:nth-child(2)")?;
-    page.until("document.querySelector('#trades').innerText.includes('10.05')")?;
-    page.until("document.querySelector('#account').textContent === 'ann has 100,100.50 and 990 ELM'")?;
-    look(&mut page)?;
 
-    // Without tokens, a trader has just a name.
-    page.go(&exchange_below_a_path("")?)?;
-    page.write(".trader input", "cleo")?;
-    page.click(".trader form button")?;
-    page.until("document.querySelector('#account')?.textContent === 'cleo has 100,000.00 and 1,000 OAK'")?;
-    look(&mut page)
+    page.click("#own button")?;
+    until_text(page, "#own tr", "its trader asked for it")?;
+    page.until("document.querySelectorAll('#bids td.number').length === 0")?;
+
+    page.click("#symbols button:nth-child(2)")?;
+    until_text(page, "#trades", "10.05")?;
+    until_text(page, "#account", "ann has 100,100.50 and 990 ELM free")?;
+    look(page)
+}
+
+/// The form sends only what the trader meant. Without tokens, a trader has just a name.
+fn order_form(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    let page = &mut browser.open(&exchange_below_a_path("")?, width)?;
+    page.write("header input", "cleo")?;
+    page.click("header form button")?;
+    until_text(page, "#account", "cleo has 100,000.00 and 1,000 OAK free")?;
+    page.until("by('send').getBoundingClientRect().bottom + scrollY < 600")?;
+
+    // Neither the side nor a market order is a default.
+    page.click("#send:enabled")?;
+    until_text(page, "#sent", "Choose Buy or Sell")?;
+    page.click("#order input[value=buy]")?;
+    page.click("#send")?;
+    until_text(page, "#sent", "Write the price")?;
+
+    for (price, total) in [
+        ("10,50", "at most 105.00"),
+        ("1,050", "Write the price"),
+        ("1.050,5", "at most 10,505.00"),
+        ("1e3", "Write the price"),
+        ("1,050.00", "at most 10,500.00"),
+        ("0", "Write the price"),
+        ("10.5", "at most 105.00"),
+    ] {
+        set(page, "price", price)?;
+        until_text(page, "#total", total)?;
+    }
+
+    // The event is cancelled if the key must not submit the form.
+    let enter = "by('quantity').dispatchEvent(new KeyboardEvent('keydown', { key: 'Enter', bubbles: true, cancelable: true }))";
+    assert_eq!(page.value(enter)?, true);
+    set(page, "type", "market")?;
+    assert_eq!(page.value(enter)?, false);
+    set(page, "type", "limit")?;
+
+    // A click without a connection is not sent later: the next order is the only one.
+    page.value("socket.close(); by('order').requestSubmit()")?;
+    until_text(page, "#sent", "nothing was sent")?;
+    page.until("isConnected()")?;
+    place(page, "sell", "OAK", "20", "sell 10 OAK: open")?;
+    page.until("document.querySelectorAll('#own tr').length === 1")
+}
+
+/// Each role sees its own forms, and an operator pauses trading.
+fn roles(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    const FORMS: &str = "['order', 'operator'].filter(by).join()";
+    let page = &mut browser.open(&exchange_below_a_path(TOKENS)?, width)?;
+
+    for (name, forms) in [("eve", ""), ("ann", "order")] {
+        log_in(page, name)?;
+        assert_eq!(page.value(FORMS)?, forms);
+        page.click("header form button")?;
+    }
+
+    log_in(page, "ops")?;
+    place(page, "sell", "OAK", "20", "open")?;
+    page.value("loadAccounts(); 0")?;
+    until_text(page, "#accounts", "ops100,000.00")?;
+
+    page.click("#pause:enabled")?;
+    until_text(page, "#send:disabled", "Trading is paused")?;
+    look(page)?;
+    page.click("#pause")?;
+    until_text(page, "#send:enabled", "Sell 10 OAK at 20.00")
 }
 
 /// Serves an exchange without orders, and returns its URL.

@@ -1,23 +1,28 @@
-//! Keeps a journal short: a new file, which begins with the state of the market, replaces it.
+//! Compaction keeps a journal short: a new file, which begins with a snapshot of the market, replaces it.
+//!
+//! The snapshot is written to `JOURNAL.new` while the journal takes further records. Those are then copied
+//! behind the snapshot, and the new file is renamed. A crash at any point leaves one complete journal.
 
 use std::{
     fs::{self, File},
-    io::{self, ErrorKind::NotFound, Write},
-    mem,
+    io::{self, Write},
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
 };
 
 use backends::{ErrorKind, Result};
 
-use super::{JournalFile, PIECE, failed, lock};
+use super::{CHUNK_LEN, JournalFile, io_error, lock, remove_if_exists, sibling};
 use crate::{
     journal::{
-        begin,
-        entry::{Content, SNAPSHOT, write_frame},
+        frame::{Content, SNAPSHOT, write_frame},
+        header,
     },
     market::Market,
 };
+
+/// The suffix of the new file while it is written.
+const SUFFIX: &str = ".new";
 
 /// A new file for a journal, which begins with a snapshot.
 #[derive(Debug)]
@@ -27,17 +32,17 @@ pub(crate) struct Snapshot {
     /// The length of the file.
     len: u64,
     /// The length of the state in it.
-    state: u64,
+    state_len: u64,
     /// The length of the old journal when the snapshot was taken.
-    old: u64,
+    old_len: u64,
 }
 
 impl JournalFile {
-    /// Sets by how many bytes the journal grows until the service in [`http`](crate::http) replaces it by a
+    /// Sets by how many bytes the journal grows until the service in the module `http` replaces it by a
     /// snapshot: 64 MB, unless this is called. A journal whose snapshot is longer than that grows by the
     /// length of the snapshot.
-    pub const fn set_growth(&mut self, bytes: u64) {
-        self.growth = bytes;
+    pub const fn set_compaction_threshold(&mut self, bytes: u64) {
+        self.compaction_threshold = bytes;
     }
 
     /// Replaces the journal by a snapshot of the market, which has to be the one that the journal gives.
@@ -45,37 +50,45 @@ impl JournalFile {
     ///
     /// # Errors
     ///
-    /// `Unavailable` if the new file cannot be written. The journal is unchanged then, and can still be used.
-    pub fn shorten(&mut self, market: &Market) -> Result<()> {
+    /// [`Unavailable`](ErrorKind::Unavailable) if the new file cannot be written. The journal is unchanged
+    /// then, and can still be used.
+    pub fn compact(&mut self, market: &Market) -> Result<()> {
         let snapshot = self.snapshot(market)()?;
         self.replace(snapshot)
     }
 
     /// Whether it is time for a snapshot.
-    pub(crate) fn is_long(&self) -> bool {
-        self.len.saturating_sub(self.state.max(self.tried)) > self.growth.max(self.state)
+    #[cfg(feature = "http")]
+    pub(crate) fn needs_compaction(&self) -> bool {
+        let growth = self
+            .len
+            .saturating_sub(self.snapshot_len.max(self.len_at_attempt));
+        // A large state is not written again for a small gain.
+        growth > self.compaction_threshold.max(self.snapshot_len)
     }
 
     /// Takes a snapshot of the market, and returns the function that writes it to a new file. Commands may be
     /// written to the journal meanwhile.
     pub(crate) fn snapshot(&mut self, market: &Market) -> impl FnOnce() -> Result<Snapshot> + Send + 'static {
         let state = market.state();
-        let setup = begin(market.exchange().setup()).len();
-        let path = new_path(&self.path);
-        let old = self.len;
-        self.tried = old;
+        let cancel_reasons = market.cancel_reasons();
+        let header_len = header(market.exchange().setup()).len();
+        let path = sibling(&self.path, SUFFIX);
+        let old_len = self.len;
+        self.len_at_attempt = old_len;
 
         move || {
-            let file = write(&path, &state[..setup], &state[setup..]);
-            let file = file.map_err(|error| failed("shorten", ErrorKind::Unavailable, &path, error))?;
-            let len = file.metadata().map_or(0, |file| file.len());
+            let write_error = |error| io_error("compact", ErrorKind::Unavailable, &path, error);
+            let (header, body) = state.split_at(header_len);
+            let file = write(&path, header, body, &cancel_reasons).map_err(write_error)?;
+            let len = file.metadata().map_err(write_error)?.len();
 
             Ok(Snapshot {
                 file,
                 path,
                 len,
-                state: state.len() as u64,
-                old,
+                state_len: state.len() as u64,
+                old_len,
             })
         }
     }
@@ -84,48 +97,42 @@ impl JournalFile {
     ///
     /// # Errors
     ///
-    /// As [`shorten`](Self::shorten).
+    /// [`Unavailable`](ErrorKind::Unavailable) if the disk fails. The journal is unchanged then.
     pub(crate) fn replace(&mut self, mut new: Snapshot) -> Result<()> {
-        let failed = |error| failed("shorten", ErrorKind::Unavailable, &self.path, error);
-        let mut at = new.old;
+        let write_error = |error| io_error("compact", ErrorKind::Unavailable, &self.path, error);
+        let mut offset = new.old_len;
 
-        let mut piece = vec![0; PIECE as usize];
-        while at < self.len {
-            let most = (self.len - at).min(PIECE) as usize;
-            self.file.read_exact_at(&mut piece[..most], at).map_err(failed)?;
-            new.file.write_all(&piece[..most]).map_err(failed)?;
-            at += most as u64;
+        let mut chunk = vec![0; CHUNK_LEN as usize];
+        while offset < self.len {
+            let len = (self.len - offset).min(CHUNK_LEN) as usize;
+            self.file
+                .read_exact_at(&mut chunk[..len], offset)
+                .map_err(write_error)?;
+            new.file.write_all(&chunk[..len]).map_err(write_error)?;
+            offset += len as u64;
         }
 
-        new.file.sync_data().map_err(failed)?;
-        fs::rename(&new.path, &self.path).map_err(failed)?;
+        new.file.sync_data().map_err(write_error)?;
+        fs::rename(&new.path, &self.path).map_err(write_error)?;
 
         // The next record is written once the new name is on disk. Until then, the old file has everything,
         // too.
         self.is_renamed = true;
-        self.len = new.len + self.len - new.old;
-        self.state = new.state;
-        self.tried = 0;
-        drop(mem::replace(&mut self.file, new.file));
+        self.len = new.len + self.len - new.old_len;
+        self.snapshot_len = new.state_len;
+        self.len_at_attempt = 0;
+        self.file = new.file;
         Ok(())
     }
 }
 
 /// Removes the new file of a process that died before it was complete.
-pub(super) fn remove_new(journal: &Path) -> io::Result<()> {
-    match fs::remove_file(new_path(journal)) {
-        Err(error) if error.kind() != NotFound => Err(error),
-        _ => Ok(()),
-    }
+pub(super) fn remove_temporary(journal: &Path) -> io::Result<()> {
+    remove_if_exists(&sibling(journal, SUFFIX))
 }
 
-fn new_path(journal: &Path) -> PathBuf {
-    let mut path = journal.as_os_str().to_owned();
-    path.push(".new");
-    path.into()
-}
-
-fn write(path: &Path, setup: &[u8], state: &[u8]) -> io::Result<File> {
+/// Writes a locked file that is a whole journal, and waits until it is on disk.
+fn write(path: &Path, header: &[u8], state: &[u8], cancel_reasons: &[u8]) -> io::Result<File> {
     let mut file = File::options()
         .read(true)
         .write(true)
@@ -134,17 +141,17 @@ fn write(path: &Path, setup: &[u8], state: &[u8]) -> io::Result<File> {
         .open(path)?;
 
     lock(&file)?;
-    file.write_all(&[setup, SNAPSHOT].concat())?;
+    file.write_all(&[header, SNAPSHOT].concat())?;
 
     let mut frame = Vec::new();
-    for piece in state.chunks(PIECE as usize) {
+    for chunk in state.chunks(CHUNK_LEN as usize) {
         frame.clear();
-        write_frame(Content::Snapshot, piece, &mut frame);
+        write_frame(Content::Snapshot, chunk, &mut frame);
         file.write_all(&frame)?;
     }
 
     frame.clear();
-    write_frame(Content::EndOfSnapshot, &[], &mut frame);
+    write_frame(Content::EndOfSnapshot, cancel_reasons, &mut frame);
     file.write_all(&frame)?;
     file.sync_data()?;
     Ok(file)

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::{Answer, Site, TOKENS, order};
+use super::{Response, Site, TOKENS, order};
 
 /// Checks a value against a schema of the description.
 pub(super) fn matches(description: &Value, schema: &Value, value: &Value) {
@@ -19,19 +19,19 @@ pub(super) fn matches(description: &Value, schema: &Value, value: &Value) {
     assert!(errors.is_empty(), "{errors:?}: {value:#}");
 }
 
-fn check(description: &Value, operation: &Value, answer: &Answer) {
-    let response = &operation["responses"][answer.status.to_string()];
+fn check(description: &Value, operation: &Value, response: &Response) {
+    let described = &operation["responses"][response.status.to_string()];
     assert!(
-        response.is_object(),
+        described.is_object(),
         "{} is not described: {}",
-        answer.status,
-        answer.text
+        response.status,
+        response.text
     );
 
-    let kind = answer.headers["content-type"].to_str().unwrap();
-    let schema = &response["content"][kind]["schema"];
+    let kind = response.headers["content-type"].to_str().unwrap();
+    let schema = &described["content"][kind]["schema"];
     assert!(schema.is_object(), "{kind} is not described");
-    matches(description, schema, &answer.json());
+    matches(description, schema, &response.json());
 }
 
 #[tokio::test]
@@ -44,7 +44,7 @@ async fn every_operation_answers_as_it_is_described() {
         ("ben", order("a", "sell", 1_000, 4)),
         ("ann", order("a", "buy", 1_000, 10)),
     ] {
-        assert_eq!(site.ask(trader, "POST /orders", &new).await.status, 201);
+        assert_eq!(site.request(trader, "POST /orders", &new).await.status, 201);
     }
 
     let bodies = [
@@ -58,13 +58,15 @@ async fn every_operation_answers_as_it_is_described() {
         json!(1),
     ];
 
+    let resume = [json!({"paused": false})];
+
     let mut statuses = BTreeSet::new();
     for (path, methods) in description["paths"].as_object().unwrap() {
         let own = path.replace("{id}", "a").replace("{symbol}", "OAK");
         let unknown = path.replace("{id}", "nothing").replace("{symbol}", "FIR");
 
         // The refusal of an unknown method lists the supported ones.
-        let refused = site.ask("ann", &format!("PUT {own}"), &null).await;
+        let refused = site.request("ann", &format!("PUT {own}"), &null).await;
         assert_eq!(refused.status, 405, "{path}");
 
         let allowed = refused.headers["allow"]
@@ -84,7 +86,9 @@ async fn every_operation_answers_as_it_is_described() {
             };
 
             let name = operation["operationId"].as_str().unwrap();
-            let bodies = if operation.get("requestBody").is_some() {
+            let bodies = if name == "setTrading" {
+                &resume[..]
+            } else if operation.get("requestBody").is_some() {
                 &bodies[..]
             } else {
                 std::slice::from_ref(&null)
@@ -95,11 +99,11 @@ async fn every_operation_answers_as_it_is_described() {
                     .into_iter()
                     .flat_map(|(trader, bodies)| bodies.iter().map(move |body| (trader, body)))
                 {
-                    let answer = site
-                        .ask(trader, &format!("{} {path}", method.to_uppercase()), body)
+                    let response = site
+                        .request(trader, &format!("{} {path}", method.to_uppercase()), body)
                         .await;
-                    check(&description, operation, &answer);
-                    statuses.insert((name.to_owned(), answer.status));
+                    check(&description, operation, &response);
+                    statuses.insert((name.to_owned(), response.status));
                 }
             }
         }
@@ -111,6 +115,9 @@ async fn every_operation_answers_as_it_is_described() {
         ("replaceOrder", &[200, 400, 404, 422]),
         ("cancelOrder", &[200, 404]),
         ("getState", &[200, 403]),
+        ("listAccounts", &[200, 400, 403]),
+        ("getTrading", &[200, 401]),
+        ("setTrading", &[200, 400, 403]),
         ("openSocket", &[426, 401]),
     ] {
         for status in statuses_of {
@@ -121,11 +128,11 @@ async fn every_operation_answers_as_it_is_described() {
         }
     }
 
-    site.0.close().await;
+    site.service.close().await;
 
     check(
         &description,
         &description["paths"]["/account"]["get"],
-        &site.ask("ann", "GET /account", &null).await,
+        &site.request("ann", "GET /account", &null).await,
     );
 }

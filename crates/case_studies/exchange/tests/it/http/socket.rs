@@ -23,7 +23,7 @@ async fn serve(site: &Site) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let app = site
-        .0
+        .service
         .router()
         .into_make_service_with_connect_info::<SocketAddr>();
 
@@ -120,7 +120,7 @@ async fn it_takes_orders_and_tells_what_becomes_of_them() {
     let address = serve(&site).await;
 
     assert_eq!(
-        site.ask("ann", "POST /orders", &order("old", "sell", 1_010, 10))
+        site.request("ann", "POST /orders", &order("old", "sell", 1_010, 10))
             .await
             .status,
         201
@@ -177,6 +177,12 @@ async fn it_takes_orders_and_tells_what_becomes_of_them() {
 
     for (message, status) in [
         ("{", 400),
+        (r#"{"action": "cancel", "id": "y", "quantity": 1}"#, 422),
+        (
+            r#"{"action": "replace", "id": "y", "side": "sell", "price": 1, "quantity": 1}"#,
+            422,
+        ),
+        (&format!("[{}{{}}]", "{},".repeat(10_000)), 413),
         (
             r#"{"id": "z", "symbol": "OAK", "side": "buy", "quantity": 1}"#,
             422,
@@ -186,12 +192,22 @@ async fn it_takes_orders_and_tells_what_becomes_of_them() {
         assert_eq!(ben.next("errors").await[0]["status"], status);
     }
 
+    // An error does not repeat a long id.
+    let long = json!({"action": "cancel", "id": "x".repeat(100_000)});
+    ben.send(long).await;
+    assert_eq!(ben.next("errors").await[0]["id"], Value::Null);
+
     let mut eve = Client::open(&site, address, "eve", "/ws").await;
     eve.send(order("a", "sell", 1_000, 10)).await;
     assert_eq!(eve.next("errors").await[0]["status"], 403);
+    assert_eq!(
+        site.get("ops", "/accounts").await["total"],
+        2,
+        "watching opens no account"
+    );
 
     // The service tells its clients that it ends.
-    site.0.close().await;
+    site.service.close().await;
 
     while let Some(Ok(message)) = ben.socket.next().await {
         if let Message::Close(frame) = message {
@@ -221,14 +237,14 @@ async fn a_slow_reader_gets_the_newest_state_and_every_answer() {
         for (action, price) in [("sell", 2_000), ("buy", 10)] {
             let id = format!("{action}{round}");
             assert_eq!(
-                site.ask("ben", "POST /orders", &order(&id, action, price, 1))
+                site.request("ben", "POST /orders", &order(&id, action, price, 1))
                     .await
                     .status,
                 201
             );
 
             assert_eq!(
-                site.ask("ben", &format!("DELETE /orders/{id}"), &Value::Null)
+                site.request("ben", &format!("DELETE /orders/{id}"), &Value::Null)
                     .await
                     .status,
                 200
@@ -237,7 +253,10 @@ async fn a_slow_reader_gets_the_newest_state_and_every_answer() {
 
         for number in 0..10 {
             let buy = order(&format!("b{round}-{number}"), "buy", 1_000, 1);
-            assert_eq!(site.ask("ben", "POST /orders", &buy).await.json()["filled"], 1);
+            assert_eq!(
+                site.request("ben", "POST /orders", &buy).await.json()["filled"],
+                1
+            );
         }
     }
 
@@ -262,6 +281,24 @@ async fn a_slow_reader_gets_the_newest_state_and_every_answer() {
     }
 
     assert!(books < 400, "{books}");
+}
+
+#[tokio::test]
+async fn the_first_message_has_the_open_orders() {
+    let site = Site::open("");
+    let address = serve(&site).await;
+
+    let mut first = connect(address, "/ws", &[]).await.unwrap();
+    // From here on, there are books to send.
+    while !first.next().await.unwrap().unwrap().to_string().contains("books") {}
+
+    for _ in 0..20 {
+        let mut socket = connect(address, "/ws", &[]).await.unwrap();
+        assert_eq!(
+            socket.next().await.unwrap().unwrap().to_string(),
+            r#"{"open":[]}"#
+        );
+    }
 }
 
 #[tokio::test]

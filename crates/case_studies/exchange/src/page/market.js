@@ -1,3 +1,5 @@
+// Draws the market from the event stream of the page. The scripts for traders and operators use its helpers, and listen
+// to the event "market", which follows each drawing.
 const by = id => document.getElementById(id);
 const grouped = new Intl.NumberFormat("en").format;
 // Prices are in ticks, a hundred to the unit.
@@ -5,16 +7,21 @@ const money = new Intl.NumberFormat("en", { minimumFractionDigits: 2 });
 const price = ticks => money.format(ticks / 100);
 const LINE = 600, TRADES = 16, DEPTH = 10;
 const symbols = new Map();
-let chosen, isDue = false;
+// The name of the symbol that is shown.
+let chosen;
+let isPaused = false;
+// Whether a drawing is scheduled.
+let isDue = false;
 
 function element(name, text, kind) {
-  const made = document.createElement(name);
-  if (text !== undefined) made.textContent = text;
-  if (kind) made.className = kind;
-  return made;
+  const node = document.createElement(name);
+  if (text !== undefined) node.textContent = text;
+  if (kind) node.className = kind;
+  return node;
 }
 
-function take(all, isWhole) {
+// Applies an event: the whole state, or a change with only the new prices and trades.
+function applyUpdate(all, isWhole) {
   for (const symbol of all.symbols) {
     const before = isWhole ? undefined : symbols.get(symbol.name);
     if (before) {
@@ -24,6 +31,7 @@ function take(all, isWhole) {
     symbols.set(symbol.name, symbol);
   }
   chosen = symbols.has(chosen) ? chosen : symbols.keys().next().value;
+  isPaused = all.figures.some(([name, value]) => name === "Trading" && value === "paused");
   by("figures").replaceChildren(...all.figures.map(([name, value]) => {
     const figure = element("div");
     figure.append(element("dt", name), element("dd", value));
@@ -63,6 +71,7 @@ function draw() {
     row.append(element("td", isBuy ? "buys" : "sells", isBuy ? "good" : "bad"), element("td", price(ticks), "number"), element("td", grouped(quantity), "number"));
     return row;
   }), 3));
+  dispatchEvent(new Event("market"));
 }
 
 const buttons = new Map();
@@ -88,33 +97,33 @@ function drawButton({ name, prices }) {
   mark.textContent = `${change < 0 ? "−" : "+"}${Math.abs(change).toFixed(2)} %`;
   mark.className = `change ${change < 0 ? "bad" : "good"}`;
   const low = Math.min(...prices), range = Math.max(1, Math.max(...prices) - low);
-  const points = prices.map((ticks, place) => `${LINE - prices.length + place},${(100 - 100 * (ticks - low) / range).toFixed(1)}`);
+  const points = prices.map((ticks, index) => `${LINE - prices.length + index},${(100 - 100 * (ticks - low) / range).toFixed(1)}`);
   button.querySelector("polyline").setAttribute("points", points.join(" "));
 }
 
 function drawLine(prices) {
-  const svg = by("line"), width = svg.clientWidth, height = svg.clientHeight, room = 62;
-  if (!prices.length || !width) return;
+  const svg = by("line"), width = svg.clientWidth, height = svg.clientHeight, axisWidth = 62;
+  if (!prices.length || !width) return svg.replaceChildren();
   const low = Math.min(...prices), high = Math.max(...prices), range = Math.max(1, high - low);
   const y = ticks => 10 + (height - 20) * (1 - (ticks - low) / range);
-  const x = place => (width - room) * (LINE - prices.length + place) / (LINE - 1);
+  const x = index => (width - axisWidth) * (LINE - prices.length + index) / (LINE - 1);
   const make = (name, attributes, text) => {
-    const made = document.createElementNS("http://www.w3.org/2000/svg", name);
-    for (const [key, value] of Object.entries(attributes)) made.setAttribute(key, value);
-    if (text) made.textContent = text;
-    return made;
+    const node = document.createElementNS("http://www.w3.org/2000/svg", name);
+    for (const [key, value] of Object.entries(attributes)) node.setAttribute(key, value);
+    if (text) node.textContent = text;
+    return node;
   };
   const marks = [...new Set([low, Math.round((low + high) / 2), high])].flatMap(ticks => [
-    make("line", { x1: 0, x2: width - room, y1: y(ticks), y2: y(ticks) }),
-    make("text", { x: width - room + 6, y: y(ticks) + 4 }, price(ticks)),
+    make("line", { x1: 0, x2: width - axisWidth, y1: y(ticks), y2: y(ticks) }),
+    make("text", { x: width - axisWidth + 6, y: y(ticks) + 4 }, price(ticks)),
   ]);
-  const points = prices.map((ticks, place) => `${x(place).toFixed(1)},${y(ticks).toFixed(1)}`).join(" ");
+  const points = prices.map((ticks, index) => `${x(index).toFixed(1)},${y(ticks).toFixed(1)}`).join(" ");
   svg.replaceChildren(...marks, make("polyline", { points }));
 }
 
 follow("events", {
-  state: all => { symbols.clear(); take(all, true); },
-  change: news => take(news, false),
+  state: all => { symbols.clear(); applyUpdate(all, true); },
+  change: change => applyUpdate(change, false),
   connected: is => {
     by("link").textContent = is ? "live" : "not connected, trying again";
     by("link").className = is ? "good" : "bad";

@@ -1,0 +1,88 @@
+//! What all handlers of the service share, and how a request names its trader.
+
+use std::sync::Arc;
+
+use axum::{
+    extract::{FromRequestParts, State},
+    http::{StatusCode, request::Parts},
+};
+use service::{Access, Permit, Problem, quote, request::parameter};
+use tokio::sync::watch;
+
+use super::sequencer::Sequencer;
+
+/// The state of the handlers.
+#[derive(Debug)]
+pub(super) struct Context {
+    pub(super) access: Access,
+    pub(super) sequencer: Sequencer,
+    /// The names of the symbols, which do not change while the service runs.
+    pub(super) symbols: Arc<[String]>,
+    /// The highest price of an order, in ticks.
+    pub(super) max_price: u32,
+    /// Whether WebSockets have to end. Each of them has a receiver.
+    pub(super) closing: watch::Sender<bool>,
+}
+
+/// Extracts the [`Context`].
+pub(super) type App = State<Arc<Context>>;
+
+impl Context {
+    /// The index of the symbol with this name.
+    pub(super) fn symbol(&self, name: &str) -> Option<u32> {
+        let index = self.symbols.iter().position(|symbol| symbol == name)?;
+        Some(index as u32)
+    }
+
+    /// The index of a symbol that a URL names, or a 404.
+    pub(super) fn known_symbol(&self, name: &str) -> Result<u32, Problem> {
+        self.symbol(name)
+            .ok_or_else(|| Problem::not_found(format!("there is no symbol {}", quote(name))))
+    }
+
+    /// The name of the symbol with this index.
+    pub(super) fn symbol_name(&self, symbol: u32) -> &str {
+        self.symbols.get(symbol as usize).map_or("", String::as_str)
+    }
+}
+
+/// Extracts the name of the trader who sends a request: the owner of the token, or the parameter `trader` on
+/// a service without tokens. The route has to be [guarded](Access::guard).
+pub(super) struct Trader(pub(super) Arc<str>);
+
+/// The trader of a request that names none, on a service without tokens.
+const ANYONE: &str = "anyone";
+
+impl FromRequestParts<Arc<Context>> for Trader {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, app: &Arc<Context>) -> Result<Self, Problem> {
+        let named = parameter(&parts.uri, "trader");
+
+        if app.access.is_open() {
+            let name = named.as_deref().unwrap_or(ANYONE);
+            if !is_trader_name(name) {
+                let detail = "the name of a trader has 1 to 64 characters, at most 255 bytes, and no control character";
+                return Err(Problem::bad_request(detail));
+            }
+            return Ok(Self(name.into()));
+        }
+
+        match parts.extensions.get::<Permit>() {
+            Some(Permit { owner, .. }) if named.is_none_or(|name| *name == **owner) => {
+                Ok(Self(Arc::clone(owner)))
+            }
+            _ => Err(Problem::new(
+                StatusCode::FORBIDDEN,
+                "the token belongs to another trader",
+            )),
+        }
+    }
+}
+
+/// The journal stores the length of a name in one byte.
+fn is_trader_name(name: &str) -> bool {
+    (1..=64).contains(&name.chars().count())
+        && name.len() <= u8::MAX.into()
+        && !name.contains(char::is_control)
+}

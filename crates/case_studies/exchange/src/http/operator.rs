@@ -1,0 +1,142 @@
+//! The routes for operators: all accounts, the pause of trading, and a digest of the state.
+//!
+//! They lie outside the guard of the other routes, since the role `operate` includes neither `read` nor
+//! `write`. So each handler checks the token itself.
+
+use std::{cmp::Reverse, sync::Arc};
+
+use axum::{
+    Router,
+    extract::{Request, State},
+    http::StatusCode,
+    response::Response,
+    routing::get,
+};
+use serde::{Deserialize, Serialize};
+use service::{Problem, Role, request::number, response::json};
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::{
+    context::{App, Context},
+    order_request::json_body,
+    view::BalanceView,
+};
+use crate::{accounts::Balance, market::Market};
+
+pub(super) fn routes(app: &Arc<Context>) -> Router {
+    Router::new()
+        .route("/accounts", get(list_accounts))
+        .route("/trading", get(get_trading).patch(set_trading))
+        .route("/state", get(get_state))
+        .with_state(Arc::clone(app))
+}
+
+/// A page of the accounts, the one with the highest worth first.
+#[derive(Serialize)]
+struct Accounts {
+    accounts: Vec<Account>,
+    /// The number of all accounts.
+    total: usize,
+}
+
+#[derive(Serialize)]
+struct Account {
+    trader: String,
+    /// All cash, and all shares at the price of their last trade, in ticks.
+    worth: u128,
+    cash: BalanceView,
+    open_orders: usize,
+}
+
+async fn list_accounts(State(app): App, request: Request) -> Result<Response, Problem> {
+    app.access.permit(&request, Role::Operate)?;
+    let offset = number(request.uri(), "offset", 0, 0..=u32::MAX.into())? as usize;
+    let limit = number(request.uri(), "limit", 100, 1..=1_000)? as usize;
+
+    let accounts = app
+        .sequencer
+        .read(move |market| by_worth(market, offset, limit))
+        .await?;
+    Ok(json(StatusCode::OK, &accounts))
+}
+
+fn by_worth(market: &Market, offset: usize, limit: usize) -> Accounts {
+    let names = market.names();
+    let quotes = (0..).map_while(|symbol| market.quote(symbol));
+    let last_prices: Vec<u32> = quotes.map(|quote| quote.last).collect();
+
+    // Of two accounts with the same worth, the older one is first.
+    let mut ranking: Vec<_> = (0..names.len() as u32)
+        .map(|trader| (Reverse(worth(market, trader, &last_prices)), trader))
+        .collect();
+    ranking.sort_unstable();
+
+    let page = ranking.into_iter().skip(offset).take(limit);
+    let accounts = page.map(|(Reverse(worth), trader)| Account {
+        trader: names[trader as usize].to_string(),
+        worth,
+        cash: market.exchange().accounts().cash(trader).into(),
+        open_orders: market.open_orders(trader),
+    });
+    Accounts {
+        accounts: accounts.collect(),
+        total: names.len(),
+    }
+}
+
+/// A symbol that has never traded has the last price 0, and so adds nothing.
+fn worth(market: &Market, trader: u32, last_prices: &[u32]) -> u128 {
+    let accounts = market.exchange().accounts();
+
+    let mut worth = total(accounts.cash(trader));
+    for (symbol, price) in (0..).zip(last_prices) {
+        worth += total(accounts.shares(trader, symbol)) * u128::from(*price);
+    }
+    worth
+}
+
+fn total(balance: Balance) -> u128 {
+    u128::from(balance.free) + u128::from(balance.held)
+}
+
+/// The body of `/trading`, in both directions.
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+struct Trading {
+    paused: bool,
+}
+
+async fn get_trading(State(app): App, request: Request) -> Result<Response, Problem> {
+    // Traders may know it, too.
+    let is_operator = app.access.may(request.headers(), Role::Operate);
+    app.access
+        .permit(&request, if is_operator { Role::Operate } else { Role::Read })?;
+
+    let paused = app.sequencer.inspect(|state| state.is_paused).await?;
+    Ok(json(StatusCode::OK, &Trading { paused }))
+}
+
+async fn set_trading(State(app): App, request: Request) -> Result<Response, Problem> {
+    app.access.permit(&request, Role::Operate)?;
+    let trading: Trading = json_body(request).await?;
+
+    app.sequencer.set_paused(trading.paused).await?;
+    Ok(json(StatusCode::OK, &trading))
+}
+
+async fn get_state(State(app): App, request: Request) -> Result<Response, Problem> {
+    #[derive(Serialize)]
+    struct Body {
+        journal: u64,
+        digest: String,
+    }
+
+    app.access.permit(&request, Role::Operate)?;
+    let (journal, bytes) = app
+        .sequencer
+        .inspect(|state| (state.journal_len, state.market.state()))
+        .await?;
+
+    let digest = format!("{:032x}", xxh3_128(&bytes));
+    Ok(json(StatusCode::OK, &Body { journal, digest }))
+}
