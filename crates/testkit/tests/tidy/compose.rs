@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::source::root;
 
-/// `docker compose -f FILE up -d` reads the profile from the file `.env` in the same folder; without a
+/// `docker compose -f FILE up -d` reads the profile from the file `.env` in the same directory; without a
 /// profile, it would start nothing.
 #[test]
 fn clusters_start_where_no_profile_is_named() {

@@ -18,23 +18,30 @@ enum Layer {
     Base,
     Filters,
     Pattern,
-    CaseStudies,
+    /// What the services share.
+    Service,
+    /// One of the four services. They share a layer, so none may import another.
+    CaseStudy,
+    /// The crate that re-exports them.
+    Facade,
     Binary,
 }
 
-fn layer(folder: &str) -> Layer {
-    match folder {
+fn layer(directory: &str) -> Layer {
+    match directory {
         "crates/clock" | "crates/backends" => Layer::Base,
         "crates/filters" => Layer::Filters,
-        "crates/case_studies" => Layer::CaseStudies,
-        _ if is_program(folder) => Layer::Binary,
+        "crates/case_studies/service" => Layer::Service,
+        "crates/case_studies" => Layer::Facade,
+        _ if directory.starts_with("crates/case_studies/") => Layer::CaseStudy,
+        _ if is_program(directory) => Layer::Binary,
         _ => Layer::Pattern,
     }
 }
 
-/// Whether a folder holds a program, and not a library.
-fn is_program(folder: &str) -> bool {
-    folder.starts_with("bins/") || folder.starts_with("examples/")
+/// Whether a directory holds a program, and not a library.
+fn is_program(directory: &str) -> bool {
+    directory.starts_with("bins/") || directory.starts_with("examples/")
 }
 
 /// The metadata without resolved dependencies, so that nothing has to be downloaded.
@@ -46,23 +53,26 @@ pub(crate) fn metadata() -> Metadata {
         .expect("cargo metadata reads the manifests")
 }
 
-/// The folder of a package, such as `crates/clock`.
-pub(crate) fn folder(package: &Package) -> String {
-    let folder = package.manifest_path.parent().expect("a manifest has a folder");
-    let names: Vec<_> = folder
-        .components()
-        .rev()
-        .take(2)
-        .map(|name| name.as_str())
-        .collect();
-    format!("{}/{}", names[1], names[0])
+/// The directory of a package, such as `crates/clock`.
+pub(crate) fn directory(package: &Package) -> String {
+    let directory = package
+        .manifest_path
+        .parent()
+        .expect("a manifest has a directory");
+    let root = root().canonicalize().expect("the workspace exists");
+    let directory = directory.canonicalize().expect("the package exists");
+
+    let relative = directory.strip_prefix(root).expect("members are below the root");
+    relative.display().to_string()
 }
 
+/// A finding if a dependency is not allowed. `from` and `to` are the name and the directory of a package.
 fn wrong_arrow(from: (&str, &str), to: (&str, &str), kind: DependencyKind) -> Option<String> {
-    let (name, folder) = from;
-    let (to_name, to_folder) = to;
-    let advice = "arrows go from binaries to case studies to patterns to filters to backends and clock";
-    let is_binary = folder.starts_with("bins/");
+    let (name, directory) = from;
+    let (to_name, to_directory) = to;
+    let advice =
+        "arrows go from binaries to case studies to `service` to patterns to filters to backends and clock";
+    let is_binary = directory.starts_with("bins/");
 
     let allowed = match to_name {
         "testkit" => kind == DependencyKind::Development,
@@ -71,11 +81,11 @@ fn wrong_arrow(from: (&str, &str), to: (&str, &str), kind: DependencyKind) -> Op
         // `patterns` includes every binary.
         _ if name == "patterns" => true,
         _ if name == "testkit" => false,
-        _ => layer(to_folder) < layer(folder),
+        _ => layer(to_directory) < layer(directory),
     };
 
     let excepted = entries(LAYERS).contains(&format!("{name} -> {to_name}").as_str());
-    (!allowed && !excepted).then(|| format!("{folder}/Cargo.toml:1: depends on {to_name}: {advice}"))
+    (!allowed && !excepted).then(|| format!("{directory}/Cargo.toml:1: depends on {to_name}: {advice}"))
 }
 
 #[test]
@@ -84,12 +94,12 @@ fn arrows_go_downwards() {
     let members: Vec<_> = metadata
         .packages
         .iter()
-        .map(|package| (package.name.as_str(), folder(package)))
+        .map(|package| (package.name.as_str(), directory(package)))
         .collect();
 
     let mut findings = Vec::new();
     for package in &metadata.packages {
-        let own = folder(package);
+        let own = directory(package);
         for dependency in &package.dependencies {
             if let Some((name, to)) = members.iter().find(|(name, _)| *name == dependency.name) {
                 findings.extend(wrong_arrow((&package.name, &own), (name, to), dependency.kind));
@@ -109,7 +119,7 @@ fn wrong_arrows_are_found() {
     let bench = ("bench", "crates/bench");
     let testkit = ("testkit", "crates/testkit");
     let binary = ("cache-bin", "bins/cache");
-    let binkit = ("binkit", "bins/binkit");
+    let binkit = ("binkit", "bins/support/binkit");
 
     assert!(!check(cache, clock, normal) && !check(binary, cache, normal) && !check(binary, bench, normal));
     assert!(!check(binary, binkit, normal) && !check(binkit, bench, normal) && check(cache, binkit, normal));
@@ -132,11 +142,35 @@ fn wrong_arrows_are_found() {
 }
 
 #[test]
+fn services_import_what_they_share_but_not_each_other() {
+    let is_allowed = |from, to| wrong_arrow(from, to, DependencyKind::Normal).is_none();
+    let facade = ("case_studies", "crates/case_studies");
+    let exchange = ("exchange", "crates/case_studies/exchange");
+    let leaderboard = ("leaderboard", "crates/case_studies/leaderboard");
+    let service = ("service", "crates/case_studies/service");
+    let servicekit = ("servicekit", "bins/support/servicekit");
+    let cache = ("cache", "crates/cache");
+
+    for (from, to) in [
+        (facade, exchange),
+        (exchange, service),
+        (service, cache),
+        (servicekit, service),
+    ] {
+        assert!(
+            is_allowed(from, to) && !is_allowed(to, from),
+            "{from:?} -> {to:?}"
+        );
+    }
+    assert!(!is_allowed(exchange, leaderboard));
+}
+
+#[test]
 fn library_features_are_off_by_default_and_drivers_optional() {
     let mut findings = Vec::new();
     for package in &metadata().packages {
-        let folder = folder(package);
-        let is_binary = is_program(&folder);
+        let directory = directory(package);
+        let is_binary = is_program(&directory);
         if !is_binary
             && package
                 .features
@@ -144,7 +178,7 @@ fn library_features_are_off_by_default_and_drivers_optional() {
                 .is_some_and(|features| !features.is_empty())
         {
             findings.push(format!(
-                "{folder}/Cargo.toml:1: default features: a library has `default = []`"
+                "{directory}/Cargo.toml:1: default features: a library has `default = []`"
             ));
         }
 
@@ -152,12 +186,12 @@ fn library_features_are_off_by_default_and_drivers_optional() {
             let is_normal = dependency.kind == DependencyKind::Normal;
             if is_normal && DRIVERS.contains(&dependency.name.as_str()) && !dependency.optional {
                 let name = &dependency.name;
-                findings.push(format!("{folder}/Cargo.toml:1: {name}: a driver is `optional = true`, behind the feature of its name"));
+                findings.push(format!("{directory}/Cargo.toml:1: {name}: a driver is `optional = true`, behind the feature of its name"));
             }
 
             if is_normal && dependency.name == "anyhow" && !is_binary {
                 findings.push(format!(
-                    "{folder}/Cargo.toml:1: anyhow: a library has typed errors"
+                    "{directory}/Cargo.toml:1: anyhow: a library has typed errors"
                 ));
             }
         }
@@ -204,7 +238,7 @@ fn heavy_drivers_are_not_built_by_default() {
     let binaries = metadata
         .packages
         .iter()
-        .filter(|package| is_program(&folder(package)));
+        .filter(|package| is_program(&directory(package)));
     let mut arguments = vec!["--workspace"];
     arguments.extend(binaries.flat_map(|binary| ["--exclude", binary.name.as_str()]));
 
@@ -221,9 +255,9 @@ fn binaries_have_no_documentation_page() {
     for package in &metadata().packages {
         for target in &package.targets {
             if target.kind.contains(&TargetKind::Bin) && target.doc {
-                let folder = folder(package);
+                let directory = directory(package);
                 let name = &target.name;
-                findings.push(format!("{folder}/Cargo.toml:1: {name}: a [[bin]] has `doc = false`, as its page would overwrite the library's"));
+                findings.push(format!("{directory}/Cargo.toml:1: {name}: a [[bin]] has `doc = false`, as its page would overwrite the library's"));
             }
         }
     }

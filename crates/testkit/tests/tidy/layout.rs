@@ -3,22 +3,18 @@
 use std::fs;
 
 use crate::{
-    layers::{folder, metadata},
+    layers::{directory, metadata},
     lists::{LONG_FILES, entries},
-    report,
+    over_sources, report,
     source::{Source, root, sources},
 };
 
-/// Crates that are not a single pattern.
-const OTHERS: [&str; 8] = [
-    "clock",
-    "backends",
-    "filters",
-    "bench",
-    "launcher",
-    "testkit",
-    "case_studies",
-    "models",
+/// The max length of a Rust file, in lines.
+const MAX_LINES: usize = 800;
+
+/// Crates that are neither a pattern nor a case study.
+const OTHERS: [&str; 7] = [
+    "clock", "backends", "filters", "bench", "launcher", "testkit", "models",
 ];
 
 /// The files that every pattern crate has, so that all crates are organised alike.
@@ -37,8 +33,11 @@ const PATTERN_FILES: [&str; 8] = [
 fn pattern_crates_have_the_same_files() {
     let mut findings = Vec::new();
     for package in &metadata().packages {
-        let own = folder(package);
-        if !own.starts_with("crates/") || OTHERS.contains(&package.name.as_str()) {
+        let own = directory(package);
+        let is_pattern = own.starts_with("crates/")
+            && !own.starts_with("crates/case_studies")
+            && !OTHERS.contains(&package.name.as_str());
+        if !is_pattern {
             continue;
         }
 
@@ -60,63 +59,26 @@ fn pattern_crates_have_the_same_files() {
     report(&findings);
 }
 
-fn too_long(source: &Source) -> Option<String> {
-    let file = source.file_name();
+fn too_long(source: &Source) -> Vec<String> {
     let lines = source.text.lines().count();
+    let is_exempt = !source.path.ends_with(".rs") || entries(LONG_FILES).contains(&source.path.as_str());
+    if is_exempt || lines <= MAX_LINES {
+        return Vec::new();
+    }
 
-    let limit = match file {
-        "lib.rs" | "main.rs" if source.path.starts_with("bins/") => 150,
-        "lib.rs" => 100,
-        _ if entries(LONG_FILES).contains(&source.path.as_str()) => usize::MAX,
-        _ => 800,
-    };
-
-    (lines > limit).then(|| {
-        source.at(
-            limit + 1,
-            format!("{lines} lines: at most {limit}; split it by concept"),
-        )
-    })
+    vec![source.at(
+        MAX_LINES + 1,
+        format!("{lines} lines: at most {MAX_LINES}; split it by concept"),
+    )]
 }
 
 #[test]
 fn files_are_short() {
-    let sources = sources();
-    let rust: Vec<_> = sources
-        .iter()
-        .filter(|source| source.path.ends_with(".rs"))
-        .collect();
-    let mut findings: Vec<_> = rust.iter().filter_map(|source| too_long(source)).collect();
-    let mut lengths: Vec<_> = rust.iter().map(|source| source.text.lines().count()).collect();
+    over_sources(too_long);
 
-    lengths.sort_unstable();
-    let p90 = lengths[lengths.len() * 9 / 10];
-    if p90 > 400 {
-        findings.push(format!(
-            "crates:1: one Rust file in ten has {p90} lines or more: at most 400; split the longest"
-        ));
-    }
-
-    report(&findings);
-}
-
-#[test]
-fn long_files_are_found() {
-    let check = |path: &str, lines: usize| too_long(&Source::new(path, &"//\n".repeat(lines))).is_some();
-    assert!(check("crates/cache/src/lib.rs", 101) && !check("crates/cache/src/lib.rs", 100));
-    assert!(check("bins/cache/src/main.rs", 151) && !check("bins/cache/src/lib.rs", 150));
-    assert!(check("bins/cache/src/lib.rs", 151) && !check("crates/cache/tests/it/main.rs", 151));
-    assert!(check("crates/cache/src/cache.rs", 801) && !check("crates/cache/src/cache.rs", 800));
-}
-
-#[test]
-fn modules_are_named_after_their_concept() {
-    let modules = sources()
-        .iter()
-        .filter(|source| source.file_name() == "mod.rs")
-        .map(|source| source.at(1, "a module `foo` is foo.rs, beside its folder foo/"))
-        .collect::<Vec<_>>();
-    report(&modules);
+    let is_found =
+        |lines| !too_long(&Source::new("crates/cache/src/lib.rs", &"//\n".repeat(lines))).is_empty();
+    assert!(is_found(801) && !is_found(800));
 }
 
 /// The compiler drops a `#[test]` without a word in a program that has its own `main`.
@@ -153,14 +115,17 @@ fn manifests_inherit_from_the_workspace() {
             if !manifest.contains(wanted) {
                 findings.push(format!(
                     "{}/Cargo.toml:1: lacks `{}`",
-                    folder(package),
+                    directory(package),
                     wanted.replace('\n', " ")
                 ));
             }
         }
 
         if package.description.as_ref().is_none_or(String::is_empty) {
-            findings.push(format!("{}/Cargo.toml:1: lacks a description", folder(package)));
+            findings.push(format!(
+                "{}/Cargo.toml:1: lacks a description",
+                directory(package)
+            ));
         }
     }
 

@@ -1,4 +1,4 @@
-//! The lists of exceptions in this folder: one entry on each line, with its reason after `#`.
+//! The lists of exceptions in this directory: one entry on each line, with its reason after `#`.
 
 use crate::source::root;
 

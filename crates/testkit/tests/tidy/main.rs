@@ -2,7 +2,7 @@
 //! them.
 //!
 //! Each check is a function from text to findings, so it can be tested on text that violates its rule. The
-//! lists in this folder name the exceptions, each with its reason.
+//! lists in this directory name the exceptions, each with its reason.
 
 mod compose;
 mod layers;

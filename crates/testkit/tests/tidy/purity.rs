@@ -1,4 +1,4 @@
-//! Checks what Rust code may contain, depending on its place.
+//! Checks what Rust code may contain, depending on where it is.
 
 use crate::{
     lists::{RULES, SLEEPS, entries},
@@ -6,7 +6,7 @@ use crate::{
     source::{Source, has_word},
 };
 
-/// The path prefix of each driver crate, and the file or folder that may use it.
+/// The path prefix of each driver crate, and the file or directory that may use it.
 const DRIVERS: [(&str, &str); 5] = [
     ("redis::", "redis"),
     ("rdkafka::", "kafka"),
@@ -23,6 +23,7 @@ fn is_library(source: &Source) -> bool {
         && !["crates/bench", "crates/launcher", "crates/testkit"].contains(&package)
 }
 
+/// Finds the names of driver crates outside of the module of their backend.
 fn drivers(source: &Source) -> Vec<String> {
     let inside = source.path.strip_prefix(source.package()).unwrap_or_default();
     if source.package() == "crates/backends" || !inside.starts_with("/src/") {
@@ -77,6 +78,7 @@ fn drivers_are_named_by_their_backend_alone() {
     ));
 }
 
+/// Finds I/O, time, randomness and floating point in the files that `rules.txt` lists as pure.
 fn rules(source: &Source) -> Vec<String> {
     let is_rule = entries(RULES).contains(&source.path.as_str()) || source.path.contains("/src/algorithm/");
     if !is_rule || !source.path.ends_with(".rs") {
@@ -120,12 +122,12 @@ fn rules_are_pure() {
     assert!(rules(&Source::new("crates/cache/src/cache.rs", "async fn f() {}")).is_empty());
 }
 
-fn quiet(source: &Source) -> Vec<String> {
+/// Finds what only a program may do. Clippy finds printing.
+fn process_state(source: &Source) -> Vec<String> {
     if !is_library(source) || !source.path.contains("/src/") {
         return Vec::new();
     }
 
-    let print = ["println!", "eprintln!", "print!", "eprint!", "dbg!"];
     let runtime = [
         "Runtime::new",
         "new_multi_thread",
@@ -135,11 +137,6 @@ fn quiet(source: &Source) -> Vec<String> {
 
     let environment = ["std::env", "env::var", "env::var_os", "env::args"];
     [
-        source.findings(
-            false,
-            &print,
-            "a library never prints: return it, or use the feature `tracing`",
-        ),
         source.findings(
             false,
             &runtime,
@@ -155,16 +152,17 @@ fn quiet(source: &Source) -> Vec<String> {
 }
 
 #[test]
-fn libraries_do_not_print_start_runtimes_or_read_the_environment() {
-    over_sources(quiet);
-    let check = |text: &str| !quiet(&Source::new("crates/cache/src/cache.rs", text)).is_empty();
-    assert!(check("fn f() { println!(); }") && check("use std::env;") && check("let r = Runtime::new();"));
+fn libraries_do_not_start_runtimes_or_read_the_environment() {
+    over_sources(process_state);
+    let check = |text: &str| !process_state(&Source::new("crates/cache/src/cache.rs", text)).is_empty();
+    assert!(check("use std::env;") && check("let r = Runtime::new();"));
     assert!(!check(
-        "/// println!()\nconst V: &str = env!(\"CARGO_PKG_VERSION\");\n#[cfg(test)]\nfn f() { println!() }"
+        "/// std::env\nconst V: &str = env!(\"CARGO_PKG_VERSION\");\n#[cfg(test)]\nuse std::env;"
     ));
-    assert!(quiet(&Source::new("bins/cache/src/main.rs", "fn f() { println!(); }")).is_empty());
+    assert!(process_state(&Source::new("bins/cache/src/main.rs", "use std::env;")).is_empty());
 }
 
+/// Finds tests that sleep or are ignored.
 fn waits(source: &Source) -> Vec<String> {
     let ignored = source.findings(
         true,
@@ -212,6 +210,7 @@ fn no_test_sleeps_or_is_ignored() {
     ));
 }
 
+/// Finds unsafe code without its reasons. Unlike clippy, this also sees the code for other architectures.
 fn unsafe_code(source: &Source) -> Vec<String> {
     let lines: Vec<_> = source.text.lines().collect();
     let mut findings = Vec::new();
@@ -230,7 +229,12 @@ fn unsafe_code(source: &Source) -> Vec<String> {
             continue;
         }
 
-        if !source.text.contains("expect(unsafe_code, reason") {
+        // rustfmt may spread the attribute over several lines.
+        if !source
+            .text
+            .replace([' ', '\n'], "")
+            .contains("expect(unsafe_code,reason")
+        {
             findings.push(source.at(number, "unsafe without `#[expect(unsafe_code, reason = \"..\")]`"));
         }
 
@@ -250,5 +254,9 @@ fn unsafe_code_says_why_it_is_sound() {
     assert_eq!(check("fn f() { unsafe { g() } }"), 2);
     let good = "#![expect(unsafe_code, reason = \"speed\")]\n// SAFETY: nobody else has it.\nunsafe { g() }";
     assert_eq!(check(good), 0);
+    assert_eq!(
+        check(&good.replace("unsafe_code, ", "\n    unsafe_code,\n    ")),
+        0
+    );
     assert_eq!(check("#[allow(unsafe_code)]\nfn f() {}"), 1);
 }

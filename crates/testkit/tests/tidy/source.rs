@@ -3,6 +3,7 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    sync::LazyLock,
 };
 
 /// A text file, with its path relative to the root of the workspace.
@@ -50,18 +51,17 @@ impl Source {
             .map(|(i, line)| (i + 1, line))
     }
 
-    /// The folder of the crate, such as `crates/clock` or `bins/bench`.
+    /// The directory of the crate, such as `crates/clock` or `bins/support/binkit`.
     pub(crate) fn package(&self) -> &str {
-        let end = self
-            .path
-            .match_indices('/')
-            .nth(1)
-            .map_or(self.path.len(), |(at, _)| at);
-        &self.path[..end]
-    }
+        let is_nested = match self.path.split('/').collect::<Vec<_>>()[..] {
+            ["crates", "case_studies", "src" | "tests" | "examples", ..] => false,
+            ["crates", "case_studies", _, _, ..] | ["bins", "support", _, _, ..] => true,
+            _ => false,
+        };
 
-    pub(crate) fn file_name(&self) -> &str {
-        self.path.rsplit('/').next().unwrap_or_default()
+        let depth = if is_nested { 3 } else { 2 };
+        let end = self.path.match_indices('/').nth(depth - 1);
+        end.map_or(&self.path, |(offset, _)| &self.path[..offset])
     }
 
     /// A finding at a line.
@@ -93,17 +93,23 @@ pub(crate) fn has_word(line: &str, word: &str) -> bool {
     })
 }
 
+/// The root of the workspace.
 pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
 /// All text files that were written by hand.
-pub(crate) fn sources() -> Vec<Source> {
+pub(crate) fn sources() -> &'static [Source] {
+    static SOURCES: LazyLock<Vec<Source>> = LazyLock::new(read_sources);
+    &SOURCES
+}
+
+fn read_sources() -> Vec<Source> {
     let mut files = Vec::new();
-    for folder in [
+    for directory in [
         "crates", "bins", "examples", "benches", "scripts", ".ci", ".github",
     ] {
-        walk(&root().join(folder), &mut files);
+        walk(&root().join(directory), &mut files);
     }
 
     let top = fs::read_dir(root())
@@ -128,8 +134,9 @@ pub(crate) fn sources() -> Vec<Source> {
         .collect()
 }
 
-fn walk(folder: &Path, files: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+/// Adds all files below a directory, except generated ones.
+fn walk(directory: &Path, files: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let path = entry.path();
         let name = entry.file_name();
 
@@ -148,10 +155,9 @@ fn blank(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut out = bytes.to_vec();
     let mut hide = |from: usize, to: usize| {
-        out[from..to]
-            .iter_mut()
-            .filter(|byte| **byte != b'\n')
-            .for_each(|byte| *byte = b' ');
+        for byte in out[from..to].iter_mut().filter(|byte| **byte != b'\n') {
+            *byte = b' ';
+        }
     };
 
     let mut i = 0;
@@ -183,13 +189,20 @@ fn blank(text: &str) -> String {
     String::from_utf8_lossy(&out).into_owned()
 }
 
+/// The length of the comment at the beginning of `rest`. Block comments may be nested.
 fn block_comment(rest: &str) -> usize {
     let mut depth = 0_usize;
     let mut at = 0;
     while at < rest.len() {
         match rest.as_bytes().get(at..at + 2) {
-            Some(b"/*") => (depth, at) = (depth + 1, at + 2),
-            Some(b"*/") => (depth, at) = (depth - 1, at + 2),
+            Some(b"/*") => {
+                depth += 1;
+                at += 2;
+            }
+            Some(b"*/") => {
+                depth -= 1;
+                at += 2;
+            }
             _ => at += 1,
         }
 
@@ -257,7 +270,19 @@ fn comments_and_literals_are_blanked_and_nothing_else() {
 
     let source = Source::new("crates/a/src/b.rs", "fn a() {}\n#[cfg(test)]\nmod tests {}\n");
     assert_eq!((source.code(false).count(), source.code(true).count()), (1, 2));
-    assert_eq!(source.package(), "crates/a");
+}
+
+#[test]
+fn a_file_belongs_to_the_innermost_package() {
+    for (package, file) in [
+        ("crates/cache", "src/redis/script.rs"),
+        ("crates/case_studies", "src/lib.rs"),
+        ("crates/case_studies", "README.md"),
+        ("crates/case_studies/exchange", "src/lib.rs"),
+        ("bins/support/binkit", "Cargo.toml"),
+    ] {
+        assert_eq!(Source::new(&format!("{package}/{file}"), "").package(), package);
+    }
 }
 
 #[test]
