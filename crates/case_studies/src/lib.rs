@@ -1,8 +1,16 @@
+//! [exchange]: crate::exchange
+//! [leaderboard]: crate::leaderboard
+//! [notification]: crate::notification
+//! [service]: ::service
+//! [url_shortener]: crate::url_shortener
 #![doc = include_str!("../README.md")]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
+#[doc(hidden)]
+pub use ::service::News;
 #[cfg(feature = "http")]
 pub use ::service::{self, page};
-pub use ::service::{Followed, Follower, News};
+pub use ::service::{Followed, Follower, Update};
 /// The version of the `metrics` crate that this crate counts with; see [`backends::telemetry`]. Feature
 /// `metrics`.
 #[cfg(feature = "metrics")]

@@ -1,4 +1,11 @@
-use std::{fs, net::SocketAddr, path::PathBuf};
+//! The flags of a service: where it listens, where its data is, and who may use it.
+
+use std::{
+    fmt::Display,
+    fs,
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+};
 
 use anyhow::Context;
 use backends::{Backend, Config, Disk, text::check_name};
@@ -6,7 +13,7 @@ use bench::Usage;
 use clap::{Arg, Args, ValueEnum};
 use service::{Access, PublicUrl, Tokens};
 
-use crate::{LogFormat, Service, http::parse_address};
+use crate::{LogFormat, Service, http::parse_address, secret::parse_backend};
 
 /// The flags that mean the same in every service.
 #[derive(Clone, Debug, Args)]
@@ -15,11 +22,12 @@ pub struct ServiceArgs {
     /// Address to listen on, or a port on this machine; port 0 takes a free one
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8090", value_parser = parse_address)]
     pub listen: SocketAddr,
-    /// Folder for data, unless --backend is given
+    /// Directory for data, unless --backend is given
     #[arg(long, value_name = "FOLDER", alias = "folder", conflicts_with = "backend")]
     pub data: Option<PathBuf>,
-    /// Storage for data: memory:, or the URL of a server
-    #[arg(long, value_name = "URL", alias = "url")]
+    /// Storage for data: memory:, or the URL of a server; @FILE and env:NAME read it from a file or a
+    /// variable
+    #[arg(long, value_name = "URL", alias = "url", value_parser = parse_backend)]
     pub backend: Option<String>,
     /// Keep data in memory.
     #[arg(long, hide = true, conflicts_with_all = ["data", "backend"])]
@@ -52,20 +60,20 @@ impl Service {
     /// `#[command(mut_args(|arg| SERVICE.explain(arg)))]`.
     #[must_use]
     pub fn explain(&self, arg: Arg) -> Arg {
-        let urls: Vec<_> = self.servers.iter().copied().map(example).collect();
+        let urls: Vec<_> = self.servers.iter().copied().map(example_url).collect();
         let help = match (arg.get_id().as_str(), &*urls) {
             ("data", _) => format!(
-                "Folder for data, unless --backend is given [default: {}]",
+                "Directory for data, unless --backend is given [default: {}]",
                 self.folder
             ),
             ("backend", []) => "memory: keeps nothing after the end of the process".to_owned(),
             ("backend", urls) => {
                 format!(
-                    "Storage for data: memory:, or the URL of a server, like {}",
+                    "Storage for data: memory:, or the URL of a server, like {}; @FILE and env:NAME read it from a file or a variable",
                     urls.join(" or ")
                 )
             }
-            ("name", []) => format!("Name of the file in the folder [default: {}]", self.name),
+            ("name", []) => format!("Name of the file in the directory [default: {}]", self.name),
             ("name", _) => format!("Name of this service's data on a server [default: {}]", self.name),
             _ => return arg,
         };
@@ -74,11 +82,12 @@ impl Service {
     }
 
     /// Refuses a server that cannot store the data, before anything connects to it.
-    fn check(&self, text: &str) -> Result<(), Usage> {
+    fn check_backend(&self, text: &str) -> Result<(), Usage> {
         let mut kinds = Vec::new();
         for url in text.split_whitespace() {
             match Config::parse(url) {
                 Ok(config) => kinds.push(config.scheme().as_str().trim_end_matches("-cluster")),
+                // Not a server. Opening it shows whether it is another storage.
                 Err(_) => return Ok(()),
             }
         }
@@ -87,17 +96,17 @@ impl Service {
             return Ok(());
         }
 
-        let known: Vec<_> = self.servers.iter().copied().map(example).collect();
+        let known: Vec<_> = self.servers.iter().copied().map(example_url).collect();
         let kinds = kinds.join(" and ");
         let known = known.join(", ");
         Err(Usage(format!(
-            "--backend: {kinds} cannot store the data of this service; use {known}, or a folder by --data"
+            "--backend: {kinds} cannot store the data of this service; use {known}, or a directory by --data"
         )))
     }
 }
 
 /// A URL of this kind of server.
-fn example(server: &str) -> &'static str {
+fn example_url(server: &str) -> &'static str {
     match server {
         "redis" => "redis://10.0.0.1",
         "postgres" => "postgres://10.0.0.1/shop",
@@ -107,7 +116,7 @@ fn example(server: &str) -> &'static str {
 }
 
 impl ServiceArgs {
-    /// Opens the storage of `--data` or `--backend`.
+    /// Opens the storage of `--data` or `--backend`. Cancel safe.
     ///
     /// # Errors
     ///
@@ -126,21 +135,21 @@ impl ServiceArgs {
                 None => text,
             };
 
-            service.check(url)?;
+            service.check_backend(url)?;
 
             return Backend::open_with_env(url, binkit::servers::env)
                 .await
                 .map_err(|error| match error.kind() {
-                    backends::ErrorKind::Config => Usage(format!("--backend: {error}")).into(),
+                    backends::ErrorKind::Config => usage("--backend", &error).into(),
                     _ => error.into(),
                 });
         }
 
-        // The path may have spaces, which separate storages in a text.
+        // Not by `Backend::open`, which would take a space in the path for the end of a URL.
         Ok(Disk::open(self.folder(service)).await?.into())
     }
 
-    /// The folder of the data: `--data`, or that of the service.
+    /// The directory of the data: `--data`, or that of the service.
     #[must_use]
     pub fn folder(&self, service: &Service) -> PathBuf {
         self.data.clone().unwrap_or_else(|| service.folder.into())
@@ -152,41 +161,45 @@ impl ServiceArgs {
         self.name.as_deref().unwrap_or(service.name)
     }
 
-    /// Like [`name`](Self::name), but checks that it is valid as the name of `what`.
+    /// The [`name`](Self::name) of the data, if it is valid as the name of `what`, such as `links`.
     ///
     /// # Errors
     ///
     /// Returns the errors of [`check_name`], as a mistake in `--name`.
     pub fn checked_name<'a>(&'a self, service: &Service, what: &str) -> Result<&'a str, Usage> {
         let name = self.name(service);
-        check_name(what, name).map_err(|error| Usage(format!("--name: {error}")))?;
+        check_name(what, name).map_err(|error| usage("--name", &error))?;
         Ok(name)
     }
 
-    /// Checks `--public-url`, `--trust-proxy` and `--tokens`.
+    /// The access that `--public-url`, `--trust-proxy` and `--tokens` describe, for a server on `address`.
     pub(crate) fn access(&self, service: &Service, address: SocketAddr) -> anyhow::Result<Access> {
-        let usage = |flag: &str, error: backends::Error| Usage(format!("{flag}: {error}"));
-        let public = self
-            .public_url
-            .clone()
-            .unwrap_or_else(|| format!("http://{address}"));
+        let default_url = format!("http://{address}");
+        let public_url = self.public_url.as_ref().unwrap_or(&default_url);
+        let public_url = PublicUrl::parse(public_url).map_err(|error| usage("--public-url", &error))?;
 
-        let public = PublicUrl::parse(&public).map_err(|error| usage("--public-url", error))?;
-        let access = Access::new(public, service.cookie)
+        let access = Access::new(public_url, service.cookie)
             .proxies(&self.trust_proxy)
-            .map_err(|error| usage("--trust-proxy", error))?
-            .on_unlisted_proxy(|address| {
-                tracing::warn!(
-                    "{address} sends X-Forwarded-For and is not trusted, so all its clients share one quota; if it is your proxy, \
-                     add --trust-proxy {address}"
-                );
-            });
-
+            .map_err(|error| usage("--trust-proxy", &error))?
+            .on_unlisted_proxy(warn_of_unlisted_proxy);
         let Some(path) = &self.tokens else {
             return Ok(access);
         };
 
         let text = fs::read_to_string(path).with_context(|| format!("--tokens: {}", path.display()))?;
-        Ok(access.tokens(Tokens::parse(&text).map_err(|error| usage("--tokens", error))?))
+        let tokens = Tokens::parse(&text).map_err(|error| usage("--tokens", &error))?;
+        Ok(access.tokens(tokens))
     }
+}
+
+/// A mistake in the value of a flag.
+fn usage(flag: &str, error: &dyn Display) -> Usage {
+    Usage(format!("{flag}: {error}"))
+}
+
+fn warn_of_unlisted_proxy(address: IpAddr) {
+    tracing::warn!(
+        "{address} sends X-Forwarded-For and is not trusted, so all its clients share one quota; if it is your \
+         proxy, add --trust-proxy {address}"
+    );
 }

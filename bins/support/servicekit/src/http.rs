@@ -1,23 +1,13 @@
-//! Serves a web page or an API.
+//! The address in a flag, and a bare server for the page of a load test.
 
-use std::{
-    future::pending,
-    net::{Ipv4Addr, SocketAddr},
-    time::Duration,
-};
+use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::Context;
-use axum::{Router, serve::ListenerExt};
+use axum::Router;
 use backends::BoxFuture;
-use tokio::{
-    net::TcpListener,
-    signal::unix::{SignalKind, signal},
-    sync::watch,
-    time::sleep,
-};
-
-/// How long responses in progress may take after the process was asked to end.
-const DRAIN: Duration = Duration::from_secs(3);
+pub use service::server::shutdown_signal as asked_to_end;
+use service::server::{self, Limits};
+use tokio::net::TcpListener;
 
 /// Parses the address of a flag: `10.0.0.1:8090`, `localhost:8090`, or only a port, which other machines
 /// cannot reach.
@@ -35,76 +25,27 @@ pub fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
     }
 }
 
-/// Listens on the address of `flag`; port 0 selects a free port.
+/// Listens on the address of `flag`; port 0 selects a free port. Cancel safe.
 ///
 /// # Errors
 ///
 /// Returns an error with a remedy if the address is in use.
 pub async fn listen(flag: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
-    let listening = TcpListener::bind(address).await;
-    listening.with_context(|| format!("{flag}: cannot listen on {address}; name another port, or 0 for any"))
+    server::listen(address).await.context(flag.to_owned())
 }
 
-/// Serves requests until `ended` completes, and then finishes responses in progress for at most three
-/// seconds: the event stream of a page never ends by itself.
-///
-/// # Errors
-///
-/// Returns an error if the listener fails.
+/// Serves `routes` until `shutdown` completes, with the default limits; see [`server::serve`]. It has no
+/// paths for health and metrics, and does not fail.
+#[must_use]
 pub fn serve(
     listener: TcpListener,
-    app: Router,
-    ended: BoxFuture<'static, ()>,
+    routes: Router,
+    shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, anyhow::Result<()>> {
-    // Boxed, so that the server is compiled once, in this crate, for all binaries.
-    Box::pin(serve_until(listener, app, ended))
-}
-
-async fn serve_until(
-    listener: TcpListener,
-    app: Router,
-    ended: BoxFuture<'static, ()>,
-) -> anyhow::Result<()> {
-    let (tell, mut told) = watch::channel(());
-    let ended = async move {
-        ended.await;
-        drop(tell);
-    };
-
-    let app = app.into_make_service_with_connect_info::<SocketAddr>();
-    let listener = listener.tap_io(|stream| {
-        // An event is a small packet, which must not be delayed.
-        let _ = stream.set_nodelay(true);
-    });
-    let serving = axum::serve(listener, app).with_graceful_shutdown(ended);
-
-    tokio::select! {
-        served = serving => served.context("the listener failed"),
-        () = async { while told.changed().await.is_ok() {} sleep(DRAIN).await } => Ok(()),
-    }
-}
-
-/// Waits for Ctrl-C or `SIGTERM`. The handlers are installed by the call, before the future is polled.
-pub fn asked_to_end() -> impl Future<Output = ()> {
-    let wait = |kind| {
-        let signal = signal(kind);
-        async move {
-            match signal {
-                Ok(mut signal) => _ = signal.recv().await,
-                Err(_) => pending().await,
-            }
-        }
-    };
-
-    let interrupt = wait(SignalKind::interrupt());
-    let terminate = wait(SignalKind::terminate());
-
-    async move {
-        tokio::select! {
-            () = interrupt => {}
-            () = terminate => {}
-        }
-    }
+    Box::pin(async {
+        server::serve(listener, routes, Limits::default(), shutdown).await;
+        Ok(())
+    })
 }
 
 #[test]

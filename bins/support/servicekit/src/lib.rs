@@ -1,4 +1,5 @@
-//! The parts that the binaries share when they run as a service: flags, health, metrics and logs.
+//! The flags that the binaries share when they run as a service. They configure [`service::server`], which
+//! has health, metrics and logs.
 //!
 //! ```no_run
 //! use axum::{Router, routing::get};
@@ -14,7 +15,7 @@
 //! };
 //!
 //! # async fn run(args: &ServiceArgs) -> anyhow::Result<()> {
-//! let server = Server::start(args, &SERVICE).await?; // answers from now on, with 503
+//! let server = Server::start(args, &SERVICE).await?; // responds from now on, with 503
 //! let Some(backend) = server.unless_asked(args.open(&SERVICE)).await.transpose()? else { return server.close().await };
 //! let routes = Router::new().route("/", get(async || "Hello\n"));
 //! server.serve(routes, move || {
@@ -25,18 +26,11 @@
 //! # Ok(())
 //! # }
 //! ```
-//!
-//! | path | |
-//! |---|---|
-//! | `/healthz` | 200 as long as the process answers |
-//! | `/readyz` | 200 if the service and its storage can answer requests, otherwise 503 with the reason |
-//! | `/metrics` | counts for Prometheus; needs a token with the role `read` if the service has tokens |
-//! | all others | the service, or 503 with the reason why it waits |
 
 mod args;
 pub mod http;
 mod log;
-mod metrics;
+mod secret;
 mod server;
 
 pub use args::ServiceArgs;
@@ -45,7 +39,7 @@ pub use server::Server;
 
 /// The target for messages of a binary that its operators always see, such as
 /// `tracing::info!(target: servicekit::LOG, ..)`. Of other targets, only warnings and errors are logged.
-pub const LOG: &str = env!("CARGO_PKG_NAME");
+pub const LOG: &str = service::server::LOG_TARGET;
 
 /// What the service of a binary is called, and its defaults.
 #[derive(Clone, Copy, Debug)]
@@ -54,7 +48,7 @@ pub struct Service {
     pub title: &'static str,
     /// The name of its data on a server, unless `--name` is given.
     pub name: &'static str,
-    /// The folder of its data, unless `--data` or `--backend` is given.
+    /// The directory of its data, unless `--data` or `--backend` is given.
     pub folder: &'static str,
     /// The cookie that keeps a token in the browser.
     pub cookie: &'static str,

@@ -33,14 +33,14 @@ struct Args {
     service: ServiceArgs,
 }
 
-/// Sends `GET path`, and returns the status and the whole answer.
-async fn ask(address: SocketAddr, path: &str) -> (u16, String) {
+/// Sends `GET path`, and returns the status and the whole response.
+async fn request(address: SocketAddr, path: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let request = format!("GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    (answer.split(' ').nth(1).unwrap().parse().unwrap(), answer)
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    (response.split(' ').nth(1).unwrap().parse().unwrap(), response)
 }
 
 /// What was logged.
@@ -60,7 +60,7 @@ impl Write for Log {
 }
 
 #[tokio::test]
-async fn a_service_answers_while_it_waits_and_says_when_it_is_ready() {
+async fn a_service_responds_while_it_waits_and_says_when_it_is_ready() {
     tracing_subscriber::fmt().with_writer(|| Log).init();
 
     let flags = [
@@ -77,8 +77,8 @@ async fn a_service_answers_while_it_waits_and_says_when_it_is_ready() {
     server.wait_for("standing by");
 
     for (path, status) in [("/", 503), ("/readyz", 503), ("/healthz", 200)] {
-        let (answered, text) = ask(address, path).await;
-        assert_eq!(answered, status, "{text}");
+        let (actual, text) = request(address, path).await;
+        assert_eq!(actual, status, "{text}");
         assert!(status == 200 || text.contains("application/problem+json") && text.contains("standing by"));
     }
 
@@ -108,15 +108,15 @@ async fn a_service_answers_while_it_waits_and_says_when_it_is_ready() {
         ("/readyz", 200),
         ("/", 404),
     ] {
-        assert_eq!(ask(address, path).await.0, status, "{path}");
+        assert_eq!(request(address, path).await.0, status, "{path}");
     }
 
     is_up.send_replace(false);
-    assert_eq!(ask(address, "/readyz").await.0, 503);
+    assert_eq!(request(address, "/readyz").await.0, 503);
     is_up.send_replace(true);
-    assert_eq!(ask(address, "/readyz").await.0, 200);
+    assert_eq!(request(address, "/readyz").await.0, 200);
 
-    let (_, metrics) = ask(address, "/metrics").await;
+    let (_, metrics) = request(address, "/metrics").await;
     for line in [
         "patterns_http_requests{status=\"2xx\"} 2\n",
         "patterns_http_requests{status=\"5xx\"} 1\n",
@@ -126,7 +126,7 @@ async fn a_service_answers_while_it_waits_and_says_when_it_is_ready() {
     }
 
     for _ in 0..3 {
-        assert_eq!(ask(address, "/full").await.0, 503);
+        assert_eq!(request(address, "/full").await.0, 503);
     }
 
     let log = LOG.lock().unwrap().clone();

@@ -13,39 +13,41 @@ use tokio::sync::watch;
 /// ```
 /// # let runtime = tokio::runtime::Builder::new_current_thread().build()?;
 /// # runtime.block_on(async {
-/// use service::{Followed, News};
+/// use service::{Followed, Update};
 ///
 /// let score: Followed<str, str> = Followed::new();
 /// score.show("1:0");
 /// let mut follower = score.follow();
-/// assert!(matches!(follower.next().await, Some(News::State(state)) if &*state == "1:0"));
+/// assert!(matches!(follower.next().await, Some(Update::State(state)) if &*state == "1:0"));
 /// score.advance("1:1", "the guests scored");
-/// assert!(matches!(follower.next().await, Some(News::Change(change)) if &*change == "the guests scored"));
+/// assert!(matches!(follower.next().await, Some(Update::Change(change)) if &*change == "the guests scored"));
 /// # });
 /// # Ok::<(), std::io::Error>(())
 /// ```
 pub struct Followed<S: ?Sized, C: ?Sized>(watch::Sender<Frame<S, C>>);
 
+/// What followers watch.
 struct Frame<S: ?Sized, C: ?Sized> {
-    number: u64,
+    /// Counts the states, so that a follower knows whether it has missed one.
+    version: u64,
     state: Option<Arc<S>>,
-    /// What changed since the state with the previous number.
+    /// What changed since the state of the previous version.
     change: Option<Arc<C>>,
 }
 
 /// A follower of a [`Followed`] state.
 pub struct Follower<S: ?Sized, C: ?Sized> {
     frames: watch::Receiver<Frame<S, C>>,
-    /// The number of the state that it has.
-    has: Option<u64>,
+    /// The version of the state that it has received last.
+    seen_version: Option<u64>,
 }
 
 /// What a follower receives.
 #[derive(Debug, PartialEq, Eq)]
-pub enum News<S: ?Sized, C: ?Sized> {
+pub enum Update<S: ?Sized, C: ?Sized> {
     /// The whole state.
     State(Arc<S>),
-    /// The change since the last news.
+    /// The change since the last update.
     Change(Arc<C>),
 }
 
@@ -54,7 +56,7 @@ impl<S: ?Sized, C: ?Sized> Followed<S, C> {
     #[must_use]
     pub fn new() -> Self {
         Self(watch::Sender::new(Frame {
-            number: 0,
+            version: 0,
             state: None,
             change: None,
         }))
@@ -88,14 +90,17 @@ impl<S: ?Sized, C: ?Sized> Followed<S, C> {
     pub fn follow(&self) -> Follower<S, C> {
         let mut frames = self.0.subscribe();
         frames.mark_changed();
-        Follower { frames, has: None }
+        Follower {
+            frames,
+            seen_version: None,
+        }
     }
 
     fn set(&self, state: Arc<S>, change: Option<Arc<C>>) {
         self.0.send_modify(|frame| {
             let change = change.filter(|_| frame.state.is_some());
             *frame = Frame {
-                number: frame.number + 1,
+                version: frame.version + 1,
                 state: Some(state),
                 change,
             };
@@ -104,26 +109,30 @@ impl<S: ?Sized, C: ?Sized> Followed<S, C> {
 }
 
 impl<S: ?Sized, C: ?Sized> Follower<S, C> {
-    /// The next news; `None` once the last clone of the [`Followed`] is dropped.
+    /// The next update; `None` once the last clone of the [`Followed`] is dropped.
     ///
     /// Cancel safe: a dropped call loses nothing.
-    pub async fn next(&mut self) -> Option<News<S, C>> {
+    pub async fn next(&mut self) -> Option<Update<S, C>> {
         loop {
             self.frames.changed().await.ok()?;
-            if let Some(news) = self.take() {
-                return Some(news);
+            if let Some(update) = self.take_update() {
+                return Some(update);
             }
         }
     }
 
-    fn take(&mut self) -> Option<News<S, C>> {
+    /// `None` while there is no state yet.
+    fn take_update(&mut self) -> Option<Update<S, C>> {
         let frame = self.frames.borrow_and_update();
         let state = frame.state.as_ref()?;
-        let has = self.has.replace(frame.number);
-        let change = frame.change.as_ref().filter(|_| has == Some(frame.number - 1));
+
+        // A change is of use only to a follower that has the state just before it.
+        let is_up_to_date = self.seen_version.replace(frame.version) == Some(frame.version - 1);
+        let change = frame.change.as_ref().filter(|_| is_up_to_date);
+
         Some(match change {
-            Some(change) => News::Change(Arc::clone(change)),
-            None => News::State(Arc::clone(state)),
+            Some(change) => Update::Change(Arc::clone(change)),
+            None => Update::State(Arc::clone(state)),
         })
     }
 }
@@ -151,7 +160,7 @@ impl<S: ?Sized, C: ?Sized> fmt::Debug for Followed<S, C> {
 impl<S: ?Sized, C: ?Sized> fmt::Debug for Follower<S, C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Follower")
-            .field("has", &self.has)
+            .field("seen_version", &self.seen_version)
             .finish_non_exhaustive()
     }
 }

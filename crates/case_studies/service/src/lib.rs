@@ -1,28 +1,24 @@
-//! The parts that the HTTP services of all case studies share. Feature `http`.
-//!
-//! | | |
-//! |---|---|
-//! | [`PublicUrl`] | the URL by which browsers and programs reach a service |
-//! | [`Tokens`] | the secret tokens of a service, with the names and roles of their owners |
-//! | [`Access`] | decides who may send a request, and limits guesses |
-//! | [`Problem`] | an error response |
-//!
-//! ```
-//! # #[cfg(feature = "http")] {
-//! use axum::{Extension, Router, routing::get};
-//! use service::{Access, Permit, PublicUrl, Role, Tokens};
-//!
-//! let tokens = Tokens::parse("ann 6fd1c0a8f1e94d0b  read\nshop 0e5d1f7c66aa4d3c  read write")?;
-//! let access = Access::new(PublicUrl::parse("https://example.com/boards")?, "boards-token").tokens(tokens);
-//! let hello = get(async |Extension(permit): Extension<Permit>| format!("Hello {}\n", permit.owner));
-//! let routes = Router::new().route("/", hello);
-//! let router: Router = access.guard(routes, Role::Read, Role::Write).merge(access.login("Boards"));
-//! # }
-//! # Ok::<(), backends::Error>(())
-//! ```
+//! [access]: crate::Access
+//! [followed]: crate::Followed
+//! [openapi]: crate::openapi
+//! [ownership]: crate::ownership
+//! [page]: crate::page
+//! [problem]: crate::Problem
+//! [request]: crate::request
+//! [response]: crate::response
+//! [server]: crate::server
+//! [table]: crate::table
+// The example in the README needs the feature.
+#![cfg_attr(feature = "http", doc = include_str!("../README.md"))]
+#![cfg_attr(
+    not(feature = "http"),
+    doc = "\nWhat the example services share. Most of it needs the feature `http`."
+)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(feature = "http")]
 mod access;
+mod deprecated;
 mod excerpt;
 mod followed;
 #[cfg(feature = "http")]
@@ -42,6 +38,8 @@ mod public_url;
 pub mod request;
 #[cfg(feature = "http")]
 pub mod response;
+#[cfg(feature = "server")]
+pub mod server;
 #[cfg(feature = "table")]
 pub mod table;
 #[cfg(feature = "http")]
@@ -49,8 +47,10 @@ mod tokens;
 
 #[cfg(feature = "http")]
 pub use access::{Access, Permit};
+#[doc(hidden)]
+pub use deprecated::News;
 pub use excerpt::quote;
-pub use followed::{Followed, Follower, News};
+pub use followed::{Followed, Follower, Update};
 #[cfg(feature = "http")]
 pub use problem::Problem;
 #[cfg(feature = "http")]

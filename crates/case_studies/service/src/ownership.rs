@@ -1,60 +1,54 @@
-//! Storages that one process at a time owns.
+//! Lets one process at a time own the data in a directory. The others *stand by*: they wait for its lock, and
+//! take over when it ends.
 
+use std::{error::Error as StdError, fs, io, iter, process};
 #[cfg(feature = "lock")]
-use std::{
-    error::Error as _,
-    fs::File,
-    io::{self, Write},
-    path::Path,
-    time::Duration,
-};
-use std::{fs, process};
+use std::{fs::File, io::Write, path::Path};
 
 #[cfg(feature = "lock")]
 use backends::{Error, ErrorKind, Result};
 #[cfg(feature = "lock")]
 use rustix::fs::{FlockOperation, flock};
 
+/// The time between two attempts to get data that another process has locked.
+#[cfg(any(feature = "lock", feature = "server"))]
+pub(crate) const STANDBY_RETRY_DELAY: std::time::Duration = std::time::Duration::from_millis(500);
+
 /// The name of this process, as other processes see it: `process 4711 on web-1`.
 pub fn this_process() -> String {
     let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let place = if host.trim().is_empty() {
-        String::new()
-    } else {
-        format!(" on {}", host.trim())
-    };
-
-    format!("process {}{place}", process::id())
+    match host.trim() {
+        "" => format!("process {}", process::id()),
+        host => format!("process {} on {host}", process::id()),
+    }
 }
 
-/// Locks a file in a folder, and writes the name of this process into it. The system releases the lock when
-/// the file is closed or the process dies. `what` is locked, such as `the notifications`.
+/// Whether an error, or one of its causes, says that another process has locked a file.
+pub fn is_locked(error: &(dyn StdError + 'static)) -> bool {
+    iter::successors(Some(error), |&error| error.source())
+        .filter_map(|cause| cause.downcast_ref::<io::Error>())
+        .any(|cause| cause.kind() == io::ErrorKind::WouldBlock)
+}
+
+/// Locks a file in a directory, and writes the name of this process into it. The system releases the lock
+/// when the file is closed or the process dies. `what` names the data in errors, such as `the notifications`.
 ///
 /// # Errors
 ///
-/// `Unavailable` if another process has the lock; see [`stand_by`].
+/// [`Unavailable`](ErrorKind::Unavailable) if another process has the lock; see [`stand_by`].
 #[cfg(feature = "lock")]
-pub fn lock(folder: &Path, file: &str, what: &str) -> Result<File> {
-    let path = folder.join(file);
-    let taken = || {
-        let mut file = File::options()
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .open(&path)?;
+pub fn lock(directory: &Path, file: &str, what: &str) -> Result<File> {
+    let path = directory.join(file);
 
-        flock(&file, FlockOperation::NonBlockingLockExclusive)?;
-        file.set_len(0)?;
-        file.write_all(this_process().as_bytes())?;
-        Ok(file)
-    };
-
-    taken().map_err(|error: io::Error| {
+    try_lock(&path).map_err(|error| {
         let message = if error.kind() == io::ErrorKind::WouldBlock {
-            let holder = holder(folder, file)
+            let holder = holder(directory, file)
                 .map(|holder| format!(": {holder}"))
                 .unwrap_or_default();
-            format!("{what} in {} are with another process{holder}", folder.display())
+            format!(
+                "{what} in {} are with another process{holder}",
+                directory.display()
+            )
         } else {
             format!("{} cannot be locked", path.display())
         };
@@ -63,16 +57,33 @@ pub fn lock(folder: &Path, file: &str, what: &str) -> Result<File> {
     })
 }
 
+#[cfg(feature = "lock")]
+fn try_lock(path: &Path) -> io::Result<File> {
+    // The file keeps the name of its holder until this process has the lock.
+    let mut file = File::options()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(path)?;
+    flock(&file, FlockOperation::NonBlockingLockExclusive)?;
+
+    file.set_len(0)?;
+    file.write_all(this_process().as_bytes())?;
+    Ok(file)
+}
+
 /// The name of the process that has locked a file last.
 #[cfg(feature = "lock")]
-pub fn holder(folder: &Path, file: &str) -> Option<String> {
-    fs::read_to_string(folder.join(file))
+pub fn holder(directory: &Path, file: &str) -> Option<String> {
+    fs::read_to_string(directory.join(file))
         .ok()
         .filter(|holder| !holder.is_empty())
 }
 
 /// Repeats `open` while it fails because another process has the [`lock`]. Calls `on_wait` before the first
 /// pause.
+///
+/// Cancel safe if `open` is.
 ///
 /// # Errors
 ///
@@ -82,25 +93,16 @@ pub async fn stand_by<T, F: Future<Output = Result<T>>>(
     open: impl Fn() -> F,
     on_wait: impl FnOnce(),
 ) -> Result<T> {
-    const PAUSE: Duration = Duration::from_millis(500);
-
-    let is_locked = |error: &Error| {
-        let source = error
-            .source()
-            .and_then(|source| source.downcast_ref::<io::Error>());
-        source.is_some_and(|source| source.kind() == io::ErrorKind::WouldBlock)
-    };
-
     let mut on_wait = Some(on_wait);
     loop {
         match open().await {
             Err(error) if is_locked(&error) => {}
-            opened => return opened,
+            result => return result,
         }
 
         if let Some(on_wait) = on_wait.take() {
             on_wait();
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(STANDBY_RETRY_DELAY).await;
     }
 }

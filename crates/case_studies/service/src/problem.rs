@@ -9,7 +9,7 @@ use axum::{
 use backends::{Error, ErrorKind};
 use serde::Serialize;
 
-use crate::{excerpt::shorten, response::answer};
+use crate::{excerpt::shorten, response::typed};
 
 /// The max length of a detail, in bytes.
 const MAX_DETAIL_LENGTH: usize = 4096;
@@ -57,7 +57,7 @@ impl Problem {
         Self::new(StatusCode::TOO_MANY_REQUESTS, detail).retry_after(seconds)
     }
 
-    /// 503: the service cannot answer now; the client may try again after a second.
+    /// 503: the service cannot respond now; the client may try again after a second.
     pub fn unavailable(detail: impl Into<Box<str>>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, detail).retry_after(1)
     }
@@ -128,7 +128,7 @@ impl IntoResponse for Problem {
 
         // Text and numbers can always be written as JSON.
         let body = serde_json::to_string(&body).unwrap_or_default();
-        self.finish(answer(self.status, "application/problem+json", body.into()))
+        self.finish(typed(self.status, "application/problem+json", body.into()))
     }
 }
 

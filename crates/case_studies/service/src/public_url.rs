@@ -1,19 +1,29 @@
+//! The URL of a service as others see it.
+
 use std::net::IpAddr;
 
 use backends::{Error, ErrorKind, Result};
 use url::{Host, Url};
+
+use crate::quote;
 
 /// The URL by which browsers and programs reach a service, such as `https://example.com` or
 /// `https://example.com/go`.
 ///
 /// Behind a proxy it differs from the address on which the service listens. It may have a path; pages then
 /// use relative links, below [`base`](Self::base).
+///
+/// ```
+/// let url = service::PublicUrl::parse("https://Example.com/go/")?;
+/// assert_eq!((url.origin(), url.path()), ("https://example.com", "/go"));
+/// # Ok::<(), backends::Error>(())
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PublicUrl {
     /// Without a trailing slash.
     text: Box<str>,
     /// The length of the origin, at the beginning of `text`.
-    origin: usize,
+    origin_length: usize,
     host: Box<str>,
     is_local: bool,
 }
@@ -23,22 +33,18 @@ impl PublicUrl {
     ///
     /// # Errors
     ///
-    /// `Config` for other URLs, and for those with a user, a query or a fragment.
+    /// [`Config`](ErrorKind::Config) for other URLs, and for those with a user, a query or a fragment.
     pub fn parse(text: &str) -> Result<Self> {
-        let wrong = |why: &str| {
-            let text = format!("{text:?} {why}; write it like https://example.com or https://example.com/go");
-            Error::new(ErrorKind::Config, "any", "public_url", text)
-        };
-
-        let url = Url::parse(text.trim()).map_err(|error| wrong(&format!("is not a URL: {error}")))?;
+        let url =
+            Url::parse(text.trim()).map_err(|error| invalid(text, &format!("is not a URL: {error}")))?;
         let host = match (url.scheme(), url.host()) {
             ("http" | "https", Some(host)) => host,
-            _ => return Err(wrong("begins neither with http:// nor with https://")),
+            _ => return Err(invalid(text, "begins neither with http:// nor with https://")),
         };
 
         let has_user = !url.username().is_empty() || url.password().is_some();
         if has_user || url.query().is_some() || url.fragment().is_some() {
-            return Err(wrong("has more than a host and a path"));
+            return Err(invalid(text, "has more than a host and a path"));
         }
 
         let is_local = match &host {
@@ -55,7 +61,7 @@ impl PublicUrl {
 
         Ok(Self {
             text,
-            origin: origin.len(),
+            origin_length: origin.len(),
             host: host.to_string().into(),
             is_local,
         })
@@ -70,13 +76,13 @@ impl PublicUrl {
     /// The scheme, the host and the port, such as `https://example.com`.
     #[must_use]
     pub fn origin(&self) -> &str {
-        &self.text[..self.origin]
+        &self.text[..self.origin_length]
     }
 
     /// The path without a trailing slash: empty, or such as `/go`.
     #[must_use]
     pub fn path(&self) -> &str {
-        &self.text[self.origin..]
+        &self.text[self.origin_length..]
     }
 
     /// The path with a trailing slash, for `<base href>`: `/`, or such as `/go/`.
@@ -102,6 +108,17 @@ impl PublicUrl {
     pub const fn is_local(&self) -> bool {
         self.is_local
     }
+}
+
+fn invalid(text: &str, reason: &str) -> Error {
+    // What stands before `@` or after `?` may be a password.
+    let subject = if text.contains(['@', '?']) {
+        "the URL".to_owned()
+    } else {
+        quote(text).to_string()
+    };
+    let message = format!("{subject} {reason}; write it like https://example.com or https://example.com/go");
+    Error::new(ErrorKind::Config, "any", "public_url", message)
 }
 
 impl std::fmt::Display for PublicUrl {
@@ -146,11 +163,12 @@ mod tests {
             "",
             "example.com",
             "ftp://example.com",
-            "https://u:p@example.com",
+            "https://u:secret@example.com",
             "https://e.com/?a=1",
         ] {
             let error = PublicUrl::parse(text).unwrap_err();
             assert!(error.to_string().contains("https://example.com/go"), "{error}");
+            assert!(!error.to_string().contains("secret"), "{error}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Reads the parts of a request.
+//! Reads the parts of a request: path, query, headers and body. Feature `http`.
 
 use std::{collections::HashMap, ops::RangeInclusive};
 
@@ -21,7 +21,7 @@ impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Names<T
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
         let path = Path::from_request_parts(parts, state).await;
         path.map(|Path(names)| Self(names))
-            .map_err(|why| Problem::bad_request(why.body_text()))
+            .map_err(|rejection| Problem::bad_request(rejection.body_text()))
     }
 }
 

@@ -8,37 +8,36 @@ use axum::{
 use serde::Serialize;
 
 use super::{Problem, PublicUrl};
+#[doc(hidden)]
+pub use crate::deprecated::{Answer, answer};
 use crate::page::document_at;
 
 /// The result of a handler.
 pub type HandlerResult = Result<Response, Problem>;
 
-#[doc(hidden)]
-pub use HandlerResult as Answer;
-
 /// A response with this content type. Browsers must not guess another type, and caches must not store it.
-pub fn answer(status: StatusCode, kind: &'static str, body: Body) -> Response {
+pub fn typed(status: StatusCode, content_type: &'static str, body: Body) -> Response {
     let headers = [
-        (header::CONTENT_TYPE, kind),
+        (header::CONTENT_TYPE, content_type),
         (header::CACHE_CONTROL, "no-store"),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     ];
     (status, headers, body).into_response()
 }
 
-/// An [`answer`] in JSON.
+/// A [`typed`] response in JSON.
 pub fn json(status: StatusCode, value: &impl Serialize) -> Response {
     // Text and numbers can always be written as JSON.
-    answer(
+    typed(
         status,
         "application/json",
         serde_json::to_string(value).unwrap_or_default().into(),
     )
 }
 
-/// An [`answer`] with a page, and its content security policy. `title` is text, `body` is HTML.
+/// A [`typed`] response with a page, and its content security policy. `title` is text, `body` is HTML.
 pub fn html(public: &PublicUrl, policy: &'static str, title: &str, body: &str) -> Response {
-    let page = answer(
+    let page = typed(
         StatusCode::OK,
         "text/html; charset=utf-8",
         document_at(public, title, body).into(),

@@ -173,8 +173,8 @@ impl FromStr for Role {
             "write" | "send" => Ok(Self::Write),
             "operate" => Ok(Self::Operate),
             _ => {
-                let why = format!("{text:?} is not one of the roles read, write and operate");
-                Err(Error::new(ErrorKind::Config, "any", "role", why))
+                let message = format!("{text:?} is not one of the roles read, write and operate");
+                Err(Error::new(ErrorKind::Config, "any", "role", message))
             }
         }
     }

@@ -1,3 +1,5 @@
+//! Sends the state of a page to the browsers that show it, as server-sent events.
+
 use std::{convert::Infallible, time::Duration};
 
 use axum::{
@@ -10,21 +12,31 @@ use futures_util::stream;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::{Followed, News};
+use crate::{Followed, Update};
 
 /// The newest state of a page, for all browsers that show it.
 ///
 /// A slow browser gets the newest state next, never a queue of old ones. After a lost connection it
 /// reconnects by itself, and the first event brings it up to date. Each state is serialized once for all
 /// browsers.
+///
+/// ```
+/// use axum::{Router, routing::get};
+///
+/// let score = service::page::Live::new();
+/// score.publish(&[1, 0])?;
+/// let router: Router = Router::new().route("/events", get(async move || score.events()));
+/// # Ok::<(), serde_json::Error>(())
+/// ```
 #[derive(Clone, Debug, Default)]
 pub struct Live(Followed<Bytes, Bytes>);
 
 /// Precedes a state: a browser that loses the connection reconnects after this many milliseconds.
-const STATE: &str = "retry: 500\n";
-const CHANGE: &str = "event: change\n";
+const STATE_PREFIX: &str = "retry: 500\n";
+/// Precedes a change: the name of its event.
+const CHANGE_PREFIX: &str = "event: change\n";
 /// Proxies close silent connections, so a comment is sent after this time without an event.
-const SILENCE: Duration = Duration::from_secs(15);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 const COMMENT: Bytes = Bytes::from_static(b":\n\n");
 
 impl Live {
@@ -46,7 +58,7 @@ impl Live {
     ///
     /// Returns an error if the state cannot be written as JSON.
     pub fn publish(&self, state: &impl Serialize) -> serde_json::Result<()> {
-        self.0.show(event(STATE, state)?);
+        self.0.show(event(STATE_PREFIX, state)?);
         Ok(())
     }
 
@@ -57,7 +69,8 @@ impl Live {
     ///
     /// Returns an error if one of them cannot be written as JSON.
     pub fn advance(&self, state: &impl Serialize, change: &impl Serialize) -> serde_json::Result<()> {
-        self.0.advance(event(STATE, state)?, event(CHANGE, change)?);
+        self.0
+            .advance(event(STATE_PREFIX, state)?, event(CHANGE_PREFIX, change)?);
         Ok(())
     }
 
@@ -66,9 +79,9 @@ impl Live {
     #[must_use]
     pub fn events(&self) -> Response {
         let events = stream::unfold(self.0.follow(), |mut follower| async {
-            let event = match timeout(SILENCE, follower.next()).await {
-                Ok(news) => match news? {
-                    News::State(event) | News::Change(event) => Bytes::clone(&event),
+            let event = match timeout(KEEP_ALIVE_INTERVAL, follower.next()).await {
+                Ok(update) => match update? {
+                    Update::State(event) | Update::Change(event) => Bytes::clone(&event),
                 },
                 Err(_) => COMMENT,
             };
@@ -83,8 +96,8 @@ impl Live {
 
 /// An event in the format of `EventSource`. The JSON written here has no line breaks, so one `data` line
 /// holds it.
-fn event(head: &str, data: &impl Serialize) -> serde_json::Result<Bytes> {
-    let mut event = format!("{head}data: ").into_bytes();
+fn event(prefix: &str, data: &impl Serialize) -> serde_json::Result<Bytes> {
+    let mut event = format!("{prefix}data: ").into_bytes();
     serde_json::to_writer(&mut event, data)?;
     event.extend_from_slice(b"\n\n");
     Ok(event.into())
@@ -110,9 +123,9 @@ mod tests {
             (Some(2), "event: change\ndata: 2\n\n"),
             (Some(3), "event: change\ndata: 3\n\n"),
         ] {
-            event
-                .iter()
-                .for_each(|number| live.advance(&[1, *number], number).unwrap());
+            if let Some(number) = event {
+                live.advance(&[1, number], &number).unwrap();
+            }
 
             let one = one.next().await.unwrap().unwrap();
             let other = other.next().await.unwrap().unwrap();

@@ -3,4 +3,6 @@
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
 mod access;
+mod deprecated;
+mod server;
 mod table;

@@ -1,0 +1,56 @@
+//! Reads the value of `--backend` from a file or a variable.
+//!
+//! A URL may have a password, and other users of the machine can see the command line of a process.
+
+use std::fs;
+
+/// Resolves `@FILE` and `env:NAME`; any other value stands for itself. No error shows what was read.
+pub(crate) fn parse_backend(value: &str) -> Result<String, String> {
+    let text = if let Some(path) = value.strip_prefix('@') {
+        fs::read_to_string(path).map_err(|error| format!("the file cannot be read: {error}"))?
+    } else if let Some(name) = value.strip_prefix("env:") {
+        binkit::servers::env(name).ok_or("the variable is not set")?
+    } else {
+        return Ok(value.to_owned());
+    };
+
+    // A bare word may be only the password. It would become the name of a directory, and be logged.
+    let text = text.trim_start_matches('\u{feff}').trim();
+    if text.contains("://") || text == "memory:" || text.starts_with(['/', '.']) {
+        Ok(text.to_owned())
+    } else {
+        Err("it has no URL like redis://:password@10.0.0.1, and no path like ./data".to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{env, process};
+
+    use super::*;
+
+    #[test]
+    fn a_url_comes_from_the_flag_a_file_or_a_variable() {
+        assert_eq!(parse_backend("redis://:pw@host").unwrap(), "redis://:pw@host");
+        assert_eq!(
+            parse_backend("env:CARGO_MANIFEST_DIR").unwrap(),
+            env!("CARGO_MANIFEST_DIR")
+        );
+        assert!(
+            parse_backend("env:NO_SUCH_VARIABLE")
+                .unwrap_err()
+                .contains("not set")
+        );
+
+        let path = env::temp_dir().join(format!("backend-{}", process::id()));
+        let flag = format!("@{}", path.display());
+        fs::write(&path, "\u{feff}redis://:pw@host\r\n").unwrap();
+        assert_eq!(parse_backend(&flag).unwrap(), "redis://:pw@host");
+
+        fs::write(&path, "only-the-secret").unwrap();
+        assert!(!parse_backend(&flag).unwrap_err().contains("secret"));
+
+        fs::remove_file(&path).unwrap();
+        assert!(parse_backend(&flag).unwrap_err().contains("cannot be read"));
+    }
+}

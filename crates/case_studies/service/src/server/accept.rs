@@ -1,0 +1,192 @@
+//! Accepts connections, and runs HTTP/1 on each of them.
+//!
+//! `axum::serve` does the same, but waits for a silent client for ever, and takes connections until the
+//! process has no file descriptor left.
+
+use std::{
+    convert::Infallible,
+    io,
+    net::SocketAddr,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use axum::{
+    Router,
+    extract::ConnectInfo,
+    http::{Request, Response, StatusCode},
+};
+use backends::BoxFuture;
+use hyper::{body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    sync::watch,
+    time::{sleep, timeout},
+};
+use tower_service::Service;
+
+use super::{
+    Limits, ServerError,
+    connections::{Connection, Connections, Slot},
+    log::{SERVER_TARGET, Throttle},
+    slow_clients::{RequestBody, ResponseBody, Socket},
+};
+
+/// How long responses in progress may take after the shutdown has begun.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause after the system has refused to accept a connection.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Listens on an address; port 0 selects a free port.
+///
+/// Cancel safe.
+///
+/// # Errors
+///
+/// [`ServerError::Listen`] if the address is in use, or does not belong to this machine.
+pub async fn listen(address: SocketAddr) -> Result<TcpListener, ServerError> {
+    let listener = TcpListener::bind(address).await;
+    listener.map_err(|source| ServerError::Listen { address, source })
+}
+
+/// Serves `routes` until `shutdown` completes, and then finishes responses in progress for at most three
+/// seconds: the event stream of a page never ends by itself. Handlers find the address of the client in
+/// `ConnectInfo<SocketAddr>`.
+///
+/// If the future is dropped, open connections finish their responses in the background.
+#[must_use]
+pub fn serve(
+    listener: TcpListener,
+    routes: Router,
+    limits: Limits,
+    shutdown: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, ()> {
+    // Boxed, so that the server is compiled once, in this crate, for all binaries.
+    Box::pin(async move {
+        let shared = Arc::new(Shared {
+            // Prepares the handlers once, and not for each request.
+            routes: routes.with_state(()),
+            limits,
+            timeout_log: Throttle::default(),
+        });
+
+        // The task of each connection has a receiver until it ends.
+        let closing = watch::Sender::new(());
+        tokio::select! {
+            () = accept_all(listener, shared, &closing) => {}
+            () = shutdown => {}
+        }
+
+        closing.send_replace(());
+        let _ = timeout(DRAIN_TIMEOUT, closing.closed()).await;
+    })
+}
+
+/// What all connections share.
+struct Shared {
+    routes: Router,
+    limits: Limits,
+    timeout_log: Throttle,
+}
+
+/// Starts a task for each connection, and never returns.
+async fn accept_all(listener: TcpListener, shared: Arc<Shared>, closing: &watch::Sender<()>) {
+    let connections = Arc::new(Connections::new(shared.limits.max_connections));
+    let error_log = Throttle::default();
+
+    for id in 0.. {
+        match listener.accept().await {
+            Ok((stream, peer)) => {
+                if let Some(slot) = connections.admit(id).await {
+                    tokio::spawn(run_connection(
+                        stream,
+                        peer,
+                        slot,
+                        Arc::clone(&shared),
+                        closing.subscribe(),
+                    ));
+                }
+            }
+            // The client has left while it was in the queue of the listener.
+            Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+            // Usually, other parts of the process have used up its file descriptors.
+            Err(error) => {
+                if error_log.count().is_some() {
+                    tracing::warn!(target: SERVER_TARGET, "connections cannot be accepted: {error}");
+                }
+                connections.evict();
+                sleep(ACCEPT_RETRY_DELAY).await;
+            }
+        }
+    }
+}
+
+/// Serves the requests of one connection, until it ends, is evicted, or becomes a WebSocket.
+async fn run_connection(
+    stream: TcpStream,
+    peer: SocketAddr,
+    slot: Slot,
+    shared: Arc<Shared>,
+    mut closing: watch::Receiver<()>,
+) {
+    // An event is a small packet, which must not be delayed.
+    let _ = stream.set_nodelay(true);
+
+    let client_timeout = shared.limits.client_timeout;
+    let connection = Arc::clone(&slot.connection);
+    let socket = Socket::new(stream, slot, 2 * client_timeout);
+
+    let has_sent_request = AtomicBool::new(false);
+    let service = service_fn(|request| {
+        has_sent_request.store(true, Ordering::Relaxed);
+        respond(request, peer, Arc::clone(&connection), Arc::clone(&shared))
+    });
+
+    let http = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(client_timeout)
+        .serve_connection(TokioIo::new(socket), service)
+        .with_upgrades();
+    let mut http = pin!(http);
+
+    let result = tokio::select! {
+        result = &mut http => result,
+        () = connection.evicted() => return,
+        _ = closing.changed() => {
+            http.as_mut().graceful_shutdown();
+            http.await
+        }
+    };
+
+    // It is normal that a connection is idle after its requests, so that is not logged.
+    let is_silent =
+        result.is_err_and(|error| error.is_timeout()) && !has_sent_request.load(Ordering::Relaxed);
+    if is_silent && let Some(connections) = shared.timeout_log.count() {
+        tracing::info!(target: SERVER_TARGET, connections, %peer, "closed connections that sent no request in time");
+    }
+}
+
+/// Passes a request to the routes. The connection is busy until the response has been sent.
+async fn respond(
+    request: Request<Incoming>,
+    peer: SocketAddr,
+    connection: Arc<Connection>,
+    shared: Arc<Shared>,
+) -> Result<Response<ResponseBody>, Infallible> {
+    connection.set_busy();
+
+    let client_timeout = shared.limits.client_timeout;
+    let mut request = request.map(|body| RequestBody::new(body, Arc::clone(&connection), client_timeout));
+    request.extensions_mut().insert(ConnectInfo(peer));
+
+    let response = shared.routes.clone().call(request).await?;
+
+    let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+    let connection = (!is_upgrade).then_some(connection);
+    Ok(response.map(|body| ResponseBody { body, connection }))
+}
