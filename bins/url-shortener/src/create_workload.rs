@@ -1,16 +1,16 @@
-//! The workload that creates links.
+//! The workload that creates links: one for each number, with a URL that follows from the number. The [`Ledger`] records their codes for the checks.
 
 use bench::{BoxError, Class, ClassKind, Invariant, Outcome, Rng, RunFacts, Workload};
 use clock::Time;
 use url_shortener::{Code, Created};
 
 use crate::{
-    ledger::{LENGTH, Ledger, url},
+    ledger::{Ledger, URL_LEN, url},
     store_access::StoreAccess,
 };
 
 pub(crate) struct CreateWorkload {
-    pub(crate) place: StoreAccess,
+    pub(crate) store: StoreAccess,
     pub(crate) ledger: Ledger,
     pub(crate) owners: Box<[Box<str>]>,
     pub(crate) seed: u64,
@@ -21,8 +21,13 @@ pub(crate) struct CreateWorkload {
 pub(crate) struct NewLink {
     number: u64,
     owner: usize,
-    url: [u8; LENGTH],
+    url: [u8; URL_LEN],
 }
+
+// The indices of the outcomes in `CLASSES`.
+const CREATED: u8 = 0;
+const EXISTED: u8 = 1;
+const FAILED: u8 = 2;
 
 const CLASSES: &[Class] = &[
     Class {
@@ -68,7 +73,7 @@ impl Workload for CreateWorkload {
 
     async fn op(&self, (): &mut (), new: &NewLink) -> Result<Created, Box<str>> {
         let url = str::from_utf8(&new.url).unwrap_or_default();
-        match self.place.create(&self.owners[new.owner], url, self.now).await {
+        match self.store.create(&self.owners[new.owner], url, self.now).await {
             Ok(created) => created.ok_or_else(|| "the URL was refused".into()),
             Err(error) => Err(error.to_string().into()),
         }
@@ -78,22 +83,25 @@ impl Workload for CreateWorkload {
         match created {
             Ok(Created::New(code)) => {
                 self.ledger.put(new.number, &code);
-                Outcome::Class(0)
+                Outcome::Class(CREATED)
             }
-            Ok(_) => Outcome::Class(1),
-            Err(error) => Outcome::Error(2, error),
+            Ok(_) => Outcome::Class(EXISTED),
+            Err(error) => Outcome::Error(FAILED, error),
         }
     }
 
     fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {
         let mut invariants = self.ledger.check();
-        let mut wrong = 0_u64;
-        if let StoreAccess::Memory(store) = &self.place {
+
+        // Only memory is fast enough to look up every link again.
+        if let StoreAccess::Memory(store) = &self.store {
+            let mut wrong = 0_u64;
             for number in 0..self.ledger.end() as u64 {
-                let leads = |code: Code| {
-                    store.resolve(&code, self.now).map(str::as_bytes) == Some(&url(self.seed, number))
+                let Some(code) = self.ledger.get(number) else {
+                    continue;
                 };
-                wrong += u64::from(self.ledger.get(number).is_some_and(|code| !leads(code)));
+                let found = store.resolve(&code, self.now).map(str::as_bytes);
+                wrong += u64::from(found != Some(&url(self.seed, number)));
             }
 
             invariants.push(Invariant {

@@ -1,4 +1,5 @@
-//! Runs: first links are made, then they are followed or searched.
+//! The command `bench`: it creates links, and then follows or searches them. Each phase has a report, which
+//! shows the store beside a *ceiling*: the speed of a plain data structure in the same run.
 
 use std::{path::PathBuf, sync::atomic::AtomicU64, time::Duration};
 
@@ -13,9 +14,9 @@ use clock::{Clock, PreciseClock};
 use url_shortener::{Key, Memory, Numbering, Shortener};
 
 use crate::{
+    baselines::{Array, Table},
     create_workload::CreateWorkload,
-    floor::{Array, Table},
-    ledger::{LENGTH, Ledger},
+    ledger::{Ledger, URL_LEN},
     resolve_workload::ResolveWorkload,
     search_workload::SearchWorkload,
     store_access::{StoreAccess, now},
@@ -28,8 +29,8 @@ pub(crate) struct Args {
     /// all does the first two
     #[arg(long, default_value = "all")]
     work: Phases,
-    /// Store links in this folder, which must be new or empty [default: in memory]
-    #[arg(long, value_name = "FOLDER")]
+    /// Store links in this directory, which must be new or empty [default: in memory]
+    #[arg(long, value_name = "DIRECTORY")]
     data: Option<PathBuf>,
     /// Store links on this Redis, Valkey, PostgreSQL, ScyllaDB or Cassandra, like redis://127.0.0.1 or
     /// scylla://127.0.0.1/short
@@ -64,12 +65,12 @@ enum Phases {
 
 binkit::shown_as_flags!(Phases);
 
-/// The most links that a run by time may create, and that exist before a run that follows links.
-const MOST: u64 = 1 << 27;
+/// The maximum number of links that a run by time may create, and that exist before a run that follows links.
+const MAX_LINKS: u64 = 1 << 27;
 /// The default of `--requests`.
-const REQUESTS: u64 = 10_000_000;
+const DEFAULT_REQUESTS: u64 = 10_000_000;
 /// How long searches take, unless the flags say it.
-const SEARCHING: Duration = Duration::from_secs(10);
+const DEFAULT_SEARCH_DURATION: Duration = Duration::from_secs(10);
 
 impl Args {
     /// Returns an error for flags that do not fit together.
@@ -89,9 +90,9 @@ impl Args {
             return Err("--batch applies to --work resolve only".to_owned());
         }
 
-        if self.run.requests > MOST {
+        if self.run.requests > MAX_LINKS {
             return Err(format!(
-                "--requests: at most {MOST} links can be checked one by one"
+                "--requests: at most {MAX_LINKS} links can be checked one by one"
             ));
         }
 
@@ -107,11 +108,14 @@ impl Args {
             return Err("--clicks applies to --work resolve only".to_owned());
         }
 
-        let is_used = |folder: &PathBuf| folder.join("patterns.db").exists();
-        if let Some(folder) = self.data.as_ref().filter(|folder| is_used(folder)) {
+        if let Some(directory) = self
+            .data
+            .as_ref()
+            .filter(|directory| crate::storage::has_data(directory))
+        {
             return Err(format!(
-                "--data: {} has links already; name another folder",
-                folder.display()
+                "--data: {} has links already; name another directory",
+                directory.display()
             ));
         }
 
@@ -121,26 +125,26 @@ impl Args {
 
 pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let runtime = Runtime::new()?;
-    let place = match (&args.data, &args.url) {
-        (Some(folder), _) => runtime.block_on(StoreAccess::disk(folder))?,
+    let store = match (&args.data, &args.url) {
+        (Some(directory), _) => runtime.block_on(StoreAccess::disk(directory))?,
         (None, Some(url)) => {
             runtime.block_on(StoreAccess::server(url, &servers::run_name("url-shortener")))?
         }
         (None, None) => StoreAccess::memory(args.run.seed),
     };
 
-    let ledger = Ledger::new(args.run.duration.map_or(args.run.requests, |_| MOST) as usize);
-    let made = match args.work {
-        Phases::Search => return search(args, &runtime, place),
+    let ledger = Ledger::new(args.run.duration.map_or(args.run.requests, |_| MAX_LINKS) as usize);
+    let status = match args.work {
+        Phases::Search => return search(args, &runtime, store),
         Phases::Resolve => {
             // This phase is not measured.
-            let silent = RunArgs {
+            let unpaced = RunArgs {
                 rate: None,
                 duration: None,
                 ..args.run.clone()
             };
 
-            let config = silent
+            let config = unpaced
                 .config(None)
                 .alone(bench::Amount::Requests(args.run.requests));
             let config = bench::Config {
@@ -148,21 +152,21 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
                 ..config
             };
 
-            bench::run(making(args, &place, &ledger), &config).map_err(anyhow::Error::from_boxed)?;
+            bench::run(create_workload(args, &store, &ledger), &config).map_err(anyhow::Error::from_boxed)?;
             ExitStatus::Ok
         }
-        Phases::Create | Phases::All => create(args, &place, &ledger)?,
+        Phases::Create | Phases::All => create(args, &store, &ledger)?,
     };
 
-    if args.work == Phases::Create || made != ExitStatus::Ok {
-        return Ok(made);
+    if args.work == Phases::Create || status != ExitStatus::Ok {
+        return Ok(status);
     }
-    resolve(args, place, ledger)
+    resolve(args, store, ledger)
 }
 
-fn making(args: &Args, place: &StoreAccess, ledger: &Ledger) -> CreateWorkload {
+fn create_workload(args: &Args, store: &StoreAccess, ledger: &Ledger) -> CreateWorkload {
     CreateWorkload {
-        place: place.clone(),
+        store: store.clone(),
         ledger: ledger.clone(),
         owners: (0..args.owners)
             .map(|owner| format!("owner-{owner}").into())
@@ -172,7 +176,7 @@ fn making(args: &Args, place: &StoreAccess, ledger: &Ledger) -> CreateWorkload {
     }
 }
 
-fn create(args: &Args, place: &StoreAccess, ledger: &Ledger) -> anyhow::Result<ExitStatus> {
+fn create(args: &Args, store: &StoreAccess, ledger: &Ledger) -> anyhow::Result<ExitStatus> {
     let config = args.run.config(None);
     let ceiling = alone(
         &config,
@@ -180,26 +184,26 @@ fn create(args: &Args, place: &StoreAccess, ledger: &Ledger) -> anyhow::Result<E
         Table::new(),
     )?;
 
-    let workload = making(args, place, ledger);
+    let workload = create_workload(args, store, ledger);
     let before = resident_bytes();
 
     binkit::drive("url-shortener", &args.run, &config, workload, |report| {
         report.add_flag("work", "create");
-        report.add_flag("store", place.name());
+        report.add_flag("store", store.name());
         report.add_flag("owners", args.owners);
         report.ceilings.push(ceiling);
 
-        if let (StoreAccess::Memory(_), Some(before), Some(after)) = (place, before, resident_bytes()) {
+        if let (StoreAccess::Memory(_), Some(before), Some(after)) = (store, before, resident_bytes()) {
             let links = ledger.end().max(1) as u64;
             // The ledger takes eight bytes for each link.
             let each = (after.saturating_sub(before) / links).saturating_sub(8);
             let value = format!("{each} bytes each, {} in all", bytes(each * links));
-            report.add_fact(&format!("memory of links to {LENGTH} bytes"), value);
+            report.add_fact(&format!("memory of links to {URL_LEN} bytes"), value);
         }
     })
 }
 
-fn resolve(args: &Args, place: StoreAccess, ledger: Ledger) -> anyhow::Result<ExitStatus> {
+fn resolve(args: &Args, store: StoreAccess, ledger: Ledger) -> anyhow::Result<ExitStatus> {
     let batch = args.batch as usize;
     let config = args.run.config(None).in_batches(batch);
     let links = ledger.end();
@@ -209,11 +213,11 @@ fn resolve(args: &Args, place: StoreAccess, ledger: Ledger) -> anyhow::Result<Ex
         .clicks
         .then(|| Shortener::builder(Memory::new(Numbering::Scattered(Key::random()))).build());
 
-    let name = place.name();
+    let name = store.name();
     let is_counted = args.clicks;
 
     let workload = ResolveWorkload {
-        place,
+        store,
         ledger,
         keys,
         batch,
@@ -253,18 +257,21 @@ fn resolve(args: &Args, place: StoreAccess, ledger: Ledger) -> anyhow::Result<Ex
     })
 }
 
-fn search(args: &Args, runtime: &Runtime, place: StoreAccess) -> anyhow::Result<ExitStatus> {
-    let is_open = args.run.requests == REQUESTS && args.run.duration.is_none();
+fn search(args: &Args, runtime: &Runtime, store: StoreAccess) -> anyhow::Result<ExitStatus> {
+    let has_no_amount = args.run.requests == DEFAULT_REQUESTS && args.run.duration.is_none();
     let run = RunArgs {
-        duration: args.run.duration.or(is_open.then_some(SEARCHING)),
+        duration: args
+            .run
+            .duration
+            .or(has_no_amount.then_some(DEFAULT_SEARCH_DURATION)),
         ..args.run.clone()
     };
-    let name = place.name();
+    let name = store.name();
     let links = args.links;
     let ledger = Ledger::new(links as usize);
 
     let workload = SearchWorkload {
-        place,
+        store,
         ledger,
         links,
         seed: run.seed,

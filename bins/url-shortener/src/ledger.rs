@@ -1,4 +1,4 @@
-//! Records the code of each URL, to check the results.
+//! The URLs of the load test, and the record of their codes. Links are numbered, and the URL of each follows from its number, so only the codes have to be kept to check the results.
 
 use std::sync::{
     Arc,
@@ -12,34 +12,34 @@ use bench::Invariant;
 use url_shortener::Code;
 
 /// The length of a URL in bytes.
-pub(crate) const LENGTH: usize = 40;
-const START: &[u8; 24] = b"https://www.example.com/";
+pub(crate) const URL_LEN: usize = 40;
+const URL_PREFIX: &[u8; 24] = b"https://www.example.com/";
 
 /// A unique URL for each number.
-pub(crate) fn url(seed: u64, number: u64) -> [u8; LENGTH] {
-    let mut url = [0; LENGTH];
-    url[..24].copy_from_slice(START);
+pub(crate) fn url(seed: u64, number: u64) -> [u8; URL_LEN] {
+    let mut url = [0; URL_LEN];
+    url[..24].copy_from_slice(URL_PREFIX);
 
     // Multiplying by an odd number is reversible, so URLs are unique.
     let mixed = (number ^ seed).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    for (place, byte) in url[24..].iter_mut().enumerate() {
-        *byte = b"0123456789abcdef"[(mixed >> (60 - 4 * place)) as usize & 15];
+    for (index, byte) in url[24..].iter_mut().enumerate() {
+        *byte = b"0123456789abcdef"[(mixed >> (60 - 4 * index)) as usize & 15];
     }
     url
 }
 
 /// The last eight bytes of a URL with the right length, which identify it.
 #[inline]
-pub(crate) fn end(url: &str) -> Option<u64> {
+pub(crate) fn suffix(url: &str) -> Option<u64> {
     url.as_bytes()
         .last_chunk()
-        .filter(|_| url.len() == LENGTH)
-        .map(|end| u64::from_le_bytes(*end))
+        .filter(|_| url.len() == URL_LEN)
+        .map(|suffix| u64::from_le_bytes(*suffix))
 }
 
 /// The last eight bytes of the URL with this number.
 #[inline]
-pub(crate) fn end_of(seed: u64, number: u64) -> u64 {
+pub(crate) fn suffix_of(seed: u64, number: u64) -> u64 {
     let [.., a, b, c, d, e, f, g, h] = url(seed, number);
     u64::from_le_bytes([a, b, c, d, e, f, g, h])
 }
@@ -53,7 +53,8 @@ struct Entries {
     codes: Box<[AtomicU64]>,
     /// One above the highest URL number with a code.
     end: AtomicUsize,
-    odd: AtomicU64,
+    /// The number of codes that are not seven letters and digits.
+    malformed: AtomicU64,
 }
 
 impl Ledger {
@@ -63,7 +64,7 @@ impl Ledger {
         Self(Arc::new(Entries {
             codes,
             end: AtomicUsize::new(0),
-            odd: AtomicU64::new(0),
+            malformed: AtomicU64::new(0),
         }))
     }
 
@@ -71,12 +72,12 @@ impl Ledger {
     #[inline]
     pub(crate) fn put(&self, number: u64, code: &Code) {
         let Ok(digits) = <[u8; 7]>::try_from(code.as_bytes()) else {
-            self.0.odd.fetch_add(1, Relaxed);
+            self.0.malformed.fetch_add(1, Relaxed);
             return;
         };
 
         let is_digits = digits.iter().all(u8::is_ascii_alphanumeric);
-        self.0.odd.fetch_add(u64::from(!is_digits), Relaxed);
+        self.0.malformed.fetch_add(u64::from(!is_digits), Relaxed);
         let [a, b, c, d, e, f, g] = digits;
 
         let Some(entry) = usize::try_from(number)
@@ -87,6 +88,8 @@ impl Ledger {
         };
 
         entry.store(u64::from_le_bytes([a, b, c, d, e, f, g, 0]), Release);
+
+        // Most calls only read, which keeps the cache line shared between threads.
         if self.0.end.load(Relaxed) <= number as usize {
             self.0.end.fetch_max(number as usize + 1, Relaxed);
         }
@@ -125,19 +128,19 @@ impl Ledger {
         codes.sort_unstable();
         codes.dedup();
 
-        let twice = count - codes.len();
-        let odd = self.0.odd.load(Relaxed);
+        let duplicates = count - codes.len();
+        let malformed = self.0.malformed.load(Relaxed);
 
         vec![
             Invariant {
                 name: "no code was given out twice".to_owned(),
-                held: twice == 0,
-                detail: format!("{count} codes, {twice} collisions"),
+                held: duplicates == 0,
+                detail: format!("{count} codes, {duplicates} collisions"),
             },
             Invariant::new(
                 "every code has seven letters and digits",
-                odd == 0,
-                format!("{odd} have not"),
+                malformed == 0,
+                format!("{malformed} have not"),
             ),
         ]
     }

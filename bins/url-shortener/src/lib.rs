@@ -3,11 +3,11 @@
 use bench::{ExitStatus, Usage};
 use clap::{Parser, Subcommand};
 
+mod baselines;
 #[cfg(feature = "kafka")]
 mod clicks;
 mod create_workload;
 mod driving;
-mod floor;
 #[cfg(feature = "scylla")]
 mod keyspace;
 mod ledger;
@@ -33,7 +33,9 @@ Examples:
   url-shortener serve --backend redis://10.0.0.7 --clicks kafka://10.0.0.8
                                                the same, with clicks sent over Kafka
   url-shortener import bitly.csv               create the links that another service has exported
+  url-shortener import bitly.csv --dry-run     show its columns and its wrong lines, and store nothing
   url-shortener export > links.csv             write all links as a table
+  url-shortener reassign --to ann              give the links without an owner to ann
   url-shortener bench                          create 10M links in memory, then follow them 10M times
   url-shortener bench --work resolve --batch 64
                                                follow 64 links at once, so that memory accesses overlap
@@ -59,8 +61,10 @@ enum Command {
     /// Create the links in a CSV file of YOURLS, shlink, kutt, Bitly or this service, or in any other with a
     /// column of URLs
     Import(transfer::ImportArgs),
-    /// Write all links of an owner as CSV to standard output
+    /// Write all links as CSV to standard output
     Export(transfer::ExportArgs),
+    /// Give all links of one owner, or those without an owner, to another
+    Reassign(transfer::ReassignArgs),
     /// Create links and follow them at full speed, and check each
     Bench(driving::Args),
 }
@@ -76,6 +80,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         Command::Serve(args) => serving::serve(args),
         Command::Import(args) => transfer::import(args),
         Command::Export(args) => transfer::export(args),
+        Command::Reassign(args) => transfer::reassign(args),
         Command::Bench(args) => {
             args.check().map_err(Usage)?;
             driving::drive(args)

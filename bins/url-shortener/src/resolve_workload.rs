@@ -1,4 +1,4 @@
-//! The workload that follows links.
+//! The workload that follows links, and checks that each leads to its URL. The links were created before; the [`Ledger`] has the code of the link with each number, and the number gives its URL.
 
 use std::{
     pin::pin,
@@ -11,12 +11,12 @@ use clock::Time;
 use url_shortener::{Code, Shortener};
 
 use crate::{
-    ledger::{Ledger, end, end_of},
+    ledger::{Ledger, suffix, suffix_of},
     store_access::StoreAccess,
 };
 
 pub(crate) struct ResolveWorkload {
-    pub(crate) place: StoreAccess,
+    pub(crate) store: StoreAccess,
     pub(crate) ledger: Ledger,
     pub(crate) keys: Keys,
     /// The number of links that are followed at once.
@@ -31,8 +31,13 @@ pub(crate) struct ResolveWorkload {
 #[derive(Hash)]
 pub(crate) struct Visits {
     codes: Vec<Code>,
-    ends: Vec<u64>,
+    suffixes: Vec<u64>,
 }
+
+// The indices of the outcomes in `CLASSES`.
+const FOUND: u8 = 0;
+const WRONG: u8 = 1;
+const FAILED: u8 = 2;
 
 const CLASSES: &[Class] = &[
     Class {
@@ -61,7 +66,7 @@ impl Workload for ResolveWorkload {
 
     async fn worker(&self, id: usize) -> Result<(), BoxError> {
         if let Some(shortener) = self.clicks.clone().filter(|_| id == 0) {
-            // The task ends with the runtime of the run.
+            // The task suffixes with the runtime of the run.
             binkit::spawn(async move {
                 let mut ticks = tokio::time::interval(Duration::from_millis(50));
                 loop {
@@ -78,7 +83,7 @@ impl Workload for ResolveWorkload {
     fn input(&self, _index: u64, rng: &mut Rng) -> Visits {
         let mut visits = Visits {
             codes: Vec::with_capacity(self.batch),
-            ends: Vec::with_capacity(self.batch),
+            suffixes: Vec::with_capacity(self.batch),
         };
 
         for _ in 0..self.batch {
@@ -87,7 +92,7 @@ impl Workload for ResolveWorkload {
             visits
                 .codes
                 .extend(self.ledger.get(number).or_else(|| Code::new("-")));
-            visits.ends.push(end_of(self.seed, number));
+            visits.suffixes.push(suffix_of(self.seed, number));
         }
 
         visits
@@ -96,21 +101,24 @@ impl Workload for ResolveWorkload {
     #[inline]
     async fn op(&self, (): &mut (), visits: &Visits) -> Result<usize, Box<str>> {
         let mut wrong = 0;
-        let read = |place: usize, url: Option<&str>| {
-            wrong += usize::from(url.and_then(end) != visits.ends.get(place).copied());
+        let read = |index: usize, url: Option<&str>| {
+            wrong += usize::from(url.and_then(suffix) != visits.suffixes.get(index).copied());
         };
 
-        let found = self.place.resolve(&visits.codes, self.now, read).await;
+        let found = self.store.resolve(&visits.codes, self.now, read).await;
         if let Some(shortener) = &self.clicks {
-            visits.codes.iter().for_each(|code| shortener.clicked(code, None));
+            for code in &visits.codes {
+                shortener.clicked(code, None);
+            }
         }
         found.map(|()| wrong).map_err(|error| error.to_string().into())
     }
 
     fn settle(&self, (): &mut (), _: Visits, wrong: Result<usize, Box<str>>) -> Outcome {
         match wrong {
-            Ok(wrong) => Outcome::Class(u8::from(wrong > 0)),
-            Err(error) => Outcome::Error(2, error),
+            Ok(0) => Outcome::Class(FOUND),
+            Ok(_) => Outcome::Class(WRONG),
+            Err(error) => Outcome::Error(FAILED, error),
         }
     }
 
@@ -119,7 +127,8 @@ impl Workload for ResolveWorkload {
             return Vec::new();
         };
 
-        // In memory, the totals are available once all clicks in flight have reached the store.
+        // In memory, the totals are available once all clicks in flight have reached the store. This
+        // method is not async, so it polls.
         let mut totals = pin!(shortener.click_totals());
         let totals = loop {
             match totals.as_mut().poll(&mut Context::from_waker(Waker::noop())) {

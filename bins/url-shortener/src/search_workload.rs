@@ -1,4 +1,4 @@
-//! The workload that searches the links of one owner.
+//! The workload that searches the links of one owner, and checks that each search finds its link. The URL and the title of a link follow from its number; the [`Ledger`] has its code.
 
 use std::sync::{
     Arc,
@@ -15,7 +15,7 @@ use crate::{
 };
 
 pub(crate) struct SearchWorkload {
-    pub(crate) place: StoreAccess,
+    pub(crate) store: StoreAccess,
     pub(crate) ledger: Ledger,
     pub(crate) links: u64,
     pub(crate) seed: u64,
@@ -29,6 +29,11 @@ pub(crate) struct Search {
     text: String,
     code: Option<Code>,
 }
+
+// The indices of the outcomes in `CLASSES`.
+const FOUND: u8 = 0;
+const NOT_FOUND: u8 = 1;
+const FAILED: u8 = 2;
 
 const CLASSES: &[Class] = &[
     Class {
@@ -47,18 +52,18 @@ const CLASSES: &[Class] = &[
 
 const OWNER: &str = "owner";
 /// The number of links that a page of the service shows.
-const PAGE: usize = 20;
+const PAGE_SIZE: usize = 20;
 /// The number of links that are created concurrently.
-const AT_ONCE: usize = 256;
+const CONCURRENCY: usize = 256;
 
 impl SearchWorkload {
     /// Creates the links, each with a title.
     pub(crate) async fn fill(&self) -> anyhow::Result<()> {
         let next = Arc::new(AtomicU64::new(0));
         let mut tasks = JoinSet::new();
-        for _ in 0..AT_ONCE {
+        for _ in 0..CONCURRENCY {
             let next = Arc::clone(&next);
-            let place = self.place.clone();
+            let store = self.store.clone();
             let ledger = self.ledger.clone();
             let links = self.links;
             let seed = self.seed;
@@ -72,9 +77,9 @@ impl SearchWorkload {
                     }
 
                     let url = url(seed, number);
-                    let created = place.create(OWNER, str::from_utf8(&url)?, now).await?;
+                    let created = store.create(OWNER, str::from_utf8(&url)?, now).await?;
                     if let Some(Created::New(code)) = created {
-                        place.entitle(&code, OWNER, &title(number)).await?;
+                        store.set_title(&code, OWNER, &title(number)).await?;
                         ledger.put(number, &code);
                     }
                 }
@@ -91,6 +96,7 @@ impl SearchWorkload {
     fn search(&self, number: u64) -> Search {
         let code = self.ledger.get(number);
         let text = match number % 3 {
+            // The last 12 characters of the URL.
             0 => String::from_utf8_lossy(&url(self.seed, number)[28..]).into_owned(),
             1 => title(number).to_lowercase(),
             _ => code.map_or_else(String::new, |code| code.to_string()),
@@ -100,7 +106,7 @@ impl SearchWorkload {
     }
 
     async fn finds(&self, Search { text, code }: &Search) -> backends::Result<bool> {
-        let found = self.place.search(OWNER, text, PAGE).await?;
+        let found = self.store.search(OWNER, text, PAGE_SIZE).await?;
         Ok(code.is_some_and(|code| found.iter().any(|found| found.link.code == code)))
     }
 
@@ -139,9 +145,9 @@ impl Workload for SearchWorkload {
         match found {
             Ok(is_found) => {
                 self.missed.fetch_add(u64::from(!is_found), Relaxed);
-                Outcome::Class(u8::from(!is_found))
+                Outcome::Class(if is_found { FOUND } else { NOT_FOUND })
             }
-            Err(error) => Outcome::Error(2, error),
+            Err(error) => Outcome::Error(FAILED, error),
         }
     }
 

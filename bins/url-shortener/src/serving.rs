@@ -1,7 +1,5 @@
-//! Runs the web service.
+//! The command `serve`: its flags, and the web service until a signal ends it.
 
-#[cfg(feature = "kafka")]
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -10,12 +8,9 @@ use binkit::Runtime;
 use clap::ValueEnum;
 use rate_limiter::Quota;
 use servicekit::{Server, ServiceArgs};
-use url_shortener::{
-    Builder, Cached, Shortener,
-    http::{COOKIE, Redirect, Service},
-};
+use url_shortener::http::{Redirect, Service};
 
-use crate::storage;
+use crate::storage::{self, SERVICE};
 
 #[derive(Debug, clap::Args)]
 #[command(mut_args(|arg| SERVICE.explain(arg)))]
@@ -43,15 +38,6 @@ pub(crate) struct Args {
     redirect: Status,
 }
 
-const SERVICE: servicekit::Service = servicekit::Service {
-    title: "Short URLs",
-    name: "links",
-    folder: "out/url-shortener",
-    cookie: COOKIE,
-    open: "create, see and remove all links",
-    servers: &["redis", "postgres", "scylla"],
-};
-
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Status {
     #[value(name = "302")]
@@ -64,10 +50,8 @@ enum Status {
     Permanent,
 }
 
-/// The number of links in the cache, at about 300 bytes each.
-const CACHED_LINKS: usize = 200_000;
 /// The interval of storing clicks. A killed process loses the clicks of this time at most.
-const FLUSH: Duration = Duration::from_secs(1);
+const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) fn serve(args: &Args) -> anyhow::Result<ExitStatus> {
     Runtime::new()?.block_on(run(args))?;
@@ -78,17 +62,20 @@ async fn run(args: &Args) -> anyhow::Result<()> {
     let usage = |flag: &str, error: backends::Error| Usage(format!("{flag}: {error}"));
     let server = Server::start(&args.service, &SERVICE).await?;
     let opened = server
-        .unless_asked(Box::pin(open(&args.service, args.clicks.as_deref())))
+        .unless_asked(Box::pin(storage::open_for_service(
+            &args.service,
+            args.clicks.as_deref(),
+        )))
         .await;
 
-    let Some((builder, place)) = opened.transpose()? else {
+    // A signal may end the process while it waits for its storage.
+    let Some((mut builder, location)) = opened.transpose()? else {
         return server.close().await;
     };
 
-    let builder = args
-        .refuse_host
-        .iter()
-        .fold(builder, |builder, host| builder.refuse(host));
+    for host in &args.refuse_host {
+        builder = builder.refuse(host);
+    }
 
     let shortener = builder.build();
     let service = Service::with_access(shortener.clone(), server.access().clone())
@@ -98,7 +85,17 @@ async fn run(args: &Args) -> anyhow::Result<()> {
         .guesses(args.guess_quota)
         .map_err(|error| usage("--guess-quota", error))?;
 
-    let flushing = binkit::spawn(flush(shortener.clone()));
+    let flushing = binkit::spawn({
+        let shortener = shortener.clone();
+        async move {
+            shortener
+                .flush_every(FLUSH_INTERVAL, |error| {
+                    tracing::warn!("clicks are waiting: {error}")
+                })
+                .await
+        }
+    });
+
     let checked = shortener.clone();
     server.serve(service.router(), move || {
         let shortener = checked.clone();
@@ -107,70 +104,13 @@ async fn run(args: &Args) -> anyhow::Result<()> {
 
     let base = server.access().public_url();
     print(&format!(
-        "{base} makes short URLs, and keeps them {place}; Ctrl-C ends it\n"
+        "{base} makes short URLs, and keeps them {location}; Ctrl-C ends it\n"
     ))?;
 
     let served = server.until_asked().await;
     flushing.abort();
     shortener.close().await.context("the last clicks are lost")?;
     served
-}
-
-/// Opens the links where the flags say; also returns a description of the place.
-pub(crate) async fn open(service: &ServiceArgs, clicks: Option<&str>) -> anyhow::Result<(Builder, String)> {
-    let name = service.checked_name(&SERVICE, "links")?;
-    if let Some(backend) = &service.backend {
-        storage::prepare("--backend", backend).await?;
-    }
-
-    let store = url_shortener::open(&service.open(&SERVICE).await?, name).await?;
-    let kind = store.capability().backend;
-    let place = match (kind, &service.backend) {
-        ("memory", _) => "in memory".to_owned(),
-        ("disk", Some(folder)) => format!("in {folder}"),
-        ("disk", None) => format!("in {}", service.folder(&SERVICE).display()),
-        _ => format!("as {name} on {kind}"),
-    };
-
-    let builder = match (store.identity(), clicks) {
-        (None, None) => Shortener::builder(store),
-        (None, Some(_)) => {
-            let text = "--clicks: links have to be on a server, as --backend redis://..";
-            return Err(Usage(text.to_owned()).into());
-        }
-        (Some(_), None) => Shortener::builder(Cached::new(store, CACHED_LINKS)?),
-        #[cfg(feature = "kafka")]
-        (Some(id), Some(url)) => crate::clicks::over(
-            url,
-            (name, id),
-            Cached::new(Arc::clone(&store), CACHED_LINKS)?,
-            store,
-        )?,
-        #[cfg(not(feature = "kafka"))]
-        (Some(_), Some(_)) => {
-            let run = "run: cargo run --release --bin url-shortener --features kafka";
-            return Err(Usage(format!("--clicks: kafka is not built in; {run}")).into());
-        }
-    };
-
-    Ok((builder, place))
-}
-
-/// Stores clicks at an interval, for ever. Reports a failure once, until a flush succeeds.
-async fn flush(shortener: Shortener) {
-    let mut ticks = tokio::time::interval(FLUSH);
-    let mut is_failing = false;
-    loop {
-        ticks.tick().await;
-        let flushed = shortener.flush().await;
-        if let Err(error) = &flushed
-            && !is_failing
-        {
-            tracing::warn!("clicks are waiting: {error}");
-        }
-
-        is_failing = flushed.is_err();
-    }
 }
 
 impl From<Status> for Redirect {

@@ -1,15 +1,79 @@
-//! Where links are stored.
+//! Opens the storage of links that the flags name.
 
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
 use backends::{Backend, Config, Scheme};
 use bench::Usage;
-use url_shortener::DynStore;
+use servicekit::ServiceArgs;
+use url_shortener::{Builder, Cached, DynStore, Shortener, http::COOKIE};
+
+/// What the flags that all services share mean for this one.
+pub(crate) const SERVICE: servicekit::Service = servicekit::Service {
+    title: "Short URLs",
+    name: "links",
+    folder: "out/url-shortener",
+    cookie: COOKIE,
+    open: "create, see and remove all links",
+    servers: &["redis", "postgres", "scylla"],
+};
+
+/// The number of links in the cache, at about 300 bytes each.
+const CACHED_LINKS: usize = 200_000;
+
+/// Opens the links of a service, with clicks over the Kafka at `clicks` if that is given. Also returns where they
+/// are, in words.
+pub(crate) async fn open_for_service(
+    service: &ServiceArgs,
+    clicks: Option<&str>,
+) -> anyhow::Result<(Builder, String)> {
+    let name = service.checked_name(&SERVICE, "links")?;
+    if let Some(backend) = &service.backend {
+        prepare("--backend", backend).await?;
+    }
+
+    let store = url_shortener::open(&service.open(&SERVICE).await?, name).await?;
+    let kind = store.capability().backend;
+    let location = match (kind, &service.backend) {
+        ("memory", _) => "in memory".to_owned(),
+        ("disk", Some(directory)) => format!("in {directory}"),
+        ("disk", None) => format!("in {}", service.folder(&SERVICE).display()),
+        _ => format!("as {name} on {kind}"),
+    };
+
+    // Only a store on a server has an identity. The others are fast, or have a cache already.
+    let builder = match (store.identity(), clicks) {
+        (None, None) => Shortener::builder(store),
+        (None, Some(_)) => {
+            let text = "--clicks: links have to be on a server, as --backend redis://..";
+            return Err(Usage(text.to_owned()).into());
+        }
+        (Some(_), None) => Shortener::builder(Cached::new(store, CACHED_LINKS)?),
+        #[cfg(feature = "kafka")]
+        (Some(id), Some(url)) => crate::clicks::over_kafka(
+            url,
+            (name, id),
+            Cached::new(Arc::clone(&store), CACHED_LINKS)?,
+            store,
+        )?,
+        #[cfg(not(feature = "kafka"))]
+        (Some(_), Some(_)) => {
+            let run = "run: cargo run --release --bin url-shortener --features kafka";
+            return Err(Usage(format!("--clicks: kafka is not built in; {run}")).into());
+        }
+    };
+
+    Ok((builder, location))
+}
+
+/// Whether a directory has been used as a storage.
+pub(crate) fn has_data(directory: &Path) -> bool {
+    directory.join("patterns.db").exists()
+}
 
 /// Prepares the storage that `flag` names: refuses a server that cannot store links, and creates a missing
 /// keyspace.
 pub(crate) async fn prepare(flag: &str, url: &str) -> anyhow::Result<()> {
-    // It may also be a folder.
+    // It may also be a directory.
     let Ok(config) = Config::parse(url) else {
         return Ok(());
     };
@@ -21,12 +85,13 @@ pub(crate) async fn prepare(flag: &str, url: &str) -> anyhow::Result<()> {
         }
         #[cfg(feature = "scylla")]
         Scheme::Scylla => crate::keyspace::prepare(flag, url, &config).await,
+        // Without the feature `scylla`, nothing else here awaits.
         _ => std::future::ready(Ok(())).await,
     }
 }
 
 /// Opens the links with this name on the server of `--url`.
-pub(crate) async fn open(url: &str, name: &str) -> anyhow::Result<Arc<dyn DynStore>> {
+pub(crate) async fn open_for_bench(url: &str, name: &str) -> anyhow::Result<Arc<dyn DynStore>> {
     prepare("--url", url).await?;
     let backend = Backend::open_with_env(url, binkit::servers::env)
         .await

@@ -1,4 +1,4 @@
-//! The store of a run.
+//! The store that the load test drives.
 
 use std::{path::Path, sync::Arc};
 
@@ -13,7 +13,9 @@ use crate::storage;
 /// A store, accessed in its fastest way.
 #[derive(Clone, Debug)]
 pub(crate) enum StoreAccess {
+    /// Called without futures and without allocation.
     Memory(Arc<Memory>),
+    /// Any other store behind a cache, and the name of its backend.
     Stored(Arc<dyn DynStore>, &'static str),
 }
 
@@ -28,17 +30,18 @@ impl StoreAccess {
         )))))
     }
 
-    pub(crate) async fn disk(folder: &Path) -> Result<Self> {
-        let store: Arc<dyn DynStore> = Arc::new(DiskStore::open(Disk::open(folder).await?).await?);
+    pub(crate) async fn disk(directory: &Path) -> Result<Self> {
+        let store: Arc<dyn DynStore> = Arc::new(DiskStore::open(Disk::open(directory).await?).await?);
         Ok(Self::Stored(Arc::new(Cached::new(store, CACHED_LINKS)?), "disk"))
     }
 
     pub(crate) async fn server(url: &str, name: &str) -> anyhow::Result<Self> {
-        let store = storage::open(url, name).await?;
+        let store = storage::open_for_bench(url, name).await?;
         let backend = store.capability().backend;
         Ok(Self::Stored(Arc::new(Cached::new(store, CACHED_LINKS)?), backend))
     }
 
+    /// Creates a link; `None` if the URL is not valid.
     #[inline]
     pub(crate) async fn create(&self, owner: &str, url: &str, now: Time) -> Result<Option<Created>> {
         let Ok(target) = Target::new(url) else {
@@ -62,7 +65,7 @@ impl StoreAccess {
     }
 
     /// Gives a link a title.
-    pub(crate) async fn entitle(&self, code: &Code, owner: &str, title: &str) -> Result<bool> {
+    pub(crate) async fn set_title(&self, code: &Code, owner: &str, title: &str) -> Result<bool> {
         let change = Change {
             title: Some(title),
             ..Change::default()
@@ -79,11 +82,11 @@ impl StoreAccess {
         &self,
         owner: &str,
         text: &str,
-        most: usize,
+        limit: usize,
     ) -> Result<Vec<Arc<DetailedLink>>> {
         match self {
-            Self::Memory(store) => url_shortener::Store::search(&**store, owner, text, None, most).await,
-            Self::Stored(store, _) => DynStore::search(&**store, owner, text, None, most).await,
+            Self::Memory(store) => url_shortener::Store::search(&**store, owner, text, None, limit).await,
+            Self::Stored(store, _) => DynStore::search(&**store, owner, text, None, limit).await,
         }
     }
 
@@ -99,9 +102,9 @@ impl StoreAccess {
             (Self::Memory(store), [code]) => read(0, store.resolve(code, now)),
             (Self::Memory(store), codes) => store.resolve_each(codes, now, read),
             (Self::Stored(store, _), codes) => {
-                for (place, code) in codes.iter().enumerate() {
+                for (index, code) in codes.iter().enumerate() {
                     let link = store.find(code).await?.filter(|link| link.is_live(now));
-                    read(place, link.as_ref().map(|link| &*link.url));
+                    read(index, link.as_ref().map(|link| &*link.url));
                 }
             }
         }

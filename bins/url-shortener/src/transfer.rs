@@ -1,4 +1,5 @@
-//! Imports and exports links as CSV files.
+//! The commands `import`, `export` and `reassign`. They work on the storage of the service, which may run
+//! meanwhile, and so need no token.
 
 use std::{
     fs,
@@ -7,37 +8,65 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, bail};
 use bench::{ExitStatus, Usage, print};
 use binkit::Runtime;
+use clap::ValueEnum;
 use service::{Access, PublicUrl};
 use servicekit::{LogFormat, ServiceArgs};
 use url_shortener::{
     Shortener,
-    http::{COOKIE, Service},
+    http::{COOKIE, DateOrder, Export, ImportOptions, Service},
 };
 
-use crate::serving;
+use crate::storage::{self, SERVICE};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ImportArgs {
     /// CSV file; - reads standard input
     file: PathBuf,
+    /// Owner of the links, as in the file of tokens [default: the owners that an export names, or none]
+    #[arg(long, value_name = "NAME")]
+    owner: Option<String>,
+    /// Report what the import would do, and store nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Import the valid lines of a file that has wrong ones
+    #[arg(long)]
+    skip_invalid: bool,
+    /// How to read dates like 03/04/2024 [default: as the other dates of the column show]
+    #[arg(long, value_name = "ORDER")]
+    dates: Option<Dates>,
     #[command(flatten)]
-    links: LinksArgs,
+    storage: StorageArgs,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ExportArgs {
+    /// Only the links of this owner; '' for those without one [default: the links of all owners]
+    #[arg(long, value_name = "NAME")]
+    owner: Option<String>,
     #[command(flatten)]
-    links: LinksArgs,
+    storage: StorageArgs,
 }
 
-/// Where the links are. The service may run meanwhile.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ReassignArgs {
+    /// Owner of the links [default: none, as after an import without --owner]
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+    from: String,
+    /// New owner, as in the file of tokens
+    #[arg(long, value_name = "NAME")]
+    to: String,
+    #[command(flatten)]
+    storage: StorageArgs,
+}
+
+/// Where the links are.
 #[derive(Clone, Debug, clap::Args)]
-struct LinksArgs {
-    /// Folder of the service, unless --backend is given [default: out/url-shortener]
-    #[arg(long, value_name = "FOLDER", conflicts_with = "backend")]
+struct StorageArgs {
+    /// Directory of the service, unless --backend is given [default: out/url-shortener]
+    #[arg(long, value_name = "DIRECTORY", conflicts_with = "backend")]
     data: Option<PathBuf>,
     /// Storage of the service, as for serve
     #[arg(long, value_name = "URL")]
@@ -48,48 +77,108 @@ struct LinksArgs {
     /// URL by which others reach the service, as for serve
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8090")]
     public_url: String,
-    /// Owner of the links, as in the file of tokens [default: none, for a service without tokens]
-    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
-    owner: String,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Dates {
+    DayFirst,
+    MonthFirst,
 }
 
 pub(crate) fn import(args: &ImportArgs) -> anyhow::Result<ExitStatus> {
-    let (file, name) = read(&args.file)?;
-    Runtime::new()?.block_on(async {
-        let (service, shortener) = open(&args.links).await?;
-        let imported = service.import(&args.links.owner, &file).await;
-        shortener.close().await?;
+    let (file, file_name) = read_input(&args.file)?;
+    let options = ImportOptions::new(args.owner.as_deref().unwrap_or_default())
+        .keep_owners(args.owner.is_none())
+        .dry_run(args.dry_run)
+        .skip_invalid(args.skip_invalid)
+        .date_order(args.dates.map(DateOrder::from));
 
-        let imported = imported.map_err(|problem| anyhow!("{name}: {problem}"))?;
-        anyhow::Ok(print(&format!(
-            "{} new short URLs, {} existed already\n",
-            imported.created, imported.existing
-        ))?)
-    })?;
+    // A dry run must not create the directory. A store in memory is just as empty.
+    let mut storage = args.storage.clone();
+    if args.dry_run && storage.missing_directory().is_some() {
+        storage.backend = Some("memory:".to_owned());
+    }
+
+    let report = storage.run(async |service, _| Ok(service.import_with(&file, &options).await))?;
+    let report =
+        report.map_err(|problem| anyhow!("{file_name}: {problem}; run the import again to complete it"))?;
+
+    if report.refused {
+        // A file without used columns could not be read at all.
+        let has_rows = !report.used_columns.is_empty();
+        let hint = if has_rows {
+            "\n--skip-invalid imports the other lines"
+        } else {
+            ""
+        };
+        bail!("{file_name}: {report}{hint}");
+    }
+
+    print(&format!("{report}\n"))?;
+    if report.without_owner > 0 && args.owner.is_none() {
+        print(&format!(
+            "links without an owner: {}; if the service has tokens, use --owner NAME, or later `reassign --to NAME`\n",
+            report.without_owner
+        ))?;
+    }
 
     Ok(ExitStatus::Ok)
 }
 
 pub(crate) fn export(args: &ExportArgs) -> anyhow::Result<ExitStatus> {
-    Runtime::new()?.block_on(async {
-        let (service, shortener) = open(&args.links).await?;
-        let mut after = None;
-        loop {
-            let page = service.export(&args.links.owner, after.as_ref()).await;
-            let (table, next) = page.map_err(|problem| anyhow!("{problem}"))?;
-            print(&String::from_utf8(table)?)?;
+    args.storage.require_existing()?;
 
-            if next.is_none() {
-                return anyhow::Ok(shortener.close().await?);
+    args.storage.run(async |service, shortener| {
+        let mut export = match &args.owner {
+            None => Export::of_owners(shortener.owners().await?),
+            Some(owner) => {
+                require_links(shortener, owner).await?;
+                Export::of_owner(owner)
             }
-            after = next;
-        }
-    })?;
+        };
 
-    Ok(ExitStatus::Ok)
+        while let Some(chunk) = service
+            .export_chunk(&mut export)
+            .await
+            .map_err(|problem| anyhow!("{problem}"))?
+        {
+            print(&String::from_utf8(chunk)?)?;
+        }
+        Ok(ExitStatus::Ok)
+    })
 }
 
-fn read(path: &Path) -> anyhow::Result<(Vec<u8>, String)> {
+pub(crate) fn reassign(args: &ReassignArgs) -> anyhow::Result<ExitStatus> {
+    args.storage.require_existing()?;
+
+    args.storage.run(async |service, shortener| {
+        require_links(shortener, &args.from).await?;
+        let count = service
+            .reassign(&args.from, &args.to)
+            .await
+            .map_err(|problem| anyhow!("{problem}"))?;
+
+        print(&format!("links that belong to {} now: {count} more\n", args.to))?;
+        Ok(ExitStatus::Ok)
+    })
+}
+
+/// Fails if an owner has no links while others have: its name is then probably mistyped.
+async fn require_links(shortener: &Shortener, owner: &str) -> anyhow::Result<()> {
+    if !shortener.list(owner, None, 1).await?.is_empty() {
+        return Ok(());
+    }
+
+    let mut owners = shortener.owners().await?;
+    owners.truncate(20);
+    if !owners.is_empty() {
+        bail!("the owner {owner:?} has no links; among those that have are {owners:?}");
+    }
+    Ok(())
+}
+
+/// The contents of a file or of standard input, and its name for messages.
+fn read_input(path: &Path) -> anyhow::Result<(Vec<u8>, String)> {
     if path == Path::new("-") {
         let mut file = Vec::new();
         stdin().read_to_end(&mut file)?;
@@ -100,32 +189,66 @@ fn read(path: &Path) -> anyhow::Result<(Vec<u8>, String)> {
     Ok((fs::read(path).with_context(|| name.clone())?, name))
 }
 
-async fn open(args: &LinksArgs) -> anyhow::Result<(Service, Shortener)> {
-    let LinksArgs {
-        data,
-        backend,
-        name,
-        public_url,
-        ..
-    } = args.clone();
+impl StorageArgs {
+    /// Opens the links, runs a command on them, and closes them.
+    fn run<T>(
+        &self,
+        command: impl AsyncFnOnce(&Service, &Shortener) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let public_url =
+            PublicUrl::parse(&self.public_url).map_err(|error| Usage(format!("--public-url: {error}")))?;
 
-    let public = PublicUrl::parse(&public_url).map_err(|error| Usage(format!("--public-url: {error}")))?;
-    let storage = ServiceArgs {
-        listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
-        data,
-        backend,
-        memory: false,
-        name,
-        public_url: None,
-        trust_proxy: Vec::new(),
-        tokens: None,
-        log: LogFormat::Text,
-    };
+        Runtime::new()?.block_on(async {
+            let (builder, _) = storage::open_for_service(&self.to_service_args(), None).await?;
+            let shortener = builder.build();
+            let service = Service::with_access(shortener.clone(), Access::new(public_url, COOKIE));
 
-    let (builder, _) = serving::open(&storage, None).await?;
-    let shortener = builder.build();
-    Ok((
-        Service::with_access(shortener.clone(), Access::new(public, COOKIE)),
-        shortener,
-    ))
+            let result = command(&service, &shortener).await;
+            let closed = shortener.close().await;
+            let output = result?;
+            closed?;
+            Ok(output)
+        })
+    }
+
+    /// Refuses a directory without data, which is probably mistyped; opening it would create it.
+    fn require_existing(&self) -> Result<(), Usage> {
+        match self.missing_directory() {
+            Some(directory) => Err(Usage(format!(
+                "--data: there are no links in {}",
+                directory.display()
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// The directory that the flags name, if it has no data yet.
+    fn missing_directory(&self) -> Option<PathBuf> {
+        let directory = self.to_service_args().folder(&SERVICE);
+        (self.backend.is_none() && !storage::has_data(&directory)).then_some(directory)
+    }
+
+    /// The flags of a service on this storage.
+    fn to_service_args(&self) -> ServiceArgs {
+        ServiceArgs {
+            listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
+            data: self.data.clone(),
+            backend: self.backend.clone(),
+            memory: false,
+            name: self.name.clone(),
+            public_url: None,
+            trust_proxy: Vec::new(),
+            tokens: None,
+            log: LogFormat::Text,
+        }
+    }
+}
+
+impl From<Dates> for DateOrder {
+    fn from(dates: Dates) -> Self {
+        match dates {
+            Dates::DayFirst => Self::DayFirst,
+            Dates::MonthFirst => Self::MonthFirst,
+        }
+    }
 }

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Longer than any step takes on a loaded machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn trials() -> Trials {
     let urls = Backend::Redis
@@ -58,7 +58,7 @@ fn services_share_links_and_count_each_click_once_though_one_is_killed(urls: &st
 
     // A killed service loses unsent clicks, so wait until they are counted.
     let counted = |address, clicks| {
-        eventually(PATIENCE, "clicks are counted", || {
+        eventually(TIMEOUT, "clicks are counted", || {
             let [offered, counted, dropped, ..] = totals(address);
             assert!(
                 (counted..=clicks).contains(&offered) && dropped == 0,

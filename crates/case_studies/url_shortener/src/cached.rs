@@ -1,4 +1,4 @@
-//! A cache in front of a slower store. Feature `disk`.
+//! A cache in front of a slower store. It has two parts: the most requested links by code, for redirects, and the [`Texts`] of all links of an owner, for searches.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,17 +24,24 @@ mod texts;
 /// Searches use a copy of the texts of an owner's links, about 150 bytes for each, which is read in the
 /// background. What another process has changed is found by its new text after some minutes at most.
 #[derive(Debug)]
-pub struct Cached<S: Store>(Links<S>, Arc<Texts>);
+pub struct Cached<S: Store> {
+    cache: LinkCache<S>,
+    texts: Arc<Texts>,
+}
 
-type Links<S> = Cache<Code, Arc<DetailedLink>, Rows<S>, Memory<Code, Arc<DetailedLink>>>;
+type LinkCache<S> = Cache<Code, Arc<DetailedLink>, LinkSource<S>, Memory<Code, Arc<DetailedLink>>>;
 
-/// The links of a store as rows of the cache.
+/// The store, as the source from which the cache loads links.
 #[derive(Debug)]
-struct Rows<S>(S);
+struct LinkSource<S>(S);
 
-/// Changes to a link keep its version: they only drop its entry, and end loads in progress.
+// The cache orders the states of an entry by version. A link has two: other changes only drop its entry,
+// and end loads in progress.
 const LIVE: Version = version(1);
 const REMOVED: Version = version(2);
+
+/// The number of links that are read at once when all links of an owner are needed.
+const PAGE_SIZE: usize = 2_000;
 
 const fn version(number: u64) -> Version {
     match Version::new(number) {
@@ -48,32 +55,35 @@ impl<S: Store> Cached<S> {
     ///
     /// # Errors
     ///
-    /// `Config` if `links` is zero.
+    /// [`Config`](ErrorKind::Config) if `links` is zero.
     pub fn new(store: S, links: usize) -> Result<Self> {
         let memory = Memory::builder().capacity(links).build()?;
-        let cache = Cache::builder(Rows(store), memory)
+        let cache = Cache::builder(LinkSource(store), memory)
             .ttl(Duration::from_secs(60))
             .negative_ttl(None);
-        Ok(Self(cache.build()?, Arc::default()))
+        Ok(Self {
+            cache: cache.build()?,
+            texts: Arc::default(),
+        })
     }
 
     fn store(&self) -> &S {
-        &self.0.source().0
+        &self.cache.source().0
     }
 
-    /// Runs a write to a row, and then drops its entry.
+    /// Runs a write to a link, and then drops its entry.
     async fn write<T>(&self, code: &Code, write: impl Future<Output = Result<T>> + Send) -> Result<T> {
-        let mut entry = StaleEntry(Some((self.0.clone(), *code)));
+        let mut entry = StaleEntry(Some((self.cache.clone(), *code)));
         let written = write.await;
         // This fails only if the cache is closed.
-        let _ = self.0.invalidate(code, Floor::UNKNOWN).await;
+        let _ = self.cache.invalidate(code, Floor::UNKNOWN).await;
         entry.0 = None;
         written
     }
 }
 
-/// The entry of a row that may have changed. It is dropped even if the caller of the write is dropped.
-struct StaleEntry<S: Store>(Option<(Links<S>, Code)>);
+/// A guard that invalidates the entry of a link if the write to it is cancelled, since the link may have changed.
+struct StaleEntry<S: Store>(Option<(LinkCache<S>, Code)>);
 
 impl<S: Store> Drop for StaleEntry<S> {
     fn drop(&mut self) {
@@ -92,21 +102,24 @@ impl<S: Store> Cached<S> {
         owner: &str,
         pattern: &Pattern,
         after: Option<&Code>,
-        most: usize,
+        limit: usize,
     ) -> Result<Option<Vec<Arc<DetailedLink>>>> {
-        /// The number of links that are read, since they may be new.
+        /// The number of newest links that every search reads from the store, since another process may have
+        /// created them.
         const NEWEST: usize = 100;
 
-        self.read_texts(owner);
+        self.load_texts(owner);
         let newest = self.store().search(owner, "", None, NEWEST).await?;
-        if !self.1.add(owner, &newest, NEWEST) {
+        if !self.texts.add_newest(owner, &newest, NEWEST) {
             return Ok(None);
         }
 
         let mut last = after.copied();
         let mut found = Vec::new();
-        while found.len() < most {
-            let codes = self.1.find(owner, pattern, last.as_ref(), most - found.len());
+        while found.len() < limit {
+            let codes = self
+                .texts
+                .find(owner, pattern, last.as_ref(), limit - found.len());
             let Some(codes) = codes else { return Ok(None) };
             if codes.is_empty() {
                 break;
@@ -114,7 +127,7 @@ impl<S: Store> Cached<S> {
 
             last = codes.last().copied();
             // Another process may have changed or removed them.
-            for link in self.0.get_many(&codes).await {
+            for link in self.cache.get_many(&codes).await {
                 let is_found = |one: &Arc<DetailedLink>| {
                     !one.link.is_removed && *one.link.owner == *owner && pattern.matches(one)
                 };
@@ -126,35 +139,37 @@ impl<S: Store> Cached<S> {
     }
 
     /// Reads the texts of an owner's links in the background, unless they are fresh.
-    fn read_texts(&self, owner: &str) {
-        const PAGE: usize = 2_000;
-
-        if !self.1.begin(owner) {
+    fn load_texts(&self, owner: &str) {
+        if !self.texts.start_loading(owner) {
             return;
         }
 
-        let links = self.0.clone();
-        let texts = Arc::clone(&self.1);
+        let cache = self.cache.clone();
+        let texts = Arc::clone(&self.texts);
         let owner = owner.to_owned();
 
         tokio::spawn(async move {
-            let mut all = Vec::new();
-            let mut after = None;
-            let are_read = loop {
-                let page = links.source().0.search(&owner, "", after.as_ref(), PAGE).await;
-                let Ok(page) = page else { break false };
-                let Some(last) = page.last() else { break true };
-                after = Some(last.link.code);
-                all.extend(page.iter().map(|link| LinkText::new(link)));
-
-                if all.len() > texts::MOST {
-                    break false;
-                }
-            };
-
-            texts.put(&owner, are_read.then_some(all));
+            let LinkSource(store) = cache.source();
+            texts.finish_loading(&owner, read_texts(store, &owner).await);
         });
     }
+}
+
+/// The texts of all links of an owner, the newest first; `None` if the store fails, or if they are too many.
+async fn read_texts(store: &impl Store, owner: &str) -> Option<Vec<LinkText>> {
+    let mut texts = Vec::new();
+    let mut after = None;
+
+    while texts.len() <= texts::MAX_LINKS {
+        let page = store.search(owner, "", after.as_ref(), PAGE_SIZE).await.ok()?;
+        let Some(last) = page.last() else {
+            return Some(texts);
+        };
+        after = Some(last.link.code);
+        texts.extend(page.iter().map(|link| LinkText::new(link)));
+    }
+
+    None
 }
 
 impl cache::Key for Code {
@@ -167,7 +182,7 @@ impl cache::Key for Code {
     }
 }
 
-impl<S: Store> Source<Code, Arc<DetailedLink>> for Rows<S> {
+impl<S: Store> Source<Code, Arc<DetailedLink>> for LinkSource<S> {
     fn reads(&self) -> Reads {
         Reads::Latest
     }
@@ -182,6 +197,7 @@ impl<S: Store> Source<Code, Arc<DetailedLink>> for Rows<S> {
         })
     }
 
+    /// The only write that goes through the cache is the removal of a link.
     async fn store(&self, code: &Code, link: Option<&Arc<DetailedLink>>) -> Result<Floor, SourceError> {
         if let Some(link) = link {
             self.0.remove(code, &link.link.owner).await?;
@@ -199,23 +215,23 @@ impl<S: Store> Store for Cached<S> {
         let created = self.store().create(new, now).await?;
         if let (Created::New(code), true) = (created, new.alias.is_some()) {
             // The alias may have belonged to a link that was removed.
-            let _ = self.0.invalidate(&code, Floor::UNKNOWN).await;
+            let _ = self.cache.invalidate(&code, Floor::UNKNOWN).await;
         }
         Ok(created)
     }
 
     async fn find(&self, code: &Code) -> Result<Option<Arc<Link>>> {
-        Ok(self.0.get(code).await?.map(|found| Arc::clone(&found.link)))
+        Ok(self.cache.get(code).await?.map(|found| Arc::clone(&found.link)))
     }
 
     async fn find_detailed(&self, code: &Code) -> Result<Option<Arc<DetailedLink>>> {
-        self.0.get(code).await
+        self.cache.get(code).await
     }
 
     async fn change(&self, code: &Code, owner: &str, change: &Change<'_>) -> Result<bool> {
         let is_changed = self.write(code, self.store().change(code, owner, change)).await?;
-        if is_changed && let Some(link) = self.0.get(code).await? {
-            self.1.change(&link);
+        if is_changed && let Some(link) = self.cache.get(code).await? {
+            self.texts.change(&link);
         }
         Ok(is_changed)
     }
@@ -229,21 +245,21 @@ impl<S: Store> Store for Cached<S> {
         owner: &str,
         text: &str,
         after: Option<&Code>,
-        most: usize,
+        limit: usize,
     ) -> Result<Vec<Arc<DetailedLink>>> {
         let pattern = Pattern::new(text);
         if text.trim().is_empty() {
-            let links = self.store().search(owner, text, after, most).await?;
-            if links.len() == most {
+            let links = self.store().search(owner, text, after, limit).await?;
+            if links.len() == limit {
                 // A search may follow.
-                self.read_texts(owner);
+                self.load_texts(owner);
             }
             return Ok(links);
         }
 
-        match self.search_texts(owner, &pattern, after, most).await? {
+        match self.search_texts(owner, &pattern, after, limit).await? {
             Some(found) => Ok(found),
-            None => self.store().search(owner, text, after, most).await,
+            None => self.store().search(owner, text, after, limit).await,
         }
     }
 
@@ -258,7 +274,7 @@ impl<S: Store> Store for Cached<S> {
             return self.store().remove(code, owner).await;
         }
 
-        match self.0.write(code, Arc::new(link.into())).await {
+        match self.cache.write(code, Arc::new(link.into())).await {
             Ok(_) => Ok(true),
             Err(WriteError::Source(error) | WriteError::Closed(error)) => Err(error),
             Err(error) => {
@@ -271,8 +287,31 @@ impl<S: Store> Store for Cached<S> {
         }
     }
 
-    async fn list(&self, owner: &str, after: Option<&Code>, most: usize) -> Result<Vec<Arc<Link>>> {
-        self.store().list(owner, after, most).await
+    async fn list(&self, owner: &str, after: Option<&Code>, limit: usize) -> Result<Vec<Arc<Link>>> {
+        self.store().list(owner, after, limit).await
+    }
+
+    async fn owners(&self) -> Result<Vec<Box<str>>> {
+        self.store().owners().await
+    }
+
+    async fn reassign(&self, from: &str, to: &str) -> Result<u64> {
+        let moved = self.store().reassign(from, to).await;
+        self.texts.forget(from);
+        self.texts.forget(to);
+
+        // The entries of the moved links still name their former owner, also if only some were moved.
+        let mut after = None;
+        loop {
+            let page = self.store().list(to, after.as_ref(), PAGE_SIZE).await?;
+            let Some(last) = page.last() else { return moved };
+            after = Some(last.code);
+
+            for link in &page {
+                // This fails only if the cache is closed.
+                let _ = self.cache.invalidate(&link.code, Floor::UNKNOWN).await;
+            }
+        }
     }
 
     fn identity(&self) -> Option<u32> {
@@ -284,7 +323,7 @@ impl<S: Store> Store for Cached<S> {
     }
 
     async fn close(&self) -> Result<()> {
-        self.0.close().await?;
+        self.cache.close().await?;
         self.store().close().await
     }
 }

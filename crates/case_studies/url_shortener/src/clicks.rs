@@ -1,4 +1,6 @@
-//! The queue of clicks between redirects, which never wait, and the store.
+//! Clicks, and their queue between redirects, which never wait, and the store.
+//!
+//! Each process is a *writer* with a random id. It sends its clicks in numbered *batches*, and repeats a batch until the store confirms it. The store recognizes a repetition by writer and number, so every click counts once.
 
 use std::{
     collections::HashMap,
@@ -8,7 +10,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::{Code, Key, lane::lane};
+use super::{Code, Key, thread_shard::thread_shard};
 
 /// The clicks on one link in the same hour from the same referrer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,9 +28,9 @@ pub struct Clicks {
 pub struct Referrer(Box<str>);
 
 impl Referrer {
-    /// The most referrers that are stored for each hour of a link. Further ones count as
+    /// The maximum number of referrers that are stored for each hour of a link. Further ones count as
     /// [`other`](Self::other), so that made-up referrers cannot fill the store.
-    pub const MOST: usize = 50;
+    pub const MAX_PER_HOUR: usize = 50;
 
     /// No referring page: the link was typed or opened from a mail, or the browser sends no referrer.
     #[must_use]
@@ -36,7 +38,7 @@ impl Referrer {
         Self::default()
     }
 
-    /// A page beyond [`MOST`](Self::MOST), or an invalid address.
+    /// A page beyond [`MAX_PER_HOUR`](Self::MAX_PER_HOUR), or an invalid address.
     #[must_use]
     pub fn other() -> Self {
         Self("*".into())
@@ -54,7 +56,7 @@ impl Referrer {
         Self("<".into())
     }
 
-    /// The stored forms that do not count towards [`MOST`](Self::MOST).
+    /// The stored forms that do not count towards [`MAX_PER_HOUR`](Self::MAX_PER_HOUR).
     pub(super) const UNLIMITED: [&str; 2] = ["!", "<"];
 
     /// Whether further clicks with such a referrer may count as [`other`](Self::other).
@@ -64,13 +66,13 @@ impl Referrer {
 
     /// Parses the header `Referer`.
     #[must_use]
-    pub fn of(header: &str) -> Self {
+    pub fn from_header(header: &str) -> Self {
         let is_web = header.starts_with("https://") || header.starts_with("http://");
         let host = super::target::host(header);
         let host = host.strip_prefix("www.").unwrap_or(host);
 
-        let is_fit = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-');
-        if is_web && (1..=100).contains(&host.len()) && host.bytes().all(is_fit) {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-');
+        if is_web && (1..=100).contains(&host.len()) && host.bytes().all(is_allowed) {
             Self(host.to_ascii_lowercase().into())
         } else {
             Self::other()
@@ -91,7 +93,7 @@ impl Referrer {
 
     /// The text for people. The labels are in parentheses, so no host looks like them.
     #[must_use]
-    pub fn shown(&self) -> &str {
+    pub fn label(&self) -> &str {
         match &*self.0 {
             "" => "(direct)",
             "*" => "(other)",
@@ -161,16 +163,18 @@ pub struct ClickTotals {
 #[derive(Debug)]
 pub(super) struct ClickQueue {
     shards: [Shard; SHARDS],
-    /// The most clicks that may wait in each shard.
-    room: usize,
+    /// The maximum number of clicks that may wait in each shard.
+    shard_capacity: usize,
     /// Batches that the store has not confirmed.
     unsent: Mutex<Vec<Batch>>,
+    /// The id of this process in its batches.
     writer: u64,
-    next: AtomicU64,
+    next_batch: AtomicU64,
     /// Hold this lock to send or to count: a batch in flight is in neither the queue nor the store.
-    pub(super) turn: tokio::sync::Mutex<()>,
+    pub(super) flush_lock: tokio::sync::Mutex<()>,
 }
 
+/// Aligned, so that no two shards share a cache line.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct Shard(Mutex<PendingClicks>);
@@ -185,24 +189,24 @@ struct PendingClicks {
 const SHARDS: usize = 8;
 
 impl ClickQueue {
-    pub(super) fn new(room: usize) -> Self {
+    pub(super) fn new(capacity: usize) -> Self {
         Self {
             shards: Default::default(),
-            room: room.div_ceil(SHARDS),
+            shard_capacity: capacity.div_ceil(SHARDS),
             unsent: Mutex::default(),
-            writer: new_writer(),
-            next: AtomicU64::new(0),
-            turn: tokio::sync::Mutex::default(),
+            writer: new_writer_id(),
+            next_batch: AtomicU64::new(0),
+            flush_lock: tokio::sync::Mutex::default(),
         }
     }
 
     /// Takes a click, or counts it as dropped. Never waits for the store.
     #[inline]
     pub(super) fn offer(&self, click: Click) {
-        let mut waiting = self.shards[lane(SHARDS)].0.lock();
+        let mut waiting = self.shards[thread_shard(SHARDS)].0.lock();
         waiting.offered += 1;
 
-        if waiting.clicks.len() < self.room {
+        if waiting.clicks.len() < self.shard_capacity {
             waiting.clicks.push(click);
         } else {
             waiting.dropped += 1;
@@ -238,6 +242,7 @@ impl ClickQueue {
         InFlight { queue: self, batches }
     }
 
+    /// Empties the shards into the next batch; `None` if there is nothing to report.
     fn drain(&self, is_last: bool) -> Option<Batch> {
         let mut offered = 0;
         let mut dropped = 0;
@@ -253,11 +258,11 @@ impl ClickQueue {
         }
 
         // Send the first batch even if it is empty: it registers the writer.
-        if offered == 0 && !is_last && self.next.load(Ordering::Relaxed) > 0 {
+        if offered == 0 && !is_last && self.next_batch.load(Ordering::Relaxed) > 0 {
             return None;
         }
 
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_batch.fetch_add(1, Ordering::Relaxed);
         let mut clicks: Vec<_> = clicks.into_iter().collect();
         clicks.sort_unstable();
 
@@ -273,7 +278,7 @@ impl ClickQueue {
 }
 
 /// A random number for a writer of batches.
-pub(super) fn new_writer() -> u64 {
+pub(super) fn new_writer_id() -> u64 {
     let both = u128::from_le_bytes(Key::random().to_bytes());
     // SQL integers are signed.
     (both as u64 ^ (both >> 64) as u64) >> 1
@@ -314,7 +319,7 @@ mod tests {
         Click {
             code: Code::new("0000000").unwrap(),
             hour: 7,
-            referrer: Referrer::of(referrer),
+            referrer: Referrer::from_header(referrer),
         }
     }
 
@@ -329,10 +334,10 @@ mod tests {
             ("https://=cmd|' /C calc'!A0/", "(other)"),
             ("", "(other)"),
         ] {
-            assert_eq!(Referrer::of(header).shown(), expected, "{header}");
+            assert_eq!(Referrer::from_header(header).label(), expected, "{header}");
         }
 
-        assert_eq!(Referrer::direct().shown(), "(direct)");
+        assert_eq!(Referrer::direct().label(), "(direct)");
     }
 
     #[test]

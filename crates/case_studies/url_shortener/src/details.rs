@@ -1,4 +1,6 @@
-use std::sync::Arc;
+//! The details of a link, changes to it, and the search for a text in links.
+
+use std::{fmt::Write, sync::Arc};
 
 use super::{Code, Link, Target};
 
@@ -52,20 +54,12 @@ pub(super) struct Pattern {
 impl Pattern {
     pub(super) fn new(text: &str) -> Self {
         let lower = text.trim().to_lowercase();
-        let encode = || {
-            let encode = |byte: u8| match byte {
-                0..=127 => char::from(byte).to_string(),
-                _ => format!("%{byte:02x}"),
-            };
-            lower.bytes().map(encode).collect()
-        };
-
-        let encoded = (!lower.is_ascii()).then(encode);
+        let encoded = (!lower.is_ascii()).then(|| percent_encode(&lower));
         Self { lower, encoded }
     }
 
     /// The texts that a link may contain, in lower case.
-    #[cfg(feature = "disk")]
+    #[cfg(feature = "cache")]
     pub(super) fn texts(&self) -> impl Iterator<Item = &str> {
         [Some(&self.lower), self.encoded.as_ref()]
             .into_iter()
@@ -74,7 +68,7 @@ impl Pattern {
     }
 
     /// Whether a link contains the text.
-    #[cfg(any(feature = "disk", feature = "redis", feature = "scylla", feature = "postgres"))]
+    #[cfg(feature = "cache")]
     pub(super) fn matches(&self, DetailedLink { link, details }: &DetailedLink) -> bool {
         self.is_in(&link.url, &details.title) || self.is_in_code(&link.code)
     }
@@ -82,18 +76,22 @@ impl Pattern {
     /// Whether the URL or the title of a link contains the text.
     #[inline]
     pub(super) fn is_in(&self, url: &str, title: &str) -> bool {
-        has(url, self.encoded.as_deref().unwrap_or(&self.lower))
-            || if title.is_ascii() {
-                has(title, &self.lower)
-            } else {
-                title.to_lowercase().contains(&self.lower)
-            }
+        if contains_ignoring_case(url, self.encoded.as_deref().unwrap_or(&self.lower)) {
+            return true;
+        }
+
+        // Only a title that is not ASCII needs a copy in lower case.
+        if title.is_ascii() {
+            contains_ignoring_case(title, &self.lower)
+        } else {
+            title.to_lowercase().contains(&self.lower)
+        }
     }
 
     /// Whether the code of a link contains the text.
     #[inline]
     pub(super) fn is_in_code(&self, code: &Code) -> bool {
-        has(code.as_str(), &self.lower)
+        contains_ignoring_case(code.as_str(), &self.lower)
     }
 
     /// Whether a code can contain the text.
@@ -102,8 +100,23 @@ impl Pattern {
     }
 }
 
+/// Encodes the bytes that are not ASCII as URLs do, in lower case.
+fn percent_encode(text: &str) -> String {
+    let mut encoded = String::new();
+    for byte in text.bytes() {
+        if byte.is_ascii() {
+            encoded.push(char::from(byte));
+        } else {
+            // Writing to a string cannot fail.
+            let _ = write!(encoded, "%{byte:02x}");
+        }
+    }
+
+    encoded
+}
+
 /// Whether a text contains another one, which is in lower case. Only ASCII letters match in both cases.
-fn has(text: &str, lower: &str) -> bool {
+fn contains_ignoring_case(text: &str, lower: &str) -> bool {
     let Some((&first, rest)) = lower.as_bytes().split_first() else {
         return true;
     };
@@ -118,16 +131,16 @@ fn has(text: &str, lower: &str) -> bool {
     })
 }
 
-/// Makes a title one line of at most [`LONGEST_TITLE`] characters.
-pub(super) fn title(text: &str) -> String {
+/// Makes a title one line of at most [`MAX_TITLE_CHARS`] characters.
+pub(super) fn normalize_title(text: &str) -> String {
     let words: Vec<&str> = text
         .split(|c: char| c.is_control() || c.is_whitespace())
         .filter(|word| !word.is_empty())
         .collect();
-    words.join(" ").chars().take(LONGEST_TITLE).collect()
+    words.join(" ").chars().take(MAX_TITLE_CHARS).collect()
 }
 
-pub(super) const LONGEST_TITLE: usize = 500;
+pub(super) const MAX_TITLE_CHARS: usize = 500;
 
 #[cfg(test)]
 mod tests {
@@ -163,7 +176,7 @@ mod tests {
 
     #[test]
     fn a_title_is_one_line() {
-        assert_eq!(title(" Summer\r\n\tsale\0 "), "Summer sale");
-        assert_eq!(title(&"ä".repeat(600)).chars().count(), LONGEST_TITLE);
+        assert_eq!(normalize_title(" Summer\r\n\tsale\0 "), "Summer sale");
+        assert_eq!(normalize_title(&"ä".repeat(600)).chars().count(), MAX_TITLE_CHARS);
     }
 }

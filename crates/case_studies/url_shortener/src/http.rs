@@ -1,4 +1,4 @@
-//! Web pages and an HTTP API. Feature `http`.
+//! Web pages and an HTTP API.
 //!
 //! | path | |
 //! |---|---|
@@ -7,14 +7,15 @@
 //! | `/` | creates links, and lists those of the owner |
 //! | `/stats/CODE` | the clicks on a link by time and referrer |
 //! | `/api/..` | the API; `/openapi.json` describes it |
-//! | `/health` | whether the store answers |
+//! | `/health` | whether the store is available |
 //!
 //! The public URL of the service may have a path, such as `https://example.com/go`. Pages and redirects
 //! include it; a proxy removes it from the requests that [`Service::router`] gets.
 //!
 //! Without [`Owners`], anyone who can reach the service may create, see and remove all links. With them,
 //! everything except redirects and previews requires a token: in the header `Authorization: Bearer ..`, or
-//! entered once on a page, which keeps it in a cookie.
+//! entered once on a page, which keeps it in a cookie. An owner sees its own links; the role `operate` also
+//! sees those of others, with the query `owner=NAME` or `all=true`.
 //!
 //! [`Service::guesses`] limits how often an address may ask for unknown codes. Beyond the limit, all its
 //! requests are refused for a while, so it does not learn which codes exist.
@@ -23,15 +24,14 @@ use std::{net::IpAddr, sync::Arc};
 
 use axum::{
     Router,
-    body::{Bytes, to_bytes},
-    extract::Request,
     http::{HeaderValue, StatusCode},
     middleware::map_response_with_state,
     routing::MethodRouter,
 };
 use backends::{ErrorKind, Result};
 use rate_limiter::{Limit, Quota, RateLimiter};
-use service::{Access, Problem, PublicUrl};
+use service::{Access, Problem, PublicUrl, openapi::refuse_unknown_parameters};
+use tokio::sync::Mutex;
 use url::Url;
 
 use super::{Code, CreateError, Shortener, Target};
@@ -39,20 +39,30 @@ use super::{Code, CreateError, Shortener, Target};
 mod access;
 mod api;
 mod bots;
-mod csv;
-#[cfg(test)]
-mod csv_fuzz;
+mod export;
+mod import;
 mod pages;
 mod plot;
 mod qr;
-mod transfer;
+mod statistics;
 mod visit;
 
+pub use export::Export;
+pub use import::{ImportOptions, ImportReport, Imported, LineMessage, UsedColumn};
 /// The owners who may create links, each with secret tokens.
 pub use service::Tokens as Owners;
-pub use transfer::Imported;
+/// How an import reads dates like `03/04/2024`.
+pub use service::table::DateOrder;
 
 /// The HTTP service of a [`Shortener`].
+///
+/// ```
+/// use url_shortener::{Key, Memory, Numbering, Shortener, http::Service};
+///
+/// let shortener = Shortener::builder(Memory::new(Numbering::Scattered(Key::random()))).build();
+/// let router: axum::Router = Service::new(shortener, "https://sho.rt")?.router();
+/// # Ok::<(), backends::Error>(())
+/// ```
 #[derive(Debug)]
 #[must_use]
 pub struct Service {
@@ -60,6 +70,8 @@ pub struct Service {
     access: Access,
     creates: RateLimiter<rate_limiter::Memory<String>>,
     redirect: Redirect,
+    /// Imports run one at a time: each holds its file in memory, and two of one file would both add its clicks.
+    import_lock: Mutex<()>,
 }
 
 /// The status code of redirects.
@@ -71,13 +83,17 @@ pub enum Redirect {
     /// 301 Moved Permanently, for search engines that should credit the target. Browsers ask again after 90
     /// s.
     Moved,
-    /// 307 Temporary Redirect. Like 302, but a submitted form is sent on.
+    /// 307 Temporary Redirect. It differs from 302 in that a submitted form is sent on.
     Temporary,
-    /// 308 Permanent Redirect. Like 301, but a submitted form is sent on.
+    /// 308 Permanent Redirect. It differs from 301 in that a submitted form is sent on.
     Permanent,
 }
 
+/// The state of the router.
 type App = Arc<Service>;
+
+/// The largest body of a request, except for an import.
+const MAX_BODY_BYTES: usize = 64 << 10;
 
 /// The cookie that keeps a token in the browser.
 pub const COOKIE: &str = "short-token";
@@ -109,6 +125,7 @@ impl Service {
             access,
             creates: RateLimiter::in_memory(limit),
             redirect: Redirect::default(),
+            import_lock: Mutex::new(()),
         }
     }
 
@@ -117,7 +134,7 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// The errors of [`new`](Self::new).
+    /// `Config` if `base_url` is not a URL of `http` or `https`, or has more than a host and a path.
     pub fn host(base_url: &str) -> Result<String> {
         Ok(PublicUrl::parse(base_url)?.host().to_owned())
     }
@@ -167,12 +184,12 @@ impl Service {
         })
     }
 
-    /// Calls `tell` once with the address of each client that sends `X-Forwarded-For` and is not among the
+    /// Calls `report` once with the address of each client that sends `X-Forwarded-For` and is not among the
     /// [`proxies`](Self::proxies), for at most 16 addresses. If such a client is a proxy, everyone behind it
     /// shares one quota until it is listed.
-    pub fn on_unlisted_proxy(self, tell: impl Fn(IpAddr) + Send + Sync + 'static) -> Self {
+    pub fn on_unlisted_proxy(self, report: impl Fn(IpAddr) + Send + Sync + 'static) -> Self {
         Self {
-            access: self.access.on_unlisted_proxy(tell),
+            access: self.access.on_unlisted_proxy(report),
             ..self
         }
     }
@@ -186,19 +203,19 @@ impl Service {
     /// `into_make_service_with_connect_info::<SocketAddr>()`.
     pub fn router(self) -> Router {
         let app = Arc::new(self);
-        let routes = pages::routes().into_iter().chain(api::routes());
-        let router = routes.fold(Router::new(), |router, (path, route)| match path {
-            "/" => router.route(path, route),
-            // People may type a trailing slash.
-            _ => router
-                .route(&format!("{path}/"), route.clone())
-                .route(path, route),
-        });
 
-        let router = router
+        let mut router = Router::new();
+        for (path, route) in pages::routes().into_iter().chain(api::routes()) {
+            // People may type a trailing slash.
+            if path != "/" {
+                router = router.route(&format!("{path}/"), route.clone());
+            }
+            router = router.route(path, route);
+        }
+
+        refuse_unknown_parameters(router, api::DESCRIPTION)
             .fallback(visit::visit)
-            .merge(app.access.login("Short URLs"));
-        router
+            .merge(app.access.login("Short URLs"))
             .layer(map_response_with_state(Arc::clone(&app), pages::show_problem))
             .with_state(app)
     }
@@ -213,7 +230,7 @@ impl Service {
     }
 
     /// The short URL without its scheme: `sho.rt/CODE`.
-    fn spoken(&self, code: &Code) -> String {
+    fn display_url(&self, code: &Code) -> String {
         let url = self.short_url(code);
         url.split_once("://").map_or("", |(_, rest)| rest).to_owned()
     }
@@ -250,7 +267,7 @@ impl Redirect {
     }
 
     /// Shared caches must not store redirects, since that would hide clicks.
-    const fn caching(self) -> HeaderValue {
+    const fn cache_control(self) -> HeaderValue {
         match self {
             Self::Found | Self::Temporary => HeaderValue::from_static("private, max-age=0"),
             Self::Moved | Self::Permanent => HeaderValue::from_static("private, max-age=90"),
@@ -271,20 +288,4 @@ impl From<CreateError> for Problem {
 
         Self::new(status, error.to_string())
     }
-}
-
-/// Reads the body of a request, up to 64 KiB.
-async fn body(request: Request) -> Result<Bytes, Problem> {
-    body_up_to(request, 64 << 10).await
-}
-
-async fn body_up_to(request: Request, most: usize) -> Result<Bytes, Problem> {
-    let body = to_bytes(request.into_body(), most).await;
-    body.map_err(|_| {
-        let detail = format!(
-            "a request has at most {} KiB, and must arrive completely",
-            most >> 10
-        );
-        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail)
-    })
 }

@@ -1,14 +1,17 @@
 //! Links in the memory of this process.
+//!
+//! Every link has a *number*, which is the index of its [`Slot`]. Its code is what [`Numbering`] makes of that
+//! number, unless it has an *alias*, which a hash table maps to the number. A link is *shared* if its owner gets
+//! it again for the same URL; another hash table finds these. The links of an owner form a linked list.
 
 use std::{
-    collections::HashMap,
     hash::BuildHasher,
     hint::black_box,
     sync::{
-        Arc, OnceLock,
+        Arc,
         atomic::{
-            AtomicBool, AtomicU32,
-            Ordering::{Acquire, Relaxed, Release},
+            AtomicBool,
+            Ordering::{Acquire, Relaxed},
         },
     },
 };
@@ -19,24 +22,28 @@ use hashbrown::{DefaultHashBuilder, HashTable, hash_table::Entry};
 use parking_lot::Mutex;
 
 use self::{
-    aliases::Aliases, changes::Changes, numbers::NumberAllocator, owners::Owners, segments::Segments,
-    tally::Tally,
+    aliases::Aliases,
+    changes::Changes,
+    clicks::ClickTable,
+    numbers::NumberAllocator,
+    owners::Owners,
+    responses::Responses,
+    segments::Segments,
+    slot::{ListEntry, Slot, to_stored},
 };
 use super::{
     Batch, Capability, Change, ClickStore, ClickTotals, Clicks, Code, Created, DetailedLink, Details, Link,
-    NewLink, Numbering, Request, Store, Target,
-    details::Pattern,
-    store::full,
-    system::{from_seconds, seconds},
-    words::is_barred,
+    NewLink, Numbering, Store, Target, details::Pattern, store::full, system::from_seconds, words::is_barred,
 };
 
 mod aliases;
 mod changes;
+mod clicks;
 mod numbers;
 mod owners;
+mod responses;
 mod segments;
-mod tally;
+mod slot;
 
 const BACKEND: &str = "memory";
 
@@ -45,96 +52,57 @@ const BACKEND: &str = "memory";
 /// A code is a number, and the number is the index of the link, so resolving a code needs no search, lock or
 /// allocation. A hash table of numbers finds the code of an owner's URL.
 ///
-/// The synchronous methods are the fast ones; [`Store`] gives the same answers. There is room for 2^32 links.
-/// A link that was removed or has expired keeps its memory, and so does an earlier URL of a link.
+/// The synchronous methods are the fast ones; [`Store`] gives the same results. The capacity is 2^32 links. A
+/// link that was removed or has expired keeps its memory, and so does an earlier URL of a link.
 #[derive(Debug)]
 pub struct Memory {
     numbering: Numbering,
     numbers: NumberAllocator,
-    links: Segments<LinkTarget, 16>,
-    notes: Segments<LinkDetails, 16>,
+    slots: Segments<Slot, 16>,
+    list_entries: Segments<ListEntry, 16>,
     owners: Owners,
     /// The numbers of shared links, by owner and URL.
     shared: Box<[Shard]>,
     hasher: DefaultHashBuilder,
-    names: Aliases,
+    aliases: Aliases,
     changes: Changes,
-    requests: Mutex<CreateRequests>,
-    tally: Mutex<Tally>,
+    responses: Mutex<Responses>,
+    clicks: Mutex<ClickTable>,
     is_closed: AtomicBool,
 }
 
-/// The parts of a link that a redirect needs: half a cache line.
-#[derive(Debug, Default)]
-#[repr(align(32))]
-struct LinkTarget {
-    /// Set last, so that a reader that sees the URL sees the other fields.
-    url: OnceLock<Box<str>>,
-    /// In seconds since 1970; 0 means never. A removed link has the value `REMOVED`, which is in the past.
-    expires: AtomicU32,
-    owner: AtomicU32,
-}
-
-/// The other parts of a link.
-#[derive(Debug, Default)]
-struct LinkDetails {
-    created: AtomicU32,
-    /// One above the number of the owner's previous link; 0 for the first link.
-    before: AtomicU32,
-}
-
-const REMOVED: u32 = 1;
-
-/// A flag in `LinkTarget::owner`: the link is reachable by its alias only.
-const NAMED: u32 = 1 << 31;
-/// A flag in `LinkTarget::owner`: the link has another URL now, which `Changes` finds.
-const MOVED: u32 = 1 << 30;
-/// The bits of `LinkTarget::owner` that hold the number of the owner.
-const OWNER: u32 = MOVED - 1;
-
+/// A part of the table of shared links. Aligned, so that no two locks share a cache line.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-struct Shard(Mutex<HashTable<UrlEntry>>);
+struct Shard(Mutex<HashTable<SharedEntry>>);
 
+/// A shared link. Its owner and URL are only in its slot; half of their hash saves most visits there.
 #[derive(Clone, Copy, Debug)]
-struct UrlEntry {
+struct SharedEntry {
     hash: u32,
     number: u32,
 }
 
-impl UrlEntry {
-    /// Spreads the hash over 64 bits, since the table uses its highest and its lowest bits.
-    const fn spread(hash: u32) -> u64 {
-        (hash as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
-    }
-}
-
-/// Requests by owner and key, with the digest, the answer and the time of each.
-#[derive(Debug, Default)]
-struct CreateRequests {
-    known: HashMap<(u32, Box<str>), (u64, Created, u64)>,
-    /// Expired requests are dropped when there are this many.
-    room: usize,
-}
+const SHARDS: usize = 1_024;
+/// The number of codes whose memory [`Memory::resolve_each`] fetches in parallel.
+const PREFETCH_BATCH: usize = 64;
 
 impl Memory {
-    const SHARDS: usize = 1_024;
-
     /// An empty store.
     #[must_use]
     pub fn new(numbering: Numbering) -> Self {
         Self {
             numbering,
             numbers: NumberAllocator::default(),
-            links: Segments::new(1 << 16),
-            notes: Segments::new(1 << 16),
+            slots: Segments::new(1 << 16),
+            list_entries: Segments::new(1 << 16),
             owners: Owners::new(),
-            shared: (0..Self::SHARDS).map(|_| Shard::default()).collect(),
+            shared: (0..SHARDS).map(|_| Shard::default()).collect(),
             hasher: DefaultHashBuilder::default(),
-            names: Aliases::default(),
+            aliases: Aliases::default(),
             changes: Changes::default(),
-            requests: Mutex::default(),
-            tally: Mutex::default(),
+            responses: Mutex::default(),
+            clicks: Mutex::default(),
             is_closed: AtomicBool::new(false),
         }
     }
@@ -144,9 +112,9 @@ impl Memory {
     #[inline]
     #[must_use]
     pub fn resolve(&self, code: &Code, now: Time) -> Option<&str> {
-        let (number, place) = self.place(code)?;
-        if is_live(place, now) {
-            self.url(number, place)
+        let (number, slot) = self.slot_of(code)?;
+        if slot.is_live(now) {
+            self.current_url(number, slot)
         } else {
             None
         }
@@ -160,61 +128,31 @@ impl Memory {
         now: Time,
         mut on_url: impl FnMut(usize, Option<&'a str>),
     ) {
-        const AT_ONCE: usize = 64;
-
-        for (part, codes) in codes.chunks(AT_ONCE).enumerate() {
-            let mut numbers = [None; AT_ONCE];
-            self.numbering.number_each(codes, &mut numbers[..codes.len()]);
-
-            let mut places = [None; AT_ONCE];
-            for (place, number) in places.iter_mut().zip(numbers) {
-                *place = number.and_then(|number| self.links.get(u32::try_from(number).ok()?));
-            }
-
-            // Touch the memory of all links without waiting for any: first the links, then the first and the
-            // last byte of each URL.
-            black_box(
-                places
-                    .iter()
-                    .flatten()
-                    .fold(0, |all, place| all ^ place.owner.load(Relaxed)),
-            );
-
-            let mut urls = [None; AT_ONCE];
-            for (url, place) in urls.iter_mut().zip(places) {
-                let plain =
-                    place.filter(|place| is_numbered(place) && place.owner.load(Relaxed) & MOVED == 0);
-                *url = plain.and_then(|place| live(place, now));
-            }
-
-            let ends = |url: &str| {
-                url.as_bytes()
-                    .first()
-                    .zip(url.as_bytes().last())
-                    .map_or(0, |(a, z)| a ^ z)
-            };
-
-            black_box(urls.iter().flatten().fold(0, |all, url| all ^ ends(url)));
-            for (place, (url, code)) in urls.into_iter().zip(codes).enumerate() {
-                on_url(AT_ONCE * part + place, url.or_else(|| self.resolve(code, now)));
+        for (batch, codes) in codes.chunks(PREFETCH_BATCH).enumerate() {
+            let urls = self.prefetch(codes, now);
+            for (index, (url, code)) in urls.into_iter().zip(codes).enumerate() {
+                on_url(
+                    PREFETCH_BATCH * batch + index,
+                    url.or_else(|| self.resolve(code, now)),
+                );
             }
         }
     }
 
-    /// See [`Store::create`].
+    /// Creates a link without a future; see [`Store::create`].
     ///
     /// # Errors
     ///
-    /// `Overloaded` if there are 2^32 links or 2^31 owners.
+    /// [`Overloaded`](ErrorKind::Overloaded) if there are 2^32 links or 2^28 owners.
     pub fn create_now(&self, new: &NewLink<'_>, now: Time) -> Result<Created> {
-        let owner = self.owners.number(new.owner).ok_or_else(|| full(BACKEND))?;
-        let Some(request) = new.request else {
-            return self.create_for(owner, new, now);
-        };
-
-        self.requests
-            .lock()
-            .answer(owner, request, now, || self.create_for(owner, new, now))
+        let owner = self.owners.id_or_insert(new.owner).ok_or_else(|| full(BACKEND))?;
+        match new.request {
+            None => self.create_for(owner, new, now),
+            Some(request) => self
+                .responses
+                .lock()
+                .get_or_create(owner, request, now, || self.create_for(owner, new, now)),
+        }
     }
 
     /// An upper bound for the numbers of links: all are below it, and a few numbers below it have no link.
@@ -223,109 +161,137 @@ impl Memory {
         self.numbers.end()
     }
 
+    /// The URLs of live links with a generated code and their first URL; `None` for all other codes.
+    ///
+    /// Each `black_box` makes the CPU load the memory of all links without waiting for any one of them.
+    #[inline]
+    fn prefetch(&self, codes: &[Code], now: Time) -> [Option<&str>; PREFETCH_BATCH] {
+        let mut numbers = [None; PREFETCH_BATCH];
+        self.numbering.number_each(codes, &mut numbers[..codes.len()]);
+
+        let mut slots = [None; PREFETCH_BATCH];
+        for (slot, number) in slots.iter_mut().zip(numbers) {
+            *slot = number.and_then(|number| self.slots.get(u32::try_from(number).ok()?));
+        }
+        black_box(slots.iter().flatten().fold(0, |all, slot| all ^ slot.owner()));
+
+        let mut urls = [None; PREFETCH_BATCH];
+        for (url, slot) in urls.iter_mut().zip(slots) {
+            let usual = slot.filter(|slot| slot.has_code() && !slot.has_changed_url() && slot.is_live(now));
+            *url = usual.and_then(Slot::first_url);
+        }
+        black_box(
+            urls.iter()
+                .flatten()
+                .fold(0, |all, url| all ^ touch_both_ends(url)),
+        );
+
+        urls
+    }
+
     #[inline]
     fn create_for(&self, owner: u32, new: &NewLink<'_>, now: Time) -> Result<Created> {
         if let Some(alias) = &new.alias {
             return self.create_named(owner, alias, new, now);
         }
-
-        if !new.is_shared() {
-            let (number, code) = self.issue()?;
-            self.put(number, owner, 0, new, now);
-            self.owners.add(owner, number, &self.notes);
-            return Ok(Created::New(code));
+        if new.is_shared() {
+            return self.create_shared(owner, new, now);
         }
 
-        let url = new.target.as_str();
-        let hash = self.hasher.hash_one((owner, url));
-        let shared = UrlEntry {
-            hash: (hash >> 32) as u32,
-            number: 0,
-        };
+        let (number, code) = self.take_number()?;
+        self.fill_slot(number, owner, new, now);
+        self.owners.push_link(owner, number, &self.list_entries);
+        Ok(Created::New(code))
+    }
 
-        let mut shard = self.shared[hash as usize % Self::SHARDS].0.lock();
+    /// Returns the link that the owner has for a URL, and creates it if necessary.
+    #[inline]
+    fn create_shared(&self, owner: u32, new: &NewLink<'_>, now: Time) -> Result<Created> {
+        let url = new.target.as_str();
+        let full_hash = self.hasher.hash_one((owner, url));
+        let hash = (full_hash >> 32) as u32;
+
+        let mut shard = self.shared[full_hash as usize % SHARDS].0.lock();
         let entry = shard.entry(
-            UrlEntry::spread(shared.hash),
+            spread(hash),
             |other| {
-                let place = self.links.get(other.number);
-                other.hash == shared.hash && place.is_some_and(|place| is_of(place, owner, url))
+                other.hash == hash
+                    && self
+                        .slots
+                        .get(other.number)
+                        .is_some_and(|slot| slot.is_plain_link_to(owner, url))
             },
-            |other| UrlEntry::spread(other.hash),
+            |other| spread(other.hash),
         );
 
         if let Entry::Occupied(entry) = &entry {
             let number = entry.get().number;
             // A shared link never expires, so it is live unless it was removed.
-            if self.links.get(number).is_some_and(|place| is_live(place, now)) {
+            if self.slots.get(number).is_some_and(|slot| slot.is_live(now)) {
                 let code = self.numbering.code(number.into());
                 return code.map(Created::Same).ok_or_else(|| full(BACKEND));
             }
         }
 
-        let (number, code) = self.issue()?;
-        self.put(number, owner, 0, new, now);
-        let shared = UrlEntry { number, ..shared };
-
-        match entry {
-            Entry::Occupied(mut entry) => *entry.get_mut() = shared,
-            Entry::Vacant(entry) => {
-                entry.insert(shared);
-            }
-        }
-
+        let (number, code) = self.take_number()?;
+        self.fill_slot(number, owner, new, now);
+        entry.insert(SharedEntry { hash, number });
         drop(shard);
-        self.owners.add(owner, number, &self.notes);
+
+        self.owners.push_link(owner, number, &self.list_entries);
         Ok(Created::New(code))
     }
 
     fn create_named(&self, owner: u32, alias: &Code, new: &NewLink<'_>, now: Time) -> Result<Created> {
-        let taken = |number| {
-            let place = self.links.get(number);
-            let is_same = place.is_some_and(|place| {
-                place.owner.load(Relaxed) & OWNER == owner
-                    && self.url(number, place) == Some(new.target.as_str())
-                    && place.expires.load(Relaxed) == 0
-                    && new.expires.is_none()
-            });
-
-            if is_same {
-                Created::Same(*alias)
-            } else {
-                Created::AliasTaken
-            }
-        };
-
-        if let Some(number) = self.names.find(alias) {
-            return Ok(taken(number));
+        if let Some(holder) = self.aliases.number_of(alias) {
+            return Ok(self.compare_with_holder(holder, owner, alias, new));
         }
 
         // The alias may be the code of a number that was assigned or skipped before.
-        let number = self.numbering.number(alias);
-        let is_used = || number.is_some_and(|number| number < self.numbers.end());
-        if is_used() {
+        let alias_as_number = self.numbering.number(alias);
+        let is_assigned_code = || alias_as_number.is_some_and(|number| number < self.numbers.end());
+        if is_assigned_code() {
             return Ok(Created::AliasTaken);
         }
 
-        let (number, _) = self.issue()?;
-        self.put(number, owner, NAMED, new, now);
+        let (number, _) = self.take_number()?;
+        self.fill_slot(number, owner, new, now);
 
-        match self.names.claim(alias, number, is_used) {
+        match self.aliases.claim(alias, number, is_assigned_code) {
             Ok(()) => {
-                self.owners.add(owner, number, &self.notes);
+                self.owners.push_link(owner, number, &self.list_entries);
                 Ok(Created::New(*alias))
             }
-            Err(winner) => Ok(winner.map_or(Created::AliasTaken, taken)),
+            Err(Some(holder)) => Ok(self.compare_with_holder(holder, owner, alias, new)),
+            Err(None) => Ok(Created::AliasTaken),
+        }
+    }
+
+    /// The response to a request for an alias that the link with the number `holder` has.
+    fn compare_with_holder(&self, holder: u32, owner: u32, alias: &Code, new: &NewLink<'_>) -> Created {
+        let is_same = self.slots.get(holder).is_some_and(|slot| {
+            slot.owner() == owner
+                && self.current_url(holder, slot) == Some(new.target.as_str())
+                && slot.is_permanent()
+                && new.expires.is_none()
+        });
+
+        if is_same {
+            Created::Same(*alias)
+        } else {
+            Created::AliasTaken
         }
     }
 
     /// Takes an unused number whose code is neither an alias nor offensive; returns both.
     #[inline]
-    fn issue(&self) -> Result<(u32, Code)> {
+    fn take_number(&self) -> Result<(u32, Code)> {
         loop {
             let number = self.numbers.take();
             let code = self.numbering.code(number).ok_or_else(|| full(BACKEND))?;
             let number = u32::try_from(number).map_err(|_| full(BACKEND))?;
-            if !is_barred(&code) && !self.names.has(&code) {
+
+            if !is_barred(&code) && !self.aliases.contains(&code) {
                 return Ok((number, code));
             }
         }
@@ -333,133 +299,125 @@ impl Memory {
 
     /// Stores a link under a new number, whose code has not been returned to any caller yet.
     #[inline]
-    fn put(&self, number: u32, owner: u32, kind: u32, new: &NewLink<'_>, now: Time) {
-        let place = self.links.make(number);
-        let note = self.notes.make(number);
-        note.created.store(to_u32(seconds(now)), Relaxed);
-        place.owner.store(owner | kind, Relaxed);
-
-        let expires = new
-            .expires
-            .map_or(0, |expires| to_u32(seconds(expires)).max(REMOVED));
-        place.expires.store(expires, Relaxed);
-
-        // Set the URL last: a reader that sees it sees the other fields too.
-        let _ = place.url.set(new.target.as_str().into());
+    fn fill_slot(&self, number: u32, owner: u32, new: &NewLink<'_>, now: Time) {
+        self.list_entries
+            .get_or_init(number)
+            .created
+            .store(to_stored(now), Relaxed);
+        self.slots
+            .get_or_init(number)
+            .fill(new.target.as_str(), owner, new.expires, new.alias.is_none());
     }
 
-    /// The number and the slot of the link that `code` leads to.
-    #[inline]
-    fn place(&self, code: &Code) -> Option<(u32, &LinkTarget)> {
-        self.numbering
-            .number(code)
-            .and_then(|number| self.numbered(number))
-            .or_else(|| {
-                let number = self.names.find(code)?;
-                Some((number, self.links.get(number)?))
-            })
+    /// Stores the changed URL of a link in a slot of its own, to which no code leads; returns its number.
+    fn store_changed_url(&self, url: &str) -> Result<u32> {
+        let number = u32::try_from(self.numbers.take()).map_err(|_| full(BACKEND))?;
+        self.slots.get_or_init(number).fill(url, 0, None, false);
+        Ok(number)
     }
 
-    /// The number and the slot of a link that is reachable by the code of its number.
+    /// The number and the slot of the link that a code or an alias leads to.
     #[inline]
-    fn numbered(&self, number: u64) -> Option<(u32, &LinkTarget)> {
-        let number = u32::try_from(number).ok()?;
-        let place = self.links.get(number)?;
-        is_numbered(place).then_some((number, place))
+    fn slot_of(&self, code: &Code) -> Option<(u32, &Slot)> {
+        self.slot_of_generated(code).or_else(|| {
+            let number = self.aliases.number_of(code)?;
+            Some((number, self.slots.get(number)?))
+        })
     }
 
-    /// The current URL of a link.
     #[inline]
-    fn url<'a>(&'a self, number: u32, place: &'a LinkTarget) -> Option<&'a str> {
-        if place.owner.load(Acquire) & MOVED == 0 {
-            place.url.get().map(|url| &**url)
+    fn slot_of_generated(&self, code: &Code) -> Option<(u32, &Slot)> {
+        let number = u32::try_from(self.numbering.number(code)?).ok()?;
+        let slot = self.slots.get(number)?;
+        slot.has_code().then_some((number, slot))
+    }
+
+    /// The number and the slot of a link, if it belongs to `owner`.
+    fn owned_slot(&self, code: &Code, owner: &str) -> Option<(u32, &Slot)> {
+        self.slot_of(code)
+            .filter(|(_, slot)| self.owners.name(slot.owner()) == owner)
+    }
+
+    #[inline]
+    fn current_url<'a>(&'a self, number: u32, slot: &'a Slot) -> Option<&'a str> {
+        if slot.has_changed_url() {
+            self.changed_url(number)
         } else {
-            self.moved(number)
+            slot.first_url()
         }
     }
 
     #[cold]
-    fn moved(&self, number: u32) -> Option<&str> {
-        self.links
-            .get(self.changes.target(number)?)?
-            .url
-            .get()
-            .map(|url| &**url)
+    fn changed_url(&self, number: u32) -> Option<&str> {
+        self.slots.get(self.changes.url_slot(number)?)?.first_url()
     }
 
-    fn link(&self, number: u32, place: &LinkTarget, code: Code) -> Option<Arc<Link>> {
-        let url = self.url(number, place)?;
-        let expires = place.expires.load(Acquire);
-        let is_removed = expires == REMOVED;
+    /// The generated code of a link, or its alias.
+    fn code_of(&self, number: u32, slot: &Slot) -> Option<Code> {
+        if slot.has_code() {
+            self.numbering.code(number.into())
+        } else {
+            self.aliases.alias_of(number)
+        }
+    }
+
+    fn to_link(&self, number: u32, slot: &Slot, code: Code) -> Option<Arc<Link>> {
+        let url = self.current_url(number, slot)?;
+        let expires = slot.expires();
+        let is_removed = slot.is_removed();
         let created = self
-            .notes
+            .list_entries
             .get(number)
-            .map_or(0, |note| note.created.load(Relaxed));
-        let owner = self.owner(place);
+            .map_or(0, |entry| entry.created.load(Relaxed));
 
         Some(Arc::new(Link {
             code,
             url: if is_removed { "" } else { url }.into(),
-            owner: owner.into(),
+            owner: self.owners.name(slot.owner()).into(),
             created: from_seconds(created.into()),
-            expires: (expires > REMOVED).then(|| from_seconds(expires.into())),
+            expires,
             is_removed,
         }))
     }
 
-    fn detailed(&self, number: u32, place: &LinkTarget, code: Code) -> Option<Arc<DetailedLink>> {
-        let link = self.link(number, place, code)?;
+    fn to_detailed(&self, number: u32, slot: &Slot, code: Code) -> Option<Arc<DetailedLink>> {
+        let link = self.to_link(number, slot, code)?;
         let details = if link.is_removed {
             Details::default()
         } else {
             self.changes.details(number)
         };
-
         Some(Arc::new(DetailedLink { link, details }))
     }
 
-    fn owner(&self, place: &LinkTarget) -> &str {
-        self.owners.name(place.owner.load(Relaxed) & OWNER)
-    }
-
-    /// The links of an owner, the newest first, with their numbers.
-    fn owned(&self, owner: &str, after: Option<&Code>) -> impl Iterator<Item = (u32, &LinkTarget)> {
-        let owner = self.owners.find(owner);
-        let before = |number| self.notes.get(number).map_or(0, |note| note.before.load(Acquire));
-
-        let mut next = match (owner, after) {
-            (None, _) => 0,
-            (Some(owner), None) => self.owners.newest(owner),
-            (Some(owner), Some(code)) => match self.place(code) {
-                Some((number, place)) if place.owner.load(Relaxed) & OWNER == owner => before(number),
-                _ => 0,
-            },
+    /// The links of an owner behind `after` with their numbers, the newest first, without removed ones.
+    fn links_of(&self, owner: &str, after: Option<&Code>) -> impl Iterator<Item = (u32, &Slot)> {
+        let id = self.owners.id(owner);
+        let first = match after {
+            None => id.and_then(|id| self.owners.newest_link(id)),
+            Some(code) => self
+                .owned_slot(code, owner)
+                .and_then(|(number, _)| self.previous(number)),
         };
 
-        std::iter::from_fn(move || {
-            let number = next.checked_sub(1)?;
-            next = before(number);
-            Some((number, self.links.get(number)))
-        })
-        .filter_map(|(number, place)| Some((number, place?)))
-        .filter(|(_, place)| place.expires.load(Acquire) != REMOVED)
+        // A list that is reassigned meanwhile continues with the links of another owner.
+        self.list_from(first)
+            .filter(move |(_, slot)| !slot.is_removed() && Some(slot.owner()) == id)
     }
 
-    /// Stores a URL under a number of its own, which no code leads to.
-    fn keep(&self, url: &str) -> Result<u32> {
-        let number = u32::try_from(self.numbers.take()).map_err(|_| full(BACKEND))?;
-        let place = self.links.make(number);
-        place.owner.store(NAMED, Relaxed);
-        let _ = place.url.set(url.into());
-        Ok(number)
+    /// Follows the list of an owner, from the link with this number to the oldest one.
+    fn list_from(&self, first: Option<u32>) -> impl Iterator<Item = (u32, &Slot)> {
+        std::iter::successors(first, |number| self.previous(*number))
+            .filter_map(|number| Some((number, self.slots.get(number)?)))
     }
 
-    fn code(&self, number: u32, place: &LinkTarget) -> Option<Code> {
-        if place.owner.load(Relaxed) & NAMED == 0 {
-            self.numbering.code(number.into())
-        } else {
-            self.names.of(number)
-        }
+    /// The number of the link that the same owner created before this one.
+    fn previous(&self, number: u32) -> Option<u32> {
+        self.list_entries
+            .get(number)?
+            .previous
+            .load(Acquire)
+            .checked_sub(1)
     }
 
     fn check_open(&self, op: &'static str) -> Result<()> {
@@ -470,65 +428,19 @@ impl Memory {
     }
 }
 
-/// Whether the slot has a link that is reachable by the code of its number.
+/// Spreads a hash over 64 bits, since the table uses its highest and its lowest bits.
+const fn spread(hash: u32) -> u64 {
+    (hash as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+/// Reads the first and the last byte of a URL, which may be in different cache lines.
 #[inline]
-fn is_numbered(place: &LinkTarget) -> bool {
-    place.url.get().is_some() && place.owner.load(Relaxed) & NAMED == 0
-}
-
-#[inline]
-fn live(place: &LinkTarget, now: Time) -> Option<&str> {
-    let url = place.url.get()?;
-    is_live(place, now).then_some(url)
-}
-
-#[inline]
-fn is_live(place: &LinkTarget, now: Time) -> bool {
-    let expires = place.expires.load(Acquire);
-    expires == 0 || seconds(now) < u64::from(expires)
-}
-
-#[inline]
-fn is_of(place: &LinkTarget, owner: u32, url: &str) -> bool {
-    place.url.get().is_some_and(|other| **other == *url) && place.owner.load(Relaxed) == owner
-}
-
-/// Converts seconds to their stored form, which reaches to the year 2106.
-fn to_u32(seconds: u64) -> u32 {
-    u32::try_from(seconds).unwrap_or(u32::MAX)
-}
-
-impl CreateRequests {
-    fn answer(
-        &mut self,
-        owner: u32,
-        request: Request<'_>,
-        now: Time,
-        create: impl FnOnce() -> Result<Created>,
-    ) -> Result<Created> {
-        let now = seconds(now);
-        let key = (owner, request.key.into());
-
-        let is_known = |at: u64| now < at.saturating_add(Request::KEPT);
-        if let Some(&(digest, created, _)) = self.known.get(&key).filter(|(_, _, at)| is_known(*at)) {
-            return Ok(if digest == request.digest {
-                created
-            } else {
-                Created::RequestDiffers
-            });
-        }
-
-        if self.known.len() >= self.room {
-            self.known.retain(|_, (_, _, at)| is_known(*at));
-            self.room = 2 * self.known.len() + 1_024;
-        }
-
-        let created = create()?;
-        if created.code().is_some() {
-            self.known.insert(key, (request.digest, created, now));
-        }
-        Ok(created)
-    }
+fn touch_both_ends(url: &str) -> u8 {
+    let bytes = url.as_bytes();
+    bytes
+        .first()
+        .zip(bytes.last())
+        .map_or(0, |(first, last)| first ^ last)
 }
 
 impl Store for Memory {
@@ -544,76 +456,69 @@ impl Store for Memory {
     async fn find(&self, code: &Code) -> Result<Option<Arc<Link>>> {
         self.check_open("find")?;
         Ok(self
-            .place(code)
-            .and_then(|(number, place)| self.link(number, place, *code)))
+            .slot_of(code)
+            .and_then(|(number, slot)| self.to_link(number, slot, *code)))
     }
 
     async fn remove(&self, code: &Code, owner: &str) -> Result<bool> {
         self.check_open("remove")?;
-        let Some((_, place)) = self.place(code) else {
-            return Ok(false);
-        };
 
-        let removed = self.owner(place) == owner && place.expires.swap(REMOVED, Release) != REMOVED;
-        if removed {
-            self.tally.lock().forget(code);
+        let is_removed = self
+            .owned_slot(code, owner)
+            .is_some_and(|(_, slot)| slot.remove());
+        if is_removed {
+            self.clicks.lock().delete(code);
         }
-        Ok(removed)
+        Ok(is_removed)
     }
 
-    async fn list(&self, owner: &str, after: Option<&Code>, most: usize) -> Result<Vec<Arc<Link>>> {
+    async fn list(&self, owner: &str, after: Option<&Code>, limit: usize) -> Result<Vec<Arc<Link>>> {
         self.check_open("list")?;
-        let links = self.owned(owner, after);
-        Ok(links
-            .filter_map(|(number, place)| self.link(number, place, self.code(number, place)?))
-            .take(most)
-            .collect())
+
+        let links = self
+            .links_of(owner, after)
+            .filter_map(|(number, slot)| self.to_link(number, slot, self.code_of(number, slot)?));
+        Ok(links.take(limit).collect())
     }
 
     async fn find_detailed(&self, code: &Code) -> Result<Option<Arc<DetailedLink>>> {
         self.check_open("find")?;
         Ok(self
-            .place(code)
-            .and_then(|(number, place)| self.detailed(number, place, *code)))
+            .slot_of(code)
+            .and_then(|(number, slot)| self.to_detailed(number, slot, *code)))
     }
 
     async fn change(&self, code: &Code, owner: &str, change: &Change<'_>) -> Result<bool> {
         self.check_open("change")?;
-        let Some((number, place)) = self.place(code).filter(|(_, place)| self.owner(place) == owner) else {
+        let Some((number, slot)) = self.owned_slot(code, owner) else {
             return Ok(false);
         };
 
-        let url = change
+        let new_url = change
             .target
             .map(Target::as_str)
-            .filter(|url| self.url(number, place) != Some(url));
-        let target = url.map(|url| self.keep(url)).transpose()?;
+            .filter(|url| self.current_url(number, slot) != Some(url));
+        let url_slot = new_url.map(|url| self.store_changed_url(url)).transpose()?;
         let is_changed = self
             .changes
-            .change(number, change, target, || place.expires.load(Acquire) != REMOVED);
+            .apply(number, change, url_slot, || !slot.is_removed());
 
-        if is_changed && target.is_some() {
-            place.owner.fetch_or(MOVED, Release);
+        if is_changed && url_slot.is_some() {
+            slot.mark_url_changed();
         }
         Ok(is_changed)
     }
 
     async fn free(&self, alias: &Code, owner: &str) -> Result<bool> {
         self.check_open("free")?;
-        let Some(number) = self.names.find(alias) else {
+        let found = self.owned_slot(alias, owner);
+        let Some((number, _)) = found.filter(|(_, slot)| slot.is_removed() && !slot.has_code()) else {
             return Ok(false);
         };
 
-        let is_removed = self
-            .links
-            .get(number)
-            .is_some_and(|place| self.owner(place) == owner && place.expires.load(Acquire) == REMOVED);
-
-        if is_removed {
-            // Clicks may have arrived after the link was removed.
-            self.tally.lock().forget(alias);
-        }
-        Ok(is_removed && self.names.release(alias, number))
+        // Clicks may have arrived after the link was removed.
+        self.clicks.lock().delete(alias);
+        Ok(self.aliases.release(alias, number))
     }
 
     async fn search(
@@ -621,26 +526,51 @@ impl Store for Memory {
         owner: &str,
         text: &str,
         after: Option<&Code>,
-        most: usize,
+        limit: usize,
     ) -> Result<Vec<Arc<DetailedLink>>> {
         self.check_open("search")?;
         let pattern = Pattern::new(text);
         let fits_code = pattern.fits_code();
 
-        let found = self.owned(owner, after).filter_map(|(number, place)| {
-            let url = self.url(number, place)?;
-            let is_found = self.changes.with_title(number, |title| pattern.is_in(url, title));
-            if !is_found && !fits_code {
+        let found = self.links_of(owner, after).filter_map(|(number, slot)| {
+            let url = self.current_url(number, slot)?;
+            let is_in_text = self.changes.with_title(number, |title| pattern.is_in(url, title));
+
+            // Computing a code is the slowest step, so skip it if the text cannot be part of one.
+            if !is_in_text && !fits_code {
                 return None;
             }
 
             let code = self
-                .code(number, place)
-                .filter(|code| is_found || pattern.is_in_code(code))?;
-            self.detailed(number, place, code)
+                .code_of(number, slot)
+                .filter(|code| is_in_text || pattern.is_in_code(code))?;
+            self.to_detailed(number, slot, code)
         });
 
-        Ok(found.take(most).collect())
+        Ok(found.take(limit).collect())
+    }
+
+    async fn owners(&self) -> Result<Vec<Box<str>>> {
+        self.check_open("owners")?;
+        Ok(self.owners.names().map(Box::from).collect())
+    }
+
+    async fn reassign(&self, from: &str, to: &str) -> Result<u64> {
+        self.check_open("reassign")?;
+        let to = self.owners.id_or_insert(to).ok_or_else(|| full(BACKEND))?;
+        let newest = self.owners.id(from).and_then(|from| self.owners.take_list(from));
+
+        // Removed links stay with their owner, and need no list.
+        let moved: Vec<_> = self
+            .list_from(newest)
+            .filter(|(_, slot)| !slot.is_removed())
+            .collect();
+        for (number, slot) in moved.iter().rev() {
+            slot.set_owner(to);
+            self.owners.push_link(to, *number, &self.list_entries);
+        }
+
+        Ok(moved.len() as u64)
     }
 
     async fn health(&self) -> Result<()> {
@@ -656,17 +586,17 @@ impl Store for Memory {
 impl ClickStore for Memory {
     async fn add(&self, batch: &Batch) -> Result<()> {
         self.check_open("add")?;
-        self.tally.lock().add(batch);
+        self.clicks.lock().add(batch);
         Ok(())
     }
 
     async fn clicks(&self, code: &Code, hour: u32) -> Result<Vec<Clicks>> {
         self.check_open("clicks")?;
-        Ok(self.tally.lock().clicks(code, hour))
+        Ok(self.clicks.lock().of_link(code, hour))
     }
 
     async fn totals(&self) -> Result<ClickTotals> {
         self.check_open("totals")?;
-        Ok(self.tally.lock().totals())
+        Ok(self.clicks.lock().totals())
     }
 }

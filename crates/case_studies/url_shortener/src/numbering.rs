@@ -20,6 +20,7 @@ pub struct Key([u64; 2]);
 
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 const NO_DIGIT: u8 = 0xff;
+/// The value of each byte as a digit, or `NO_DIGIT`.
 const VALUES: [u8; 256] = {
     let mut values = [NO_DIGIT; 256];
     let mut value = 0;
@@ -58,7 +59,8 @@ impl Numbering {
         let low = low as u32;
         let digit = |value: u32| DIGITS[value as usize];
 
-        Some(Code::of(&[
+        // 3,844 is 62^2, and 238,328 is 62^3.
+        Some(Code::from_ascii(&[
             digit(high / 3_844),
             digit(high / 62 % 62),
             digit(high % 62),
@@ -73,7 +75,7 @@ impl Numbering {
     #[inline]
     #[must_use]
     pub fn number(&self, code: &Code) -> Option<u64> {
-        let [number] = self.together(array::from_ref(code));
+        let [number] = self.numbers_of(array::from_ref(code));
         number
     }
 
@@ -88,13 +90,13 @@ impl Numbering {
     }
 
     /// Converts `codes` to `numbers`, which must have the same length. This is faster than single calls: a
-    /// hash is a long chain of dependent steps, and the processor can run several chains in parallel.
+    /// hash is a long chain of dependent steps, and the CPU can run several chains in parallel.
     #[inline]
     pub(super) fn number_each(&self, codes: &[Code], numbers: &mut [Option<u64>]) {
         let (fours, rest) = codes.as_chunks::<4>();
         let (of_fours, of_rest) = numbers.as_chunks_mut::<4>();
         for (numbers, codes) in of_fours.iter_mut().zip(fours) {
-            *numbers = self.together(codes);
+            *numbers = self.numbers_of(codes);
         }
 
         for (number, code) in of_rest.iter_mut().zip(rest) {
@@ -102,26 +104,27 @@ impl Numbering {
         }
     }
 
-    /// Uses plain loops, since `map` and `zip` are not inlined in every build.
+    /// The numbers of several codes. Uses plain loops, since `map` and `zip` are not inlined in every build.
     #[inline]
-    fn together<const N: usize>(&self, codes: &[Code; N]) -> [Option<u64>; N] {
+    fn numbers_of<const N: usize>(&self, codes: &[Code; N]) -> [Option<u64>; N] {
         let mut high = [0; N];
         let mut low = [0; N];
 
         let mut numbers = [None; N];
-        for (place, code) in codes.iter().enumerate() {
+        for (index, code) in codes.iter().enumerate() {
             if let Some(halves) = halves(code) {
-                (high[place], low[place]) = halves;
-                numbers[place] = Some(0);
+                (high[index], low[index]) = halves;
+                // Marks the code as valid; its number follows below.
+                numbers[index] = Some(0);
             }
         }
 
         if let Self::Scattered(key) = self {
-            key.gather(&mut high, &mut low);
+            key.unscatter(&mut high, &mut low);
         }
 
-        for (place, number) in numbers.iter_mut().enumerate() {
-            *number = number.map(|_| high[place] * LOW + low[place]);
+        for (index, number) in numbers.iter_mut().enumerate() {
+            *number = number.map(|_| high[index] * LOW + low[index]);
         }
         numbers
     }
@@ -142,6 +145,8 @@ fn halves(code: &Code) -> Option<(u64, u64)> {
     let e = value(e);
     let f = value(f);
     let g = value(g);
+
+    // Digits are below 64, and `NO_DIGIT` is not.
     let is_code = (a | b | c | d | e | f | g) < 64;
 
     is_code.then_some(((a * 62 + b) * 62 + c, ((d * 62 + e) * 62 + f) * 62 + g))
@@ -167,26 +172,22 @@ impl Key {
         (((self.0[1] as u128) << 64) | self.0[0] as u128).to_le_bytes()
     }
 
+    /// Permutes the two halves of a number.
     #[inline]
     fn scatter(self, (mut high, mut low): (u64, u64)) -> (u64, u64) {
         for round in Self::ROUNDS {
-            high = plus(high, self.hash(round, [low], HIGH)[0], HIGH);
-            low = plus(low, self.hash(round + 1, [high], LOW)[0], LOW);
+            high = add_modulo(high, self.hash(round, [low], HIGH)[0], HIGH);
+            low = add_modulo(low, self.hash(round + 1, [high], LOW)[0], LOW);
         }
         (high, low)
     }
 
+    /// The inverse of [`scatter`](Self::scatter), for several codes.
     #[inline]
-    fn gather<const N: usize>(self, high: &mut [u64; N], low: &mut [u64; N]) {
-        let minus = |halves: &mut [u64; N], hashes: [u64; N], bound| {
-            for (place, half) in halves.iter_mut().enumerate() {
-                *half = plus(*half, bound - hashes[place], bound);
-            }
-        };
-
+    fn unscatter<const N: usize>(self, high: &mut [u64; N], low: &mut [u64; N]) {
         for round in Self::ROUNDS.into_iter().rev() {
-            minus(low, self.hash(round + 1, *high, LOW), LOW);
-            minus(high, self.hash(round, *low, HIGH), HIGH);
+            subtract_each(low, self.hash(round + 1, *high, LOW), LOW);
+            subtract_each(high, self.hash(round, *low, HIGH), HIGH);
         }
     }
 
@@ -198,6 +199,7 @@ impl Key {
         }
 
         let mut hashes = self.sip(halves);
+        // The high half of the product is below `bound`, without a division.
         for hash in &mut hashes {
             *hash = ((u128::from(*hash) * u128::from(bound)) >> 64) as u64;
         }
@@ -207,6 +209,7 @@ impl Key {
     /// SipHash-1-3 of eight bytes each (Aumasson and Bernstein, 2012).
     #[inline]
     fn sip<const N: usize>(self, mut words: [u64; N]) -> [u64; N] {
+        /// The last block of a message of eight bytes: only its length.
         const END: u64 = 8 << 56;
 
         let [k0, k1] = self.0;
@@ -218,27 +221,27 @@ impl Key {
         ];
 
         let mut states = [state; N];
-        for (place, state) in states.iter_mut().enumerate() {
-            state[3] ^= words[place];
-            *state = mix(*state);
-            state[0] ^= words[place];
+        for (index, state) in states.iter_mut().enumerate() {
+            state[3] ^= words[index];
+            *state = sip_round(*state);
+            state[0] ^= words[index];
             state[3] ^= END;
         }
 
         for state in &mut states {
-            *state = mix(*state);
+            *state = sip_round(*state);
             state[0] ^= END;
             state[2] ^= 0xff;
         }
 
         for _ in 0..3 {
             for state in &mut states {
-                *state = mix(*state);
+                *state = sip_round(*state);
             }
         }
 
-        for (place, [a, b, c, d]) in states.iter().enumerate() {
-            words[place] = a ^ b ^ c ^ d;
+        for (index, [a, b, c, d]) in states.iter().enumerate() {
+            words[index] = a ^ b ^ c ^ d;
         }
         words
     }
@@ -250,15 +253,24 @@ impl fmt::Debug for Key {
     }
 }
 
+/// Subtracts a hash from each half, modulo `bound`.
+#[inline]
+fn subtract_each<const N: usize>(halves: &mut [u64; N], hashes: [u64; N], bound: u64) {
+    for (index, half) in halves.iter_mut().enumerate() {
+        *half = add_modulo(*half, bound - hashes[index], bound);
+    }
+}
+
 /// Adds modulo `bound`. Neither number exceeds `bound`, and at least one is below it.
 #[inline]
-const fn plus(a: u64, b: u64, bound: u64) -> u64 {
+const fn add_modulo(a: u64, b: u64, bound: u64) -> u64 {
     let sum = a + b;
     if sum >= bound { sum - bound } else { sum }
 }
 
+/// One round of `SipHash`.
 #[inline]
-const fn mix([mut a, mut b, mut c, mut d]: [u64; 4]) -> [u64; 4] {
+const fn sip_round([mut a, mut b, mut c, mut d]: [u64; 4]) -> [u64; 4] {
     a = a.wrapping_add(b);
     c = c.wrapping_add(d);
     b = b.rotate_left(13) ^ a;
@@ -332,19 +344,19 @@ mod tests {
         }
     }
 
-    /// Consecutive codes share digits as often as random ones: about once in 62 for each of the seven places.
+    /// Consecutive codes share digits as often as random ones: about once in 62 for each of the seven digits.
     #[test]
     fn scattered_codes_tell_nothing_of_their_neighbours() {
         let codes: Vec<_> = (0..62_001)
             .map(|number| Numbering::Scattered(KEY).code(number).unwrap())
             .collect();
 
-        for place in 0..7 {
+        for index in 0..7 {
             let same = codes
                 .windows(2)
-                .filter(|pair| pair[0].as_bytes()[place] == pair[1].as_bytes()[place]);
+                .filter(|pair| pair[0].as_bytes()[index] == pair[1].as_bytes()[index]);
             let same = same.count();
-            assert!((800..1_200).contains(&same), "{same} of 1,000 at place {place}");
+            assert!((800..1_200).contains(&same), "{same} of 1,000 at index {index}");
         }
     }
 }

@@ -1,3 +1,5 @@
+//! Opens a store on the backend that a string names.
+
 use std::sync::Arc;
 
 use backends::{Backend, BoxFuture, Result, Storage};
@@ -12,22 +14,21 @@ use super::RedisStore;
 use super::{Cached, DiskStore};
 use super::{DynStore, Key, Memory, Numbering};
 
-/// Opens the links `name` where `backend` says: in memory, in a folder, on Redis, ScyllaDB, Cassandra or
-/// PostgreSQL.
+/// Opens a store of links on `backend`: in memory, in a directory, or on Redis, ScyllaDB, Cassandra or PostgreSQL.
 ///
-/// They are the links that `RedisStore::open` and the others open under this name. A folder has one set of
-/// links, whatever the name is; the most used 100,000 are also in memory. For links on a server, `Cached`
-/// does the same.
+/// On a server, `name` tells the store from others there, as it does for `RedisStore::open`. Wrap such a store
+/// in a `Cached`, so that redirects need no round trip. A directory has one store, whatever the name is, and
+/// comes with a cache of 100,000 links.
 ///
 /// ```
-/// use url_shortener::{Shortener, Wish};
+/// use url_shortener::{Shortener, CreateRequest};
 ///
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// // Or "./data", "redis://10.0.0.1", ..
 /// let backend = backends::Backend::open("memory:").await?;
 /// let shortener = Shortener::builder(url_shortener::open(&backend, "links").await?).build();
-/// let code = shortener.create(Wish { url: "https://example.com/", ..Wish::default() }).await?.code();
+/// let code = shortener.create(CreateRequest { url: "https://example.com/", ..CreateRequest::default() }).await?.code();
 /// assert!(shortener.find(&code.unwrap()).await?.is_some());
 /// # Ok(())
 /// # }
@@ -35,8 +36,8 @@ use super::{DynStore, Key, Memory, Numbering};
 ///
 /// # Errors
 ///
-/// `Unsupported` if no storage can hold links, or its feature of this crate is not enabled; `Invalid` for a
-/// name that the storage refuses; the errors of the storage.
+/// [`Unsupported`](backends::ErrorKind::Unsupported) if no storage can hold links, or its feature of this crate is not enabled; [`Invalid`](backends::ErrorKind::Invalid) for a
+/// name that the storage refuses; otherwise if the storage is not available.
 ///
 /// # Cancel safety
 ///
@@ -51,23 +52,23 @@ fn open_boxed<'a>(backend: &'a Backend, name: &'a str) -> BoxFuture<'a, Result<A
 }
 
 async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
-    Ok(
-        match backend.choose("links", &["memory", "disk", "redis", "scylla", "postgres"])? {
-            Storage::Memory => {
-                let health = async |store: Arc<dyn DynStore>| store.as_ref().health().await;
-                let make =
-                    || Ok(Arc::new(Memory::new(Numbering::Scattered(Key::random()))) as Arc<dyn DynStore>);
-                backend.in_memory(name, health, make).await?
-            }
-            #[cfg(feature = "disk")]
-            Storage::Disk(disk) => Arc::new(Cached::new(DiskStore::open(disk.clone()).await?, 100_000)?),
-            #[cfg(feature = "redis")]
-            Storage::Redis(redis) => Arc::new(RedisStore::open(redis.clone(), name).await?),
-            #[cfg(feature = "scylla")]
-            Storage::Cql(cql) => Arc::new(CqlStore::open(cql.clone(), name).await?),
-            #[cfg(feature = "postgres")]
-            Storage::Postgres(postgres) => Arc::new(PostgresStore::open(postgres.clone(), name).await?),
-            other => return Err(other.not_compiled("case_studies")),
-        },
-    )
+    let storage = backend.choose("links", &["memory", "disk", "redis", "scylla", "postgres"])?;
+
+    Ok(match storage {
+        Storage::Memory => {
+            // Everyone who opens this name on this backend gets the same store, until it is closed.
+            let health = async |store: Arc<dyn DynStore>| store.as_ref().health().await;
+            let make = || Ok(Arc::new(Memory::new(Numbering::Scattered(Key::random()))) as Arc<dyn DynStore>);
+            backend.in_memory(name, health, make).await?
+        }
+        #[cfg(feature = "disk")]
+        Storage::Disk(disk) => Arc::new(Cached::new(DiskStore::open(disk.clone()).await?, 100_000)?),
+        #[cfg(feature = "redis")]
+        Storage::Redis(redis) => Arc::new(RedisStore::open(redis.clone(), name).await?),
+        #[cfg(feature = "scylla")]
+        Storage::Cql(cql) => Arc::new(CqlStore::open(cql.clone(), name).await?),
+        #[cfg(feature = "postgres")]
+        Storage::Postgres(postgres) => Arc::new(PostgresStore::open(postgres.clone(), name).await?),
+        other => return Err(other.not_compiled("case_studies")),
+    })
 }

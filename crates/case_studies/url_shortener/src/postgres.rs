@@ -1,4 +1,6 @@
-//! Links in PostgreSQL. Feature `postgres`.
+//! Links in PostgreSQL.
+//!
+//! `postgres/links1.sql` has the tables, and the functions that create a link and add a batch of clicks; every write is one statement. Several stores share the tables, so the first argument of each statement is the number of the store. The column `place` is the position of a link in the order of creation. A link `is_shared` if every request of its owner for its URL gets it.
 
 use std::{ops::Range, sync::Arc};
 
@@ -14,8 +16,8 @@ use clock::Time;
 use tokio::sync::Mutex;
 
 use super::{
-    Batch, Capability, Change, ClickStore, ClickTotals, Clicks, Code, Created, DetailedLink, Details, Key,
-    Link, NewLink, Numbering, Referrer, Request, Store, Target,
+    Batch, Capability, Change, ClickStore, ClickTotals, Clicks, Code, Created, DetailedLink, Details,
+    IdempotencyKey, Key, Link, NewLink, Numbering, Referrer, Store, Target,
     details::Pattern,
     store::full,
     system::{from_seconds, seconds},
@@ -24,18 +26,29 @@ use super::{
 
 const BACKEND: &str = "postgres";
 /// How many numbers for codes a process takes at once. Those that it does not use are lost.
-const RANGE: u64 = 256;
+const NUMBERS_PER_RANGE: u64 = 256;
 
 /// The tables and functions. Released entries never change.
-const STEPS: &[&str] = &[include_str!("postgres/links1.sql")];
+const MIGRATIONS: &[&str] = &[include_str!("postgres/links1.sql")];
+
+/// The results of the SQL function `short_create1`.
+mod outcome {
+    pub(super) const NEW: i32 = 0;
+    pub(super) const SAME: i32 = 1;
+    pub(super) const ALIAS_TAKEN: i32 = 2;
+    pub(super) const REQUEST_DIFFERS: i32 = 3;
+    /// Someone has chosen the generated code as an alias, so the link needs the next one.
+    pub(super) const CODE_IS_ALIAS: i32 = 4;
+}
 
 /// Stores links in PostgreSQL, for any number of processes.
 ///
 /// Codes are scattered by a key that is created with the store. Every look-up is a round trip; put a `Cached`
-/// in front of it, with the feature `disk`.
+/// in front of it.
 #[derive(Clone, Debug)]
 pub struct PostgresStore {
     postgres: Postgres,
+    /// The number of the store, with which the key of every row begins.
     store: i32,
     numbering: Numbering,
     /// Numbers that this process has taken.
@@ -49,17 +62,19 @@ impl PostgresStore {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the name has characters other than letters, digits, dots, dashes, colons and underscores;
-    /// the errors of the connection.
+    /// [`Invalid`](ErrorKind::Invalid) if the name has characters other than letters, digits, dots, dashes, colons and underscores;
+    /// otherwise if the server is not available.
     pub async fn open(postgres: Postgres, name: &str) -> Result<Self> {
         check_name("a store", name).map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, "open", text))?;
-        postgres.migrate("url_shortener", STEPS).await?;
+        postgres.migrate("url_shortener", MIGRATIONS).await?;
+
         let insert = "INSERT INTO patterns.short_stores1 (name, key) VALUES ($1, $2) ON CONFLICT DO NOTHING";
         let key = &Key::random().to_bytes()[..];
         postgres
             .query("open", insert, &[(&name, Type::TEXT), (&key, Type::BYTEA)])
             .await?;
 
+        // The store may have existed, with another key.
         let select = "SELECT store, key FROM patterns.short_stores1 WHERE name = $1";
         let rows = postgres
             .query("open", select, &[(&name, Type::TEXT)])
@@ -81,7 +96,7 @@ impl PostgresStore {
     /// migrations.
     #[must_use]
     pub fn migration(schema: &str) -> String {
-        migration(schema, "url_shortener", STEPS)
+        migration(schema, "url_shortener", MIGRATIONS)
     }
 
     /// Runs a statement whose first argument is the number of the store.
@@ -105,12 +120,16 @@ impl PostgresStore {
                 let update =
                     "UPDATE patterns.short_stores1 SET next = next + $2 WHERE store = $1 RETURNING next";
                 let rows = self
-                    .query("create", update, &[(&RANGE.cast_signed(), Type::INT8)])
+                    .query(
+                        "create",
+                        update,
+                        &[(&NUMBERS_PER_RANGE.cast_signed(), Type::INT8)],
+                    )
                     .await?;
                 let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, "create"))?;
                 let end = column::<i64>("create", row, 0)?.unsigned_abs();
 
-                *numbers = end.saturating_sub(RANGE)..end;
+                *numbers = end.saturating_sub(NUMBERS_PER_RANGE)..end;
                 continue;
             };
 
@@ -121,23 +140,23 @@ impl PostgresStore {
         }
     }
 
-    /// Links of an owner, the newest first, each with its place.
-    async fn page(&self, owner: &str, before: i64, most: usize) -> Result<Vec<(i64, Arc<DetailedLink>)>> {
+    /// Links of an owner, the newest first, each with its position in the order of creation.
+    async fn page(&self, owner: &str, before: i64, limit: usize) -> Result<Vec<(i64, Arc<DetailedLink>)>> {
         let sql = format!(
-            "{LINK}, place FROM patterns.short_links1
+            "{SELECT_LINK}, place FROM patterns.short_links1
              WHERE store = $1 AND owner = $2 AND place < $3 AND NOT is_removed ORDER BY place DESC LIMIT $4"
         );
-        let most = i64::try_from(most).unwrap_or(i64::MAX);
-        let values: [Value<'_>; 3] = [(&owner, Type::TEXT), (&before, Type::INT8), (&most, Type::INT8)];
+        let limit = i64::try_from(limit).unwrap_or(i64::MAX);
+        let values: [Value<'_>; 3] = [(&owner, Type::TEXT), (&before, Type::INT8), (&limit, Type::INT8)];
         let rows = self.query("list", &sql, &values).await.map_err(Error::of_read)?;
 
         rows.iter()
-            .map(|row| Ok((column("list", row, 8)?, detailed("list", row)?)))
+            .map(|row| Ok((column("list", row, 8)?, parse_link("list", row)?)))
             .collect()
     }
 
-    /// The place behind which a list continues; `None` if there is no such link.
-    async fn start(&self, owner: &str, after: Option<&Code>) -> Result<Option<i64>> {
+    /// The position behind which a list continues; `None` if there is no such link.
+    async fn position_of(&self, owner: &str, after: Option<&Code>) -> Result<Option<i64>> {
         let Some(code) = after else {
             return Ok(Some(i64::MAX));
         };
@@ -149,13 +168,13 @@ impl PostgresStore {
     }
 }
 
-/// The columns that [`detailed`] reads.
-const LINK: &str = "SELECT code, url, owner, created, expires, is_removed, title, passes_query";
+/// The columns that [`parse_link`] reads.
+const SELECT_LINK: &str = "SELECT code, url, owner, created, expires, is_removed, title, passes_query";
 
-fn detailed(op: &'static str, row: &Row) -> Result<Arc<DetailedLink>> {
+fn parse_link(op: &'static str, row: &Row) -> Result<Arc<DetailedLink>> {
     let time = |seconds: i64| from_seconds(seconds.unsigned_abs());
     let link = Arc::new(Link {
-        code: code(op, row, 0)?,
+        code: parse_code(op, row, 0)?,
         url: column::<&str>(op, row, 1)?.into(),
         owner: column::<&str>(op, row, 2)?.into(),
         created: time(column(op, row, 3)?),
@@ -170,8 +189,16 @@ fn detailed(op: &'static str, row: &Row) -> Result<Arc<DetailedLink>> {
     Ok(Arc::new(DetailedLink { link, details }))
 }
 
-fn code(op: &'static str, row: &Row, place: usize) -> Result<Code> {
-    Code::new(column(op, row, place)?).ok_or_else(|| Error::unlike(BACKEND, op))
+fn parse_code(op: &'static str, row: &Row, index: usize) -> Result<Code> {
+    Code::new(column(op, row, index)?).ok_or_else(|| Error::unlike(BACKEND, op))
+}
+
+fn parse_clicks(row: &Row) -> Result<Clicks> {
+    Ok(Clicks {
+        hour: column::<i64>("clicks", row, 0)? as u32,
+        referrer: Referrer::from_stored(column("clicks", row, 1)?),
+        clicks: column::<i64>("clicks", row, 2)?.unsigned_abs(),
+    })
 }
 
 impl Store for PostgresStore {
@@ -202,7 +229,7 @@ impl Store for PostgresStore {
                 (&seconds(now).cast_signed(), Type::INT8),
                 (&request, Type::TEXT),
                 (&digest, Type::INT8),
-                (&Request::KEPT.cast_signed(), Type::INT8),
+                (&IdempotencyKey::RETENTION_SECS.cast_signed(), Type::INT8),
             ];
 
             let sql = "SELECT outcome, code FROM patterns.short_create1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)";
@@ -210,12 +237,12 @@ impl Store for PostgresStore {
 
             let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, "create"))?;
             return Ok(match column::<i32>("create", row, 0)? {
-                0 => Created::New(self::code("create", row, 1)?),
-                1 => Created::Same(self::code("create", row, 1)?),
-                2 => Created::AliasTaken,
-                3 => Created::RequestDiffers,
-                // The code is an alias.
-                _ => continue,
+                outcome::NEW => Created::New(parse_code("create", row, 1)?),
+                outcome::SAME => Created::Same(parse_code("create", row, 1)?),
+                outcome::ALIAS_TAKEN => Created::AliasTaken,
+                outcome::REQUEST_DIFFERS => Created::RequestDiffers,
+                outcome::CODE_IS_ALIAS => continue,
+                _ => return Err(Error::unlike(BACKEND, "create")),
             });
         }
     }
@@ -238,12 +265,12 @@ impl Store for PostgresStore {
         Ok(!self.query("remove", sql, &values).await?.is_empty())
     }
 
-    async fn list(&self, owner: &str, after: Option<&Code>, most: usize) -> Result<Vec<Arc<Link>>> {
-        let Some(before) = self.start(owner, after).await? else {
+    async fn list(&self, owner: &str, after: Option<&Code>, limit: usize) -> Result<Vec<Arc<Link>>> {
+        let Some(before) = self.position_of(owner, after).await? else {
             return Ok(Vec::new());
         };
 
-        let page = self.page(owner, before, most).await?;
+        let page = self.page(owner, before, limit).await?;
         Ok(page
             .into_iter()
             .map(|(_, found)| Arc::clone(&found.link))
@@ -251,12 +278,12 @@ impl Store for PostgresStore {
     }
 
     async fn find_detailed(&self, code: &Code) -> Result<Option<Arc<DetailedLink>>> {
-        let sql = format!("{LINK} FROM patterns.short_links1 WHERE store = $1 AND code = $2");
+        let sql = format!("{SELECT_LINK} FROM patterns.short_links1 WHERE store = $1 AND code = $2");
         let rows = self
             .query("find", &sql, &[(&code.as_str(), Type::TEXT)])
             .await
             .map_err(Error::of_read)?;
-        rows.first().map(|row| detailed("find", row)).transpose()
+        rows.first().map(|row| parse_link("find", row)).transpose()
     }
 
     async fn change(&self, code: &Code, owner: &str, change: &Change<'_>) -> Result<bool> {
@@ -288,24 +315,45 @@ impl Store for PostgresStore {
         owner: &str,
         text: &str,
         after: Option<&Code>,
-        most: usize,
+        limit: usize,
     ) -> Result<Vec<Arc<DetailedLink>>> {
         let pattern = Pattern::new(text);
         let mut found = Vec::new();
 
-        let mut before = self.start(owner, after).await?;
-        while let Some(start) = before.filter(|_| found.len() < most) {
+        let mut before = self.position_of(owner, after).await?;
+        while let Some(start) = before.filter(|_| found.len() < limit) {
             let page = self.page(owner, start, 1_000).await?;
-            before = page.last().map(|(place, _)| *place);
+            before = page.last().map(|(position, _)| *position);
             let matching = page
                 .into_iter()
                 .map(|(_, link)| link)
                 .filter(|link| pattern.matches(link));
 
-            found.extend(matching.take(most - found.len()));
+            found.extend(matching.take(limit - found.len()));
         }
 
         Ok(found)
+    }
+
+    async fn owners(&self) -> Result<Vec<Box<str>>> {
+        let sql = "SELECT DISTINCT owner FROM patterns.short_links1 WHERE store = $1 AND NOT is_removed";
+        let rows = self.query("owners", sql, &[]).await.map_err(Error::of_read)?;
+        rows.iter()
+            .map(|row| Ok(column::<&str>("owners", row, 0)?.into()))
+            .collect()
+    }
+
+    async fn reassign(&self, from: &str, to: &str) -> Result<u64> {
+        let sql = "WITH moved AS (
+                UPDATE patterns.short_links1 SET owner = $3, is_shared = false
+                WHERE store = $1 AND owner = $2 AND NOT is_removed RETURNING 1
+            ) SELECT count(*) FROM moved";
+        let rows = self
+            .query("reassign", sql, &[(&from, Type::TEXT), (&to, Type::TEXT)])
+            .await?;
+
+        let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, "reassign"))?;
+        Ok(column::<i64>("reassign", row, 0)?.unsigned_abs())
     }
 
     fn identity(&self) -> Option<u32> {
@@ -325,13 +373,18 @@ impl Store for PostgresStore {
 impl ClickStore for PostgresStore {
     async fn add(&self, batch: &Batch) -> Result<()> {
         let sums = [batch.offered, batch.counted(), batch.dropped].map(u64::cast_signed);
-        let clicks = || batch.clicks.iter();
-        let codes: Vec<&str> = clicks().map(|(click, _)| click.code.as_str()).collect();
-        let hours: Vec<i64> = clicks().map(|(click, _)| click.hour.into()).collect();
-        let referrers: Vec<&str> = clicks().map(|(click, _)| click.referrer.as_str()).collect();
-        let limited: Vec<bool> = clicks().map(|(click, _)| click.referrer.is_limited()).collect();
-        let counts: Vec<i64> = clicks().map(|(_, count)| count.cast_signed()).collect();
         let other = Referrer::other();
+
+        // The function takes the rows as one array for each column.
+        let rows = &batch.clicks;
+        let codes: Vec<&str> = rows.iter().map(|(click, _)| click.code.as_str()).collect();
+        let hours: Vec<i64> = rows.iter().map(|(click, _)| click.hour.into()).collect();
+        let referrers: Vec<&str> = rows.iter().map(|(click, _)| click.referrer.as_str()).collect();
+        let limited: Vec<bool> = rows
+            .iter()
+            .map(|(click, _)| click.referrer.is_limited())
+            .collect();
+        let counts: Vec<i64> = rows.iter().map(|(_, count)| count.cast_signed()).collect();
 
         let values: [Value<'_>; 12] = [
             (&batch.writer.cast_signed(), Type::INT8),
@@ -345,7 +398,7 @@ impl ClickStore for PostgresStore {
             (&limited, Type::BOOL_ARRAY),
             (&counts, Type::INT8_ARRAY),
             (&other.as_str(), Type::TEXT),
-            (&(Referrer::MOST as i32), Type::INT4),
+            (&(Referrer::MAX_PER_HOUR as i32), Type::INT4),
         ];
 
         let sql = "SELECT patterns.short_add1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13)";
@@ -358,15 +411,7 @@ impl ClickStore for PostgresStore {
         let values: [Value<'_>; 2] = [(&code.as_str(), Type::TEXT), (&i64::from(hour), Type::INT8)];
         let rows = self.query("clicks", sql, &values).await.map_err(Error::of_read)?;
 
-        let clicks = |row: &Row| {
-            Ok(Clicks {
-                hour: column::<i64>("clicks", row, 0)? as u32,
-                referrer: Referrer::from_stored(column("clicks", row, 1)?),
-                clicks: column::<i64>("clicks", row, 2)?.unsigned_abs(),
-            })
-        };
-
-        rows.iter().map(clicks).collect()
+        rows.iter().map(parse_clicks).collect()
     }
 
     async fn totals(&self) -> Result<ClickTotals> {
@@ -379,7 +424,7 @@ impl ClickStore for PostgresStore {
             return Ok(ClickTotals::default());
         };
 
-        let number = |place| column::<i64>("totals", row, place).map(i64::unsigned_abs);
+        let number = |index| column::<i64>("totals", row, index).map(i64::unsigned_abs);
         Ok(ClickTotals {
             offered: number(0)?,
             counted: number(1)?,

@@ -43,13 +43,13 @@ pub struct ClickWorker<S> {
 
 /// The consumer group of all workers.
 const GROUP: &str = "clicks";
-/// The most messages that wait in a worker. If it dies, the next worker receives them again.
-const WAITING: usize = 16;
-/// The most distinct clicks in a message, which keeps it below a megabyte.
-const MOST: usize = 5_000;
+/// The maximum number of messages that wait in a worker. If it dies, the next worker receives them again.
+const PREFETCH: usize = 16;
+/// The maximum number of distinct clicks in a message, which keeps it below a megabyte.
+const MAX_CLICKS_PER_MESSAGE: usize = 5_000;
 /// The bits of a message number that hold the part of its batch: enough for 300 million distinct clicks.
-const PART: u32 = 16;
-/// The pauses before the next attempt at a store that does not answer.
+const PART_BITS: u32 = 16;
+/// The pauses before the next attempt at a store that is not available.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
 
 impl<S, B: Bus> Relay<S, B> {
@@ -58,9 +58,9 @@ impl<S, B: Bus> Relay<S, B> {
     ///
     /// # Errors
     ///
-    /// `Unsupported` on a bus that does not keep messages until they are received.
+    /// [`Unsupported`](ErrorKind::Unsupported) on a bus that does not keep messages until they are received.
     pub fn new(store: S, bus: B, topic: Topic) -> Result<Self> {
-        check(&bus)?;
+        require_durable(&bus)?;
 
         Ok(Self {
             store,
@@ -71,7 +71,8 @@ impl<S, B: Bus> Relay<S, B> {
     }
 }
 
-fn check(bus: &impl Bus) -> Result<()> {
+/// Refuses a bus that could lose clicks.
+fn require_durable(bus: &impl Bus) -> Result<()> {
     let capability = bus.capability();
     if capability.groups && capability.acks && capability.replay {
         return Ok(());
@@ -93,15 +94,15 @@ impl<S: ClickStore> ClickWorker<S> {
     ///
     /// # Errors
     ///
-    /// `Unsupported` on a bus that does not keep messages until they are received; otherwise those of
+    /// [`Unsupported`](ErrorKind::Unsupported) on a bus that does not keep messages until they are received; otherwise those of
     /// [`Bus::subscribe`].
     pub async fn join(bus: &impl Bus, topic: &Topic, store: S) -> Result<Self> {
-        check(bus)?;
+        require_durable(bus)?;
         // Include the clicks from before the first worker joined.
         let options = Options::new()
             .group(GROUP)
             .start(Start::Beginning)
-            .capacity(WAITING);
+            .capacity(PREFETCH);
         let batches = bus.subscribe(&topic.clone().into(), options).await?;
 
         Ok(Self {
@@ -112,14 +113,14 @@ impl<S: ClickStore> ClickWorker<S> {
     }
 
     /// Runs until the bus is closed. Reports the errors that it recovers from to `on_error`: a store that
-    /// does not answer, which is reported once and retried until it does; a message that is not a batch of
+    /// is not available, which is reported once and retried until it is; a message that is not a batch of
     /// clicks, which is skipped; and a topic that may not be read yet.
     ///
     /// Cancel safe: the next worker receives an interrupted batch again, and it counts once.
     ///
     /// # Errors
     ///
-    /// Permanent errors of the store, and `Unsupported` for a batch of a newer release. The next worker
+    /// Permanent errors of the store, and [`Unsupported`](ErrorKind::Unsupported) for a batch of a newer release. The next worker
     /// receives that batch again.
     pub async fn run(mut self, mut on_error: impl FnMut(Error) + Send) -> Result<()> {
         // The request for the next event acknowledges the previous one.
@@ -155,7 +156,7 @@ impl<S: ClickStore> ClickWorker<S> {
         Ok(())
     }
 
-    /// Adds a batch, and retries while the store does not answer. Later batches must wait, since a store
+    /// Adds a batch, and retries while the store is not available. Later batches must wait, since a store
     /// receives the batches of a writer in order.
     async fn add(&self, batch: &Batch, on_error: &mut (impl FnMut(Error) + Send)) -> Result<()> {
         let mut backoff = BACKOFF;
@@ -194,8 +195,8 @@ impl<S: Store, B: Bus + 'static> Store for Relay<S, B> {
         self.store.remove(code, owner).await
     }
 
-    async fn list(&self, owner: &str, after: Option<&Code>, most: usize) -> Result<Vec<Arc<Link>>> {
-        self.store.list(owner, after, most).await
+    async fn list(&self, owner: &str, after: Option<&Code>, limit: usize) -> Result<Vec<Arc<Link>>> {
+        self.store.list(owner, after, limit).await
     }
 
     async fn find_detailed(&self, code: &Code) -> Result<Option<Arc<DetailedLink>>> {
@@ -215,9 +216,17 @@ impl<S: Store, B: Bus + 'static> Store for Relay<S, B> {
         owner: &str,
         text: &str,
         after: Option<&Code>,
-        most: usize,
+        limit: usize,
     ) -> Result<Vec<Arc<DetailedLink>>> {
-        self.store.search(owner, text, after, most).await
+        self.store.search(owner, text, after, limit).await
+    }
+
+    async fn owners(&self) -> Result<Vec<Box<str>>> {
+        self.store.owners().await
+    }
+
+    async fn reassign(&self, from: &str, to: &str) -> Result<u64> {
+        self.store.reassign(from, to).await
     }
 
     fn identity(&self) -> Option<u32> {
@@ -242,11 +251,11 @@ impl<S: ClickStore, B: Bus + 'static> ClickStore for Relay<S, B> {
     /// Returns once the bus has accepted the batch. A repetition after an error continues at the part that
     /// failed.
     async fn add(&self, batch: &Batch) -> Result<()> {
-        let has = |part: &Batch| {
+        let was_sent = |part: &Batch| {
             (*self.sent.lock()).is_some_and(|(writer, last)| writer == part.writer && last >= part.number)
         };
 
-        for part in parts(batch).skip_while(has) {
+        for part in parts(batch).skip_while(was_sent) {
             let message = Message::new(&self.topic, encode(&part))
                 .with_key(part.writer.to_string())
                 .with_id(format!("{}-{}", part.writer, part.number));
@@ -269,19 +278,19 @@ impl<S: ClickStore, B: Bus + 'static> ClickStore for Relay<S, B> {
 /// Splits a batch into parts that fit in a message. In each part, `offered = counted + dropped` holds, and
 /// its number is the same when it is sent again.
 fn parts(batch: &Batch) -> impl Iterator<Item = Batch> {
-    let count = batch.clicks.len().div_ceil(MOST).max(1);
+    let count = batch.clicks.len().div_ceil(MAX_CLICKS_PER_MESSAGE).max(1);
     (0..count).map(move |part| {
         let clicks: Vec<_> = batch
             .clicks
             .iter()
-            .skip(part * MOST)
-            .take(MOST)
+            .skip(part * MAX_CLICKS_PER_MESSAGE)
+            .take(MAX_CLICKS_PER_MESSAGE)
             .cloned()
             .collect();
 
         let is_last = part + 1 == count;
         let part = Batch {
-            number: (batch.number << PART) + part as u64,
+            number: (batch.number << PART_BITS) + part as u64,
             is_last: batch.is_last && is_last,
             dropped: if is_last { batch.dropped } else { 0 },
             clicks,
@@ -327,37 +336,19 @@ fn encode(batch: &Batch) -> String {
 
 /// Decodes a batch; `None` if the format is wrong or the totals do not match.
 fn decode(bytes: &[u8]) -> Option<Batch> {
-    // Every store can represent counts up to this limit.
-    let count = |text: &str| text.parse().ok().filter(|count| *count < 1_u64 << 53);
     let mut lines = str::from_utf8(bytes).ok()?.strip_prefix("clicks1 ")?.split('\n');
-    let mut head = lines.next()?.split(' ');
-    let writer = head.next()?.parse().ok()?;
+    let mut header = lines.next()?.split(' ');
+    let writer = header.next()?.parse().ok()?;
 
-    let numbers: Vec<u64> = head.map(count).collect::<Option<_>>()?;
+    let numbers: Vec<u64> = header.map(decode_count).collect::<Option<_>>()?;
     let &[number, is_last @ (0 | 1), offered, dropped] = &numbers[..] else {
         return None;
     };
 
-    let clicks = lines.map(|line| {
-        let mut parts = line.splitn(4, ' ');
-        let code = Code::new(parts.next()?)?;
-        let hour = parts.next()?.parse().ok()?;
-        let clicks = count(parts.next()?)?;
-
-        Some((
-            Click {
-                code,
-                hour,
-                referrer: Referrer::from_stored(parts.next()?.to_owned()),
-            },
-            clicks,
-        ))
-    });
-
-    let clicks = clicks.collect::<Option<Vec<_>>>()?;
+    let clicks: Vec<_> = lines.map(decode_click).collect::<Option<_>>()?;
     let sum = clicks
         .iter()
-        .try_fold(dropped, |sum, (_, clicks)| sum.checked_add(*clicks));
+        .try_fold(dropped, |sum, (_, count)| sum.checked_add(*count));
 
     (sum == Some(offered)).then_some(Batch {
         writer,
@@ -367,6 +358,22 @@ fn decode(bytes: &[u8]) -> Option<Batch> {
         dropped,
         clicks,
     })
+}
+
+/// Decodes a line `code hour clicks referrer`.
+fn decode_click(line: &str) -> Option<(Click, u64)> {
+    let mut fields = line.splitn(4, ' ');
+    let code = Code::new(fields.next()?)?;
+    let hour = fields.next()?.parse().ok()?;
+    let count = decode_count(fields.next()?)?;
+    let referrer = Referrer::from_stored(fields.next()?.to_owned());
+
+    Some((Click { code, hour, referrer }, count))
+}
+
+/// Decodes a count that every store can represent: numbers in Lua are exact up to 2^53.
+fn decode_count(text: &str) -> Option<u64> {
+    text.parse().ok().filter(|count| *count < 1 << 53)
 }
 
 /// Whether the message has a later version of the format.
@@ -382,7 +389,7 @@ mod tests {
         let click = |hour: u64| Click {
             code: Code::new("an-alias").unwrap(),
             hour: hour as u32,
-            referrer: Referrer::of("https://news.example/"),
+            referrer: Referrer::from_header("https://news.example/"),
         };
 
         let clicks = (0..kinds).map(|hour| (click(hour), hour + 1)).collect();
@@ -424,7 +431,7 @@ mod tests {
 
     #[test]
     fn a_large_batch_goes_in_parts_that_add_up() {
-        let large = batch(2 * MOST as u64 + 1);
+        let large = batch(2 * MAX_CLICKS_PER_MESSAGE as u64 + 1);
         let all: Vec<_> = parts(&large).collect();
         assert_eq!(all.iter().map(|part| part.offered).sum::<u64>(), large.offered);
         assert_eq!(

@@ -7,12 +7,12 @@ use clock::{Clock, Time, WallClock};
 use url::Host;
 
 #[cfg(feature = "http")]
-use super::{Batch, clicks::new_writer};
+use super::{Batch, clicks::new_writer_id};
 use super::{
-    Change, ClickTotals, Clicks, Code, Created, DetailedLink, Details, DynStore, Link, NewLink, Referrer,
-    Request, Target, Unfit,
+    Change, ClickTotals, Clicks, Code, Created, DetailedLink, Details, DynStore, IdempotencyKey, InvalidUrl,
+    Link, NewLink, Referrer, Target,
     clicks::{Click, ClickQueue},
-    details::title,
+    details::normalize_title,
     system::seconds,
     words::is_reserved,
 };
@@ -20,6 +20,21 @@ use super::{
 /// Creates short URLs, resolves them, and counts their clicks.
 ///
 /// Clones share their state.
+///
+/// ```
+/// use url_shortener::{CreateRequest, Key, Memory, Numbering, Shortener};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let shortener = Shortener::builder(Memory::new(Numbering::Scattered(Key::random()))).build();
+/// let request = CreateRequest { url: "example.com/sale", alias: Some("sale"), ..CreateRequest::default() };
+/// let code = shortener.create(request).await?.code().expect("the alias was free");
+///
+/// let link = shortener.find(&code).await?.expect("it was just created");
+/// assert_eq!(&*link.url, "https://example.com/sale");
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Shortener(Arc<Inner>);
 
@@ -27,7 +42,7 @@ pub struct Shortener(Arc<Inner>);
 struct Inner {
     store: Box<dyn DynStore>,
     clicks: ClickQueue,
-    refused: Box<[Box<str>]>,
+    refused_hosts: Box<[Box<str>]>,
     clock: Box<dyn Clock>,
 }
 
@@ -36,14 +51,14 @@ struct Inner {
 #[must_use]
 pub struct Builder {
     store: Box<dyn DynStore>,
-    room: usize,
-    refused: Vec<Box<str>>,
+    max_pending_clicks: usize,
+    refused_hosts: Vec<Box<str>>,
     clock: Box<dyn Clock>,
 }
 
 /// A request for a short URL.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Wish<'a> {
+pub struct CreateRequest<'a> {
     /// The owner of the link; empty if the service has no owners.
     pub owner: &'a str,
     /// The URL as the user wrote it.
@@ -54,8 +69,8 @@ pub struct Wish<'a> {
     pub lifetime: Option<Duration>,
     /// Creates a separate link, even if the owner already has one for this URL.
     pub unique: bool,
-    /// Identifies the request, so that a repetition gets the same answer.
-    pub request: Option<Request<'a>>,
+    /// Identifies the request, so that a repetition gets the same response.
+    pub request: Option<IdempotencyKey<'a>>,
 }
 
 /// Changes to a link that its owner requests. What is `None` stays as it is.
@@ -74,7 +89,8 @@ pub struct Edit<'a> {
 #[non_exhaustive]
 pub enum CreateError {
     /// The URL is not allowed as a target.
-    Unfit(Unfit),
+    #[doc(alias = "InvalidUrl")]
+    Unfit(InvalidUrl),
     /// The URL leads to another shortener or to this one. That would form a chain, which hides the target, or
     /// a loop.
     RefusedHost(String),
@@ -124,8 +140,8 @@ impl Shortener {
     pub fn builder(store: impl DynStore) -> Builder {
         Builder {
             store: Box::new(store),
-            room: 1 << 20,
-            refused: SHORTENERS.map(Into::into).into(),
+            max_pending_clicks: 1 << 20,
+            refused_hosts: SHORTENERS.map(Into::into).into(),
             clock: Box::new(WallClock),
         }
     }
@@ -139,28 +155,21 @@ impl Shortener {
     /// # Errors
     ///
     /// Returns the reason if no short URL was created.
-    pub async fn create(&self, wish: Wish<'_>) -> Result<Created, CreateError> {
-        let target = self.target(wish.url)?;
-        let alias = wish.alias.map(alias).transpose()?;
+    pub async fn create(&self, request: CreateRequest<'_>) -> Result<Created, CreateError> {
+        let target = self.target(request.url)?;
+        let alias = request.alias.map(parse_alias).transpose()?;
         let now = self.now();
-        let expires = wish
+        let expires = request
             .lifetime
             .map(|lifetime| now + lifetime.max(Duration::from_secs(1)));
 
-        let Wish {
-            owner,
-            unique,
-            request,
-            ..
-        } = wish;
-
         let new = NewLink {
-            owner,
+            owner: request.owner,
             target: &target,
             alias,
             expires,
-            unique,
-            request,
+            unique: request.unique,
+            request: request.request,
         };
 
         match self.0.store.create(&new, now).await.map_err(CreateError::Store)? {
@@ -179,35 +188,30 @@ impl Shortener {
     ///
     /// Returns the reason if no short URL was created. If only the details could not be stored, the link
     /// exists without them.
-    pub async fn create_detailed(&self, wish: Wish<'_>, details: &Details) -> Result<Created, CreateError> {
-        let created = self.create(wish).await?;
-        if *details == Details::default() {
+    pub async fn create_detailed(
+        &self,
+        request: CreateRequest<'_>,
+        details: &Details,
+    ) -> Result<Created, CreateError> {
+        let created = self.create(request).await?;
+        let Some(code) = created.code().filter(|_| *details != Details::default()) else {
             return Ok(created);
-        }
+        };
 
-        if let Some(code) = created.code() {
-            let edit = Edit {
-                title: Some(&details.title),
-                passes_query: Some(details.passes_query),
-                ..Edit::default()
-            };
-
-            // A repeated request must not undo later changes.
-            let is_unchanged = || async {
-                let found = self
-                    .0
-                    .store
-                    .find_detailed(&code)
-                    .await
-                    .map_err(CreateError::Store)?;
-                Ok(found.is_some_and(|found| found.details == Details::default()))
-            };
-
-            if wish.request.is_none() || is_unchanged().await? {
-                self.change(&code, wish.owner, edit).await?;
+        // A repeated request must not undo later changes.
+        if request.request.is_some() {
+            let stored = self.find_detailed(&code).await.map_err(CreateError::Store)?;
+            if stored.is_none_or(|stored| stored.details != Details::default()) {
+                return Ok(created);
             }
         }
 
+        let edit = Edit {
+            url: None,
+            title: Some(&details.title),
+            passes_query: Some(details.passes_query),
+        };
+        self.change(&code, request.owner, edit).await?;
         Ok(created)
     }
 
@@ -218,10 +222,10 @@ impl Shortener {
     ///
     /// # Errors
     ///
-    /// Returns the reason if the URL is not allowed as a target, and the errors of the store.
+    /// Returns the reason if the URL is not allowed as a target, or if the store fails.
     pub async fn change(&self, code: &Code, owner: &str, edit: Edit<'_>) -> Result<bool, CreateError> {
         let target = edit.url.map(|url| self.target(url)).transpose()?;
-        let title = edit.title.map(title);
+        let title = edit.title.map(normalize_title);
 
         let change = Change {
             target: target.as_ref(),
@@ -236,95 +240,44 @@ impl Shortener {
             .map_err(CreateError::Store)
     }
 
-    /// Creates a link that another service had, with the time at which it was created there, and the one at
-    /// which it ends.
+    /// Creates an imported link, with the time at which the other service created it. Its alias may be a
+    /// reserved word.
     #[cfg(feature = "http")]
-    pub(super) async fn restore(
-        &self,
-        owner: &str,
-        url: &str,
-        alias: Option<Code>,
-        (created, expires): (Option<Time>, Option<Time>),
-        details: &Details,
-    ) -> Result<Created, CreateError> {
-        let target = self.target(url)?;
-        let now = self.now();
-
-        let new = NewLink {
-            owner,
-            target: &target,
-            alias,
-            expires,
-            unique: false,
-            request: None,
-        };
-
-        let made = self
-            .0
+    pub(super) async fn create_at(&self, new: &NewLink<'_>, created: Option<Time>) -> Result<Created> {
+        self.0
             .store
-            .create(&new, created.unwrap_or(now).min(now))
+            .create(new, created.unwrap_or_else(|| self.now()))
             .await
-            .map_err(CreateError::Store)?;
-
-        let Some(code) = made.code() else {
-            return Err(CreateError::AliasTaken);
-        };
-
-        if *details != Details::default() {
-            let edit = Edit {
-                title: Some(&details.title),
-                passes_query: Some(details.passes_query),
-                url: None,
-            };
-            self.change(&code, owner, edit).await?;
-        }
-
-        Ok(made)
     }
 
-    /// Adds the clicks that another service has counted.
+    /// Stores imported numbers of clicks in the current hour, as one batch of a writer of its own.
     #[cfg(feature = "http")]
-    pub(super) async fn add_imported(&self, clicks: &[(Code, u64)]) -> Result<()> {
-        const MOST: usize = 1_000;
+    pub(super) async fn add_clicks(&self, counts: Vec<(Code, Referrer, u64)>) -> Result<()> {
+        if counts.is_empty() {
+            return Ok(());
+        }
 
         let hour = self.hour();
-        let writer = new_writer();
-        let count = clicks.len().div_ceil(MOST) as u64;
+        let offered = counts.iter().map(|(_, _, count)| count).sum();
+        let clicks = counts
+            .into_iter()
+            .map(|(code, referrer, count)| (Click { code, hour, referrer }, count));
 
-        for (number, clicks) in (0..).zip(clicks.chunks(MOST)) {
-            let click = |(code, clicks): &(Code, u64)| {
-                (
-                    Click {
-                        code: *code,
-                        hour,
-                        referrer: Referrer::imported(),
-                    },
-                    *clicks,
-                )
-            };
-
-            let clicks: Vec<_> = clicks.iter().map(click).collect();
-            let offered = clicks.iter().map(|(_, clicks)| clicks).sum();
-
-            let batch = Batch {
-                writer,
-                number,
-                is_last: number + 1 == count,
-                offered,
-                dropped: 0,
-                clicks,
-            };
-
-            self.0.store.add(&batch).await?;
-        }
-
-        Ok(())
+        let batch = Batch {
+            writer: new_writer_id(),
+            number: 0,
+            is_last: true,
+            offered,
+            dropped: 0,
+            clicks: clicks.collect(),
+        };
+        self.0.store.add(&batch).await
     }
 
-    /// Checks whether the owner of a link may choose this alias.
+    /// Whether the links are on a server, and not in memory or in a directory.
     #[cfg(feature = "http")]
-    pub(super) fn check_alias(&self, code: &Code) -> Result<(), CreateError> {
-        alias(code.as_str()).map(drop)
+    pub(super) fn is_on_server(&self) -> bool {
+        self.0.store.identity().is_some()
     }
 
     /// The URL as links store it, if they may lead there.
@@ -340,32 +293,32 @@ impl Shortener {
     ///
     /// # Errors
     ///
-    /// The errors of the store.
+    /// Fails if the store is not available, or was closed.
     pub async fn find_detailed(&self, code: &Code) -> Result<Option<Arc<DetailedLink>>> {
         self.0.store.find_detailed(code).await
     }
 
-    /// Lists up to `most` links of `owner` whose code, URL or title contains `text` ignoring case, the newest
+    /// Lists up to `limit` links of `owner` whose code, URL or title contains `text` ignoring case, the newest
     /// first. With `after`, the list continues behind that code. Cancel safe.
     ///
     /// # Errors
     ///
-    /// The errors of the store.
+    /// Fails if the store is not available, or was closed.
     pub async fn search(
         &self,
         owner: &str,
         text: &str,
         after: Option<&Code>,
-        most: usize,
+        limit: usize,
     ) -> Result<Vec<Arc<DetailedLink>>> {
-        self.0.store.search(owner, text, after, most).await
+        self.0.store.search(owner, text, after, limit).await
     }
 
     /// The link of a code, even if it has expired or was removed: see [`Link::is_live`]. Cancel safe.
     ///
     /// # Errors
     ///
-    /// The errors of the store.
+    /// Fails if the store is not available, or was closed.
     pub async fn find(&self, code: &Code) -> Result<Option<Arc<Link>>> {
         self.0.store.find(code).await
     }
@@ -373,7 +326,7 @@ impl Shortener {
     /// Counts a click on a link; `referrer` is the value of the header `Referer`. Never waits.
     pub fn clicked(&self, code: &Code, referrer: Option<&str>) {
         let hour = self.hour();
-        let referrer = referrer.map_or_else(Referrer::direct, Referrer::of);
+        let referrer = referrer.map_or_else(Referrer::direct, Referrer::from_header);
 
         self.0.clicks.offer(Click {
             code: *code,
@@ -399,7 +352,7 @@ impl Shortener {
     ///
     /// # Errors
     ///
-    /// The errors of the store.
+    /// Fails if the store is not available, or was closed.
     pub async fn free(&self, alias: &Code, owner: &str) -> Result<bool> {
         // Clicks that wait must not count for the next link.
         self.flush().await?;
@@ -413,19 +366,55 @@ impl Shortener {
     ///
     /// # Errors
     ///
-    /// The errors of the store.
+    /// Fails if the store is not available, or was closed.
     pub async fn remove(&self, code: &Code, owner: &str) -> Result<bool> {
         self.0.store.remove(code, owner).await
     }
 
-    /// Lists up to `most` links of `owner`, the newest first. With `after`, the list continues behind that
+    /// Lists up to `limit` links of `owner`, the newest first. With `after`, the list continues behind that
     /// code. Cancel safe.
     ///
     /// # Errors
     ///
-    /// The errors of the store.
-    pub async fn list(&self, owner: &str, after: Option<&Code>, most: usize) -> Result<Vec<Arc<Link>>> {
-        self.0.store.list(owner, after, most).await
+    /// Fails if the store is not available, or was closed.
+    pub async fn list(&self, owner: &str, after: Option<&Code>, limit: usize) -> Result<Vec<Arc<Link>>> {
+        self.0.store.list(owner, after, limit).await
+    }
+
+    /// The names of all owners that have links, sorted; the empty name stands for links without an owner. On
+    /// Redis and CQL, this scans the server. Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store is not available, or was closed.
+    pub async fn owners(&self) -> Result<Vec<Box<str>>> {
+        let mut candidates = self.0.store.owners().await?;
+        candidates.sort_unstable();
+        candidates.dedup();
+
+        let mut owners = Vec::new();
+        for owner in candidates {
+            if !self.list(&owner, None, 1).await?.is_empty() {
+                owners.push(owner);
+            }
+        }
+
+        Ok(owners)
+    }
+
+    /// Gives all links of `from` to `to`, and returns their number. They keep their codes, titles and clicks,
+    /// and are separate links from then on: a request for one of their URLs gets another code.
+    ///
+    /// Not cancel safe, but safe to repeat: the next call moves the remaining links.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store is not available, or was closed.
+    pub async fn reassign(&self, from: &str, to: &str) -> Result<u64> {
+        if from == to {
+            return Ok(0);
+        }
+        self.0.store.reassign(from, to).await
     }
 
     /// The clicks on a link in the last `hours` hours, including the current one. Clicks of the last second
@@ -433,7 +422,7 @@ impl Shortener {
     ///
     /// # Errors
     ///
-    /// The errors of the store.
+    /// Fails if the store is not available, or was closed.
     pub async fn clicks(&self, code: &Code, hours: u32) -> Result<Vec<Clicks>> {
         self.0
             .store
@@ -445,9 +434,9 @@ impl Shortener {
     ///
     /// # Errors
     ///
-    /// The errors of the store.
+    /// Fails if the store is not available, or was closed.
     pub async fn click_totals(&self) -> Result<ClickTotals> {
-        let _turn = self.0.clicks.turn.lock().await;
+        let _flushing = self.0.clicks.flush_lock.lock().await;
         let waiting = self.0.clicks.waiting();
         let stored = self.0.store.totals().await?;
 
@@ -466,24 +455,50 @@ impl Shortener {
     ///
     /// # Errors
     ///
-    /// The errors of the store; the clicks continue to wait.
+    /// Fails if the store is not available; the clicks continue to wait.
     pub async fn flush(&self) -> Result<()> {
         self.send(false).await
+    }
+
+    /// Calls [`flush`](Self::flush) at an interval, for ever; a service spawns this. Calls `on_error` once for
+    /// each outage of the store, during which the clicks wait.
+    ///
+    /// Cancel safe.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `interval` is zero.
+    pub async fn flush_every(&self, interval: Duration, mut on_error: impl FnMut(Error)) {
+        let mut ticks = tokio::time::interval(interval);
+        let mut is_failing = false;
+
+        loop {
+            ticks.tick().await;
+            match self.flush().await {
+                Ok(()) => is_failing = false,
+                Err(_) if is_failing => {}
+                Err(error) => {
+                    is_failing = true;
+                    on_error(error);
+                }
+            }
+        }
     }
 
     /// Moves the last clicks to the store, and closes it. Cancel safe.
     ///
     /// # Errors
     ///
-    /// The errors of the store.
+    /// Fails if the store is not available, or was closed.
     pub async fn close(&self) -> Result<()> {
         self.send(false).await?;
         self.send(true).await?;
         self.0.store.close().await
     }
 
+    /// Sends the waiting clicks to the store; `is_last` marks the last batch of this process.
     async fn send(&self, is_last: bool) -> Result<()> {
-        let _turn = self.0.clicks.turn.lock().await;
+        let _flushing = self.0.clicks.flush_lock.lock().await;
         let mut sending = self.0.clicks.take(is_last);
         while let Some(batch) = sending.first() {
             self.0.store.add(batch).await?;
@@ -493,7 +508,7 @@ impl Shortener {
         Ok(())
     }
 
-    /// Checks that the store answers. Cancel safe.
+    /// Checks that the store is available. Cancel safe.
     ///
     /// # Errors
     ///
@@ -513,9 +528,10 @@ impl Shortener {
         (seconds(self.now()) / 3_600) as u32
     }
 
+    /// Whether a host is a refused one, or a subdomain of it.
     fn refuses(&self, host: &str) -> bool {
         let host = host.strip_suffix('.').unwrap_or(host);
-        self.0.refused.iter().any(|refused| {
+        self.0.refused_hosts.iter().any(|refused| {
             let rest = host.strip_suffix(&**refused);
             rest.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
         })
@@ -528,14 +544,14 @@ impl Builder {
         let host = host.trim_end_matches('.');
         // In the form that targets have: lower case and ASCII.
         let host = Host::parse(host).map_or_else(|_| host.to_ascii_lowercase(), |host| host.to_string());
-        self.refused.push(host.into());
+        self.refused_hosts.push(host.into());
         self
     }
 
     /// Limits how many clicks may wait for the store. The queue has eight shards with an equal part of the
     /// limit; clicks that do not fit are dropped and counted.
-    pub const fn waiting_clicks(mut self, clicks: usize) -> Self {
-        self.room = clicks;
+    pub const fn max_pending_clicks(mut self, clicks: usize) -> Self {
+        self.max_pending_clicks = clicks;
         self
     }
 
@@ -550,21 +566,21 @@ impl Builder {
     pub fn build(self) -> Shortener {
         let Self {
             store,
-            room,
-            refused,
+            max_pending_clicks,
+            refused_hosts,
             clock,
         } = self;
 
         Shortener(Arc::new(Inner {
             store,
-            clicks: ClickQueue::new(room),
-            refused: refused.into(),
+            clicks: ClickQueue::new(max_pending_clicks),
+            refused_hosts: refused_hosts.into(),
             clock,
         }))
     }
 }
 
-fn alias(text: &str) -> Result<Code, CreateError> {
+fn parse_alias(text: &str) -> Result<Code, CreateError> {
     let alias = Code::new(text).ok_or(CreateError::BadAlias)?;
     if is_reserved(text) {
         Err(CreateError::ReservedAlias)
@@ -576,7 +592,7 @@ fn alias(text: &str) -> Result<Code, CreateError> {
 impl fmt::Display for CreateError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unfit(unfit) => unfit.fmt(f),
+            Self::Unfit(invalid) => invalid.fmt(f),
             Self::RefusedHost(host) => {
                 write!(
                     f,

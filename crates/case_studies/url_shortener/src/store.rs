@@ -1,4 +1,6 @@
-//! The storage contract for links and their clicks.
+//! The contract of a backend: [`Store`] for links, [`ClickStore`] for their clicks, and the types in their methods.
+//!
+//! The *code* of a link is the path of its short URL. It is generated from a number, or it is an *alias* that the owner chose. A link is *shared* if every request of its owner for the same URL gets it; all others are *separate*.
 
 use std::{fmt, pin::Pin, sync::Arc};
 
@@ -50,8 +52,8 @@ pub struct NewLink<'a> {
     pub expires: Option<Time>,
     /// Creates a separate link, even if the owner already has one for this URL.
     pub unique: bool,
-    /// Identifies the request, so that a repetition gets the same answer.
-    pub request: Option<Request<'a>>,
+    /// Identifies the request, so that a repetition gets the same response.
+    pub request: Option<IdempotencyKey<'a>>,
 }
 
 impl NewLink<'_> {
@@ -63,35 +65,39 @@ impl NewLink<'_> {
     }
 
     /// Whether `link`, which has the alias, is what this request asks for. An earlier attempt may have
-    /// created it without storing its answer. A link with an expiry therefore matches too, if it has the same
+    /// created it without storing its response. A link with an expiry therefore matches too, if it has the same
     /// lifetime.
     #[cfg(any(feature = "redis", feature = "scylla"))]
-    pub(super) fn is_made(&self, link: &Link, now: Time) -> bool {
-        let lasts = |from, to: Time| seconds(to).saturating_sub(seconds(from));
-        let lasts_as_long = match (link.expires, self.expires) {
+    pub(super) fn is_satisfied_by(&self, link: &Link, now: Time) -> bool {
+        let has_same_lifetime = match (link.expires, self.expires) {
             (None, None) => true,
-            (Some(end), Some(wanted)) => {
-                self.request.is_some() && lasts(link.created, end) == lasts(now, wanted)
+            (Some(stored), Some(requested)) => {
+                let stored_lifetime = seconds(stored).saturating_sub(seconds(link.created));
+                let requested_lifetime = seconds(requested).saturating_sub(seconds(now));
+                self.request.is_some() && stored_lifetime == requested_lifetime
             }
             _ => false,
         };
 
-        *link.owner == *self.owner && *link.url == *self.target.as_str() && link.is_live(now) && lasts_as_long
+        *link.owner == *self.owner
+            && *link.url == *self.target.as_str()
+            && link.is_live(now)
+            && has_same_lifetime
     }
 }
 
-/// Identifies a request when it is repeated within [`Request::KEPT`] seconds.
+/// Identifies a request when it is repeated within [`IdempotencyKey::RETENTION_SECS`] seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Request<'a> {
+pub struct IdempotencyKey<'a> {
     /// A key that the client chooses, unique among those of the owner.
     pub key: &'a str,
     /// A digest of all parameters. The same key with another digest gives [`Created::RequestDiffers`].
     pub digest: u64,
 }
 
-impl Request<'_> {
+impl IdempotencyKey<'_> {
     /// How long a request is remembered, in seconds: a day.
-    pub const KEPT: u64 = 86_400;
+    pub const RETENTION_SECS: u64 = 86_400;
 }
 
 /// The result of a request to create a link.
@@ -114,6 +120,16 @@ impl Created {
         match self {
             Self::New(code) | Self::Same(code) => Some(*code),
             Self::AliasTaken | Self::RequestDiffers => None,
+        }
+    }
+
+    /// The response to a request whose idempotency key was used before, for the link `code`.
+    #[cfg(any(feature = "disk", feature = "redis", feature = "scylla"))]
+    pub(super) const fn replayed(code: Code, has_same_digest: bool, was_new: bool) -> Self {
+        match (has_same_digest, was_new) {
+            (false, _) => Self::RequestDiffers,
+            (true, true) => Self::New(code),
+            (true, false) => Self::Same(code),
         }
     }
 }
@@ -146,14 +162,14 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// The errors of the backend; `Overloaded` if its space or its codes are used up.
+        /// Fails if the backend is not available, and with [`Overloaded`](ErrorKind::Overloaded) if its space or its codes are used up.
         fn create(&self, new: &NewLink<'_>, now: Time) -> impl Future<Output = Result<Created>> + Send;
 
         /// The link of a code, even if it has expired or was removed. Cancel safe.
         ///
         /// # Errors
         ///
-        /// The errors of the backend.
+        /// Fails if the backend is not available, or was closed.
         fn find(&self, code: &Code) -> impl Future<Output = Result<Option<Arc<Link>>>> + Send;
 
         /// Removes a link and its clicks; returns `false` if `owner` has no link with this code.
@@ -162,20 +178,20 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// The errors of the backend.
+        /// Fails if the backend is not available, or was closed.
         fn remove(&self, code: &Code, owner: &str) -> impl Future<Output = Result<bool>> + Send;
 
-        /// Lists up to `most` links of `owner`, the newest first, without removed ones. With `after`, the
+        /// Lists up to `limit` links of `owner`, the newest first, without removed ones. With `after`, the
         /// list continues behind that code. Cancel safe.
         ///
         /// # Errors
         ///
-        /// The errors of the backend.
+        /// Fails if the backend is not available, or was closed.
         fn list(
             &self,
             owner: &str,
             after: Option<&Code>,
-            most: usize,
+            limit: usize,
         ) -> impl Future<Output = Result<Vec<Arc<Link>>>> + Send;
 
         /// The link of a code with its details, even if it has expired or was removed. Cancel safe.
@@ -184,7 +200,7 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// The errors of the backend.
+        /// Fails if the backend is not available, or was closed.
         fn find_detailed(&self, code: &Code) -> impl Future<Output = Result<Option<Arc<DetailedLink>>>> + Send {
             async move { Ok(self.find(code).await?.map(|link| Arc::new(link.into()))) }
         }
@@ -196,7 +212,7 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// `Unsupported` by default; otherwise the errors of the backend.
+        /// [`Unsupported`](ErrorKind::Unsupported) by default; otherwise if the backend is not available.
         fn change(
             &self,
             code: &Code,
@@ -216,7 +232,7 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// `Unsupported` by default; otherwise the errors of the backend.
+        /// [`Unsupported`](ErrorKind::Unsupported) by default; otherwise if the backend is not available.
         fn free(&self, alias: &Code, owner: &str) -> impl Future<Output = Result<bool>> + Send {
             async move {
                 let _ = (alias, owner);
@@ -224,7 +240,7 @@ backends::contract! {
             }
         }
 
-        /// Lists up to `most` links of `owner` whose code, URL or title contains `text` ignoring case, the
+        /// Lists up to `limit` links of `owner` whose code, URL or title contains `text` ignoring case, the
         /// newest first, without removed ones. With `after`, the list continues behind that code. Cancel
         /// safe.
         ///
@@ -232,24 +248,57 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// The errors of the backend.
+        /// Fails if the backend is not available, or was closed.
         fn search(
             &self,
             owner: &str,
             text: &str,
             after: Option<&Code>,
-            most: usize,
+            limit: usize,
         ) -> impl Future<Output = Result<Vec<Arc<DetailedLink>>>> + Send {
             async move {
-                let (pattern, mut last, mut found) = (Pattern::new(text), after.copied(), Vec::new());
-                while found.len() < most {
+                let pattern = Pattern::new(text);
+                let mut last = after.copied();
+                let mut found = Vec::new();
+
+                while found.len() < limit {
                     let page = self.list(owner, last.as_ref(), 1_000).await?;
                     let Some(end) = page.last() else { break };
                     last = Some(end.code);
-                    let matching = page.into_iter().filter(|link| pattern.is_in(&link.url, "") || pattern.is_in_code(&link.code));
-                    found.extend(matching.take(most - found.len()).map(|link| Arc::new(link.into())));
+
+                    let matching = page
+                        .into_iter()
+                        .filter(|link| pattern.is_in(&link.url, "") || pattern.is_in_code(&link.code));
+                    found.extend(matching.take(limit - found.len()).map(|link| Arc::new(link.into())));
                 }
+
                 Ok(found)
+            }
+        }
+
+        /// The names of all owners that have links, in any order; it may include owners that have none left.
+        /// This may read all keys of the backend. Cancel safe.
+        ///
+        /// # Errors
+        ///
+        /// [`Unsupported`](ErrorKind::Unsupported) by default; otherwise if the backend is not available.
+        fn owners(&self) -> impl Future<Output = Result<Vec<Box<str>>>> + Send {
+            async move { Err(unsupported(self.capability(), "owners")) }
+        }
+
+        /// Gives all links of `from` that were not removed to `to`, which is another owner, and returns their
+        /// number. They keep their codes, details and clicks, and their order among themselves. They are
+        /// separate links from then on: a request for one of their URLs gets another code.
+        ///
+        /// Not cancel safe, but safe to repeat: the next call moves the remaining links.
+        ///
+        /// # Errors
+        ///
+        /// [`Unsupported`](ErrorKind::Unsupported) by default; otherwise if the backend is not available.
+        fn reassign(&self, from: &str, to: &str) -> impl Future<Output = Result<u64>> + Send {
+            async move {
+                let _ = (from, to);
+                Err(unsupported(self.capability(), "reassign"))
             }
         }
 
@@ -259,7 +308,7 @@ backends::contract! {
             None
         }
 
-        /// Checks that the backend answers. Cancel safe.
+        /// Checks that the backend is available. Cancel safe.
         ///
         /// # Errors
         ///
@@ -270,7 +319,7 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// The errors of the backend.
+        /// Fails if the backend is not available, or was closed.
         fn close(&self) -> impl Future<Output = Result<()>> + Send;
     }
 }
@@ -286,21 +335,21 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// The errors of the backend.
+        /// Fails if the backend is not available, or was closed.
         fn add(&self, batch: &Batch) -> impl Future<Output = Result<()>> + Send;
 
         /// The clicks on `code` from `hour` on, in hours since 1970. Cancel safe.
         ///
         /// # Errors
         ///
-        /// The errors of the backend.
+        /// Fails if the backend is not available, or was closed.
         fn clicks(&self, code: &Code, hour: u32) -> impl Future<Output = Result<Vec<Clicks>>> + Send;
 
         /// The totals of all clicks in the store. Cancel safe.
         ///
         /// # Errors
         ///
-        /// The errors of the backend.
+        /// Fails if the backend is not available, or was closed.
         fn totals(&self) -> impl Future<Output = Result<ClickTotals>> + Send;
     }
 }
@@ -335,7 +384,7 @@ fn unsupported(capability: Capability, op: &'static str) -> Error {
     )
 }
 
-/// The error for a store without room for another link.
+/// The error for a store that has no code left for another link.
 #[cold]
 pub(super) fn full(backend: &'static str) -> Error {
     Error::new(ErrorKind::Overloaded, backend, "create", "all codes are in use")

@@ -1,4 +1,4 @@
-//! Stored times and random keys.
+//! Random keys, and times in the forms that links store and show: whole seconds since 1970, and text in UTC.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 
@@ -10,12 +10,9 @@ impl Key {
     /// Creates a random key from the seeds that the system provides for hash tables.
     #[must_use]
     pub fn random() -> Self {
-        let word = || RandomState::new().build_hasher().finish().to_le_bytes();
-        let one = word();
-        let two = word();
-        Self::from_bytes(std::array::from_fn(|place| {
-            if place < 8 { one[place] } else { two[place - 8] }
-        }))
+        let low = RandomState::new().build_hasher().finish();
+        let high = RandomState::new().build_hasher().finish();
+        Self::from_bytes(((u128::from(high) << 64) | u128::from(low)).to_le_bytes())
     }
 }
 
@@ -28,33 +25,18 @@ pub(super) const fn from_seconds(seconds: u64) -> Time {
     Time::from_nanos(seconds.saturating_mul(1_000_000_000))
 }
 
-/// Formats a time as `2026-12-21T13:30:00Z`. The date is computed by the algorithm `civil_from_days` of H.
-/// Hinnant.
+/// Formats seconds since 1970 as `2026-12-21T13:30:00Z`.
 #[cfg(feature = "http")]
 pub(super) fn utc(seconds: u64) -> String {
-    let days = seconds / 86_400;
-    let rest = seconds % 86_400;
-    let shifted = days + 719_468;
-    let era = shifted / 146_097;
-    let day_of_era = shifted % 146_097;
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted_month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted_month + 2) / 5 + 1;
+    // A `Time` ends in the year 2554, long before the last timestamp.
+    let timestamp = jiff::Timestamp::from_second(seconds.cast_signed());
+    timestamp.unwrap_or_default().to_string()
+}
 
-    let month = if shifted_month < 10 {
-        shifted_month + 3
-    } else {
-        shifted_month - 9
-    };
-
-    let year = era * 400 + year_of_era + u64::from(month <= 2);
-    format!(
-        "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}Z",
-        rest / 3_600,
-        rest / 60 % 60,
-        rest % 60
-    )
+/// Formats seconds since 1970 as `2026-12-21 13:30`, for people.
+#[cfg(feature = "http")]
+pub(super) fn utc_minute(seconds: u64) -> String {
+    utc(seconds)[.."YYYY-MM-DD hh:mm".len()].replace('T', " ")
 }
 
 #[cfg(all(test, feature = "http"))]

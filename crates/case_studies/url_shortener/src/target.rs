@@ -15,7 +15,7 @@ pub struct Target<'a>(Cow<'a, str>);
 /// Why a URL is not allowed as a target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Unfit {
+pub enum InvalidUrl {
     /// Not a URL, or a URL without a host; contains the reason of the parser.
     Malformed(String),
     /// A scheme other than `http` and `https`, such as `javascript:`, `data:` or `file:`.
@@ -23,13 +23,13 @@ pub enum Unfit {
     /// A user name or password before the host, which makes `https://bank.example@evil.example` look like a
     /// bank.
     Credentials,
-    /// Longer than [`Target::LONGEST`] bytes.
+    /// Longer than [`Target::MAX_LEN`] bytes.
     TooLong,
 }
 
 impl<'a> Target<'a> {
     /// The maximum length in bytes, both as written and in the normalized form.
-    pub const LONGEST: usize = 8_192;
+    pub const MAX_LEN: usize = 8_192;
 
     /// Parses a URL like the address bar of a browser: `example.com/page` becomes `https://example.com/page`.
     /// A URL that is already normalized is not copied.
@@ -37,27 +37,27 @@ impl<'a> Target<'a> {
     /// # Errors
     ///
     /// Returns the reason if the URL is not allowed.
-    pub fn new(text: &'a str) -> Result<Self, Unfit> {
-        if text.len() > Self::LONGEST {
-            return Err(Unfit::TooLong);
+    pub fn new(text: &'a str) -> Result<Self, InvalidUrl> {
+        if text.len() > Self::MAX_LEN {
+            return Err(InvalidUrl::TooLong);
         }
 
-        if is_final(text.as_bytes()) {
+        if is_normalized(text.as_bytes()) {
             return Ok(Self(Cow::Borrowed(text)));
         }
 
-        let url = parse(text).map_err(|error| Unfit::Malformed(error.to_string()))?;
+        let url = parse(text).map_err(|error| InvalidUrl::Malformed(error.to_string()))?;
         if !matches!(url.scheme(), "http" | "https") {
-            return Err(Unfit::Scheme(url.scheme().to_owned()));
+            return Err(InvalidUrl::Scheme(url.scheme().to_owned()));
         }
 
         if !url.username().is_empty() || url.password().is_some() {
-            return Err(Unfit::Credentials);
+            return Err(InvalidUrl::Credentials);
         }
 
         let text = String::from(url);
-        if text.len() > Self::LONGEST {
-            Err(Unfit::TooLong)
+        if text.len() > Self::MAX_LEN {
+            Err(InvalidUrl::TooLong)
         } else {
             Ok(Self(Cow::Owned(text)))
         }
@@ -121,23 +121,25 @@ pub(super) fn host(url: &str) -> &str {
     }
 }
 
-/// The characters that need no encoding in a host, and after it.
-const HOST: u8 = 1;
-const REST: u8 = 2;
-const PLAIN: [u8; 256] = {
+/// A flag: the character needs no encoding in a host.
+const IN_HOST: u8 = 1;
+/// A flag: the character needs no encoding in a path or a query.
+const AFTER_HOST: u8 = 2;
+/// The flags of each byte.
+const ALLOWED: [u8; 256] = {
     let mut table = [0; 256];
     let mut byte = 0;
     while byte < 128 {
         let c = byte as u8;
         if c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-' {
-            table[byte] = HOST | REST;
+            table[byte] = IN_HOST | AFTER_HOST;
         } else if c.is_ascii_uppercase()
             || matches!(
                 c,
                 b'_' | b'~' | b'=' | b'&' | b'+' | b',' | b';' | b':' | b'@' | b'!'
             )
         {
-            table[byte] = REST;
+            table[byte] = AFTER_HOST;
         }
 
         byte += 1;
@@ -148,7 +150,7 @@ const PLAIN: [u8; 256] = {
 
 /// Whether the parser would return the URL unchanged. This is true for most URLs, and takes a tenth of the
 /// time. In doubt, it returns `false`, and the parser decides.
-fn is_final(text: &[u8]) -> bool {
+fn is_normalized(text: &[u8]) -> bool {
     let Some(rest) = text
         .strip_prefix(b"https://")
         .or_else(|| text.strip_prefix(b"http://"))
@@ -156,34 +158,41 @@ fn is_final(text: &[u8]) -> bool {
         return false;
     };
 
-    // Accept labels of plain letters. The last one must begin with a letter, so the host is not an IP
-    // address.
-    let mut label = 0;
-    let mut at = 0;
-    loop {
-        match rest.get(at) {
-            Some(b'/') if at > label && rest[label].is_ascii_lowercase() && rest[at - 1] != b'-' => break,
-            Some(b'.') if at > label && rest[at - 1] != b'-' => label = at + 1,
-            Some(&byte) if PLAIN[usize::from(byte)] & HOST != 0 => {
-                // Punycode has its own rules.
-                if byte == b'-' && (at == label || rest[at - 1] == b'-') {
-                    return false;
-                }
+    plain_host_len(rest).is_some_and(|len| is_plain_path(&rest[len + 1..]))
+}
+
+/// The length of the host at the beginning of `text`, if a slash follows it and it needs no normalization: its
+/// labels have only lower-case letters, digits and inner dashes.
+#[inline]
+fn plain_host_len(text: &[u8]) -> Option<usize> {
+    const MAX_HOST_LEN: usize = 253;
+
+    let mut label_start = 0;
+    for (index, &byte) in text.iter().enumerate() {
+        let is_label_complete = index > label_start && text[index - 1] != b'-';
+        match byte {
+            // The last label must begin with a letter, so that the host is not an IP address.
+            b'/' if is_label_complete && text[label_start].is_ascii_lowercase() => {
+                return (index <= MAX_HOST_LEN).then_some(index);
             }
-            _ => return false,
+            b'.' if is_label_complete => label_start = index + 1,
+            // Two dashes may be Punycode, which has its own rules.
+            b'-' if !is_label_complete => return None,
+            _ if ALLOWED[usize::from(byte)] & IN_HOST != 0 => {}
+            _ => return None,
         }
-
-        at += 1;
     }
 
-    if at > 253 {
-        return false;
-    }
+    None
+}
 
+/// Whether a path and query, without their first slash, need no normalization.
+#[inline]
+fn is_plain_path(path: &[u8]) -> bool {
     // A dot after a slash may be a dot segment.
     let mut before = b'/';
     let mut is_query = false;
-    for &byte in &rest[at + 1..] {
+    for &byte in path {
         let is_plain = match byte {
             b'.' => before != b'/',
             b'/' => true,
@@ -191,7 +200,7 @@ fn is_final(text: &[u8]) -> bool {
                 is_query = true;
                 true
             }
-            _ => PLAIN[usize::from(byte)] & REST != 0,
+            _ => ALLOWED[usize::from(byte)] & AFTER_HOST != 0,
         };
 
         if !is_plain {
@@ -203,18 +212,18 @@ fn is_final(text: &[u8]) -> bool {
     true
 }
 
-impl fmt::Display for Unfit {
+impl fmt::Display for InvalidUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Malformed(why) => write!(f, "this is not a URL that a browser can open: {why}"),
             Self::Scheme(scheme) => write!(f, "a link leads to http or https, not to {scheme}"),
             Self::Credentials => f.write_str("a URL with a name or password before its host is refused"),
-            Self::TooLong => write!(f, "a URL has at most {} bytes", Target::LONGEST),
+            Self::TooLong => write!(f, "a URL has at most {} bytes", Target::MAX_LEN),
         }
     }
 }
 
-impl error::Error for Unfit {}
+impl error::Error for InvalidUrl {}
 
 #[cfg(test)]
 mod tests {
@@ -225,7 +234,7 @@ mod tests {
     fn check(text: &str) -> String {
         match Target::new(text) {
             Ok(target) => target.as_str().to_owned(),
-            Err(unfit) => format!("{unfit:?}"),
+            Err(invalid) => format!("{invalid:?}"),
         }
     }
 
@@ -355,7 +364,7 @@ mod tests {
             rest in "[a-cA-C0-2._~=&+,;:@!?#%/ '\"\\\\-]{0,12}",
         ) {
             let text = format!("https://{host}/{rest}");
-            if is_final(text.as_bytes()) {
+            if is_normalized(text.as_bytes()) {
                 let parsed = Url::parse(&text).unwrap();
                 prop_assert_eq!(parsed.as_str(), text);
             }
@@ -369,7 +378,7 @@ mod tests {
             "http://a.example.co/path/x.html?a=1&b=2",
             "https://x-y.example/A_b~c",
         ] {
-            assert!(is_final(text.as_bytes()), "{text}");
+            assert!(is_normalized(text.as_bytes()), "{text}");
         }
     }
 }

@@ -8,10 +8,11 @@ const RESERVED: [&str; 21] = [
     "links", "login", "logout", "metrics", "readyz", "remove", "robots", "static", "stats", "status",
 ];
 
-/// Paths of the service that could be a code.
-const PATHS: [&[u8]; 2] = [b"healthz", b"metrics"];
+/// The paths of the service that have seven letters, as a generated code does.
+const ROUTES_LIKE_CODES: [&[u8]; 2] = [b"healthz", b"metrics"];
 
-/// Offensive words of four letters, which random codes contain now and then.
+/// Offensive words of four letters, which random codes contain now and then. Each is packed into a number, so
+/// that one comparison checks a position of a code.
 const OFFENSIVE: [u32; 14] = [
     word(*b"anal"),
     word(*b"anus"),
@@ -33,9 +34,19 @@ const fn word(letters: [u8; 4]) -> u32 {
     u32::from_le_bytes(letters)
 }
 
-/// Whether an alias could be mistaken for a page of the service.
+/// Whether a new alias could be mistaken for a page of the service.
 pub(super) fn is_reserved(alias: &str) -> bool {
     RESERVED.iter().any(|word| word.eq_ignore_ascii_case(alias))
+}
+
+/// Whether the service handles this path itself, so that no link with this name could be followed. Imports
+/// keep all other names, because their short URLs are in use already.
+#[cfg(feature = "http")]
+pub(super) fn is_route(name: &str) -> bool {
+    matches!(
+        name,
+        "api" | "health" | "healthz" | "login" | "logout" | "metrics" | "readyz" | "remove"
+    )
 }
 
 /// Whether a code is never given out: it contains an offensive word, or is a path of the service.
@@ -43,7 +54,7 @@ pub(super) fn is_reserved(alias: &str) -> bool {
 pub(super) fn is_barred(code: &Code) -> bool {
     let letter = |byte: &u8| u32::from(LETTERS[usize::from(*byte)]);
     let mut last = 0;
-    PATHS.contains(&code.as_bytes())
+    ROUTES_LIKE_CODES.contains(&code.as_bytes())
         || code.as_bytes().iter().any(|byte| {
             // The last four letters, the first of them in the lowest byte.
             last = (last >> 8) | (letter(byte) << 24);

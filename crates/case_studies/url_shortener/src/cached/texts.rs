@@ -16,8 +16,8 @@ pub(super) struct Texts(Mutex<HashMap<Box<str>, OwnerTexts>>);
 struct OwnerTexts {
     /// The oldest link first; `None` until all were read.
     links: Option<Vec<LinkText>>,
-    read_at: Time,
-    is_reading: bool,
+    loaded_at: Time,
+    is_loading: bool,
     /// What has changed while the links are read.
     changed: Vec<LinkText>,
 }
@@ -30,11 +30,11 @@ pub(super) struct LinkText {
 }
 
 /// How long the texts are used. Other processes may have changed links meanwhile.
-const KEPT: Duration = Duration::from_secs(600);
+const MAX_AGE: Duration = Duration::from_secs(600);
 /// After this time, they are read again while they are used.
-const FRESH: Duration = Duration::from_secs(60);
-/// The most links of an owner; with 100 bytes each, they take 150 MB.
-pub(super) const MOST: usize = 1 << 20;
+const REFRESH_AFTER: Duration = Duration::from_secs(60);
+/// The maximum number of links of an owner; with 100 bytes each, they take 150 MB.
+pub(super) const MAX_LINKS: usize = 1 << 20;
 
 impl LinkText {
     pub(super) fn new(DetailedLink { link, details }: &DetailedLink) -> Self {
@@ -48,29 +48,33 @@ impl LinkText {
 
 impl Texts {
     /// Whether the links of an owner have to be read now. The caller then reads them, and calls
-    /// [`put`](Self::put).
-    pub(super) fn begin(&self, owner: &str) -> bool {
+    /// [`finish_loading`](Self::finish_loading).
+    pub(super) fn start_loading(&self, owner: &str) -> bool {
         let now = WallClock.now();
         let mut owners = self.0.lock();
-        owners.retain(|_, texts| texts.is_reading || now.since(texts.read_at) < KEPT);
+        owners.retain(|_, texts| texts.is_loading || now.since(texts.loaded_at) < MAX_AGE);
 
         let texts = owners.entry(owner.into()).or_default();
         // What could not be read, or was too much, is not tried again soon.
-        let pause = if texts.links.is_some() { FRESH } else { KEPT };
-        let is_due = !texts.is_reading && now.since(texts.read_at) >= pause;
-        texts.is_reading |= is_due;
+        let pause = if texts.links.is_some() {
+            REFRESH_AFTER
+        } else {
+            MAX_AGE
+        };
+        let is_due = !texts.is_loading && now.since(texts.loaded_at) >= pause;
+        texts.is_loading |= is_due;
         is_due
     }
 
     /// Stores the links that were read, the newest first; `None` if they could not be read, or are too many.
-    pub(super) fn put(&self, owner: &str, links: Option<Vec<LinkText>>) {
+    pub(super) fn finish_loading(&self, owner: &str, links: Option<Vec<LinkText>>) {
         let mut owners = self.0.lock();
         let Some(texts) = owners.get_mut(owner) else {
             return;
         };
 
-        texts.is_reading = false;
-        texts.read_at = WallClock.now();
+        texts.is_loading = false;
+        texts.loaded_at = WallClock.now();
         texts.links = links.map(|mut links| {
             links.reverse();
             links
@@ -81,6 +85,11 @@ impl Texts {
         }
     }
 
+    /// Drops the texts of an owner whose links were reassigned; the next search loads them again.
+    pub(super) fn forget(&self, owner: &str) {
+        self.0.lock().remove(owner);
+    }
+
     /// Replaces the text of a link that this process has changed.
     pub(super) fn change(&self, link: &DetailedLink) {
         if let Some(texts) = self.0.lock().get_mut(&*link.link.owner) {
@@ -88,21 +97,27 @@ impl Texts {
         }
     }
 
-    /// Adds the newest links of an owner, the newest first. `most` is how many of them were read. Returns
+    /// Adds the newest links of an owner, the newest first. `limit` is how many were requested, so a full list may be followed by more. Returns
     /// `false` if the texts cannot be used.
-    pub(super) fn add(&self, owner: &str, newest: &[std::sync::Arc<DetailedLink>], most: usize) -> bool {
+    pub(super) fn add_newest(
+        &self,
+        owner: &str,
+        newest: &[std::sync::Arc<DetailedLink>],
+        limit: usize,
+    ) -> bool {
         let mut owners = self.0.lock();
         let Some(links) = owners.get_mut(owner).and_then(|texts| texts.links.as_mut()) else {
             return false;
         };
 
         // Other processes may have removed the last ones.
-        let tail = &links[links.len().saturating_sub(2 * most)..];
+        let tail = &links[links.len().saturating_sub(2 * limit)..];
         let known = newest
             .iter()
             .position(|found| tail.iter().any(|link| link.code == found.link.code));
 
-        if known.is_none() && newest.len() == most {
+        // More links are new than were read, so the texts would have a gap.
+        if known.is_none() && newest.len() == limit {
             return false;
         }
 
@@ -111,14 +126,14 @@ impl Texts {
         true
     }
 
-    /// Up to `most` links of an owner whose text may match, the newest first, behind `after`; `None` if the
+    /// Up to `limit` links of an owner whose text may match, the newest first, behind `after`; `None` if the
     /// texts cannot be used.
     pub(super) fn find(
         &self,
         owner: &str,
         pattern: &Pattern,
         after: Option<&Code>,
-        most: usize,
+        limit: usize,
     ) -> Option<Vec<Code>> {
         let owners = self.0.lock();
         let links = owners.get(owner)?.links.as_ref()?;
@@ -140,7 +155,7 @@ impl Texts {
                 .iter()
                 .rev()
                 .filter(is_found)
-                .take(most)
+                .take(limit)
                 .map(|link| link.code)
                 .collect(),
         )
@@ -148,6 +163,7 @@ impl Texts {
 }
 
 impl OwnerTexts {
+    /// Replaces the text of a link. A load in progress may have read the old text, so it is replaced again then.
     fn change(&mut self, changed: LinkText) {
         if let Some(link) = self
             .links
@@ -159,7 +175,7 @@ impl OwnerTexts {
             link.text.clone_from(&changed.text);
         }
 
-        if self.is_reading {
+        if self.is_loading {
             self.changed.push(changed);
         }
     }

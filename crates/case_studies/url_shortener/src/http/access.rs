@@ -1,90 +1,80 @@
-//! Who may create links, and how many.
+//! Who may see and change which links, for both the API and the pages.
+//!
+//! A request concerns the links of the owner of its token. With the role `operate`, the query may choose
+//! others: `owner=NAME` those of another owner, `owner=` those without one, and `all=true` all links.
 
 use std::sync::Arc;
 
-use axum::{extract::Request, http::StatusCode};
+use axum::{
+    extract::Request,
+    http::{StatusCode, Uri},
+};
 use rate_limiter::Decision;
-use service::{Permit, Role, request::is_reading};
+use service::{
+    Permit, Problem, Role,
+    request::{is_reading, parameter},
+};
 
-use super::{Problem, Service};
-use crate::{Code, CreateError, Created, DetailedLink, Details, Edit, Target, Wish};
+use super::Service;
+use crate::{Code, CreateError, CreateRequest, Created, DetailedLink, Details, Edit, Target};
+
+/// The links that a permitted request concerns.
+#[derive(Clone, Debug)]
+pub(super) struct Scope {
+    /// The sender of the request.
+    pub(super) permit: Permit,
+    /// The owner of the links: the sender, unless the query names another.
+    pub(super) owner: Arc<str>,
+    /// Whether a list or a file has the links of all owners.
+    pub(super) is_all: bool,
+}
+
+impl Scope {
+    /// The query parameter that chooses these links; `None` for those of the sender.
+    pub(super) fn parameter(&self) -> Option<(&'static str, &str)> {
+        if self.is_all {
+            Some(("all", "true"))
+        } else {
+            (self.owner != self.permit.owner).then_some(("owner", &self.owner))
+        }
+    }
+}
 
 impl Service {
-    /// Creates a link, unless it would lead back to this service.
-    pub(super) async fn create(&self, wish: Wish<'_>, details: &Details) -> Result<Created, CreateError> {
-        self.check_target(wish.url)?;
-        self.shortener.create_detailed(wish, details).await
-    }
+    /// Checks the token of a request: reading needs the role `read`, anything else `write`. The links of
+    /// others need `operate`, which is enough to read them.
+    pub(super) fn authorize(&self, request: &Request) -> Result<Scope, Problem> {
+        let chosen_owner = parameter(request.uri(), "owner");
+        let is_all = flag(request.uri(), "all")?;
+        let needs_operator = is_all || chosen_owner.is_some();
 
-    /// Changes a link of this owner, unless it would lead back to this service.
-    pub(super) async fn change(
-        &self,
-        code: &str,
-        owner: &str,
-        edit: Edit<'_>,
-    ) -> Result<Arc<DetailedLink>, Problem> {
-        edit.url.map_or(Ok(()), |url| self.check_target(url))?;
-
-        match Code::new(code) {
-            Some(code) if self.shortener.change(&code, owner, edit).await? => {
-                self.own(code.as_str(), owner).await
-            }
-            _ => Err(no_such()),
+        if is_all && chosen_owner.is_some() {
+            return Err(Problem::bad_request("give either owner or all"));
         }
-    }
 
-    fn check_target(&self, url: &str) -> Result<(), CreateError> {
-        match Target::new(url) {
-            Ok(target) if self.is_own(&target) => Err(CreateError::RefusedHost(target.host().to_owned())),
-            _ => Ok(()),
+        if needs_operator && !is_reading(request.method()) {
+            self.access.permit(request, Role::Write)?;
         }
-    }
 
-    /// The link, if it belongs to this owner. Links of others are reported as missing.
-    pub(super) async fn own(&self, code: &str, owner: &str) -> Result<Arc<DetailedLink>, Problem> {
-        let found = match Code::new(code) {
-            Some(code) => self.shortener.find_detailed(&code).await?,
-            None => None,
+        let role = match (needs_operator, is_reading(request.method())) {
+            (true, _) => Role::Operate,
+            (false, true) => Role::Read,
+            (false, false) => Role::Write,
         };
+        let permit = self.access.permit(request, role)?;
 
-        found
-            .filter(|found| !found.link.is_removed && *found.link.owner == *owner)
-            .ok_or_else(no_such)
+        Ok(Scope {
+            owner: chosen_owner.map_or_else(|| Arc::clone(&permit.owner), Arc::from),
+            permit,
+            is_all,
+        })
     }
 
-    /// Removes a link of this owner. With `is_freed`, its name is available again; the link may have been
-    /// removed before.
-    pub(super) async fn remove(&self, code: &str, owner: &str, is_freed: bool) -> Result<(), Problem> {
-        let Some(code) = Code::new(code) else {
-            return Err(no_such());
-        };
-
-        let is_removed = self.shortener.remove(&code, owner).await?;
-        let is_freed = is_freed && self.shortener.free(&code, owner).await?;
-        if is_removed || is_freed {
-            Ok(())
-        } else {
-            Err(no_such())
-        }
-    }
-
-    /// Returns the owner and the address of a request, if it is permitted.
-    pub(super) fn permit(&self, request: &Request) -> Result<Permit, Problem> {
-        self.access.permit(
-            request,
-            if is_reading(request.method()) {
-                Role::Read
-            } else {
-                Role::Write
-            },
-        )
-    }
-
-    /// Charges new links to the quota of the owner or, without owners, of the address.
-    pub(super) fn may_create(&self, permit: &Permit, links: u32) -> Result<(), Problem> {
-        let client = permit.client.map(|client| client.to_string()).unwrap_or_default();
+    /// Charges new links to the quota of the sender or, without tokens, of the address.
+    pub(super) fn charge_quota(&self, permit: &Permit, links: u32) -> Result<(), Problem> {
+        let address = permit.client.map(|client| client.to_string()).unwrap_or_default();
         let key = if self.access.is_open() {
-            &*client
+            &*address
         } else {
             &*permit.owner
         };
@@ -98,8 +88,142 @@ impl Service {
             Decision::Allowed { .. } => Ok(()),
         }
     }
+
+    /// Creates a link, unless it would lead back to this service.
+    pub(super) async fn create(
+        &self,
+        request: CreateRequest<'_>,
+        details: &Details,
+    ) -> Result<Created, CreateError> {
+        self.refuse_own_url(request.url)?;
+        self.shortener.create_detailed(request, details).await
+    }
+
+    /// Changes a link of this owner, unless it would lead back to this service.
+    pub(super) async fn change(
+        &self,
+        code: &str,
+        owner: &str,
+        edit: Edit<'_>,
+    ) -> Result<Arc<DetailedLink>, Problem> {
+        if let Some(url) = edit.url {
+            self.refuse_own_url(url)?;
+        }
+
+        match Code::new(code) {
+            Some(code) if self.shortener.change(&code, owner, edit).await? => {
+                self.find_owned(code.as_str(), owner).await
+            }
+            _ => Err(no_such_link()),
+        }
+    }
+
+    /// Refuses a URL of this service, which could form a loop. The shortener checks everything else.
+    pub(super) fn refuse_own_url(&self, url: &str) -> Result<(), CreateError> {
+        match Target::new(url) {
+            Ok(target) if self.is_own(&target) => Err(CreateError::RefusedHost(target.host().to_owned())),
+            _ => Ok(()),
+        }
+    }
+
+    /// The link, if it belongs to this owner. Links of others are reported as missing.
+    pub(super) async fn find_owned(&self, code: &str, owner: &str) -> Result<Arc<DetailedLink>, Problem> {
+        let code = Code::new(code).ok_or_else(no_such_link)?;
+        let found = self.shortener.find_detailed(&code).await?;
+
+        found
+            .filter(|found| !found.link.is_removed && *found.link.owner == *owner)
+            .ok_or_else(no_such_link)
+    }
+
+    /// Removes a link of this owner. With `frees_name`, its name is available again; the link may have been
+    /// removed before.
+    pub(super) async fn remove(&self, code: &str, owner: &str, frees_name: bool) -> Result<(), Problem> {
+        let code = Code::new(code).ok_or_else(no_such_link)?;
+        let is_removed = self.shortener.remove(&code, owner).await?;
+        let is_freed = frees_name && self.shortener.free(&code, owner).await?;
+
+        if is_removed || is_freed {
+            Ok(())
+        } else {
+            Err(no_such_link())
+        }
+    }
+
+    /// Up to `limit` links of a scope that contain `text`, behind the link `after`: owner by owner, and the
+    /// newest first.
+    pub(super) async fn search(
+        &self,
+        scope: &Scope,
+        text: &str,
+        mut after: Option<&Code>,
+        limit: usize,
+    ) -> Result<Vec<Arc<DetailedLink>>, Problem> {
+        if !scope.is_all {
+            return Ok(self.shortener.search(&scope.owner, text, after, limit).await?);
+        }
+
+        let mut owners = self.shortener.owners().await?;
+        if let Some(code) = after {
+            let Some(last) = self.shortener.find(code).await? else {
+                return Ok(Vec::new());
+            };
+
+            // Continue with the owner of that link. If that owner has no links left, the next one starts anew.
+            owners.retain(|owner| *owner >= last.owner);
+            after = after.filter(|_| owners.first() == Some(&last.owner));
+        }
+
+        let mut links = Vec::new();
+        for owner in owners {
+            if links.len() >= limit {
+                break;
+            }
+            links.extend(
+                self.shortener
+                    .search(&owner, text, after.take(), limit - links.len())
+                    .await?,
+            );
+        }
+
+        Ok(links)
+    }
+
+    /// Gives all links of `from` to `to`, as [`Shortener::reassign`](crate::Shortener::reassign) does, and
+    /// returns their number.
+    ///
+    /// Not cancel safe, but safe to repeat.
+    ///
+    /// # Errors
+    ///
+    /// 422 if no token could have the owner `to`. 404 if `from` has no links, since its name is then probably
+    /// mistyped. 503 if the store fails.
+    pub async fn reassign(&self, from: &str, to: &str) -> Result<u64, Problem> {
+        // The file of tokens separates names by white space, and starts comments with `#`.
+        if to.len() > 255
+            || to.contains(|c: char| c.is_whitespace() || c.is_control() || c == '#')
+            || from == to
+        {
+            let detail = "the new owner must be another name, as the file of tokens has it";
+            return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail));
+        }
+
+        match self.shortener.reassign(from, to).await? {
+            0 => Err(Problem::not_found("this owner has no links")),
+            count => Ok(count),
+        }
+    }
 }
 
-fn no_such() -> Problem {
+/// The value of a query parameter that takes `true` or `false`; `false` if it is missing.
+pub(super) fn flag(uri: &Uri, name: &str) -> Result<bool, Problem> {
+    match parameter(uri, name).as_deref() {
+        None | Some("false") => Ok(false),
+        Some("true") => Ok(true),
+        Some(_) => Err(Problem::bad_request(format!("{name} takes true or false"))),
+    }
+}
+
+fn no_such_link() -> Problem {
     Problem::not_found("you have no such link")
 }

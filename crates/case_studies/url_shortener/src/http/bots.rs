@@ -1,55 +1,11 @@
 //! Tells programs from people by the header `User-Agent`.
 
-/// Parts of what crawlers, previews, monitors and libraries send, in lower case. The browsers inside the apps
-/// of messengers and social networks have other names, and count as people.
-const BOTS: [&str; 37] = [
-    "crawl",
-    "spider",
-    "slurp",
-    "preview",
-    "scraper",
-    "archiver",
-    "validator",
-    "monitor",
-    "headless",
-    "lighthouse",
-    "fetch",
-    "facebookexternalhit",
-    "facebookcatalog",
-    "whatsapp/",
-    "vkshare",
-    "embedly",
-    "iframely",
-    "flipboardproxy",
-    "mediapartners",
-    "google-",
-    "googleother",
-    "chatgpt",
-    "perplexity",
-    "w3c_",
-    "http-client",
-    "httpclient",
-    "okhttp",
-    "axios/",
-    "curl/",
-    "wget/",
-    "libwww",
-    "python-",
-    "python/",
-    "java/",
-    "ruby/",
-    "postman",
-    "uptime",
-];
-
-/// Whether a program other than a browser sent this header.
-pub(super) fn is_bot(user_agent: &str) -> bool {
-    let agent = user_agent.to_ascii_lowercase();
-    // Cubot makes phones.
-    let is_named = agent
-        .match_indices("bot")
-        .any(|(at, _)| !agent[..at].ends_with("cu"));
-    is_named || BOTS.iter().any(|part| agent.contains(part))
+/// Whether a program other than a browser sent this header: a crawler, the preview of a messenger, a monitor
+/// or an HTTP library. Every browser sends the header, so a request without it counts as a program.
+///
+/// The list is that of the crate `iscrawl`. The browsers inside the apps of social networks count as people.
+pub(super) fn is_bot(user_agent: Option<&str>) -> bool {
+    user_agent.is_none_or(|agent| agent.is_empty() || iscrawl::crawler_info(agent).is_some())
 }
 
 #[cfg(test)]
@@ -70,21 +26,22 @@ mod tests {
             "LinkedInBot/1.0 (compatible; Mozilla/5.0; Apache-HttpClient +http://www.linkedin.com)",
             "Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36 (KHTML, like Gecko) HeadlessChrome/131.0.0.0 Safari/537.36",
             "curl/8.5.0",
+            "http.rb/5.1.0 (Mastodon/4.0.2; +https://m.example/)",
+            "",
             "python-requests/2.32.0",
             "Go-http-client/2.0",
         ] {
-            assert!(is_bot(agent), "{agent}");
+            assert!(is_bot(Some(agent)), "{agent}");
         }
 
         for agent in [
-            "",
             "Mozilla/5.0 (X11; Linux x86_64; rv:133.0) Gecko/20100101 Firefox/133.0",
             "Mozilla/5.0 (iPhone; CPU iPhone OS 18_1 like Mac OS X) AppleWebKit/605.1.15 (KHTML, like Gecko) Version/18.1 Mobile/15E148 Safari/604.1",
             "Mozilla/5.0 (Linux; Android 9; CUBOT_X19) AppleWebKit/537.36 (KHTML, like Gecko) Chrome/131.0.0.0 Mobile Safari/537.36",
             "Mozilla/5.0 (iPhone; CPU iPhone OS 17_5 like Mac OS X) AppleWebKit/605.1.15 Mobile/15E148 [FBAN/FBIOS;FBAV/480.0.0.50.107]",
             "Mozilla/5.0 (iPhone; CPU iPhone OS 17_5 like Mac OS X) AppleWebKit/605.1.15 Mobile/15E148 [Pinterest/iOS]",
         ] {
-            assert!(!is_bot(agent), "{agent}");
+            assert!(!is_bot(Some(agent)), "{agent}");
         }
     }
 }

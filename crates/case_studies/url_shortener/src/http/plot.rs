@@ -3,134 +3,147 @@
 
 use std::fmt::Write;
 
-use crate::{Clicks, system::utc};
+use crate::{Clicks, system::utc_minute};
 
-/// The period of a plot: the number of bars, and the hours in each.
+/// The period that a plot shows. It ends with the current hour, and is divided into bars.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Span {
+pub(super) struct Period {
     pub(super) name: &'static str,
     pub(super) bars: u32,
-    pub(super) hours: u32,
+    pub(super) hours_per_bar: u32,
+    /// The length of a bar in words.
+    pub(super) bar_name: &'static str,
 }
 
-pub(super) const SPANS: [Span; 4] = [
-    Span {
-        name: "day",
-        bars: 24,
-        hours: 1,
-    },
-    Span {
-        name: "week",
-        bars: 28,
-        hours: 6,
-    },
-    Span {
-        name: "month",
-        bars: 30,
-        hours: 24,
-    },
-    Span {
-        name: "year",
-        bars: 52,
-        hours: 168,
-    },
-];
+const DAY: Period = Period {
+    name: "day",
+    bars: 24,
+    hours_per_bar: 1,
+    bar_name: "an hour",
+};
+pub(super) const WEEK: Period = Period {
+    name: "week",
+    bars: 28,
+    hours_per_bar: 6,
+    bar_name: "six hours",
+};
+const MONTH: Period = Period {
+    name: "month",
+    bars: 30,
+    hours_per_bar: 24,
+    bar_name: "a day",
+};
+const YEAR: Period = Period {
+    name: "year",
+    bars: 52,
+    hours_per_bar: 168,
+    bar_name: "a week",
+};
 
-impl Span {
-    /// The clicks in each bar; the last bar ends with `hour`.
-    pub(super) fn sums(self, clicks: &[Clicks], hour: u32) -> Vec<u64> {
+pub(super) const PERIODS: [Period; 4] = [DAY, WEEK, MONTH, YEAR];
+
+/// The height of the highest grid line, in pixels.
+const HEIGHT: f64 = 170.0;
+/// The space above that line for its label, in pixels.
+const TOP_MARGIN: f64 = 16.0;
+/// The space to the left of the bars for the labels of grid lines, in percent.
+const LEFT_MARGIN: f64 = 7.0;
+
+impl Period {
+    /// The clicks in each bar; the last bar ends with `current_hour`, in hours since 1970.
+    pub(super) fn sum_by_bar(self, rows: &[Clicks], current_hour: u32) -> Vec<u64> {
         let mut sums = vec![0; self.bars as usize];
-        for row in clicks {
-            let back = hour.saturating_sub(row.hour) / self.hours;
-            if let Some(place) = (self.bars - 1).checked_sub(back) {
-                sums[place as usize] += row.clicks;
+        for row in rows {
+            let bars_ago = current_hour.saturating_sub(row.hour) / self.hours_per_bar;
+            if let Some(index) = (self.bars - 1).checked_sub(bars_ago) {
+                sums[index as usize] += row.clicks;
             }
         }
 
         sums
     }
 
-    /// Draws the bars, with labels.
-    pub(super) fn plot(self, sums: &[u64], hour: u32) -> String {
-        /// In pixels.
-        const HEIGHT: f64 = 170.0;
-
-        const ABOVE: f64 = 16.0;
-
-        let step = step(sums.iter().copied().max().unwrap_or(0));
-        let top = sums.iter().copied().max().unwrap_or(0).max(1).div_ceil(step) * step;
-        let y = |clicks: u64| ABOVE + HEIGHT * (1.0 - clicks as f64 / top as f64);
+    /// Draws the bars of [`sum_by_bar`](Self::sum_by_bar), with grid lines and labels.
+    pub(super) fn plot(self, sums: &[u64], current_hour: u32) -> String {
+        let peak = sums.iter().copied().max().unwrap_or(0);
+        let step = grid_step(peak);
+        let grid_lines = peak.max(1).div_ceil(step);
+        let top = grid_lines * step;
 
         let mut svg = format!(
             "<svg role=\"img\" aria-label=\"Clicks in the last {}\" width=\"100%\" height=\"{}\">\n",
             self.name,
-            ABOVE + HEIGHT + 24.0
+            TOP_MARGIN + HEIGHT + 24.0
         );
 
-        // Writing to a string cannot fail.
-        for line in (0..=top / step).map(|line| line * step) {
+        for clicks in (0..=grid_lines).map(|line| line * step) {
+            let y = y_of(clicks, top);
+            // Writing to a string cannot fail.
             let _ = writeln!(
                 svg,
-                "<line x1=\"0\" x2=\"100%\" y1=\"{0:.1}\" y2=\"{0:.1}\" style=\"stroke:var(--line)\"/><text x=\"0\" y=\"{1:.1}\">{line}</text>",
-                y(line),
-                y(line) - 4.0
+                "<line x1=\"0\" x2=\"100%\" y1=\"{y:.1}\" y2=\"{y:.1}\" style=\"stroke:var(--line)\"/><text x=\"0\" y=\"{:.1}\">{clicks}</text>",
+                y - 4.0
             );
         }
 
-        // The labels of the grid lines are to the left of the bars.
-        let left = 7.0;
-        let width = 93.0 / f64::from(self.bars);
-
-        for (place, &clicks) in (0..).zip(sums) {
-            let first = (hour + 1).saturating_sub((self.bars - place) * self.hours);
-            let x = left + width * f64::from(place);
-            let from = moment(first);
-            let to = moment(first + self.hours);
-
-            let _ = writeln!(
-                svg,
-                "<g><title>{from} to {to} UTC: {clicks}</title><rect x=\"{x:.2}%\" width=\"{width:.2}%\" y=\"{ABOVE}\" height=\"{HEIGHT}\" fill=\"transparent\"/><rect x=\"{:.2}%\" width=\"{:.2}%\" y=\"{:.1}\" height=\"{:.1}\" rx=\"2\" style=\"fill:var(--accent)\"/></g>",
-                x + 0.1 * width,
-                0.8 * width,
-                y(clicks),
-                ABOVE + HEIGHT - y(clicks),
-            );
-
-            if place % (self.bars / 4) == 0 && place + self.bars / 8 < self.bars {
-                // Four labels must fit on a phone: show the time, the month and day, or the year and month.
-                let label = match self.hours {
-                    1 => &from[11..],
-                    168 => &from[..7],
-                    _ => &from[5..10],
-                };
-
-                let _ = writeln!(
-                    svg,
-                    "<text x=\"{x:.2}%\" y=\"{:.1}\">{label}</text>",
-                    ABOVE + HEIGHT + 18.0
-                );
-            }
+        for (index, &clicks) in (0..).zip(sums) {
+            let first_hour = (current_hour + 1).saturating_sub((self.bars - index) * self.hours_per_bar);
+            svg += &self.bar(index, first_hour, clicks, y_of(clicks, top));
         }
 
         svg + "</svg>"
     }
+
+    /// Draws a bar up to `y`, with a tooltip and, for four of the bars, a label.
+    fn bar(self, index: u32, first_hour: u32, clicks: u64, y: f64) -> String {
+        let width = (100.0 - LEFT_MARGIN) / f64::from(self.bars);
+        let x = LEFT_MARGIN + width * f64::from(index);
+        let from = utc_minute(u64::from(first_hour) * 3_600);
+        let to = utc_minute(u64::from(first_hour + self.hours_per_bar) * 3_600);
+
+        // The transparent rectangle shows the tooltip above a low bar too.
+        let mut svg = format!(
+            "<g><title>{from} to {to} UTC: {clicks}</title><rect x=\"{x:.2}%\" width=\"{width:.2}%\" y=\"{TOP_MARGIN}\" height=\"{HEIGHT}\" fill=\"transparent\"/>\
+             <rect x=\"{:.2}%\" width=\"{:.2}%\" y=\"{y:.1}\" height=\"{:.1}\" rx=\"2\" style=\"fill:var(--accent)\"/></g>\n",
+            x + 0.1 * width,
+            0.8 * width,
+            TOP_MARGIN + HEIGHT - y,
+        );
+
+        let is_near_right_edge = index + self.bars / 8 >= self.bars;
+        if index.is_multiple_of(self.bars / 4) && !is_near_right_edge {
+            // Four labels must fit on a phone: show the time, the year and month, or the month and day.
+            let label = match self {
+                DAY => &from[11..],
+                YEAR => &from[..7],
+                _ => &from[5..10],
+            };
+            let _ = writeln!(
+                svg,
+                "<text x=\"{x:.2}%\" y=\"{:.1}\">{label}</text>",
+                TOP_MARGIN + HEIGHT + 18.0
+            );
+        }
+
+        svg
+    }
 }
 
-/// Formats an hour as `2026-12-21 13:00`.
-fn moment(hour: u32) -> String {
-    utc(u64::from(hour) * 3_600)[..16].replace('T', " ")
+/// The vertical position of a number of clicks, if the highest grid line stands for `top`.
+fn y_of(clicks: u64, top: u64) -> f64 {
+    TOP_MARGIN + HEIGHT * (1.0 - clicks as f64 / top as f64)
 }
 
 /// The distance between grid lines: 1, 2 or 5 times a power of ten, chosen to give two to five lines.
-fn step(most: u64) -> u64 {
-    let mut step = 1_u64;
+fn grid_step(peak: u64) -> u64 {
+    let mut power = 1_u64;
     loop {
-        for times in [1, 2, 5] {
-            if most <= step.saturating_mul(4 * times) {
-                return times * step;
+        for factor in [1, 2, 5] {
+            if peak <= power.saturating_mul(4 * factor) {
+                return factor * power;
             }
         }
-        step *= 10;
+        power *= 10;
     }
 }
 
@@ -155,15 +168,14 @@ mod tests {
             row(1_000 - 28 * 6 + 1, 7),
         ];
 
-        let sums = SPANS[1].sums(&clicks, 1_000);
+        let sums = WEEK.sum_by_bar(&clicks, 1_000);
         assert_eq!(
             (sums[27], sums[26], sums[0], sums.iter().sum::<u64>()),
             (6, 2, 7, 15)
         );
 
         assert!(
-            SPANS[1]
-                .plot(&sums, 1_000)
+            WEEK.plot(&sums, 1_000)
                 .contains("<title>1970-02-11 11:00 to 1970-02-11 17:00 UTC: 6</title>")
         );
     }
@@ -171,9 +183,9 @@ mod tests {
     #[test]
     fn lines_are_at_round_numbers() {
         assert_eq!(
-            [0, 1, 4, 5, 8, 9, 20, 21, 400, 401].map(step),
+            [0, 1, 4, 5, 8, 9, 20, 21, 400, 401].map(grid_step),
             [1, 1, 1, 2, 2, 5, 5, 10, 100, 200]
         );
-        assert_eq!(step(u64::MAX / 100), 50_000_000_000_000_000);
+        assert_eq!(grid_step(u64::MAX / 100), 50_000_000_000_000_000);
     }
 }

@@ -9,15 +9,16 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use service::{
+    Problem,
     request::{is_reading, text},
     response::with_header,
 };
 use url::Url;
 
-use super::{App, Problem, Service, bots::is_bot, pages};
+use super::{App, Service, bots::is_bot, pages};
 use crate::{Code, DetailedLink};
 
-/// Answers `/CODE` and `/CODE+`, with or without a trailing slash, and every path without a route.
+/// Handles `/CODE` and `/CODE+`, with or without a trailing slash, and every path without a route.
 pub(super) async fn visit(State(app): State<App>, request: Request) -> Response {
     if request.uri().path().starts_with("/api/") {
         return Problem::not_found("there is no such path; see /openapi.json").into_response();
@@ -27,45 +28,47 @@ pub(super) async fn visit(State(app): State<App>, request: Request) -> Response 
     let (name, is_preview) = name.strip_suffix('+').map_or((name, false), |name| (name, true));
     let Some(code) = Code::new(name) else {
         // A name that cannot be a code is not a guess: browsers ask for icons.
-        return app.problem(&Problem::not_found("there is no such page"));
+        return app.problem_page(&Problem::not_found("there is no such page"));
     };
 
     if !is_reading(request.method()) {
         let problem = Problem::new(StatusCode::METHOD_NOT_ALLOWED, "a short URL can only be followed");
-        return with_header(app.problem(&problem), header::ALLOW, "GET, HEAD");
+        return with_header(app.problem_page(&problem), header::ALLOW, "GET, HEAD");
     }
 
     let client = app.access.client(&request);
     let found = match app.access.may_guess(client) {
-        Ok(()) => app.live(&code, client).await,
+        Ok(()) => app.find_live(&code, client).await,
         Err(problem) => Err(problem),
     };
 
     match found {
-        Ok(found) if is_preview => {
-            let permit = app.permit(&request);
-            let is_owner = permit.is_ok_and(|permit| *permit.owner == *found.link.owner);
-            pages::preview(&app, &found, is_owner, None)
+        Ok(found) if is_preview => pages::preview::show(&app, &found, &request),
+        Ok(found) => {
+            app.count_visit(&code, &request);
+            app.redirect_to_target(&found, request.uri().query())
         }
-        Ok(link) => {
-            if is_click(&request) {
-                match text(request.headers(), header::USER_AGENT) {
-                    Some(agent) if is_bot(agent) => app.shortener.fetched_by_bot(&code),
-                    _ => app
-                        .shortener
-                        .clicked(&code, text(request.headers(), header::REFERER)),
-                }
-            }
-
-            app.send_on(&link, request.uri().query())
-        }
-        Err(problem) => app.problem(&problem),
+        Err(problem) => app.problem_page(&problem),
     }
 }
 
 impl Service {
-    /// The link, if it works.
-    async fn live(&self, code: &Code, client: Option<IpAddr>) -> Result<Arc<DetailedLink>, Problem> {
+    /// Counts a request as the click of a person, as the request of a bot, or not at all.
+    fn count_visit(&self, code: &Code, request: &Request) {
+        if !is_click(request) {
+            return;
+        }
+
+        if is_bot(text(request.headers(), header::USER_AGENT)) {
+            self.shortener.fetched_by_bot(code);
+        } else {
+            self.shortener
+                .clicked(code, text(request.headers(), header::REFERER));
+        }
+    }
+
+    /// The link, if it works. An unknown code counts as a wrong guess of the client.
+    async fn find_live(&self, code: &Code, client: Option<IpAddr>) -> Result<Arc<DetailedLink>, Problem> {
         match self.shortener.find_detailed(code).await? {
             Some(found) if found.link.is_live(self.shortener.now()) => Ok(found),
             Some(_) => Err(Problem::new(
@@ -81,13 +84,17 @@ impl Service {
         }
     }
 
-    fn send_on(&self, DetailedLink { link, details }: &DetailedLink, query: Option<&str>) -> Response {
+    fn redirect_to_target(
+        &self,
+        DetailedLink { link, details }: &DetailedLink,
+        query: Option<&str>,
+    ) -> Response {
         let query = query.filter(|_| details.passes_query);
         let url = query.and_then(|query| with_query(&link.url, query));
 
         // Targets are a single line of ASCII, so this fails only for damaged data.
         let Ok(location) = HeaderValue::from_str(url.as_deref().unwrap_or(&link.url)) else {
-            return self.problem(&Problem::new(
+            return self.problem_page(&Problem::new(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 "the stored URL is damaged",
             ));
@@ -97,7 +104,7 @@ impl Service {
         *response.status_mut() = self.redirect.status();
         let headers = response.headers_mut();
         headers.insert(header::LOCATION, location);
-        headers.insert(header::CACHE_CONTROL, self.redirect.caching());
+        headers.insert(header::CACHE_CONTROL, self.redirect.cache_control());
         response
     }
 }

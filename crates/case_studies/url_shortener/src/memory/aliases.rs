@@ -1,3 +1,5 @@
+//! The aliases of the store in memory. An *alias* is a name that an owner chose for a link. Other links are reached by a code that is computed from their *number*; no alias may equal such a code.
+
 use std::{
     collections::{HashMap, hash_map::Entry},
     sync::atomic::{AtomicUsize, Ordering::SeqCst},
@@ -5,50 +7,50 @@ use std::{
 
 use parking_lot::RwLock;
 
-use super::Code;
+use crate::Code;
 
 /// The aliases, and the numbers of their links.
 #[derive(Debug, Default)]
 pub(super) struct Aliases {
     /// The number of claims that were ever started. While it is zero, look-ups take no lock.
     claims: AtomicUsize,
-    known: RwLock<AliasMaps>,
+    maps: RwLock<AliasMaps>,
 }
 
 #[derive(Debug, Default)]
 struct AliasMaps {
     numbers: HashMap<Code, u32>,
-    names: HashMap<u32, Code>,
+    aliases: HashMap<u32, Code>,
 }
 
 impl Aliases {
     #[inline]
-    pub(super) fn find(&self, alias: &Code) -> Option<u32> {
+    pub(super) fn number_of(&self, alias: &Code) -> Option<u32> {
         if self.claims.load(SeqCst) == 0 {
             None
         } else {
-            self.known.read().numbers.get(alias).copied()
+            self.maps.read().numbers.get(alias).copied()
         }
     }
 
     /// Whether `code` is an alias. To check the code of a number, take the number first.
     #[inline]
-    pub(super) fn has(&self, code: &Code) -> bool {
-        self.find(code).is_some()
+    pub(super) fn contains(&self, code: &Code) -> bool {
+        self.number_of(code).is_some()
     }
 
-    pub(super) fn of(&self, number: u32) -> Option<Code> {
-        self.known.read().names.get(&number).copied()
+    pub(super) fn alias_of(&self, number: u32) -> Option<Code> {
+        self.maps.read().aliases.get(&number).copied()
     }
 
     /// Makes the alias of the link with this number available again.
     pub(super) fn release(&self, alias: &Code, number: u32) -> bool {
-        let mut known = self.known.write();
-        known.numbers.get(alias) == Some(&number) && known.numbers.remove(alias).is_some()
+        let mut maps = self.maps.write();
+        maps.numbers.get(alias) == Some(&number) && maps.numbers.remove(alias).is_some()
     }
 
-    /// Assigns the alias to the link with this number, unless it is in use, or `is_used` reports that it is
-    /// the code of a number that was taken.
+    /// Assigns the alias to the link with this number, unless it is in use, or `is_assigned_code` reports that it is
+    /// the code of a number that was taken. The error has the number of the link that has the alias, if any.
     ///
     /// A thread that takes a number checks the aliases afterwards, and a thread that claims an alias checks
     /// the numbers afterwards. At least one of them sees the other, so a code and an alias are never equal.
@@ -56,21 +58,21 @@ impl Aliases {
         &self,
         alias: &Code,
         number: u32,
-        is_used: impl Fn() -> bool,
+        is_assigned_code: impl Fn() -> bool,
     ) -> Result<(), Option<u32>> {
         self.claims.fetch_add(1, SeqCst);
-        let mut known = self.known.write();
+        let mut maps = self.maps.write();
 
-        if is_used() {
+        if is_assigned_code() {
             return Err(None);
         }
 
-        match known.numbers.entry(*alias) {
+        match maps.numbers.entry(*alias) {
             Entry::Occupied(entry) => return Err(Some(*entry.get())),
             Entry::Vacant(entry) => entry.insert(number),
         };
 
-        known.names.insert(number, *alias);
+        maps.aliases.insert(number, *alias);
         Ok(())
     }
 }

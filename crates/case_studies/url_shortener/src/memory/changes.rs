@@ -1,3 +1,5 @@
+//! The titles and changed URLs of the store in memory. Few links have them, so they are in a hash table and not in the slot of each link. A link is identified by its number, which is the index of its slot.
+
 use std::{
     collections::HashMap,
     sync::atomic::{AtomicBool, Ordering::SeqCst},
@@ -11,64 +13,66 @@ use crate::{Change, Details};
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     /// Whether there are any. While there are none, look-ups take no lock.
-    has_some: AtomicBool,
-    known: RwLock<HashMap<u32, ChangedLink>>,
+    has_any: AtomicBool,
+    by_number: RwLock<HashMap<u32, ChangedLink>>,
 }
 
 #[derive(Debug, Default)]
 struct ChangedLink {
     /// The number of the slot that has the current URL.
-    target: Option<u32>,
+    url_slot: Option<u32>,
     details: Details,
 }
 
 impl Changes {
     pub(super) fn details(&self, number: u32) -> Details {
-        if !self.has_some.load(SeqCst) {
+        if !self.has_any.load(SeqCst) {
             return Details::default();
         }
 
-        self.known
+        self.by_number
             .read()
             .get(&number)
             .map(|changed| changed.details.clone())
             .unwrap_or_default()
     }
 
+    /// Calls `read` with the title of a link, which saves a copy.
     pub(super) fn with_title<T>(&self, number: u32, read: impl FnOnce(&str) -> T) -> T {
-        if !self.has_some.load(SeqCst) {
+        if !self.has_any.load(SeqCst) {
             return read("");
         }
 
         read(
-            self.known
+            self.by_number
                 .read()
                 .get(&number)
                 .map_or("", |changed| &changed.details.title),
         )
     }
 
-    pub(super) fn target(&self, number: u32) -> Option<u32> {
-        self.known.read().get(&number)?.target
+    /// The number of the slot with the current URL of a link, if its URL was changed.
+    pub(super) fn url_slot(&self, number: u32) -> Option<u32> {
+        self.by_number.read().get(&number)?.url_slot
     }
 
-    /// Changes a link, unless `is_live` returns `false`. `target` is the slot of its new URL.
-    pub(super) fn change(
+    /// Changes a link, unless `is_live`, which is called under the lock, returns `false`. `url_slot` is the slot of its new URL.
+    pub(super) fn apply(
         &self,
         number: u32,
         change: &Change<'_>,
-        target: Option<u32>,
+        url_slot: Option<u32>,
         is_live: impl FnOnce() -> bool,
     ) -> bool {
-        self.has_some.store(true, SeqCst);
-        let mut known = self.known.write();
+        self.has_any.store(true, SeqCst);
+        let mut by_number = self.by_number.write();
 
         if !is_live() {
             return false;
         }
 
-        let changed = known.entry(number).or_default();
-        changed.target = target.or(changed.target);
+        let changed = by_number.entry(number).or_default();
+        changed.url_slot = url_slot.or(changed.url_slot);
 
         if let Some(title) = change.title {
             changed.details.title = title.into();

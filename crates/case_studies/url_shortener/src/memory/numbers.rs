@@ -1,9 +1,11 @@
+//! Gives out the numbers of links in memory, without a lock.
+
 use std::sync::atomic::{
     AtomicU64,
     Ordering::{Relaxed, SeqCst},
 };
 
-use crate::lane::lane;
+use crate::thread_shard::thread_shard;
 
 /// Gives out unique numbers. Each thread takes them in blocks, so that it fills memory that no other thread
 /// writes to.
@@ -11,35 +13,35 @@ use crate::lane::lane;
 pub(super) struct NumberAllocator {
     /// The start of the next block.
     next: AtomicU64,
-    blocks: [Block; LANES],
+    blocks: [Block; OPEN_BLOCKS],
 }
 
-/// The next number of a block of [`BLOCK`] numbers. A multiple of `BLOCK` means that the block is used up.
+/// The next number of a block of [`BLOCK_SIZE`] numbers. A multiple of `BLOCK_SIZE` means that the block is used up.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct Block(AtomicU64);
 
 /// The number of blocks in use at a time. Threads are spread over them.
-const LANES: usize = 16;
-const BLOCK: u64 = 64;
+const OPEN_BLOCKS: usize = 16;
+const BLOCK_SIZE: u64 = 64;
 
 impl NumberAllocator {
     /// Returns a number that was not returned before.
     #[inline]
     pub(super) fn take(&self) -> u64 {
-        let Block(block) = &self.blocks[lane(LANES)];
-        let mut at = block.load(Relaxed);
+        let Block(block) = &self.blocks[thread_shard(OPEN_BLOCKS)];
+        let mut current = block.load(Relaxed);
         loop {
-            let number = if at.is_multiple_of(BLOCK) {
-                self.next.fetch_add(BLOCK, SeqCst)
+            let number = if current.is_multiple_of(BLOCK_SIZE) {
+                self.next.fetch_add(BLOCK_SIZE, SeqCst)
             } else {
-                at
+                current
             };
 
             // A thread that loses this race wastes a block: gaps are fine.
-            match block.compare_exchange(at, number + 1, SeqCst, Relaxed) {
+            match block.compare_exchange(current, number + 1, SeqCst, Relaxed) {
                 Ok(_) => return number,
-                Err(other) => at = other,
+                Err(other) => current = other,
             }
         }
     }

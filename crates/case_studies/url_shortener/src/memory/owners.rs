@@ -1,3 +1,5 @@
+//! The owners of links in memory. Each has an id, and the head of a linked list of its links: the entry of a link names the previous one. A link is identified by its number.
+
 use std::{
     hash::BuildHasher,
     sync::{
@@ -12,15 +14,16 @@ use std::{
 use hashbrown::{DefaultHashBuilder, HashTable};
 use parking_lot::RwLock;
 
-use super::{LinkDetails, segments::Segments};
+use super::{segments::Segments, slot::ListEntry};
 
-/// Maps the names of owners to numbers, so that links need not repeat the names. Number 0 stands for links
+/// Maps the names of owners to ids, so that links need not repeat the names. Id 0 stands for links
 /// without an owner.
 #[derive(Debug)]
 pub(super) struct Owners {
-    known: Segments<Owner, 12>,
-    next: AtomicU32,
-    numbers: Box<[RwLock<HashTable<u32>>]>,
+    by_id: Segments<Owner, 12>,
+    next_id: AtomicU32,
+    /// The ids by the hash of the name, in shards.
+    ids: Box<[RwLock<HashTable<u32>>]>,
     hasher: DefaultHashBuilder,
 }
 
@@ -33,77 +36,90 @@ struct Owner {
 
 impl Owners {
     const SHARDS: usize = 64;
-    const MOST: u32 = 1 << 28;
+    const MAX_OWNERS: u32 = 1 << 28;
 
     pub(super) fn new() -> Self {
         Self {
-            known: Segments::new((Self::MOST >> 12) as usize),
-            next: AtomicU32::new(1),
-            numbers: (0..Self::SHARDS).map(|_| RwLock::default()).collect(),
+            by_id: Segments::new((Self::MAX_OWNERS >> 12) as usize),
+            next_id: AtomicU32::new(1),
+            ids: (0..Self::SHARDS).map(|_| RwLock::default()).collect(),
             hasher: DefaultHashBuilder::default(),
         }
     }
 
-    /// The number of an owner who already has one.
-    pub(super) fn find(&self, name: &str) -> Option<u32> {
+    /// The id of an owner who already has one.
+    pub(super) fn id(&self, name: &str) -> Option<u32> {
         if name.is_empty() {
             return Some(0);
         }
         let hash = self.hasher.hash_one(name);
-        let numbers = self.numbers[hash as usize % Self::SHARDS].read();
-        numbers.find(hash, |&number| self.name(number) == name).copied()
+        let ids = self.ids[hash as usize % Self::SHARDS].read();
+        ids.find(hash, |&id| self.name(id) == name).copied()
     }
 
-    /// The number of an owner, assigned on first use; `None` if there are too many owners.
+    /// The id of an owner, assigned on first use; `None` if there are too many owners.
     #[inline]
-    pub(super) fn number(&self, name: &str) -> Option<u32> {
-        self.find(name).or_else(|| self.add_name(name))
+    pub(super) fn id_or_insert(&self, name: &str) -> Option<u32> {
+        self.id(name).or_else(|| self.insert(name))
     }
 
     #[cold]
-    fn add_name(&self, name: &str) -> Option<u32> {
+    fn insert(&self, name: &str) -> Option<u32> {
         let hash = self.hasher.hash_one(name);
-        let mut numbers = self.numbers[hash as usize % Self::SHARDS].write();
-        if let Some(&number) = numbers.find(hash, |&number| self.name(number) == name) {
-            return Some(number);
+        let mut ids = self.ids[hash as usize % Self::SHARDS].write();
+        if let Some(&id) = ids.find(hash, |&id| self.name(id) == name) {
+            return Some(id);
         }
 
-        let next = self
-            .next
-            .fetch_update(Relaxed, Relaxed, |next| (next < Self::MOST).then_some(next + 1));
-        let number = next.ok()?;
-        let _ = self.known.make(number).name.set(name.into());
+        let next = self.next_id.fetch_update(Relaxed, Relaxed, |next| {
+            (next < Self::MAX_OWNERS).then_some(next + 1)
+        });
+        let id = next.ok()?;
+        let _ = self.by_id.get_or_init(id).name.set(name.into());
 
-        numbers.insert_unique(hash, number, |&number| self.hasher.hash_one(self.name(number)));
-        Some(number)
+        ids.insert_unique(hash, id, |&id| self.hasher.hash_one(self.name(id)));
+        Some(id)
     }
 
-    pub(super) fn name(&self, number: u32) -> &str {
-        self.known
-            .get(number)
+    pub(super) fn name(&self, id: u32) -> &str {
+        self.by_id
+            .get(id)
             .and_then(|owner| owner.name.get())
             .map_or("", |name| name)
     }
 
-    /// One above the number of the owner's newest link; 0 without links.
-    pub(super) fn newest(&self, owner: u32) -> u32 {
-        self.known
-            .get(owner)
-            .map_or(0, |owner| owner.newest.load(Acquire))
+    /// The names of all owners, including the empty one.
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        (0..self.next_id.load(Relaxed)).map(|id| self.name(id))
     }
 
-    /// Makes a link the newest of its owner.
-    #[inline]
-    pub(super) fn add<const BITS: u32>(&self, owner: u32, number: u32, notes: &Segments<LinkDetails, BITS>) {
-        let newest = &self.known.make(owner).newest;
-        let note = notes.make(number);
+    /// The number of the owner's newest link, with which its list begins.
+    pub(super) fn newest_link(&self, id: u32) -> Option<u32> {
+        self.by_id.get(id)?.newest.load(Acquire).checked_sub(1)
+    }
 
-        let mut before = newest.load(Relaxed);
+    /// Empties the list of an owner, and returns the number of the link with which it began.
+    pub(super) fn take_list(&self, id: u32) -> Option<u32> {
+        self.by_id.get(id)?.newest.swap(0, AcqRel).checked_sub(1)
+    }
+
+    /// Makes the link with this number the newest of an owner.
+    #[inline]
+    pub(super) fn push_link<const BITS: u32>(
+        &self,
+        id: u32,
+        number: u32,
+        entries: &Segments<ListEntry, BITS>,
+    ) {
+        let newest = &self.by_id.get_or_init(id).newest;
+        let entry = entries.get_or_init(number);
+
+        let mut previous = newest.load(Relaxed);
         loop {
-            note.before.store(before, Release);
-            match newest.compare_exchange_weak(before, number + 1, AcqRel, Relaxed) {
+            entry.previous.store(previous, Release);
+            match newest.compare_exchange_weak(previous, number + 1, AcqRel, Relaxed) {
                 Ok(_) => return,
-                Err(other) => before = other,
+                Err(other) => previous = other,
             }
         }
     }

@@ -3,7 +3,7 @@ local found = redis.call('HMGET', KEYS[1], 'o', 'r')
 if found[1] ~= ARGV[1] or found[2] then
     return 0
 end
-for place = 2, #ARGV, 2 do
-    redis.call('HSET', KEYS[1], ARGV[place], ARGV[place + 1])
+for index = 2, #ARGV, 2 do
+    redis.call('HSET', KEYS[1], ARGV[index], ARGV[index + 1])
 end
 return 1

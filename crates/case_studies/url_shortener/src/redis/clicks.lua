@@ -6,20 +6,20 @@ if tonumber(redis.call('HGET', KEYS[1], batch) or 0) ~= part then
     return 0
 end
 for _, newer in ipairs(redis.call('HKEYS', KEYS[1])) do
-    -- One that is no longer remembered comes again.
+    -- A batch that is too old to be remembered was added before.
     if tonumber(newer) - tonumber(batch) > tonumber(ARGV[6]) then
         return 0
     end
 end
-local most = tonumber(ARGV[7])
+local max_referrers = tonumber(ARGV[7])
 for row = 0, (#KEYS - 3) / 2 - 1 do
     local days, clicks = KEYS[4 + 2 * row], KEYS[5 + 2 * row]
     local day, hour, referrer, count = ARGV[11 + 4 * row], ARGV[12 + 4 * row], ARGV[13 + 4 * row], ARGV[14 + 4 * row]
-    -- The hour itself has how many referrers there are.
+    -- The field of the hour alone counts its referrers.
     local field = hour .. ' ' .. referrer
     if redis.call('HEXISTS', clicks, field) == 0 then
         -- Bots and imported clicks are not limited.
-        if referrer ~= '!' and referrer ~= '<' and tonumber(redis.call('HGET', clicks, hour) or 0) >= most then
+        if referrer ~= '!' and referrer ~= '<' and tonumber(redis.call('HGET', clicks, hour) or 0) >= max_referrers then
             field = hour .. ' *'
         end
         if redis.call('HEXISTS', clicks, field) == 0 then
@@ -38,8 +38,8 @@ if ARGV[4] == '1' then
             redis.call('HDEL', KEYS[1], old)
         end
     end
-    for place, name in ipairs({'offered', 'counted', 'dropped'}) do
-        redis.call('HINCRBY', KEYS[2], name, ARGV[7 + place])
+    for index, name in ipairs({'offered', 'counted', 'dropped'}) do
+        redis.call('HINCRBY', KEYS[2], name, ARGV[7 + index])
     end
     redis.call(ARGV[5] == '1' and 'SREM' or 'SADD', KEYS[3], writer)
     -- No batch is sent again after a month.

@@ -1,24 +1,22 @@
-//! Takes the numbers of links in ranges.
+//! The range of link numbers that a process has reserved in the database.
+//!
+//! Lists are sorted by number, so numbers have to grow with time across all processes. A range is therefore
+//! used for one second only, and its size follows the rate at which this process creates links.
 
-use backends::{Error, Result};
-use clock::Time;
+const MAX_SIZE: u64 = 1 << 16;
 
-use super::{BACKEND, Inner};
-use crate::system::seconds;
-
-/// A range of numbers that belongs to this process.
 #[derive(Debug)]
-pub(super) struct Range {
+pub(super) struct NumberRange {
     next: u64,
     end: u64,
-    /// The size of the range.
+    /// The number of numbers that were reserved.
     size: u64,
-    /// The second in which the range was taken. Later use would make links look older than those of other
-    /// processes.
+    /// The second since 1970 in which they were reserved.
     second: u64,
 }
 
-impl Default for Range {
+/// A range that is used up.
+impl Default for NumberRange {
     fn default() -> Self {
         Self {
             next: 0,
@@ -29,54 +27,35 @@ impl Default for Range {
     }
 }
 
-impl Range {
-    const MOST: u64 = 1 << 16;
-}
-
-impl Inner {
-    /// Takes a number that no other process gets.
-    pub(super) async fn number(&self, now: Time) -> Result<u64> {
-        let second = seconds(now);
-        let mut range = self.range.lock().await;
-        if range.next == range.end || range.second < second {
-            // Double the size if the range was used up, and halve it if numbers were left.
-            let is_used = range.next == range.end;
-            let size = if is_used {
-                (2 * range.size).min(Range::MOST)
-            } else {
-                (range.size / 2).max(1)
-            };
-
-            let mut next = range.end;
-            loop {
-                let [old, new] = [next, next + size].map(u64::cast_signed);
-                if self
-                    .transact("create", &self.statements.take, (new, &*self.name, old))
-                    .await?
-                {
-                    break;
-                }
-
-                // Another process has taken numbers meanwhile.
-                let found = self
-                    .cql
-                    .row::<(i64,)>("create", &self.statements.next, (&*self.name,))
-                    .await?;
-                next = found
-                    .ok_or_else(|| Error::unlike(BACKEND, "create"))?
-                    .0
-                    .cast_unsigned();
-            }
-
-            *range = Range {
-                next,
-                end: next + size,
-                size,
-                second,
-            };
+impl NumberRange {
+    pub(super) const fn new(start: u64, size: u64, second: u64) -> Self {
+        Self {
+            next: start,
+            end: start + size,
+            size,
+            second,
         }
+    }
 
-        range.next += 1;
-        Ok(range.next - 1)
+    /// The size of the range that has to replace this one at `second`; `None` while this one can be used.
+    pub(super) fn size_of_next(&self, second: u64) -> Option<u64> {
+        if self.next == self.end {
+            Some((2 * self.size).min(MAX_SIZE))
+        } else if self.second < second {
+            // Numbers are left over.
+            Some((self.size / 2).max(1))
+        } else {
+            None
+        }
+    }
+
+    pub(super) const fn end(&self) -> u64 {
+        self.end
+    }
+
+    /// Takes the next number. The range must not be used up.
+    pub(super) const fn take(&mut self) -> u64 {
+        self.next += 1;
+        self.next - 1
     }
 }

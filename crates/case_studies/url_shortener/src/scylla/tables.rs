@@ -1,4 +1,21 @@
-//! The tables and the prepared statements.
+//! The tables and the prepared statements. A *transaction* is a lightweight transaction, a statement with `IF`.
+//! A *part* numbers the partitions over which the links of an owner, or the clicks on a link, are spread. A
+//! *writer* is a process that sends numbered batches of clicks; `up_to` is the last batch that a row includes.
+//!
+//! The tables of the keyspace. Every key includes the name of the store, so any number of stores can share
+//! the tables:
+//!
+//! | table | key | holds | written by |
+//! |---|---|---|---|
+//! | `short1_stores` | name | the key that scatters codes, and the next number | transactions |
+//! | `short1_links` | name, code | a link: owner, URL, number, times, whether it was removed | transactions |
+//! | `short1_details` | name, code | the title of a link, and whether it passes on queries | plain writes; the last one wins |
+//! | `short1_urls` | name, owner, URL | a *claim*: the code that an owner has for a URL | transactions |
+//! | `short1_requests` | name, owner, key of the request | the response to the request, for two days | transactions |
+//! | `short1_owners` | name, owner, part; number | the codes of an owner, the newest first | plain writes, timestamps 1 and 2 |
+//! | `short1_parts` | name, kind, key; part | the partitions of an owner's links, or of a link's clicks | plain writes, timestamp 1 |
+//! | `short1_clicks` | name, code, part; hour, writer | the clicks of a writer and hour, by referrer | plain writes, timestamp by batch |
+//! | `short1_writers` | name; writer | the totals of a writer; static: the sum over ended writers | both |
 
 use std::sync::Arc;
 
@@ -64,56 +81,59 @@ const DETAILS: (&str, &str) = (
 
 /// The statements for the details of links.
 pub(super) struct DetailsStatements {
-    pub(super) one: PreparedStatement,
-    pub(super) each: PreparedStatement,
-    pub(super) add: PreparedStatement,
-    pub(super) remove: PreparedStatement,
+    pub(super) select: PreparedStatement,
+    pub(super) select_many: PreparedStatement,
+    pub(super) insert: PreparedStatement,
+    pub(super) delete: PreparedStatement,
 }
 
 /// The prepared statements. All reads and writes use a majority of the replicas.
 pub(super) struct Statements {
-    pub(super) key: PreparedStatement,
-    pub(super) begin: PreparedStatement,
-    pub(super) next: PreparedStatement,
-    pub(super) take: PreparedStatement,
+    pub(super) select_key: PreparedStatement,
+    pub(super) insert_store: PreparedStatement,
+    pub(super) select_next_number: PreparedStatement,
+    pub(super) take_numbers: PreparedStatement,
 
-    pub(super) link: PreparedStatement,
-    pub(super) links: PreparedStatement,
-    pub(super) put: PreparedStatement,
-    pub(super) undo: PreparedStatement,
-    pub(super) remove: PreparedStatement,
-    pub(super) change: PreparedStatement,
+    pub(super) select_link: PreparedStatement,
+    pub(super) select_links: PreparedStatement,
+    pub(super) insert_link: PreparedStatement,
+    pub(super) delete_link: PreparedStatement,
+    pub(super) mark_removed: PreparedStatement,
+    pub(super) update_url: PreparedStatement,
+    pub(super) update_owner: PreparedStatement,
 
     /// `None` if the user may not create the table.
     pub(super) details: Option<DetailsStatements>,
 
-    pub(super) claimed: PreparedStatement,
-    pub(super) claim: PreparedStatement,
-    pub(super) release: PreparedStatement,
+    pub(super) select_claim: PreparedStatement,
+    pub(super) insert_claim: PreparedStatement,
+    pub(super) delete_claim: PreparedStatement,
 
-    pub(super) answered: PreparedStatement,
-    pub(super) answer: PreparedStatement,
+    pub(super) select_response: PreparedStatement,
+    pub(super) store_response: PreparedStatement,
 
-    pub(super) owned: PreparedStatement,
-    pub(super) show: PreparedStatement,
-    pub(super) hide: PreparedStatement,
+    pub(super) select_list: PreparedStatement,
+    pub(super) insert_list_entry: PreparedStatement,
+    pub(super) delete_list_entry: PreparedStatement,
 
-    pub(super) parts_to: PreparedStatement,
-    pub(super) parts_from: PreparedStatement,
-    pub(super) add_part: PreparedStatement,
-    pub(super) drop_parts: PreparedStatement,
+    pub(super) select_parts_up_to: PreparedStatement,
+    pub(super) select_parts_from: PreparedStatement,
+    pub(super) insert_part: PreparedStatement,
+    pub(super) select_part_keys: PreparedStatement,
+    pub(super) delete_parts: PreparedStatement,
 
-    pub(super) row: PreparedStatement,
-    pub(super) add: PreparedStatement,
-    pub(super) clicks: PreparedStatement,
-    pub(super) forget: PreparedStatement,
-    pub(super) counted: PreparedStatement,
-    pub(super) forget_row: PreparedStatement,
+    pub(super) select_click_row: PreparedStatement,
+    pub(super) insert_click_row: PreparedStatement,
+    pub(super) select_clicks: PreparedStatement,
+    pub(super) delete_click_partition: PreparedStatement,
+    pub(super) select_click_batches: PreparedStatement,
+    pub(super) delete_click_row: PreparedStatement,
 
-    pub(super) writer: PreparedStatement,
-    pub(super) account: PreparedStatement,
-    pub(super) writers: PreparedStatement,
-    pub(super) fold: Batch,
+    pub(super) select_writer: PreparedStatement,
+    pub(super) insert_writer: PreparedStatement,
+    pub(super) select_writers: PreparedStatement,
+    /// Adds the totals of an ended writer to the static sums, and deletes its row.
+    pub(super) fold_writer: Batch,
 }
 
 impl Statements {
@@ -140,104 +160,109 @@ impl Statements {
         fold.append_statement(plain("DELETE FROM short1_writers WHERE name = ? AND writer = ?").await?);
 
         Ok(Self {
-            key: plain("SELECT key FROM short1_stores WHERE name = ?").await?,
-            begin: transaction("INSERT INTO short1_stores (name, key, next) VALUES (?, ?, 0) IF NOT EXISTS").await?,
-            next: plain("SELECT next FROM short1_stores WHERE name = ?").await?,
-            take: transaction("UPDATE short1_stores SET next = ? WHERE name = ? IF next = ?").await?,
+            select_key: plain("SELECT key FROM short1_stores WHERE name = ?").await?,
+            insert_store: transaction("INSERT INTO short1_stores (name, key, next) VALUES (?, ?, 0) IF NOT EXISTS").await?,
+            select_next_number: plain("SELECT next FROM short1_stores WHERE name = ?").await?,
+            take_numbers: transaction("UPDATE short1_stores SET next = ? WHERE name = ? IF next = ?").await?,
 
-            link: plain(
+            select_link: plain(
                 "SELECT code, owner, url, number, created, expires, is_removed FROM short1_links WHERE name = ? AND code = ?",
             )
             .await?,
-            links: plain(
+            select_links: plain(
                 "SELECT code, owner, url, number, created, expires, is_removed FROM short1_links WHERE name = ? AND code IN ?",
             )
             .await?,
-            put: transaction(
+            insert_link: transaction(
                 "INSERT INTO short1_links (name, code, owner, url, number, created, expires) VALUES (?, ?, ?, ?, ?, ?, ?) \
                  IF NOT EXISTS",
             )
             .await?,
-            undo: transaction("DELETE FROM short1_links WHERE name = ? AND code = ? IF number = ?").await?,
-            remove: transaction(
+            delete_link: transaction("DELETE FROM short1_links WHERE name = ? AND code = ? IF number = ?").await?,
+            mark_removed: transaction(
                 "UPDATE short1_links SET url = '', is_removed = true WHERE name = ? AND code = ? \
                  IF owner = ? AND is_removed = null",
             )
             .await?,
-            change: transaction(
+            update_url: transaction(
                 "UPDATE short1_links SET url = ? WHERE name = ? AND code = ? IF owner = ? AND is_removed = null",
+            )
+            .await?,
+            update_owner: transaction(
+                "UPDATE short1_links SET owner = ? WHERE name = ? AND code = ? IF owner = ? AND is_removed = null",
             )
             .await?,
 
             details: if has_details { Some(DetailsStatements::new(session).await?) } else { None },
 
-            claimed: plain("SELECT code FROM short1_urls WHERE name = ? AND owner = ? AND url = ?").await?,
-            claim: transaction("INSERT INTO short1_urls (name, owner, url, code) VALUES (?, ?, ?, ?) IF NOT EXISTS").await?,
-            release: transaction("DELETE FROM short1_urls WHERE name = ? AND owner = ? AND url = ? IF code = ?").await?,
+            select_claim: plain("SELECT code FROM short1_urls WHERE name = ? AND owner = ? AND url = ?").await?,
+            insert_claim: transaction("INSERT INTO short1_urls (name, owner, url, code) VALUES (?, ?, ?, ?) IF NOT EXISTS").await?,
+            delete_claim: transaction("DELETE FROM short1_urls WHERE name = ? AND owner = ? AND url = ? IF code = ?").await?,
 
-            answered: plain(
+            select_response: plain(
                 "SELECT digest, code, is_new, at FROM short1_requests WHERE name = ? AND owner = ? AND key = ?",
             )
             .await?,
-            // Twice the validity of an answer, since the clocks of the client and the server may differ.
-            answer: transaction(
+            // Twice the validity of a response, since the clocks of the client and the server may differ.
+            store_response: transaction(
                 "UPDATE short1_requests USING TTL 172800 SET digest = ?, code = ?, is_new = ?, at = ? \
                  WHERE name = ? AND owner = ? AND key = ? IF at = ?",
             )
             .await?,
 
-            owned: plain(
+            select_list: plain(
                 "SELECT number, code FROM short1_owners WHERE name = ? AND owner = ? AND part = ? AND number < ? LIMIT ?",
             )
             .await?,
-            show: plain(
+            insert_list_entry: plain(
                 "INSERT INTO short1_owners (name, owner, part, number, code) VALUES (?, ?, ?, ?, ?) USING TIMESTAMP 1",
             )
             .await?,
-            hide: plain(
+            delete_list_entry: plain(
                 "DELETE FROM short1_owners USING TIMESTAMP 2 WHERE name = ? AND owner = ? AND part = ? AND number = ?",
             )
             .await?,
 
-            parts_to: plain("SELECT part FROM short1_parts WHERE name = ? AND kind = ? AND key = ? AND part <= ?").await?,
-            parts_from: plain("SELECT part FROM short1_parts WHERE name = ? AND kind = ? AND key = ? AND part >= ?").await?,
-            add_part: plain("INSERT INTO short1_parts (name, kind, key, part) VALUES (?, ?, ?, ?) USING TIMESTAMP 1").await?,
-            drop_parts: plain("DELETE FROM short1_parts WHERE name = ? AND kind = ? AND key = ?").await?,
+            select_parts_up_to: plain("SELECT part FROM short1_parts WHERE name = ? AND kind = ? AND key = ? AND part <= ?").await?,
+            select_parts_from: plain("SELECT part FROM short1_parts WHERE name = ? AND kind = ? AND key = ? AND part >= ?").await?,
+            insert_part: plain("INSERT INTO short1_parts (name, kind, key, part) VALUES (?, ?, ?, ?) USING TIMESTAMP 1").await?,
+            select_part_keys: plain("SELECT key FROM short1_parts WHERE name = ? AND kind = ? ALLOW FILTERING").await?,
+            delete_parts: plain("DELETE FROM short1_parts WHERE name = ? AND kind = ? AND key = ?").await?,
 
-            row: plain(
+            select_click_row: plain(
                 "SELECT up_to, clicks FROM short1_clicks WHERE name = ? AND code = ? AND part = ? AND hour = ? AND writer = ?",
             )
             .await?,
-            add: plain(
+            insert_click_row: plain(
                 "INSERT INTO short1_clicks (name, code, part, hour, writer, up_to, clicks) VALUES (?, ?, ?, ?, ?, ?, ?) \
                  USING TIMESTAMP ?",
             )
             .await?,
-            clicks: plain("SELECT hour, clicks FROM short1_clicks WHERE name = ? AND code = ? AND part = ? AND hour >= ?")
+            select_clicks: plain("SELECT hour, clicks FROM short1_clicks WHERE name = ? AND code = ? AND part = ? AND hour >= ?")
                 .await?,
-            forget: plain("DELETE FROM short1_clicks WHERE name = ? AND code = ? AND part = ?").await?,
-            counted: plain("SELECT hour, writer, up_to FROM short1_clicks WHERE name = ? AND code = ? AND part = ?").await?,
-            forget_row: plain(
+            delete_click_partition: plain("DELETE FROM short1_clicks WHERE name = ? AND code = ? AND part = ?").await?,
+            select_click_batches: plain("SELECT hour, writer, up_to FROM short1_clicks WHERE name = ? AND code = ? AND part = ?").await?,
+            delete_click_row: plain(
                 "DELETE FROM short1_clicks USING TIMESTAMP ? \
                  WHERE name = ? AND code = ? AND part = ? AND hour = ? AND writer = ?",
             )
             .await?,
 
-            writer: plain(
+            select_writer: plain(
                 "SELECT up_to, offered, counted, dropped FROM short1_writers WHERE name = ? AND writer = ?",
             )
             .await?,
-            account: plain(
+            insert_writer: plain(
                 "INSERT INTO short1_writers (name, writer, up_to, is_last, offered, counted, dropped) VALUES (?, ?, ?, ?, ?, ?, ?) \
                  USING TIMESTAMP ?",
             )
             .await?,
-            writers: plain(
+            select_writers: plain(
                 "SELECT writer, is_last, offered, counted, dropped, folds, old_offered, old_counted, old_dropped \
                  FROM short1_writers WHERE name = ?",
             )
             .await?,
-            fold,
+            fold_writer: fold,
         })
     }
 }
@@ -246,12 +271,15 @@ impl DetailsStatements {
     async fn new(session: &Arc<Session>) -> Result<Self> {
         let plain = |statement| prepare(session, statement, false);
         Ok(Self {
-            one: plain("SELECT title, passes_query FROM short1_details WHERE name = ? AND code = ?").await?,
-            each: plain("SELECT code, title, passes_query FROM short1_details WHERE name = ? AND code IN ?")
+            select: plain("SELECT title, passes_query FROM short1_details WHERE name = ? AND code = ?")
                 .await?,
-            add: plain("INSERT INTO short1_details (name, code, title, passes_query) VALUES (?, ?, ?, ?)")
+            select_many: plain(
+                "SELECT code, title, passes_query FROM short1_details WHERE name = ? AND code IN ?",
+            )
+            .await?,
+            insert: plain("INSERT INTO short1_details (name, code, title, passes_query) VALUES (?, ?, ?, ?)")
                 .await?,
-            remove: plain("DELETE FROM short1_details WHERE name = ? AND code = ?").await?,
+            delete: plain("DELETE FROM short1_details WHERE name = ? AND code = ?").await?,
         })
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use clock::ManualClock;
 use testkit::{Backend, Test, Trials, block_on, tests};
 use url_shortener::{
-    Batch, Click, ClickTotals, Code, DynStore, Key, Memory, Numbering, Referrer, Shortener, Wish,
+    Batch, Click, ClickTotals, Code, CreateRequest, DynStore, Key, Memory, Numbering, Referrer, Shortener,
 };
 
 use super::stores::{at, on_every_store};
@@ -39,7 +39,7 @@ fn click(referrer: &str, hour: u32) -> Click {
     Click {
         code: Code::new("0000000").unwrap(),
         hour,
-        referrer: Referrer::of(referrer),
+        referrer: Referrer::from_header(referrer),
     }
 }
 
@@ -90,7 +90,7 @@ async fn a_batch_counts_once_and_an_hour_has_a_bounded_number_of_referrers(store
     assert_eq!(rows.iter().map(|row| row.clicks).sum::<u64>(), 165);
 
     let of = |hour| rows.iter().filter(move |row| row.hour == hour);
-    assert_eq!(of(7).count(), Referrer::MOST + 1);
+    assert_eq!(of(7).count(), Referrer::MAX_PER_HOUR + 1);
 
     assert_eq!(
         of(7)
@@ -102,7 +102,7 @@ async fn a_batch_counts_once_and_an_hour_has_a_bounded_number_of_referrers(store
 
     assert_eq!(
         of(7)
-            .find(|row| row.referrer.shown() == "h0.example")
+            .find(|row| row.referrer.label() == "h0.example")
             .unwrap()
             .clicks,
         3
@@ -149,14 +149,14 @@ async fn offered_is_counted_and_dropped_also_while_some_wait() {
     let store = Memory::new(Numbering::Scattered(Key::random()));
     let shortener = Shortener::builder(store)
         .clock(clock.clone())
-        .waiting_clicks(80)
+        .max_pending_clicks(80)
         .build();
-    let wish = Wish {
+    let request = CreateRequest {
         url: "https://example.com/",
-        ..Wish::default()
+        ..CreateRequest::default()
     };
 
-    let code = shortener.create(wish).await.unwrap().code().unwrap();
+    let code = shortener.create(request).await.unwrap().code().unwrap();
     for _ in 0..15 {
         shortener.clicked(&code, Some("https://news.example/today?user=ann"));
     }
@@ -180,7 +180,7 @@ async fn offered_is_counted_and_dropped_also_while_some_wait() {
     let rows = shortener.clicks(&code, 24).await.unwrap();
     let rows: Vec<_> = rows
         .iter()
-        .map(|row| (row.hour, row.referrer.shown(), row.clicks))
+        .map(|row| (row.hour, row.referrer.label(), row.clicks))
         .collect();
 
     assert_eq!(rows, [(100, "news.example", 10), (101, "(direct)", 1)]);
@@ -200,18 +200,18 @@ async fn the_account_is_exact_after_a_restart() {
     let open = async || {
         let disk = backends::Disk::open(scratch.path()).await.unwrap();
         Shortener::builder(DiskStore::open(disk).await.unwrap())
-            .waiting_clicks(80)
+            .max_pending_clicks(80)
             .build()
     };
 
     let mut code = None;
     for round in 1..=3 {
         let shortener = open().await;
-        let wish = Wish {
+        let request = CreateRequest {
             url: "https://example.com/",
-            ..Wish::default()
+            ..CreateRequest::default()
         };
-        let same = shortener.create(wish).await.unwrap().code();
+        let same = shortener.create(request).await.unwrap().code();
         assert_eq!(*code.get_or_insert(same), same, "the key of the codes is kept");
 
         for _ in 0..12 {

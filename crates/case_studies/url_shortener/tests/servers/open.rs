@@ -2,7 +2,7 @@
 
 use backends::Backend;
 use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
-use url_shortener::{Shortener, Wish};
+use url_shortener::{CreateRequest, Shortener};
 
 pub(crate) fn trials() -> Trials {
     let storages = [
@@ -22,10 +22,10 @@ async fn shortens(text: &str) -> Result<(), Failed> {
     let backend = Backend::open(text).await?;
     let name = unique("open");
 
-    let wish = Wish {
+    let request = CreateRequest {
         owner: "ann",
         url: "https://example.com/long",
-        ..Wish::default()
+        ..CreateRequest::default()
     };
 
     let code = tokio::spawn({
@@ -35,7 +35,7 @@ async fn shortens(text: &str) -> Result<(), Failed> {
         async move {
             let shortener = Shortener::builder(url_shortener::open(&backend, &name).await?).build();
             let created = shortener
-                .create(wish)
+                .create(request)
                 .await
                 .map_err(|error| Failed::from(error.to_string()))?;
             created.code().ok_or_else(|| Failed::from("no code"))

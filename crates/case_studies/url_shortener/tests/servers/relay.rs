@@ -15,14 +15,14 @@ use pubsub::{Bus, Capability, KafkaBus, Message, Options, Pattern, Subscription,
 use testkit::{Backend, SplitMix64, Suite, Test, Trials, block_on, block_on_threads, tests, unique};
 use tokio::{sync::Notify, time::timeout};
 use url_shortener::{
-    Batch, Click, ClickStore, ClickTotals, ClickWorker, Clicks, Code, Key, Memory, Numbering, Referrer,
-    Relay, Shortener, Wish,
+    Batch, Click, ClickStore, ClickTotals, ClickWorker, Clicks, Code, CreateRequest, Key, Memory, Numbering,
+    Referrer, Relay, Shortener,
 };
 
 use super::stores::{at, with_stores};
 
 /// Longer than any step takes on a loaded machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn trials() -> Trials {
     let in_memory = tests![|test, _| block_on(test());
@@ -102,7 +102,7 @@ impl Shaky {
             }
 
             assert!(
-                timeout(PATIENCE, self.0.added.notified()).await.is_ok(),
+                timeout(TIMEOUT, self.0.added.notified()).await.is_ok(),
                 "{totals:?} of {clicks}"
             );
         }
@@ -196,7 +196,7 @@ fn memory() -> Memory {
 /// Clicks on one link in one hour from this many pages.
 fn batch(pages: u64) -> Batch {
     let click = |page| {
-        let referrer = Referrer::of(&format!("https://h{page}.example/"));
+        let referrer = Referrer::from_header(&format!("https://h{page}.example/"));
         (
             Click {
                 code: Code::new("an-alias").unwrap(),
@@ -221,12 +221,15 @@ fn batch(pages: u64) -> Batch {
 /// Runs a service that counts clicks on one link in many batches; returns the code and the number of clicks.
 async fn clicked(relay: Relay<Memory, Lossy>, random: &mut SplitMix64) -> (Code, u64) {
     let clock = ManualClock::at(at(3_600));
-    let shortener = Shortener::builder(relay).clock(clock).waiting_clicks(80).build();
-    let wish = Wish {
+    let shortener = Shortener::builder(relay)
+        .clock(clock)
+        .max_pending_clicks(80)
+        .build();
+    let request = CreateRequest {
         url: "https://example.com/",
-        ..Wish::default()
+        ..CreateRequest::default()
     };
-    let code = shortener.create(wish).await.unwrap().code().unwrap();
+    let code = shortener.create(request).await.unwrap().code().unwrap();
 
     let mut clicks = 0;
     for _ in 0..15 {

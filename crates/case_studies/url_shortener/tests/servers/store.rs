@@ -3,7 +3,7 @@
 use std::{collections::HashSet, future::poll_fn, pin::pin, sync::Arc, task::Poll};
 
 use testkit::{Backend, Test, Trials, block_on, tests};
-use url_shortener::{Code, Created, DynStore, Memory, NewLink, Numbering, Request, Target};
+use url_shortener::{Code, Created, DynStore, IdempotencyKey, Memory, NewLink, Numbering, Target};
 
 use super::stores::{DAY, at, on_every_store};
 
@@ -268,7 +268,7 @@ async fn many_codes_at_once_lead_where_each_does() {
 async fn a_request_that_is_repeated_is_answered_as_before_for_a_day(store: Arc<dyn DynStore>) {
     let target = Target::new("https://example.com/").unwrap();
     let ask = |owner, key, digest| {
-        let request = Some(Request { key, digest });
+        let request = Some(IdempotencyKey { key, digest });
         NewLink {
             unique: true,
             request,
@@ -316,7 +316,7 @@ async fn a_request_that_was_cut_off_anywhere_is_answered_when_it_comes_again(sto
                 alias: Code::new(&name).filter(|_| kind != "unique"),
                 expires: (kind == "named-and-ending").then(|| at(second + 60)),
                 unique: true,
-                request: Some(Request { key: "k", digest: 1 }),
+                request: Some(IdempotencyKey { key: "k", digest: 1 }),
                 ..new(&name, &target)
             };
 

@@ -1,15 +1,15 @@
-//! Measures the minimum cost of links without any guarantees: a locked table and an array.
+//! The baselines of the load test: what creating and following links costs at least, without any guarantees. The report shows the store beside them.
 
 use bench::Rng;
 use binkit::Part;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
-use crate::ledger::{LENGTH, url};
+use crate::ledger::{URL_LEN, url};
 
-/// A table in 1,024 parts with URLs as keys; codes would be the values.
+/// A table in 1,024 shards with URLs as keys; codes would be the values.
 pub(crate) struct Table {
-    parts: Box<[Mutex<Codes>]>,
+    shards: Box<[Mutex<Codes>]>,
 }
 
 type Codes = HashMap<Box<str>, u64>;
@@ -17,13 +17,13 @@ type Codes = HashMap<Box<str>, u64>;
 impl Table {
     pub(crate) fn new() -> Self {
         Self {
-            parts: (0..1_024).map(|_| Mutex::default()).collect(),
+            shards: (0..1_024).map(|_| Mutex::default()).collect(),
         }
     }
 }
 
 impl Part for Table {
-    type Input = ([u8; LENGTH], u64);
+    type Input = ([u8; URL_LEN], u64);
 
     fn input(&self, rng: &mut Rng) -> Self::Input {
         let number = rng.next_u64();
@@ -32,7 +32,7 @@ impl Part for Table {
 
     async fn op(&self, (url, number): &Self::Input) -> bool {
         let url = str::from_utf8(url).unwrap_or_default();
-        self.parts[*number as usize % 1_024]
+        self.shards[*number as usize % 1_024]
             .lock()
             .insert(url.into(), *number)
             .is_none()
@@ -40,7 +40,7 @@ impl Part for Table {
 }
 
 /// URLs in an array, read by index.
-pub(crate) struct Array(Box<[[u8; LENGTH]]>);
+pub(crate) struct Array(Box<[[u8; URL_LEN]]>);
 
 impl Array {
     pub(crate) fn new(length: usize) -> Self {
@@ -55,7 +55,8 @@ impl Part for Array {
         rng.below(self.0.len() as u64)
     }
 
-    async fn op(&self, place: &u64) -> bool {
-        self.0[*place as usize].iter().fold(0, |all, byte| all | byte) > 0
+    async fn op(&self, index: &u64) -> bool {
+        // Read every byte, as a redirect does.
+        self.0[*index as usize].iter().fold(0, |all, byte| all | byte) > 0
     }
 }

@@ -1,0 +1,117 @@
+//! Clicks in SQLite. Each process is a *writer* that sends numbered batches, and may repeat one. The table
+//! `short_click_batches` remembers the latest batches of each writer, so that every batch counts once.
+
+use backends::rusqlite_0_39::rusqlite::{self, Connection, params};
+
+use super::rows::unsigned;
+use crate::{Batch, Click, ClickTotals, Clicks, Code, Referrer};
+
+/// Adds a batch, unless it was added before. Runs in one write transaction.
+pub(super) fn add(connection: &Connection, batch: &Batch) -> rusqlite::Result<()> {
+    if !record_batch(connection, batch)? {
+        return Ok(());
+    }
+
+    for (click, count) in &batch.clicks {
+        add_row(connection, click, *count)?;
+    }
+
+    let sql = "UPDATE short_click_totals SET offered = offered + ?1, counted = counted + ?2, dropped = dropped + ?3";
+    let sums = [batch.offered, batch.counted(), batch.dropped].map(u64::cast_signed);
+    connection.prepare_cached(sql)?.execute(sums).map(drop)
+}
+
+/// Remembers a batch; returns `false` if it was added before.
+fn record_batch(connection: &Connection, batch: &Batch) -> rusqlite::Result<bool> {
+    let writer = batch.writer.cast_signed();
+    let number = batch.number.cast_signed();
+    let remembered = Batch::REMEMBERED.cast_signed();
+
+    // A repeated batch that is too old to be remembered was added before.
+    let sql = "SELECT 1 FROM short_click_batches WHERE writer = ?1 AND (number > ?2 AND is_last OR number > ?2 + ?3)";
+    if connection
+        .prepare_cached(sql)?
+        .exists([writer, number, remembered])?
+    {
+        return Ok(false);
+    }
+
+    let mut insert =
+        connection.prepare_cached("INSERT OR IGNORE INTO short_click_batches VALUES (?1, ?2, ?3)")?;
+    if insert.execute(params![writer, number, batch.is_last])? == 0 {
+        return Ok(false);
+    }
+
+    // The last batch of a writer stands for all earlier ones.
+    let oldest_kept = if batch.is_last {
+        number
+    } else {
+        number - remembered
+    };
+    let mut delete =
+        connection.prepare_cached("DELETE FROM short_click_batches WHERE writer = ?1 AND number < ?2")?;
+    delete.execute([writer, oldest_kept])?;
+    Ok(true)
+}
+
+/// Adds clicks to their row, or to that of "other" referrers if the hour has too many referrers.
+fn add_row(connection: &Connection, click: &Click, count: u64) -> rusqlite::Result<()> {
+    let code = click.code.as_str();
+
+    let sql =
+        "SELECT count(*), coalesce(max(referrer = ?3), 0) FROM short_clicks WHERE code = ?1 AND hour = ?2";
+    let key = params![code, click.hour, click.referrer.as_str()];
+    let (referrers, has_row): (u64, bool) = connection
+        .prepare_cached(sql)?
+        .query_row(key, |row| Ok((unsigned(row, 0)?, row.get(1)?)))?;
+
+    let gets_own_row = has_row || referrers < Referrer::MAX_PER_HOUR as u64 || !click.referrer.is_limited();
+    let referrer = if gets_own_row {
+        &click.referrer
+    } else {
+        &Referrer::other()
+    };
+
+    let sql = "INSERT INTO short_clicks VALUES (?1, ?2, ?3, ?4) ON CONFLICT DO UPDATE SET clicks = clicks + excluded.clicks";
+    let row = params![code, click.hour, referrer.as_str(), count.cast_signed()];
+    connection.prepare_cached(sql)?.execute(row).map(drop)
+}
+
+/// The clicks on a link from `first_hour` on, in hours since 1970.
+pub(super) fn of_link(
+    connection: &Connection,
+    code: &Code,
+    first_hour: u32,
+) -> rusqlite::Result<Vec<Clicks>> {
+    let sql = "SELECT hour, referrer, clicks FROM short_clicks WHERE code = ?1 AND hour >= ?2 ORDER BY hour, referrer";
+    let mut select = connection.prepare_cached(sql)?;
+
+    let rows = select.query_map(params![code.as_str(), first_hour], |row| {
+        Ok(Clicks {
+            hour: row.get(0)?,
+            referrer: Referrer::from_stored(row.get(1)?),
+            clicks: unsigned(row, 2)?,
+        })
+    })?;
+    rows.collect()
+}
+
+pub(super) fn delete(connection: &Connection, code: &Code) -> rusqlite::Result<()> {
+    let mut delete = connection.prepare_cached("DELETE FROM short_clicks WHERE code = ?1")?;
+    delete.execute([code.as_str()]).map(drop)
+}
+
+pub(super) fn totals(connection: &Connection) -> rusqlite::Result<ClickTotals> {
+    let sql = "SELECT offered, counted, dropped,
+        (SELECT count(DISTINCT writer) FROM short_click_batches WHERE NOT is_last) FROM short_click_totals";
+
+    connection.prepare_cached(sql)?.query_row([], |row| {
+        Ok(ClickTotals {
+            offered: unsigned(row, 0)?,
+            counted: unsigned(row, 1)?,
+            dropped: unsigned(row, 2)?,
+            waiting: 0,
+            open_writers: unsigned(row, 3)?,
+        })
+    })
+}

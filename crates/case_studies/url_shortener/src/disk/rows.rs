@@ -1,0 +1,96 @@
+//! Reads links from the table `short_links`. The key of a row is the number of the link. Its code is the alias
+//! in the row or, if there is none, what [`Numbering`] makes of the number.
+
+use std::sync::Arc;
+
+use backends::rusqlite_0_39::rusqlite::{self, Connection, OptionalExtension, Row};
+
+use crate::{Code, DetailedLink, Details, Link, Numbering, system::from_seconds};
+
+/// The beginning of a query whose rows [`parse_link`] and [`parse_detailed`] read.
+pub(super) const SELECT_LINK: &str =
+    "SELECT number, alias, url, owner, created, expires, is_removed, title, passes_query FROM short_links";
+
+// The positions of the columns in that query.
+const NUMBER: usize = 0;
+const ALIAS: usize = 1;
+pub(super) const URL: usize = 2;
+const OWNER: usize = 3;
+const CREATED: usize = 4;
+const EXPIRES: usize = 5;
+const IS_REMOVED: usize = 6;
+pub(super) const TITLE: usize = 7;
+const PASSES_QUERY: usize = 8;
+
+pub(super) fn parse_detailed(row: &Row<'_>, numbering: Numbering) -> rusqlite::Result<Arc<DetailedLink>> {
+    let link = parse_link(row, numbering)?;
+    let details = Details {
+        title: row.get(TITLE)?,
+        passes_query: row.get(PASSES_QUERY)?,
+    };
+    Ok(Arc::new(DetailedLink { link, details }))
+}
+
+pub(super) fn parse_link(row: &Row<'_>, numbering: Numbering) -> rusqlite::Result<Arc<Link>> {
+    let expires: Option<i64> = row.get(EXPIRES)?;
+
+    Ok(Arc::new(Link {
+        code: parse_code(row, numbering)?,
+        url: row.get(URL)?,
+        owner: row.get(OWNER)?,
+        created: from_seconds(unsigned(row, CREATED)?),
+        expires: expires.map(|expires| from_seconds(expires.cast_unsigned())),
+        is_removed: row.get(IS_REMOVED)?,
+    }))
+}
+
+/// The alias of the link in a row, or the code of its number.
+pub(super) fn parse_code(row: &Row<'_>, numbering: Numbering) -> rusqlite::Result<Code> {
+    let code = match row.get_ref(ALIAS)?.as_str_or_null()? {
+        Some(alias) => Code::new(alias),
+        None => numbering.code(unsigned(row, NUMBER)?),
+    };
+    code.ok_or_else(|| invalid_code(NUMBER))
+}
+
+/// The error for a column whose value gives no code.
+pub(super) const fn invalid_code(column: usize) -> rusqlite::Error {
+    rusqlite::Error::IntegralValueOutOfRange(column, i64::MAX)
+}
+
+/// Converts a signed SQL integer. All values here are below 2^63.
+pub(super) fn unsigned(row: &Row<'_>, column: usize) -> rusqlite::Result<u64> {
+    row.get(column).map(i64::cast_unsigned)
+}
+
+/// The number of the link that `code` leads to.
+pub(super) fn number_of(
+    connection: &Connection,
+    numbering: Numbering,
+    code: &Code,
+) -> rusqlite::Result<Option<u64>> {
+    // A text that looks like a generated code may still be an alias.
+    if let Some(number) = numbering.number(code) {
+        let sql = "SELECT 1 FROM short_links WHERE number = ?1 AND alias IS NULL";
+        if connection.prepare_cached(sql)?.exists([number.cast_signed()])? {
+            return Ok(Some(number));
+        }
+    }
+
+    let mut select = connection.prepare_cached("SELECT number FROM short_links WHERE alias = ?1")?;
+    select
+        .query_row([code.as_str()], |row| unsigned(row, 0))
+        .optional()
+}
+
+/// The number below which a list continues; `None` if there is no link `after`.
+pub(super) fn list_bound(
+    connection: &Connection,
+    numbering: Numbering,
+    after: Option<&Code>,
+) -> rusqlite::Result<Option<u64>> {
+    match after {
+        None => Ok(Some(Numbering::CODES)),
+        Some(code) => number_of(connection, numbering, code),
+    }
+}

@@ -1,0 +1,139 @@
+//! The handlers of the API that report clicks: on one link as JSON or CSV, and the totals of all links.
+
+use std::collections::BTreeMap;
+
+use axum::{
+    extract::{Request, State},
+    http::StatusCode,
+};
+use serde::Serialize;
+use service::{
+    request::{Names, number},
+    response::{HandlerResult, json},
+    table::Writer,
+};
+
+use super::download;
+use crate::{
+    http::{
+        App,
+        statistics::{by_referrer, without_bots},
+    },
+    system::utc,
+};
+
+/// The longest period of click statistics in hours: a year.
+const MAX_HOURS: u64 = 366 * 24;
+
+#[derive(Serialize)]
+struct SummaryResponse<'a> {
+    code: &'a str,
+    hours: u32,
+    clicks: u64,
+    bots: u64,
+    by_hour: Vec<HourClicks>,
+    by_referrer: Vec<ReferrerClicks<'a>>,
+}
+
+#[derive(Serialize)]
+struct HourClicks {
+    hour: String,
+    clicks: u64,
+}
+
+#[derive(Serialize)]
+struct ReferrerClicks<'a> {
+    referrer: &'a str,
+    clicks: u64,
+}
+
+#[derive(Serialize)]
+struct TotalsResponse {
+    offered: u64,
+    counted: u64,
+    dropped: u64,
+    waiting: u64,
+    open_writers: u64,
+}
+
+/// The clicks on a link, summed by hour and by referrer.
+pub(super) async fn summary(
+    State(app): State<App>,
+    Names(code): Names<String>,
+    request: Request,
+) -> HandlerResult {
+    let scope = app.authorize(&request)?;
+    let hours = number(request.uri(), "hours", 7 * 24, 1..=MAX_HOURS)? as u32;
+    let code = app.find_owned(&code, &scope.owner).await?.link.code;
+    let (rows, bots) = without_bots(app.shortener.clicks(&code, hours).await?);
+
+    let mut hourly = BTreeMap::new();
+    for row in &rows {
+        *hourly.entry(row.hour).or_insert(0) += row.clicks;
+    }
+
+    let by_hour = hourly.into_iter().map(|(hour, clicks)| HourClicks {
+        hour: start_of(hour),
+        clicks,
+    });
+    let by_referrer = by_referrer(&rows)
+        .into_iter()
+        .map(|(referrer, clicks)| ReferrerClicks {
+            referrer: referrer.label(),
+            clicks,
+        });
+
+    let summary = SummaryResponse {
+        code: code.as_str(),
+        hours,
+        clicks: rows.iter().map(|row| row.clicks).sum(),
+        bots,
+        by_hour: by_hour.collect(),
+        by_referrer: by_referrer.collect(),
+    };
+    Ok(json(StatusCode::OK, &summary))
+}
+
+/// The clicks on a link as CSV, with a row for each hour and referrer.
+pub(super) async fn table(
+    State(app): State<App>,
+    Names(code): Names<String>,
+    request: Request,
+) -> HandlerResult {
+    let scope = app.authorize(&request)?;
+    let hours = number(request.uri(), "hours", MAX_HOURS, 1..=MAX_HOURS)? as u32;
+    let code = app.find_owned(&code, &scope.owner).await?.link.code;
+    let rows = app.shortener.clicks(&code, hours).await?;
+
+    let mut writer = Writer::new();
+    writer.row(["hour", "referrer", "clicks"]);
+    for row in rows {
+        writer.row([
+            &*start_of(row.hour),
+            row.referrer.label(),
+            &row.clicks.to_string(),
+        ]);
+    }
+
+    Ok(download(&format!("clicks-{code}.csv"), writer.take().into()))
+}
+
+/// The totals of the clicks on all links.
+pub(super) async fn totals(State(app): State<App>, request: Request) -> HandlerResult {
+    app.authorize(&request)?;
+    let totals = app.shortener.click_totals().await?;
+
+    let totals = TotalsResponse {
+        offered: totals.offered,
+        counted: totals.counted,
+        dropped: totals.dropped,
+        waiting: totals.waiting,
+        open_writers: totals.open_writers,
+    };
+    Ok(json(StatusCode::OK, &totals))
+}
+
+/// The time at which an hour since 1970 began.
+fn start_of(hour: u32) -> String {
+    utc(u64::from(hour) * 3_600)
+}

@@ -1,0 +1,251 @@
+//! The handlers of `/api/links`: they create, list, change and remove links, and draw their QR codes.
+
+use std::time::Duration;
+
+use axum::{
+    extract::{Request, State},
+    http::{StatusCode, header},
+    response::IntoResponse,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use service::{
+    Problem, quote,
+    request::{self, Names, idempotency_key, number, parameter},
+    response::{HandlerResult, answer, json, with_header},
+};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{json_body, require_content_type};
+use crate::{
+    Code, CreateRequest, Created, DetailedLink, Details, Edit, IdempotencyKey,
+    http::{App, MAX_BODY_BYTES, Service, access::flag, qr},
+    system::{seconds, utc},
+};
+
+/// The longest lifetime of a link in seconds: ten years. Links without a lifetime never expire.
+const MAX_LIFETIME_SECS: u64 = 3_653 * 86_400;
+
+/// The body of `POST /api/links`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct CreateBody {
+    url: String,
+    alias: Option<String>,
+    expires_in: Option<u64>,
+    #[serde(default)]
+    unique: bool,
+    #[serde(default)]
+    title: String,
+    #[serde(default)]
+    passes_query: bool,
+}
+
+/// The body of `PATCH /api/links/CODE`.
+#[derive(Deserialize)]
+struct ChangeBody {
+    url: Option<String>,
+    title: Option<String>,
+    passes_query: Option<bool>,
+    /// A client may send back what `GET` returned, so other members are fine if they change nothing.
+    #[serde(flatten)]
+    others: Map<String, Value>,
+}
+
+#[derive(Serialize)]
+struct LinkResponse<'a> {
+    code: &'a str,
+    short_url: String,
+    url: &'a str,
+    owner: &'a str,
+    created_at: String,
+    expires_at: Option<String>,
+    title: &'a str,
+    passes_query: bool,
+}
+
+#[derive(Serialize)]
+struct ListResponse<'a> {
+    links: Vec<LinkResponse<'a>>,
+    /// The value of `after` for the next page.
+    next: Option<&'a str>,
+}
+
+impl<'a> LinkResponse<'a> {
+    fn new(service: &Service, DetailedLink { link, details }: &'a DetailedLink) -> Self {
+        Self {
+            code: link.code.as_str(),
+            short_url: service.short_url(&link.code),
+            url: &link.url,
+            owner: &link.owner,
+            created_at: utc(seconds(link.created)),
+            expires_at: link.expires.map(|expires| utc(seconds(expires))),
+            title: &details.title,
+            passes_query: details.passes_query,
+        }
+    }
+}
+
+pub(super) async fn create(State(app): State<App>, request: Request) -> HandlerResult {
+    let scope = app.authorize(&request)?;
+    require_content_type(&request, "application/json")?;
+    let key = idempotency_key(request.headers())?.map(str::to_owned);
+    let bytes = request::body(request, MAX_BODY_BYTES).await?;
+    let body: CreateBody = request::json(&bytes)?;
+
+    if body
+        .expires_in
+        .is_some_and(|seconds| !(1..=MAX_LIFETIME_SECS).contains(&seconds))
+    {
+        let detail = format!("expires_in takes from 1 to {MAX_LIFETIME_SECS} seconds");
+        return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail));
+    }
+    app.charge_quota(&scope.permit, 1)?;
+
+    let new_link = CreateRequest {
+        owner: &scope.owner,
+        url: &body.url,
+        alias: body.alias.as_deref(),
+        lifetime: body.expires_in.map(Duration::from_secs),
+        unique: body.unique,
+        request: key.as_deref().map(|key| IdempotencyKey {
+            key,
+            digest: xxh3_64(&bytes),
+        }),
+    };
+    let details = Details {
+        title: body.title.into(),
+        passes_query: body.passes_query,
+    };
+    let created = app.create(new_link, &details).await?;
+
+    // A repeated request gets the same response as long as its link exists.
+    let code = created.code();
+    let found = match app
+        .find_owned(code.as_ref().map_or("", Code::as_str), &scope.owner)
+        .await
+    {
+        Err(problem) if problem.status() == StatusCode::NOT_FOUND => {
+            return Err(Problem::new(
+                StatusCode::GONE,
+                "the link of this request was removed",
+            ));
+        }
+        found => found?,
+    };
+
+    let status = match created {
+        Created::New(_) => StatusCode::CREATED,
+        _ => StatusCode::OK,
+    };
+    let response = json(status, &LinkResponse::new(&app, &found));
+    let location = format!("{}/api/links/{}", app.public_url().path(), found.link.code);
+    Ok(with_header(response, header::LOCATION, &location))
+}
+
+pub(super) async fn list(State(app): State<App>, request: Request) -> HandlerResult {
+    let scope = app.authorize(&request)?;
+    let limit = number(request.uri(), "limit", 50, 1..=500)? as usize;
+    let text = parameter(request.uri(), "q").unwrap_or_default();
+    let after = match parameter(request.uri(), "after") {
+        None => None,
+        Some(code) => Some(Code::new(&code).ok_or_else(|| Problem::bad_request("after takes a code"))?),
+    };
+
+    let links = app.search(&scope, &text, after.as_ref(), limit).await?;
+    let last_of_full_page = links.last().filter(|_| links.len() == limit);
+
+    let page = ListResponse {
+        links: links.iter().map(|found| LinkResponse::new(&app, found)).collect(),
+        next: last_of_full_page.map(|found| found.link.code.as_str()),
+    };
+    Ok(json(StatusCode::OK, &page))
+}
+
+pub(super) async fn show(
+    State(app): State<App>,
+    Names(code): Names<String>,
+    request: Request,
+) -> HandlerResult {
+    let scope = app.authorize(&request)?;
+    let found = app.find_owned(&code, &scope.owner).await?;
+    Ok(json(StatusCode::OK, &LinkResponse::new(&app, &found)))
+}
+
+pub(super) async fn change(
+    State(app): State<App>,
+    Names(code): Names<String>,
+    request: Request,
+) -> HandlerResult {
+    let scope = app.authorize(&request)?;
+    let body: ChangeBody = json_body(request).await?;
+
+    if !body.others.is_empty() {
+        let current = app.find_owned(&code, &scope.owner).await?;
+        refuse_changed_members(&body.others, &LinkResponse::new(&app, &current))?;
+    }
+
+    let edit = Edit {
+        url: body.url.as_deref(),
+        title: body.title.as_deref(),
+        passes_query: body.passes_query,
+    };
+    let found = app.change(&code, &scope.owner, edit).await?;
+    Ok(json(StatusCode::OK, &LinkResponse::new(&app, &found)))
+}
+
+/// Refuses members that a link does not have, or has with another value.
+fn refuse_changed_members(members: &Map<String, Value>, link: &LinkResponse<'_>) -> Result<(), Problem> {
+    let link = serde_json::to_value(link).unwrap_or_default();
+
+    match members.iter().find(|(name, value)| link.get(name) != Some(value)) {
+        None => Ok(()),
+        Some((name, _)) => Err(Problem::bad_request(format!(
+            "{} cannot be changed; only url, title and passes_query can",
+            quote(name)
+        ))),
+    }
+}
+
+pub(super) async fn remove(
+    State(app): State<App>,
+    Names(code): Names<String>,
+    request: Request,
+) -> HandlerResult {
+    let scope = app.authorize(&request)?;
+    let frees_name = flag(request.uri(), "free")?;
+
+    app.remove(&code, &scope.owner, frees_name).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+pub(super) async fn qr_as_svg(
+    State(app): State<App>,
+    Names(code): Names<String>,
+    request: Request,
+) -> HandlerResult {
+    let scope = app.authorize(&request)?;
+    let found = app.find_owned(&code, &scope.owner).await?;
+
+    let image = qr::svg(&app.short_url(&found.link.code)).map_err(no_qr_code)?;
+    Ok(answer(StatusCode::OK, "image/svg+xml", image.into()))
+}
+
+pub(super) async fn qr_as_png(
+    State(app): State<App>,
+    Names(code): Names<String>,
+    request: Request,
+) -> HandlerResult {
+    let scope = app.authorize(&request)?;
+    let size = number(request.uri(), "size", 600, 100..=4_000)?;
+    let found = app.find_owned(&code, &scope.owner).await?;
+
+    let image = qr::png(&app.short_url(&found.link.code), size as usize).map_err(no_qr_code)?;
+    Ok(answer(StatusCode::OK, "image/png", image.into()))
+}
+
+/// A QR code fails only if the public URL of the service is too long, so this is no fault of the client.
+fn no_qr_code(error: impl std::fmt::Display) -> Problem {
+    let detail = format!("there is no QR code for this URL: {error}");
+    Problem::new(StatusCode::INTERNAL_SERVER_ERROR, detail)
+}

@@ -1,0 +1,324 @@
+//! Imports links from a CSV file.
+//!
+//! An import has three steps, and only the last one writes:
+//!
+//! 1. [`Plan::read`] turns the file into a list of links, and reports the lines that are wrong.
+//! 2. The plan is compared with the store, which shows the links that exist and the names that are taken.
+//! 3. The links are stored in batches: first the links, then their titles, then their clicks.
+//!
+//! The last step also adds the title and the clicks that an existing link lacks. An interrupted import is
+//! therefore completed by the next one, and a repeated import changes nothing.
+
+use std::collections::{BTreeSet, HashSet};
+
+use axum::http::StatusCode;
+use futures_util::future::try_join_all;
+use service::{Permit, Problem, table::DateOrder};
+use tokio::task::unconstrained;
+
+use self::plan::{Plan, PlannedLink};
+use super::{Service, statistics::ClickCounts};
+use crate::{Code, CreateError, Created, Details, Edit, NewLink, Numbering, Referrer, Target};
+
+mod columns;
+mod plan;
+mod report;
+mod row;
+
+pub use report::{ImportReport, Imported, LineMessage, UsedColumn};
+
+/// The maximum number of links that are read or written concurrently.
+const BATCH_SIZE: usize = 256;
+
+/// The options of [`Service::import_with`].
+#[derive(Clone, Debug, Default)]
+#[must_use]
+pub struct ImportOptions {
+    owner: String,
+    keep_owners: bool,
+    dry_run: bool,
+    skip_invalid: bool,
+    date_order: Option<DateOrder>,
+    max_links: Option<usize>,
+}
+
+impl ImportOptions {
+    /// Imports links for `owner`, which is empty for a service without tokens.
+    pub fn new(owner: &str) -> Self {
+        Self {
+            owner: owner.to_owned(),
+            ..Self::default()
+        }
+    }
+
+    /// Gives each link to the owner that its row names, if the file is an export of all owners.
+    pub const fn keep_owners(mut self, keep_owners: bool) -> Self {
+        self.keep_owners = keep_owners;
+        self
+    }
+
+    /// Reports what the import would do, and stores nothing.
+    pub const fn dry_run(mut self, dry_run: bool) -> Self {
+        self.dry_run = dry_run;
+        self
+    }
+
+    /// Imports the valid lines of a file that has wrong ones. By default, such a file is refused.
+    pub const fn skip_invalid(mut self, skip_invalid: bool) -> Self {
+        self.skip_invalid = skip_invalid;
+        self
+    }
+
+    /// Says how to read dates like `03/04/2024`. By default, the other dates of the column decide.
+    pub const fn date_order(mut self, date_order: Option<DateOrder>) -> Self {
+        self.date_order = date_order;
+        self
+    }
+
+    /// Refuses a file with more links. An import needs about 250 bytes of memory for each.
+    pub const fn max_links(mut self, max_links: usize) -> Self {
+        self.max_links = Some(max_links);
+        self
+    }
+}
+
+impl Service {
+    /// Imports a CSV file for `owner` with the default options of [`import_with`](Self::import_with).
+    ///
+    /// Not cancel safe, but safe to repeat.
+    ///
+    /// # Errors
+    ///
+    /// 422 with the lines that cannot be imported; no link is created then. 503 if the store fails; some
+    /// links may exist then.
+    pub async fn import(&self, owner: &str, file: &[u8]) -> Result<Imported, Problem> {
+        let report = self.import_with(file, &ImportOptions::new(owner)).await?;
+        if report.refused {
+            return Err(report.problem());
+        }
+
+        Ok(Imported {
+            created: report.created,
+            existing: report.existing,
+        })
+    }
+
+    /// Creates the links in a CSV file: one that YOURLS, shlink, kutt, Bitly or this service has exported, or
+    /// any other with a column of URLs. The links keep their names, titles, dates and numbers of clicks.
+    ///
+    /// The whole file is checked first. If lines are wrong, the report lists them and is
+    /// [`refused`](ImportReport::refused), unless they are [skipped](ImportOptions::skip_invalid).
+    ///
+    /// Not cancel safe, but safe to repeat: the next import of the file adds what is missing.
+    ///
+    /// # Errors
+    ///
+    /// 413 for more than [`max_links`](ImportOptions::max_links). 409 if a name is taken while the import
+    /// runs, and 503 if the store fails; some links may exist then.
+    pub async fn import_with(&self, file: &[u8], options: &ImportOptions) -> Result<ImportReport, Problem> {
+        let _only_import = self.import_lock.lock().await;
+        self.run_import(file, options, None).await
+    }
+
+    /// Runs an import; the caller holds `import_lock`. New links count towards the quota of `charged`.
+    pub(super) async fn run_import(
+        &self,
+        file: &[u8],
+        options: &ImportOptions,
+        charged: Option<&Permit>,
+    ) -> Result<ImportReport, Problem> {
+        let mut plan = Plan::read(self, file, options).await?;
+        self.find_named_links(&mut plan).await?;
+        self.find_unnamed_links(&mut plan).await?;
+
+        let mut report = std::mem::take(&mut plan.report);
+        report.dry_run = options.dry_run;
+        report.refused |= report.error_count > 0 && !options.skip_invalid;
+        if report.refused {
+            report.existing = 0;
+            return Ok(report);
+        }
+
+        for link in &plan.links {
+            let is_new = link.existing.is_none();
+            report.created += u64::from(is_new);
+            report.existing += u64::from(!is_new);
+            report.new_codes += u64::from(is_new && link.name.is_none());
+            report.without_owner += u64::from(link.owner.is_empty());
+        }
+
+        if options.dry_run {
+            return Ok(report);
+        }
+
+        if let Some(permit) = charged.filter(|_| report.created > 0) {
+            self.charge_quota(permit, u32::try_from(report.created).unwrap_or(u32::MAX))?;
+        }
+
+        // Lists show the link that was created last at the top.
+        if plan.is_newest_first() {
+            plan.links.reverse();
+        }
+
+        for batch in plan.links.chunks(BATCH_SIZE) {
+            let codes = self.create_batch(batch, plan.is_own_export).await?;
+            self.complete_batch(batch, &codes, plan.is_own_export).await?;
+        }
+
+        Ok(report)
+    }
+
+    /// Marks the named links that exist, and takes the lines whose name is taken out of the plan.
+    async fn find_named_links(&self, plan: &mut Plan) -> Result<(), Problem> {
+        let mut wrong_lines = HashSet::new();
+
+        for batch in plan.links.chunks_mut(BATCH_SIZE) {
+            let names: Vec<Code> = batch.iter().filter_map(|link| link.name).collect();
+            let found = try_join_all(names.iter().map(|name| self.shortener.find(name))).await?;
+
+            let named = batch.iter_mut().filter(|link| link.name.is_some());
+            for (link, stored) in named.zip(found) {
+                let Some(stored) = stored else { continue };
+                let name = stored.code;
+
+                if stored.is_removed || *stored.owner != *link.owner || *stored.url != *link.url {
+                    if wrong_lines.insert(link.line) {
+                        let message = format!("the name {name} is taken, or was taken before");
+                        plan.report.add_error(link.line, message);
+                    }
+                    continue;
+                }
+
+                link.existing = Some(name);
+                if stored.expires != link.expires {
+                    let message = format!("{name} exists with another expiry time, and keeps that");
+                    plan.report.add_warning(link.line, message);
+                }
+            }
+        }
+
+        plan.remove_lines(&wrong_lines);
+        Ok(())
+    }
+
+    /// Marks the links without a name for which the owner has a generated code already.
+    async fn find_unnamed_links(&self, plan: &mut Plan) -> Result<(), Problem> {
+        let unnamed = plan.links.iter().filter(|link| link.name.is_none());
+        let owners: BTreeSet<_> = unnamed.map(|link| link.owner.clone()).collect();
+
+        for owner in owners {
+            let mut after = None;
+            loop {
+                let page = self.shortener.list(&owner, after.as_ref(), 1_000).await?;
+                let Some(last) = page.last() else { break };
+                after = Some(last.code);
+
+                for stored in &page {
+                    let is_generated = Numbering::Sequential.number(&stored.code).is_some();
+                    if is_generated {
+                        plan.mark_unnamed_as_existing(stored);
+                    }
+                }
+            }
+        }
+
+        Ok(())
+    }
+
+    /// Creates the links of a batch that do not exist, and returns the codes of all.
+    async fn create_batch(&self, batch: &[PlannedLink], keeps_order: bool) -> Result<Vec<Code>, Problem> {
+        // A server may run concurrent requests in any order.
+        if keeps_order && self.shortener.is_on_server() {
+            let mut codes = Vec::with_capacity(batch.len());
+            for link in batch {
+                codes.push(self.create_planned(link).await?);
+            }
+            return Ok(codes);
+        }
+
+        // A local store takes writes in the order in which they start. `unconstrained` starts all of them at
+        // once; otherwise the runtime would defer some, and resume them in another order.
+        unconstrained(try_join_all(batch.iter().map(|link| self.create_planned(link)))).await
+    }
+
+    async fn create_planned(&self, link: &PlannedLink) -> Result<Code, Problem> {
+        if let Some(code) = link.existing {
+            return Ok(code);
+        }
+
+        let target = Target::new(&link.url).map_err(CreateError::Unfit)?;
+        let new = NewLink {
+            owner: &link.owner,
+            target: &target,
+            alias: link.name,
+            expires: link.expires,
+            unique: false,
+            request: None,
+        };
+
+        match self.shortener.create_at(&new, link.created).await? {
+            Created::New(code) | Created::Same(code) => Ok(code),
+            Created::AliasTaken | Created::RequestDiffers => {
+                let detail = format!("line {}: its name was taken during the import", link.line);
+                Err(Problem::new(StatusCode::CONFLICT, detail))
+            }
+        }
+    }
+
+    /// Stores the titles and the clicks that the links of a batch lack.
+    async fn complete_batch(
+        &self,
+        batch: &[PlannedLink],
+        codes: &[Code],
+        is_own_export: bool,
+    ) -> Result<(), Problem> {
+        let links = || batch.iter().zip(codes);
+        try_join_all(links().map(|(link, code)| self.complete_details(link, code))).await?;
+        let stored = try_join_all(links().map(|(link, _)| self.stored_clicks(link))).await?;
+
+        let mut missing = Vec::new();
+        for ((link, code), stored) in links().zip(stored) {
+            // An export of this service may come from this very store, and then includes its own clicks.
+            let counted = if is_own_export {
+                stored.people
+            } else {
+                stored.imported
+            };
+            missing.push((*code, Referrer::imported(), link.clicks.saturating_sub(counted)));
+            missing.push((*code, Referrer::bot(), link.bots.saturating_sub(stored.bots)));
+        }
+
+        missing.retain(|(_, _, count)| *count > 0);
+        Ok(self.shortener.add_clicks(missing).await?)
+    }
+
+    /// Sets the details of a link, unless it has some: its owner may have changed them since an import.
+    async fn complete_details(&self, link: &PlannedLink, code: &Code) -> Result<(), Problem> {
+        if link.title.is_empty() && !link.passes_query {
+            return Ok(());
+        }
+
+        if link.existing.is_some() {
+            let stored = self.shortener.find_detailed(code).await?;
+            if stored.is_some_and(|stored| stored.details != Details::default()) {
+                return Ok(());
+            }
+        }
+
+        let edit = Edit {
+            url: None,
+            title: Some(&link.title),
+            passes_query: Some(link.passes_query),
+        };
+        self.shortener.change(code, &link.owner, edit).await?;
+        Ok(())
+    }
+
+    /// The clicks that a link had before this import, if the file has clicks to compare them with.
+    async fn stored_clicks(&self, link: &PlannedLink) -> Result<ClickCounts, Problem> {
+        match &link.existing {
+            Some(code) if link.clicks > 0 || link.bots > 0 => self.click_counts(code).await,
+            _ => Ok(ClickCounts::default()),
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! Decides what each column of an imported file holds: by its name or, if that is unknown, by its content.
+
+use std::net::IpAddr;
+
+use service::table::{Column, LineError, Table};
+
+use crate::Code;
+
+/// The URL that a link leads to.
+pub(super) const TARGET: &str = "target";
+/// The path of the short URL, such as `sale` or `/sale/`.
+pub(super) const CODE: &str = "code";
+/// Whole short URLs, such as `bit.ly/sale`; a cell may have several.
+pub(super) const SHORT_URL: &str = "short_url";
+pub(super) const TITLE: &str = "title";
+pub(super) const CREATED: &str = "created_at";
+pub(super) const EXPIRES: &str = "expires_at";
+pub(super) const PASSES_QUERY: &str = "passes_query";
+pub(super) const CLICKS: &str = "clicks";
+pub(super) const BOTS: &str = "bots";
+pub(super) const OWNER: &str = "owner";
+
+// These columns restrict who can follow a link, or when. This service has no such restrictions.
+pub(super) const PASSWORD: &str = "password";
+pub(super) const BANNED: &str = "banned";
+pub(super) const DISABLED: &str = "disabled";
+pub(super) const ACTIVE: &str = "active";
+pub(super) const STATUS: &str = "status";
+pub(super) const MAX_CLICKS: &str = "max_clicks";
+pub(super) const VALID_SINCE: &str = "valid_since";
+
+/// The names that YOURLS, shlink, kutt, Bitly, Rebrandly and others give these columns.
+#[rustfmt::skip]
+const COLUMNS: &[Column] = &[
+    Column::new(TARGET, &[
+        "long url", "long link", "destination", "destination url", "target url", "original url", "original link",
+    ]),
+    Column::new(CODE, &[
+        "keyword", "short code", "slug", "slashtag", "alias", "custom back-half", "back-half", "short id",
+        "address", "key", "path", "source",
+    ]),
+    Column::new(SHORT_URL, &[
+        "short link", "bitlink", "custom link", "custom links", "custom bitlink", "custom bitlinks",
+    ]).repeated(),
+    Column::new(TITLE, &["description", "label", "note"]).repeated(),
+    Column::new(CREATED, &["created", "date created", "created date", "creation date", "timestamp", "date"]),
+    Column::new(EXPIRES, &["expires", "expire in", "expiry", "expiry date", "expiration", "expiration date", "valid until"]),
+    Column::new(PASSES_QUERY, &["forward query"]),
+    Column::new(CLICKS, &[
+        "total clicks", "click count", "hits", "visits", "visit count", "visits count", "engagements",
+        "total engagements",
+    ]),
+    Column::new(BOTS, &[]),
+    Column::new(OWNER, &[]),
+    Column::new(PASSWORD, &[]),
+    Column::new(BANNED, &["is banned", "blocked"]),
+    Column::new(DISABLED, &["is disabled", "deleted", "is deleted", "inactive"]),
+    Column::new(ACTIVE, &["is active", "enabled", "is enabled"]),
+    Column::new(STATUS, &[]),
+    Column::new(MAX_CLICKS, &["max visits", "click limit"]),
+    Column::new(VALID_SINCE, &["valid from", "starts at"]),
+    // What these three hold depends on the other columns.
+    Column::new("url", &[]),
+    Column::new("link", &[]),
+    Column::new("name", &[]),
+];
+
+/// Opens a file, and assigns its columns. The column of owners is used only if `keep_owners` is set.
+pub(super) fn open_table(file: &[u8], keep_owners: bool) -> Result<Table<'_>, LineError> {
+    let mut table = Table::read(file, COLUMNS)?;
+
+    assign_ambiguous_names(&mut table);
+    if table.position(TARGET).is_none() {
+        assign_by_content(&mut table)?;
+    }
+
+    // In the files of other services, `owner` names their users and not ours.
+    if let Some(position) = table.position(OWNER)
+        && !(keep_owners && is_own_export(&table))
+    {
+        table.ignore(position);
+    }
+
+    Ok(table)
+}
+
+/// Whether this service has exported the file: no other one has these two columns.
+pub(super) fn is_own_export(table: &Table<'_>) -> bool {
+    table.position(PASSES_QUERY).is_some() && table.position(BOTS).is_some()
+}
+
+/// Assigns the columns named `url`, `link` and `name`.
+fn assign_ambiguous_names(table: &mut Table<'_>) {
+    // Some files have a short link and its target, others the target alone.
+    for name in ["url", "link"] {
+        let Some(position) = table.position(name) else {
+            continue;
+        };
+        match (table.position(TARGET), name) {
+            (None, _) => table.assign(position, TARGET),
+            (Some(_), "link") => table.assign(position, SHORT_URL),
+            (Some(_), _) => table.ignore(position),
+        }
+    }
+
+    if let Some(position) = table.position("name") {
+        let has_codes = table.position(CODE).is_some() || table.position(SHORT_URL).is_some();
+        if !has_codes && is_mostly(table, position, is_code) {
+            table.assign(position, CODE);
+        } else if table.position(TITLE).is_none() {
+            table.assign(position, TITLE);
+        } else {
+            table.ignore(position);
+        }
+    }
+}
+
+/// Finds the column of URLs by its content, and the names and titles by their position beside it.
+fn assign_by_content(table: &mut Table<'_>) -> Result<(), LineError> {
+    let mut line = 1;
+    if !table.has_header() {
+        let first_row = table.rows().next().transpose()?;
+        let first_row = first_row.ok_or_else(|| LineError::new(1, "the file is empty"))?;
+        let has_url = (0..first_row.width()).any(|position| first_row.cell(position).contains("://"));
+        line = first_row.line();
+
+        if !has_url {
+            table.use_first_row_as_header();
+        }
+    }
+
+    let target = find_target_column(table).map_err(|message| LineError::new(line, message))?;
+    table.assign(target, TARGET);
+
+    if table.has_header() {
+        if table.width() == 2 && table.used().len() == 1 {
+            assign_code_or_title(table, 1 - target);
+        }
+    } else if is_yourls_table(table, target) {
+        for (position, name) in [(0, CODE), (2, TITLE), (3, CREATED), (5, CLICKS)] {
+            table.assign(position, name);
+        }
+    } else if target <= 1 && table.width() >= 2 {
+        // `url,keyword,title`, as the bulk import of YOURLS takes it, or `keyword,url,title`.
+        assign_code_or_title(table, 1 - target);
+        if table.position(TITLE).is_none() && is_mostly(table, 2, is_text) {
+            table.assign(2, TITLE);
+        }
+    }
+
+    Ok(())
+}
+
+/// The position of the only column of URLs.
+fn find_target_column(table: &Table<'_>) -> Result<usize, &'static str> {
+    // The first rows name the candidates, so that a wide file is not read once for each column.
+    let mut candidates = Vec::new();
+    for row in table.rows().take(100).flatten() {
+        candidates.extend(
+            (0..row.width())
+                .filter(|position| is_url(row.cell(*position)))
+                .take(8),
+        );
+    }
+    candidates.sort_unstable();
+    candidates.dedup();
+    candidates.truncate(8);
+    candidates.retain(|position| {
+        table.position(SHORT_URL) != Some(*position) && is_mostly(table, *position, is_url)
+    });
+
+    match candidates[..] {
+        [position] => Ok(position),
+        [] => Err("no column has a URL in every row; name the column of the targets `url`"),
+        _ => Err(
+            "several columns have URLs; name the column of the targets `url`, and the column of the short URLs `short_url`",
+        ),
+    }
+}
+
+/// Whether the columns are those of the table of YOURLS: keyword, URL, title, time, IP address, clicks.
+fn is_yourls_table(table: &Table<'_>, target: usize) -> bool {
+    table.width() >= 6 && target == 1 && is_mostly(table, 4, |cell| cell.parse::<IpAddr>().is_ok())
+}
+
+fn assign_code_or_title(table: &mut Table<'_>, position: usize) {
+    if is_mostly(table, position, is_code) {
+        table.assign(position, CODE);
+    } else if is_mostly(table, position, is_short_url) {
+        table.assign(position, SHORT_URL);
+    } else if is_mostly(table, position, is_text) {
+        table.assign(position, TITLE);
+    }
+}
+
+/// Whether more than half of the filled cells of a column pass a test. The others become wrong lines.
+fn is_mostly(table: &Table<'_>, position: usize, test: fn(&str) -> bool) -> bool {
+    /// The number of cells that decide.
+    const SAMPLE: usize = 1_000;
+
+    let results: Vec<bool> = table
+        .column(position)
+        .take(SAMPLE)
+        .map(|cell| test(&cell))
+        .collect();
+    let passed = results.iter().filter(|passed| **passed).count();
+    2 * passed > results.len()
+}
+
+fn is_url(cell: &str) -> bool {
+    cell.split_once("://").is_some_and(|(scheme, _)| {
+        scheme.eq_ignore_ascii_case("http") || scheme.eq_ignore_ascii_case("https")
+    })
+}
+
+fn is_code(cell: &str) -> bool {
+    Code::new(cell.trim_matches('/')).is_some()
+}
+
+/// Whether a cell looks like `bit.ly/sale`.
+fn is_short_url(cell: &str) -> bool {
+    cell.split_once('/')
+        .is_some_and(|(host, path)| host.contains('.') && !host.contains(' ') && is_code(path))
+}
+
+/// Whether a cell has words, unlike a date or a number.
+fn is_text(cell: &str) -> bool {
+    cell.contains(char::is_alphabetic)
+}

@@ -1,0 +1,232 @@
+//! The links that an imported file asks for, checked against each other but not yet against the store.
+
+use std::{collections::HashSet, hash::BuildHasher, sync::Arc};
+
+use axum::http::StatusCode;
+use clock::Time;
+use hashbrown::{DefaultHashBuilder, HashTable};
+use service::{Problem, table::LineError};
+
+use super::{
+    ImportOptions, ImportReport, UsedColumn,
+    columns::{OWNER, is_own_export, open_table},
+    row::{LinkRow, MAX_IMPORTED_CLICKS, RowReader},
+};
+use crate::{Code, Link, http::Service};
+
+/// The valid links of a file, each once and in the order of the file, and the report on the other lines.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub(super) links: Vec<PlannedLink>,
+    pub(super) report: ImportReport,
+    /// Whether this service has exported the file.
+    pub(super) is_own_export: bool,
+    /// The indices of `links`, by their [`Identity`].
+    index: HashTable<usize>,
+    hasher: DefaultHashBuilder,
+}
+
+/// One short URL. A row with several names becomes several of these, which share their texts.
+#[derive(Debug)]
+pub(super) struct PlannedLink {
+    pub(super) line: u64,
+    /// `None` for a link that gets a generated code.
+    pub(super) name: Option<Code>,
+    /// The code under which the store has the link already.
+    pub(super) existing: Option<Code>,
+    pub(super) owner: Arc<str>,
+    pub(super) url: Arc<str>,
+    pub(super) title: Arc<str>,
+    pub(super) created: Option<Time>,
+    pub(super) expires: Option<Time>,
+    pub(super) passes_query: bool,
+    pub(super) clicks: u64,
+    pub(super) bots: u64,
+}
+
+/// What makes two rows the same link.
+#[derive(Hash, PartialEq, Eq)]
+enum Identity<'a> {
+    Named(Code),
+    Unnamed {
+        owner: &'a str,
+        url: &'a str,
+        expires: Option<Time>,
+    },
+}
+
+impl PlannedLink {
+    fn identity(&self) -> Identity<'_> {
+        match self.name {
+            Some(name) => Identity::Named(name),
+            None => Identity::Unnamed {
+                owner: &self.owner,
+                url: &self.url,
+                expires: self.expires,
+            },
+        }
+    }
+}
+
+impl Plan {
+    /// Reads a file. Fails only if it has more links than the options allow.
+    pub(super) async fn read(
+        service: &Service,
+        file: &[u8],
+        options: &ImportOptions,
+    ) -> Result<Self, Problem> {
+        let mut plan = Self::default();
+        let mut table = match open_table(file, options.keep_owners) {
+            Ok(table) => table,
+            Err(error) => {
+                plan.report.add_error(error.line(), error.message().to_owned());
+                plan.report.refused = true;
+                return Ok(plan);
+            }
+        };
+
+        if let Some(order) = options.date_order {
+            table.set_date_order(order);
+        }
+
+        plan.is_own_export = is_own_export(&table);
+        plan.report.set_columns(
+            table
+                .used()
+                .into_iter()
+                .map(|(column, holds)| UsedColumn { column, holds }),
+            table.ignored(),
+        );
+
+        let default_owner: Arc<str> = options.owner.as_str().into();
+        let reader = RowReader {
+            service,
+            now: service.shortener.now(),
+            is_own_export: plan.is_own_export,
+            has_owners: table.position(OWNER).is_some(),
+        };
+
+        for row in table.rows() {
+            let added = row.and_then(|row| plan.add_row(row.line(), reader.read(&row)?, &default_owner));
+            if let Err(error) = added {
+                plan.report.add_error(error.line(), error.message().to_owned());
+            }
+
+            if let Some(max_links) = options.max_links.filter(|max| plan.links.len() > *max) {
+                let detail =
+                    format!("a file has at most {max_links} links; split it, or use the command `import`");
+                return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail));
+            }
+
+            // A large file takes seconds, during which the thread has to serve redirects too.
+            tokio::task::consume_budget().await;
+        }
+
+        Ok(plan)
+    }
+
+    /// Adds a link for each name of a row, unless an earlier row has one of the names for another link.
+    fn add_row(&mut self, line: u64, row: LinkRow, default_owner: &Arc<str>) -> Result<(), LineError> {
+        let owner = row.owner.map_or_else(|| Arc::clone(default_owner), Arc::from);
+
+        for name in &row.names {
+            let earlier = self.find(&Identity::Named(*name)).map(|index| &self.links[index]);
+            if let Some(earlier) = earlier
+                && (*earlier.url != *row.url || earlier.owner != owner || earlier.expires != row.expires)
+            {
+                let message = format!("line {} has the name {name}, too, for another link", earlier.line);
+                return Err(LineError::new(line, message));
+            }
+        }
+
+        let url: Arc<str> = row.url.into();
+        let title: Arc<str> = row.title.into();
+        for position in 0..row.names.len().max(1) {
+            // The clicks on all names of a row count for the first one.
+            let is_first = position == 0;
+            self.add_link(PlannedLink {
+                line,
+                name: row.names.get(position).copied(),
+                existing: None,
+                owner: Arc::clone(&owner),
+                url: Arc::clone(&url),
+                title: Arc::clone(&title),
+                created: row.created,
+                expires: row.expires,
+                passes_query: row.passes_query,
+                clicks: if is_first { row.clicks } else { 0 },
+                bots: if is_first { row.bots } else { 0 },
+            });
+        }
+
+        for warning in row.warnings {
+            self.report.add_warning(line, warning);
+        }
+        Ok(())
+    }
+
+    /// Adds a link, or merges it into an earlier row for the same link.
+    fn add_link(&mut self, link: PlannedLink) {
+        let Some(index) = self.find(&link.identity()) else {
+            self.links.push(link);
+            self.add_to_index(self.links.len() - 1);
+            return;
+        };
+
+        let earlier = &mut self.links[index];
+        earlier.clicks = (earlier.clicks + link.clicks).min(MAX_IMPORTED_CLICKS);
+        earlier.bots = (earlier.bots + link.bots).min(MAX_IMPORTED_CLICKS);
+
+        let message = format!(
+            "line {} has the same link; only the clicks of this line are added",
+            earlier.line
+        );
+        self.report.add_warning(link.line, message);
+        self.report.existing += 1;
+    }
+
+    /// Takes the links of these lines out of the plan.
+    pub(super) fn remove_lines(&mut self, lines: &HashSet<u64>) {
+        if lines.is_empty() {
+            return;
+        }
+
+        self.links.retain(|link| !lines.contains(&link.line));
+        self.index.clear();
+        for index in 0..self.links.len() {
+            self.add_to_index(index);
+        }
+    }
+
+    /// Notes that a stored link is what a row without a name asks for, if there is such a row.
+    pub(super) fn mark_unnamed_as_existing(&mut self, stored: &Link) {
+        let identity = Identity::Unnamed {
+            owner: &stored.owner,
+            url: &stored.url,
+            expires: stored.expires,
+        };
+
+        let belongs_to_named_row = self.find(&Identity::Named(stored.code)).is_some();
+        if let Some(index) = self.find(&identity).filter(|_| !belongs_to_named_row) {
+            self.links[index].existing.get_or_insert(stored.code);
+        }
+    }
+
+    /// Whether the file begins with its newest link, as the exports of this service do.
+    pub(super) fn is_newest_first(&self) -> bool {
+        let dates = || self.links.iter().filter_map(|link| link.created);
+        self.is_own_export || dates().rev().is_sorted() && dates().next() > dates().next_back()
+    }
+
+    fn find(&self, identity: &Identity<'_>) -> Option<usize> {
+        let hash = self.hasher.hash_one(identity);
+        self.index
+            .find(hash, |index| self.links[*index].identity() == *identity)
+            .copied()
+    }
+
+    fn add_to_index(&mut self, index: usize) {
+        let hash = |index: &usize| self.hasher.hash_one(self.links[*index].identity());
+        self.index.insert_unique(hash(&index), index, hash);
+    }
+}

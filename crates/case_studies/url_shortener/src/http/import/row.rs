@@ -1,0 +1,242 @@
+//! Reads and checks one row of an imported file.
+
+use clock::Time;
+use jiff::Timestamp;
+use service::{
+    quote,
+    table::{LineError, Row},
+};
+
+use super::columns::{
+    ACTIVE, BANNED, BOTS, CLICKS, CODE, CREATED, DISABLED, EXPIRES, MAX_CLICKS, OWNER, PASSES_QUERY,
+    PASSWORD, SHORT_URL, STATUS, TARGET, TITLE, VALID_SINCE,
+};
+use crate::{
+    Code, CreateError,
+    details::{MAX_TITLE_CHARS, normalize_title},
+    http::Service,
+    system::from_seconds,
+    words::is_route,
+};
+
+/// The highest number of clicks on an imported link. Sums of such numbers fit into every store.
+pub(super) const MAX_IMPORTED_CLICKS: u64 = 1_000_000_000_000;
+
+/// The contents of a valid row.
+#[derive(Debug)]
+pub(super) struct LinkRow {
+    /// The URL in the form that links store.
+    pub(super) url: String,
+    /// The names that lead to the URL; it gets a new code if there are none.
+    pub(super) names: Vec<Code>,
+    /// `None` if the file has no column of owners.
+    pub(super) owner: Option<String>,
+    pub(super) title: String,
+    pub(super) created: Option<Time>,
+    pub(super) expires: Option<Time>,
+    pub(super) passes_query: bool,
+    pub(super) clicks: u64,
+    pub(super) bots: u64,
+    /// What the link does not keep of the row.
+    pub(super) warnings: Vec<String>,
+}
+
+/// Reads the rows of one file.
+pub(super) struct RowReader<'a> {
+    pub(super) service: &'a Service,
+    pub(super) now: Time,
+    /// In an export of this service, `NULL` is a name or a title like any other. Elsewhere it means "empty".
+    pub(super) is_own_export: bool,
+    pub(super) has_owners: bool,
+}
+
+impl RowReader<'_> {
+    /// Reads a row, or says why it cannot be imported.
+    pub(super) fn read(&self, row: &Row<'_>) -> Result<LinkRow, LineError> {
+        let url = self.url(row)?;
+        let names = self.names(row)?;
+        self.check_restrictions(row)?;
+
+        let mut warnings = Vec::new();
+        Ok(LinkRow {
+            url,
+            names,
+            owner: self.has_owners.then(|| row.get(OWNER).to_owned()),
+            title: self.title(row, &mut warnings),
+            created: self.created(row, &mut warnings),
+            expires: expiry(row)?,
+            passes_query: row.boolean(PASSES_QUERY)?.unwrap_or(false),
+            clicks: click_count(row, CLICKS)?,
+            bots: click_count(row, BOTS)?,
+            warnings,
+        })
+    }
+
+    fn url(&self, row: &Row<'_>) -> Result<String, LineError> {
+        let url = row.value(TARGET).ok_or_else(|| row.error("there is no URL"))?;
+        if url.contains(char::is_control) {
+            return Err(row.error("the URL has a line break or another control character"));
+        }
+
+        let refused = |error: CreateError| row.error(error.to_string());
+        self.service.refuse_own_url(url).map_err(refused)?;
+        let target = self.service.shortener.target(url).map_err(refused)?;
+        Ok(target.as_str().to_owned())
+    }
+
+    /// The name of the row, and the paths of its short URLs.
+    fn names(&self, row: &Row<'_>) -> Result<Vec<Code>, LineError> {
+        /// More short URLs in one row are a misread file.
+        const MAX_NAMES: usize = 100;
+
+        let own_name = Some(row.get(CODE))
+            .filter(|name| !self.is_null(name))
+            .unwrap_or_default();
+        let own_name = own_name.trim_matches('/');
+
+        let short_urls = row.all(SHORT_URL).filter(|cell| !self.is_null(cell));
+        let paths = short_urls
+            .flat_map(|cell| cell.split([',', ';', '|', ' ', '\n']))
+            .map(path_of)
+            // A short URL may repeat the name below a directory, as `example.com/go/sale` does.
+            .filter(|path| path.rsplit('/').next() != Some(own_name));
+
+        let mut names = Vec::new();
+        for text in std::iter::once(own_name)
+            .chain(paths)
+            .filter(|text| !text.is_empty())
+        {
+            let name = parse_name(text).map_err(|message| row.error(message))?;
+            if !names.contains(&name) {
+                names.push(name);
+            }
+            if names.len() > MAX_NAMES {
+                return Err(row.error(format!("the link has more than {MAX_NAMES} names")));
+            }
+        }
+
+        Ok(names)
+    }
+
+    /// Refuses a link that the other service restricts: here, anyone could follow it at any time.
+    fn check_restrictions(&self, row: &Row<'_>) -> Result<(), LineError> {
+        let has_password = row.value(PASSWORD).is_some() && !matches!(row.boolean(PASSWORD), Ok(Some(false)));
+        let status = row.get(STATUS).to_lowercase();
+        let is_status_off = [
+            "inactive",
+            "disabled",
+            "deleted",
+            "removed",
+            "blocked",
+            "banned",
+            "suspended",
+            "paused",
+            "expired",
+        ]
+        .contains(&&*status);
+        let starts_later = row
+            .time(VALID_SINCE)?
+            .and_then(to_time)
+            .is_some_and(|start| start > self.now);
+
+        let reason = if has_password {
+            "has a password, which would no longer protect it"
+        } else if row.boolean(BANNED)? == Some(true) {
+            "is banned, and would work again"
+        } else if is_status_off || row.boolean(DISABLED)? == Some(true) || row.boolean(ACTIVE)? == Some(false)
+        {
+            "is not active, and would work again"
+        } else if row.integer(MAX_CLICKS)?.is_some_and(|limit| limit > 0) {
+            "has a limit of clicks, which would no longer apply"
+        } else if starts_later {
+            "starts in the future, and would work at once"
+        } else {
+            return Ok(());
+        };
+
+        Err(row.error(format!("the link {reason}")))
+    }
+
+    /// The first title of the row that is not empty.
+    fn title(&self, row: &Row<'_>, warnings: &mut Vec<String>) -> String {
+        let text = row
+            .all(TITLE)
+            .find(|cell| !self.is_null(cell))
+            .unwrap_or_default();
+        let title = normalize_title(text);
+
+        if title.chars().count() == MAX_TITLE_CHARS && text.chars().count() > MAX_TITLE_CHARS {
+            warnings.push(format!("the title is cut to {MAX_TITLE_CHARS} characters"));
+        }
+        title
+    }
+
+    /// The creation time. A link works without it, so a time that cannot be used is only a warning.
+    fn created(&self, row: &Row<'_>, warnings: &mut Vec<String>) -> Option<Time> {
+        let reason = match row.time(CREATED) {
+            Ok(None) => return None,
+            Ok(Some(timestamp)) => match to_time(timestamp) {
+                Some(time) if time <= self.now => return Some(time),
+                _ => format!("{} is in the future or before 1970", quote(row.get(CREATED))),
+            },
+            Err(error) => error.message().to_owned(),
+        };
+
+        warnings.push(format!("the link is dated today: {reason}"));
+        None
+    }
+
+    /// Whether a cell is how databases write a missing value.
+    fn is_null(&self, cell: &str) -> bool {
+        !self.is_own_export && matches!(cell, "NULL" | "null" | "\\N")
+    }
+}
+
+/// The path of a short URL such as `bit.ly/sale` or `["https://example.com/sale"]`. A text without a slash is
+/// a path already.
+fn path_of(short_url: &str) -> &str {
+    let url = short_url.trim_matches(['[', ']', '"', '\'']);
+    let url = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let path = url.split_once('/').map_or(url, |(_, path)| path);
+    path.split(['?', '#'])
+        .next()
+        .unwrap_or_default()
+        .trim_matches('/')
+}
+
+fn parse_name(text: &str) -> Result<Code, String> {
+    if is_route(text) {
+        return Err(format!("the name {text} is the path of a page here"));
+    }
+
+    Code::new(text).ok_or_else(|| {
+        format!(
+            "the name {} has more than 31 characters, or characters other than ASCII letters, digits, - and _",
+            quote(text)
+        )
+    })
+}
+
+fn expiry(row: &Row<'_>) -> Result<Option<Time>, LineError> {
+    let Some(timestamp) = row.time(EXPIRES)? else {
+        return Ok(None);
+    };
+
+    let message = || format!("the expiry time {} is before 1970", quote(row.get(EXPIRES)));
+    to_time(timestamp).map(Some).ok_or_else(|| row.error(message()))
+}
+
+fn click_count(row: &Row<'_>, column: &'static str) -> Result<u64, LineError> {
+    let count = row.integer(column)?.unwrap_or(0);
+    u64::try_from(count)
+        .ok()
+        .filter(|count| *count <= MAX_IMPORTED_CLICKS)
+        .ok_or_else(|| row.error(format!("{} is not a number of clicks", quote(row.get(column)))))
+}
+
+/// Converts to whole seconds, as links store them; `None` for the first day of 1970 or earlier, which is how
+/// programs write a date that they do not have.
+fn to_time(timestamp: Timestamp) -> Option<Time> {
+    let seconds = u64::try_from(timestamp.as_second()).ok()?;
+    (seconds >= 86_400).then(|| from_seconds(seconds))
+}

@@ -1,0 +1,117 @@
+//! The list of links on the home page, with its search form and the clicks on each link.
+
+use std::fmt::Write;
+
+use futures_util::future::try_join_all;
+use service::{
+    Problem,
+    page::{Text, grouped},
+};
+
+use super::{query, truncate_url};
+use crate::{
+    Code, DetailedLink,
+    http::{Service, access::Scope},
+    system::{seconds, utc},
+};
+
+/// The number of links on a page of the list.
+const PAGE_SIZE: usize = 20;
+
+/// The style that truncates a long URL to two lines, for phones.
+const TWO_LINES: &str =
+    "display:-webkit-box;-webkit-box-orient:vertical;-webkit-line-clamp:2;overflow:hidden";
+
+impl Service {
+    /// A page of the links in `scope` that contain `text`, behind the link `after`.
+    pub(super) async fn list_html(
+        &self,
+        scope: &Scope,
+        text: &str,
+        after: Option<&Code>,
+    ) -> Result<String, Problem> {
+        let links = self.search(scope, text, after, PAGE_SIZE).await?;
+        let counts = try_join_all(links.iter().map(|found| self.click_counts(&found.link.code))).await?;
+
+        let is_start = text.is_empty() && after.is_none();
+        if links.is_empty() && is_start {
+            return Ok("<p class=\"soft\">There are no links yet.</p>".to_owned());
+        }
+
+        let heading = match (scope.is_all, is_start) {
+            (true, _) => "Links of all owners",
+            (false, true) => "Newest links",
+            (false, false) => "Links",
+        };
+
+        let mut html = format!(
+            "<section class=\"card\">\n<h2>{heading}</h2>\n{}<table>\n",
+            search_form(scope, text)
+        );
+        for (found, counts) in links.iter().zip(counts) {
+            html += &self.row_html(scope, found, counts.people);
+        }
+        html += "</table>\n";
+
+        match links.last() {
+            None => html += "<p class=\"soft\">No more links.</p>\n",
+            Some(last) if links.len() == PAGE_SIZE => {
+                let mut pairs = vec![("q", text), ("after", last.link.code.as_str())];
+                pairs.extend(scope.parameter());
+                let _ = writeln!(html, "<p><a href=\"./?{}\">More</a></p>", query(&pairs));
+            }
+            Some(_) => {}
+        }
+
+        Ok(html + "</section>\n")
+    }
+
+    fn row_html(&self, scope: &Scope, DetailedLink { link, details }: &DetailedLink, clicks: u64) -> String {
+        let code = link.code;
+        let mut notes = String::new();
+        let mut statistics = format!("stats/{code}");
+
+        if !link.is_live(self.shortener.now()) {
+            notes += " <span class=\"bad\">expired</span>";
+        }
+        if scope.parameter().is_some() {
+            let owner = if link.owner.is_empty() {
+                "no owner"
+            } else {
+                &link.owner
+            };
+            let _ = write!(notes, " <span class=\"soft\">({})</span>", Text(owner));
+            let _ = write!(statistics, "?{}", query(&[("owner", &link.owner)]));
+        }
+        if !details.title.is_empty() {
+            let _ = write!(notes, "<br>{}", Text(&details.title));
+        }
+
+        format!(
+            "<tr><td style=\"overflow-wrap:anywhere\"><a href=\"{code}+\">{short_url}</a>{notes}<br><small style=\"{TWO_LINES}\">{url}</small></td>\
+             <td class=\"number\" style=\"white-space:nowrap;width:1%\"><a href=\"{statistics}\">{count} {unit}</a><br><small>{date}</small></td></tr>\n",
+            short_url = Text(self.display_url(&code)),
+            url = Text(truncate_url(&link.url)),
+            count = grouped(clicks),
+            unit = if clicks == 1 { "click" } else { "clicks" },
+            date = &utc(seconds(link.created))[.."YYYY-MM-DD".len()],
+        )
+    }
+}
+
+fn search_form(scope: &Scope, text: &str) -> String {
+    // A search keeps to the links that the page shows.
+    let hidden = scope.parameter().map_or_else(String::new, |(name, value)| {
+        format!(
+            "<input type=\"hidden\" name=\"{name}\" value=\"{}\">",
+            Text(value)
+        )
+    });
+
+    format!(
+        "<form action=\"./\" role=\"search\" style=\"display:flex;gap:.5rem;margin-bottom:.75rem\">{hidden}\
+         <input name=\"q\" type=\"search\" value=\"{}\" aria-label=\"Part of a name, title or URL\" placeholder=\"Part of a name, title or URL\">\
+         <button class=\"quiet\" style=\"flex:none\">Find</button></form>\n",
+        Text(text)
+    )
+}

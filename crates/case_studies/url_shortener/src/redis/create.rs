@@ -1,0 +1,210 @@
+//! Creates links on Redis.
+//!
+//! The keys of a link may be on different nodes of a cluster, so it is created in steps:
+//!
+//! 1. Take a number, and store the link under the code of that number, or under its alias.
+//! 2. For a *shared* link, which the owner has once for a URL, *claim* the URL. The loser of a race deletes
+//!    its link, and returns that of the winner.
+//! 3. For a request with an idempotency key, store the response. Again, the first one wins.
+//! 4. Add the link to the list of its owner.
+//!
+//! A process may die between any two steps. A request that finds an existing link therefore repeats step 4.
+
+use ::redis::{Cmd, Value, cmd};
+use backends::Result;
+use clock::Time;
+
+use super::client::Client;
+use crate::{Code, Created, IdempotencyKey, NewLink, store::full, system::seconds, words::is_barred};
+
+impl Client {
+    pub(super) async fn create(&self, new: &NewLink<'_>, now: Time) -> Result<Created> {
+        if let Some(request) = &new.request
+            && let Some(earlier) = self.exchange_response(new.owner, request, now, None).await?
+        {
+            return self.replay(new.owner, earlier).await;
+        }
+
+        let (mut created, number) = if new.is_shared() {
+            self.put_shared(new, now).await?
+        } else {
+            self.put(new, now, self.take_number().await?).await?
+        };
+        let Some(code) = created.code() else {
+            return Ok(created);
+        };
+
+        if let Some(request) = &new.request
+            && let Some(earlier) = self
+                .exchange_response(new.owner, request, now, Some(created))
+                .await?
+        {
+            if earlier.code() != Some(code) && matches!(created, Created::New(_)) && !new.is_shared() {
+                // Another process has completed the same request first.
+                self.delete_unused(&code).await;
+                return self.replay(new.owner, earlier).await;
+            }
+            created = earlier;
+        }
+
+        self.add_to_list(new.owner, &code, number).await?;
+        Ok(created)
+    }
+
+    /// Stores a link under its alias, or under the first number from `number` on whose code is neither taken
+    /// nor offensive. Returns the outcome, and the number of the link.
+    async fn put(&self, new: &NewLink<'_>, now: Time, mut number: u64) -> Result<(Created, u64)> {
+        loop {
+            let code = match new.alias {
+                Some(alias) => alias,
+                None => self
+                    .numbering
+                    .code(number)
+                    .ok_or_else(|| full(self.redis.backend()))?,
+            };
+
+            if new.alias.is_some() || !is_barred(&code) {
+                let arguments = [
+                    new.owner.to_owned(),
+                    new.target.as_str().to_owned(),
+                    seconds(now).to_string(),
+                    new.expires
+                        .map(|expires| seconds(expires).to_string())
+                        .unwrap_or_default(),
+                    number.to_string(),
+                ];
+                let reply = self
+                    .run("create", &self.scripts.put, self.keys.link(&code), &arguments)
+                    .await?;
+
+                match self.parse_link(code, reply)? {
+                    None => return Ok((Created::New(code), number)),
+                    // Someone has chosen this code as an alias.
+                    Some(_) if new.alias.is_none() => {}
+                    Some(other) if new.is_satisfied_by(&other.link, now) => {
+                        return Ok((Created::Same(code), other.number));
+                    }
+                    Some(other) => return Ok((Created::AliasTaken, other.number)),
+                }
+            }
+
+            number = self.take_number().await?;
+        }
+    }
+
+    /// Returns the shared link of an owner and URL with its number, and creates it if necessary.
+    async fn put_shared(&self, new: &NewLink<'_>, now: Time) -> Result<(Created, u64)> {
+        let claim_key = self.keys.claim(new.owner, new.target.as_str());
+
+        // Taking the number at once saves a round trip, and unused numbers are fine.
+        let commands = [self.take_number_command(), cmd("GET").arg(&claim_key).take()];
+        let [number, claim] = self.send("create", commands).await?;
+        if let Some(existing) = self.parse_claim(claim)? {
+            return Ok(existing);
+        }
+
+        let (created, number) = self.put(new, now, self.decode("create", number)?).await?;
+        let Created::New(code) = created else {
+            return Ok((created, number));
+        };
+
+        let commands = [
+            cmd("SETNX")
+                .arg(&claim_key)
+                .arg(format!("{code} {number}"))
+                .take(),
+            cmd("GET").arg(&claim_key).take(),
+        ];
+        let [is_first, claim] = self.send("create", commands).await?;
+        if self.decode("create", is_first)? {
+            return Ok((created, number));
+        }
+
+        // Another request claimed the URL first.
+        self.delete_unused(&code).await;
+        self.parse_claim(claim)?.ok_or_else(|| self.bad_reply("create"))
+    }
+
+    async fn take_number(&self) -> Result<u64> {
+        self.write("create", &mut self.take_number_command()).await
+    }
+
+    fn take_number_command(&self) -> Cmd {
+        cmd("HINCRBY").arg(self.keys.settings()).arg("next").arg(1).take()
+    }
+
+    /// Parses a claim, `CODE NUMBER`; `None` if the URL is not claimed.
+    fn parse_claim(&self, reply: Value) -> Result<Option<(Created, u64)>> {
+        let Some(text) = self.decode::<Option<String>>("create", reply)? else {
+            return Ok(None);
+        };
+
+        let (code, number) = text.split_once(' ').unwrap_or_default();
+        match (Code::new(code), number.parse()) {
+            (Some(code), Ok(number)) => Ok(Some((Created::Same(code), number))),
+            _ => Err(self.bad_reply("create")),
+        }
+    }
+
+    /// Returns the earlier response to a request. If there is none, stores `response`.
+    async fn exchange_response(
+        &self,
+        owner: &str,
+        request: &IdempotencyKey<'_>,
+        now: Time,
+        response: Option<Created>,
+    ) -> Result<Option<Created>> {
+        let mut arguments = vec![
+            seconds(now).to_string(),
+            IdempotencyKey::RETENTION_SECS.to_string(),
+        ];
+        if let Some(response) = response
+            && let Some(code) = response.code()
+        {
+            let is_new = u8::from(matches!(response, Created::New(_)));
+            arguments.extend([request.digest.to_string(), code.to_string(), is_new.to_string()]);
+        }
+
+        let key = self.keys.response(owner, request.key);
+        let earlier: Vec<String> = self.run("create", &self.scripts.request, key, &arguments).await?;
+        let [digest, code, is_new] = &earlier[..] else {
+            return Ok(None);
+        };
+
+        let code = Code::new(code).ok_or_else(|| self.bad_reply("create"))?;
+        Ok(Some(Created::replayed(
+            code,
+            *digest == request.digest.to_string(),
+            is_new == "1",
+        )))
+    }
+
+    /// Returns an earlier response, after making sure that its link is listed.
+    async fn replay(&self, owner: &str, response: Created) -> Result<Created> {
+        if let Some(code) = response.code()
+            && let Some(stored) = self.find_owned("create", &code, owner).await?
+            && !stored.link.is_removed
+        {
+            self.add_to_list(owner, &code, stored.number).await?;
+        }
+
+        Ok(response)
+    }
+
+    async fn add_to_list(&self, owner: &str, code: &Code, number: u64) -> Result<()> {
+        let mut add = cmd("ZADD");
+        add.arg(self.keys.owner_list(owner))
+            .arg("NX")
+            .arg(number)
+            .arg(code.as_str());
+        self.send("create", [add]).await.map(drop)
+    }
+
+    /// Deletes a link whose code was not returned to any caller. If that fails, the link works, but its code
+    /// remains unknown.
+    async fn delete_unused(&self, code: &Code) {
+        let _ = self
+            .send("create", [cmd("DEL").arg(self.keys.link(code)).take()])
+            .await;
+    }
+}

@@ -1,0 +1,139 @@
+//! The state that the clones of a `CqlStore` share, and how it runs lightweight transactions. In every
+//! method, `op` names the operation in errors.
+
+use std::hash::RandomState;
+
+use ::scylla::{
+    serialize::row::SerializeRow,
+    statement::prepared::PreparedStatement,
+    value::{CqlTimestamp, MaybeUnset},
+};
+use backends::{Cql, Error, Result, Retry};
+use clock::Time;
+use tokio::sync::Mutex;
+
+use super::{numbers::NumberRange, tables::Statements};
+use crate::{
+    Key, Numbering,
+    system::{from_seconds, seconds},
+};
+
+pub(super) const BACKEND: &str = "scylla";
+/// How often a transaction is attempted if its reply is lost.
+const ATTEMPTS: usize = 4;
+
+pub(super) struct Client {
+    pub(super) cql: Cql,
+    /// The name of the store, with which every key begins.
+    pub(super) name: Box<str>,
+    pub(super) numbering: Numbering,
+    pub(super) statements: Statements,
+    numbers: Mutex<NumberRange>,
+    /// Locks by the hash of owner and URL, so that requests of one process for the same link do not compete in
+    /// the database.
+    pub(super) url_locks: Box<[Mutex<()>]>,
+    pub(super) hasher: RandomState,
+}
+
+impl Client {
+    /// Creates missing tables, and reads the key that scatters the codes of the store `name`.
+    pub(super) async fn open(cql: Cql, name: &str) -> Result<Self> {
+        let mut client = Self {
+            statements: Box::pin(Statements::new(&cql)).await?,
+            cql,
+            name: name.into(),
+            // Replaced below.
+            numbering: Numbering::Sequential,
+            numbers: Mutex::default(),
+            url_locks: (0..1_024).map(|_| Mutex::default()).collect(),
+            hasher: RandomState::new(),
+        };
+
+        let mut key = client.read_key().await?;
+        if key.is_none() {
+            // Another process may be faster, so read the key again.
+            let new_key = Key::random().to_bytes().to_vec();
+            client
+                .transact("open", &client.statements.insert_store, (name, new_key))
+                .await?;
+            key = client.read_key().await?;
+        }
+
+        let key = key
+            .and_then(|key| key.try_into().ok())
+            .ok_or_else(|| Error::unlike(BACKEND, "open"))?;
+        client.numbering = Numbering::Scattered(Key::from_bytes(key));
+        Ok(client)
+    }
+
+    async fn read_key(&self) -> Result<Option<Vec<u8>>> {
+        let row = self
+            .cql
+            .row::<(Vec<u8>,)>("open", &self.statements.select_key, (&*self.name,));
+        Ok(row.await?.map(|(key,)| key))
+    }
+
+    /// Returns whether a transaction was applied. It is repeated if its reply is lost, so `false` may also
+    /// mean that the first attempt was applied: the row shows which.
+    pub(super) async fn transact(
+        &self,
+        op: &'static str,
+        statement: &PreparedStatement,
+        values: impl SerializeRow,
+    ) -> Result<bool> {
+        let mut attempts = 1;
+        loop {
+            match self.cql.transact(op, statement, &values).await {
+                Err(error) if error.retry() == Retry::Ambiguous && attempts < ATTEMPTS => attempts += 1,
+                // An earlier attempt may have been applied.
+                Err(error) if attempts > 1 => return Err(error.with_retry(Retry::Ambiguous)),
+                done => return done,
+            }
+        }
+    }
+
+    /// Takes a number for a link, which no other process gets.
+    pub(super) async fn take_number(&self, now: Time) -> Result<u64> {
+        let second = seconds(now);
+        let mut range = self.numbers.lock().await;
+
+        if let Some(size) = range.size_of_next(second) {
+            let start = self.reserve_numbers(range.end(), size).await?;
+            *range = NumberRange::new(start, size, second);
+        }
+        Ok(range.take())
+    }
+
+    /// Reserves `size` numbers by compare-and-set, and returns the first. `start` is a guess at it.
+    async fn reserve_numbers(&self, mut start: u64, size: u64) -> Result<u64> {
+        loop {
+            let values = ((start + size).cast_signed(), &*self.name, start.cast_signed());
+            if self
+                .transact("create", &self.statements.take_numbers, values)
+                .await?
+            {
+                return Ok(start);
+            }
+
+            // Another process has taken numbers meanwhile.
+            let row = self
+                .cql
+                .row::<(i64,)>("create", &self.statements.select_next_number, (&*self.name,));
+            let (next,) = row.await?.ok_or_else(|| Error::unlike(BACKEND, "create"))?;
+            start = next.cast_unsigned();
+        }
+    }
+}
+
+/// Leaves a cell as it is for `None`. Writing a null would create a tombstone.
+pub(super) fn unset_if_none<T>(value: Option<T>) -> MaybeUnset<T> {
+    value.map_or(MaybeUnset::Unset, MaybeUnset::Set)
+}
+
+pub(super) fn to_timestamp(time: Time) -> CqlTimestamp {
+    CqlTimestamp(seconds(time).cast_signed().saturating_mul(1_000))
+}
+
+pub(super) fn from_timestamp(timestamp: CqlTimestamp) -> Time {
+    from_seconds(timestamp.0.cast_unsigned() / 1_000)
+}
