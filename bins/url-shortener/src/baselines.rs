@@ -1,4 +1,5 @@
-//! The baselines of the load test: what creating and following links costs at least, without any guarantees. The report shows the store beside them.
+//! The baselines of the load test: what creating and following links costs at least, without any guarantees.
+//! The report shows the store beside them.
 
 use bench::Rng;
 use binkit::Part;

@@ -34,8 +34,8 @@ pub(crate) fn over_kafka<S: Store + ClickStore + Clone>(
     Ok(Shortener::builder(relay))
 }
 
-/// Runs a worker, and restarts it after an error, until the bus is closed. Logs an error only if it differs from
-/// the last one.
+/// Runs a worker, and restarts it after an error, until the bus is closed. Logs an error only if it differs
+/// from the last one.
 async fn work(bus: KafkaBus, topic: Topic, store: impl ClickStore + Clone) {
     let mut last_logged = String::new();
     let mut on_error = |error: backends::Error| {

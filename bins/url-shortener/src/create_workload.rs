@@ -1,8 +1,9 @@
-//! The workload that creates links: one for each number, with a URL that follows from the number. The [`Ledger`] records their codes for the checks.
+//! The workload that creates links: one for each number, with a URL that follows from the number. The
+//! [`Ledger`] records their codes for the checks.
 
 use bench::{BoxError, Class, ClassKind, Invariant, Outcome, Rng, RunFacts, Workload};
 use clock::Time;
-use url_shortener::{Code, Created};
+use url_shortener::Created;
 
 use crate::{
     ledger::{Ledger, URL_LEN, url},

@@ -1,4 +1,5 @@
-//! The URLs of the load test, and the record of their codes. Links are numbered, and the URL of each follows from its number, so only the codes have to be kept to check the results.
+//! The URLs of the load test, and the record of their codes. Links are numbered, and the URL of each follows
+//! from its number, so only the codes have to be kept to check the results.
 
 use std::sync::{
     Arc,

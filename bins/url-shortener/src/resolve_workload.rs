@@ -1,4 +1,5 @@
-//! The workload that follows links, and checks that each leads to its URL. The links were created before; the [`Ledger`] has the code of the link with each number, and the number gives its URL.
+//! The workload that follows links, and checks that each leads to its URL. The links were created before; the
+//! [`Ledger`] has the code of the link with each number, and the number gives its URL.
 
 use std::{
     pin::pin,

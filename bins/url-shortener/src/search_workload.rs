@@ -1,4 +1,5 @@
-//! The workload that searches the links of one owner, and checks that each search finds its link. The URL and the title of a link follow from its number; the [`Ledger`] has its code.
+//! The workload that searches the links of one owner, and checks that each search finds its link. The URL and
+//! the title of a link follow from its number; the [`Ledger`] has its code.
 
 use std::sync::{
     Arc,

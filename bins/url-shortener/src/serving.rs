@@ -8,7 +8,10 @@ use binkit::Runtime;
 use clap::ValueEnum;
 use rate_limiter::Quota;
 use servicekit::{Server, ServiceArgs};
-use url_shortener::http::{Redirect, Service};
+use url_shortener::{
+    Shortener,
+    http::{Redirect, Service},
+};
 
 use crate::storage::{self, SERVICE};
 
@@ -85,17 +88,7 @@ async fn run(args: &Args) -> anyhow::Result<()> {
         .guesses(args.guess_quota)
         .map_err(|error| usage("--guess-quota", error))?;
 
-    let flushing = binkit::spawn({
-        let shortener = shortener.clone();
-        async move {
-            shortener
-                .flush_every(FLUSH_INTERVAL, |error| {
-                    tracing::warn!("clicks are waiting: {error}")
-                })
-                .await
-        }
-    });
-
+    let flushing = binkit::spawn(store_clicks(shortener.clone()));
     let checked = shortener.clone();
     server.serve(service.router(), move || {
         let shortener = checked.clone();
@@ -111,6 +104,11 @@ async fn run(args: &Args) -> anyhow::Result<()> {
     flushing.abort();
     shortener.close().await.context("the last clicks are lost")?;
     served
+}
+
+async fn store_clicks(shortener: Shortener) {
+    let log = |error| tracing::warn!("clicks are waiting: {error}");
+    shortener.flush_every(FLUSH_INTERVAL, log).await;
 }
 
 impl From<Status> for Redirect {

@@ -20,8 +20,8 @@ pub(crate) const SERVICE: servicekit::Service = servicekit::Service {
 /// The number of links in the cache, at about 300 bytes each.
 const CACHED_LINKS: usize = 200_000;
 
-/// Opens the links of a service, with clicks over the Kafka at `clicks` if that is given. Also returns where they
-/// are, in words.
+/// Opens the links of a service, with clicks over the Kafka at `clicks` if that is given. Also returns where
+/// they are, in words.
 pub(crate) async fn open_for_service(
     service: &ServiceArgs,
     clicks: Option<&str>,

@@ -103,18 +103,18 @@ pub(crate) fn import(args: &ImportArgs) -> anyhow::Result<ExitStatus> {
     let report =
         report.map_err(|problem| anyhow!("{file_name}: {problem}; run the import again to complete it"))?;
 
-    if report.refused {
+    print(&format!("{report}\n"))?;
+    if let Some(first) = report.errors.first().filter(|_| report.refused) {
         // A file without used columns could not be read at all.
         let has_rows = !report.used_columns.is_empty();
         let hint = if has_rows {
-            "\n--skip-invalid imports the other lines"
+            "; --skip-invalid imports the valid lines"
         } else {
             ""
         };
-        bail!("{file_name}: {report}{hint}");
+        bail!("{file_name}: {first}{hint}");
     }
 
-    print(&format!("{report}\n"))?;
     if report.without_owner > 0 && args.owner.is_none() {
         print(&format!(
             "links without an owner: {}; if the service has tokens, use --owner NAME, or later `reassign --to NAME`\n",

@@ -120,52 +120,60 @@ fn links_are_exported_and_imported_elsewhere() {
     let file = path("links.csv");
     let one = path("one");
     let other = path("other");
+    let succeeds = |flags: String| {
+        let ended = BINARY.run(&flags);
+        assert_eq!(ended.code, Some(0), "{flags}: {}", ended.stderr);
+        ended.stdout
+    };
 
-    fs::write(&file, "keyword,url,title\nsale,https://example.com/sale,Summer\n").unwrap();
-    let imported = BINARY.run(&format!("import '{file}' --data '{one}' --owner ann"));
-
-    assert_eq!(
-        (imported.code, &*imported.stdout),
-        (Some(0), "1 new short URLs, 0 existed already\n"),
-        "{}",
-        imported.stderr
-    );
-
-    assert_eq!(
-        BINARY
-            .run(&format!("export --data '{one}'"))
-            .stdout
-            .lines()
-            .count(),
-        1,
-        "they are ann's"
-    );
-
-    let exported = BINARY.run(&format!(
-        "export --data '{one}' --owner ann --public-url https://example.com/go"
-    ));
-
+    fs::write(
+        &file,
+        "keyword,url,title,tags\nsale,https://example.com/sale,Summer,x\nbad,javascript:1,,\n",
+    )
+    .unwrap();
+    let refused = BINARY.run(&format!("import '{file}' --data '{one}' --dry-run"));
+    assert_eq!(refused.code, Some(1));
     assert!(
-        exported
-            .stdout
-            .contains("\r\nsale,https://example.com/go/sale,https://example.com/sale,Summer,")
-    );
-
-    fs::write(&file, &exported.stdout).unwrap();
-    let imported = BINARY.run(&format!("import '{file}' --data '{other}'"));
-
-    assert_eq!(
-        &*imported.stdout, "1 new short URLs, 0 existed already\n",
+        refused.stderr.contains("links.csv: line 3: ") && refused.stdout.contains("\nline 3: "),
         "{}",
-        imported.stderr
+        refused.stderr
     );
 
-    fs::write(&file, "url\nhttps://example.com/\nnothing\n").unwrap();
+    let planned = succeeds(format!("import '{file}' --data '{one}' --dry-run --skip-invalid"));
+    assert!(
+        planned.starts_with("dry run: 1 short URLs would be new"),
+        "{planned}"
+    );
+    BINARY.refuses(&format!("export --data '{one}'"), 2, "there are no links in");
 
+    let imported = succeeds(format!("import '{file}' --data '{one}' --skip-invalid"));
+    for part in [
+        "1 new short URLs, 0 existed already; skipped lines: 1\n",
+        "columns ignored: tags",
+        "without an owner: 1",
+    ] {
+        assert!(imported.contains(part), "{part}: {imported}");
+    }
+
+    BINARY.refuses(&format!("export --data '{one}' --owner ann"), 1, "has no links");
+    succeeds(format!("reassign --data '{one}' --to ann"));
+
+    let export = |directory: &str| {
+        succeeds(format!(
+            "export --data '{directory}' --public-url https://example.com/go"
+        ))
+    };
+    let exported = export(&one);
+    assert!(exported.contains("\r\nsale,https://example.com/go/sale,https://example.com/sale,Summer,"));
+    assert!(exported.ends_with(",ann\r\n"), "{exported}");
+
+    fs::write(&file, &exported).unwrap();
+    succeeds(format!("import '{file}' --data '{other}'"));
+    assert_eq!(export(&other), exported);
     BINARY.refuses(
-        &format!("import '{file}' --data '{other}'"),
+        &format!("import '{}' --data '{other}'", path("missing.csv")),
         1,
-        "links.csv: line 3: ",
+        "missing.csv",
     );
 }
 

@@ -1,4 +1,5 @@
-//! A cache in front of a slower store. It has two parts: the most requested links by code, for redirects, and the [`Texts`] of all links of an owner, for searches.
+//! A cache in front of a slower store. It has two parts: the most requested links by code, for redirects, and
+//! the [`Texts`] of all links of an owner, for searches.
 
 use std::{sync::Arc, time::Duration};
 
@@ -82,7 +83,8 @@ impl<S: Store> Cached<S> {
     }
 }
 
-/// A guard that invalidates the entry of a link if the write to it is cancelled, since the link may have changed.
+/// A guard that invalidates the entry of a link if the write to it is cancelled, since the link may have
+/// changed.
 struct StaleEntry<S: Store>(Option<(LinkCache<S>, Code)>);
 
 impl<S: Store> Drop for StaleEntry<S> {

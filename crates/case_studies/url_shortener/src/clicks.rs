@@ -1,6 +1,8 @@
 //! Clicks, and their queue between redirects, which never wait, and the store.
 //!
-//! Each process is a *writer* with a random id. It sends its clicks in numbered *batches*, and repeats a batch until the store confirms it. The store recognizes a repetition by writer and number, so every click counts once.
+//! Each process is a *writer* with a random id. It sends its clicks in numbered *batches*, and repeats a
+//! batch until the store confirms it. The store recognizes a repetition by writer and number, so every click
+//! counts once.
 
 use std::{
     collections::HashMap,

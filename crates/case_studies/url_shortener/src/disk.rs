@@ -28,8 +28,8 @@ mod schema;
 
 /// Stores links in a directory of this machine. Acknowledged writes survive `kill -9` and a power cut.
 ///
-/// Codes are scattered by a key that is created with the directory and stored in it. Several processes may share
-/// a directory. Every look-up reads the disk; put a [`Cached`](super::Cached) in front of it.
+/// Codes are scattered by a key that is created with the directory and stored in it. Several processes may
+/// share a directory. Every look-up reads the disk; put a [`Cached`](super::Cached) in front of it.
 #[derive(Clone, Debug)]
 pub struct DiskStore {
     disk: Disk,
@@ -43,7 +43,8 @@ impl DiskStore {
     ///
     /// # Errors
     ///
-    /// [`Unsupported`](backends::ErrorKind::Unsupported) if a newer release has written the directory; otherwise if it cannot be read or written.
+    /// [`Unsupported`](backends::ErrorKind::Unsupported) if a newer release has written the directory;
+    /// otherwise if it cannot be read or written.
     pub async fn open(disk: Disk) -> Result<Self> {
         disk.migrate("url_shortener", MIGRATIONS).await?;
 

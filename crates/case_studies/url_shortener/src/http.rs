@@ -70,7 +70,8 @@ pub struct Service {
     access: Access,
     creates: RateLimiter<rate_limiter::Memory<String>>,
     redirect: Redirect,
-    /// Imports run one at a time: each holds its file in memory, and two of one file would both add its clicks.
+    /// Imports run one at a time: each holds its file in memory, and two of one file would both add its
+    /// clicks.
     import_lock: Mutex<()>,
 }
 

@@ -1,8 +1,9 @@
 //! Links in the memory of this process.
 //!
-//! Every link has a *number*, which is the index of its [`Slot`]. Its code is what [`Numbering`] makes of that
-//! number, unless it has an *alias*, which a hash table maps to the number. A link is *shared* if its owner gets
-//! it again for the same URL; another hash table finds these. The links of an owner form a linked list.
+//! Every link has a *number*, which is the index of its [`Slot`]. Its code is what [`Numbering`] makes of
+//! that number, unless it has an *alias*, which a hash table maps to the number. A link is *shared* if its
+//! owner gets it again for the same URL; another hash table finds these. The links of an owner form a linked
+//! list.
 
 use std::{
     hash::BuildHasher,

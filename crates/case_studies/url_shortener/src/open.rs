@@ -14,11 +14,12 @@ use super::RedisStore;
 use super::{Cached, DiskStore};
 use super::{DynStore, Key, Memory, Numbering};
 
-/// Opens a store of links on `backend`: in memory, in a directory, or on Redis, ScyllaDB, Cassandra or PostgreSQL.
+/// Opens a store of links on `backend`: in memory, in a directory, or on Redis, ScyllaDB, Cassandra or
+/// PostgreSQL.
 ///
-/// On a server, `name` tells the store from others there, as it does for `RedisStore::open`. Wrap such a store
-/// in a `Cached`, so that redirects need no round trip. A directory has one store, whatever the name is, and
-/// comes with a cache of 100,000 links.
+/// On a server, `name` tells the store from others there, as it does for `RedisStore::open`. Wrap such a
+/// store in a `Cached`, so that redirects need no round trip. A directory has one store, whatever the name
+/// is, and comes with a cache of 100,000 links.
 ///
 /// ```
 /// use url_shortener::{Shortener, CreateRequest};
@@ -36,8 +37,9 @@ use super::{DynStore, Key, Memory, Numbering};
 ///
 /// # Errors
 ///
-/// [`Unsupported`](backends::ErrorKind::Unsupported) if no storage can hold links, or its feature of this crate is not enabled; [`Invalid`](backends::ErrorKind::Invalid) for a
-/// name that the storage refuses; otherwise if the storage is not available.
+/// [`Unsupported`](backends::ErrorKind::Unsupported) if no storage can hold links, or its feature of this
+/// crate is not enabled; [`Invalid`](backends::ErrorKind::Invalid) for a name that the storage refuses;
+/// otherwise if the storage is not available.
 ///
 /// # Cancel safety
 ///

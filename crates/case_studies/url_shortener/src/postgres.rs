@@ -1,6 +1,9 @@
 //! Links in PostgreSQL.
 //!
-//! `postgres/links1.sql` has the tables, and the functions that create a link and add a batch of clicks; every write is one statement. Several stores share the tables, so the first argument of each statement is the number of the store. The column `place` is the position of a link in the order of creation. A link `is_shared` if every request of its owner for its URL gets it.
+//! `postgres/links1.sql` has the tables, and the functions that create a link and add a batch of clicks;
+//! every write is one statement. Several stores share the tables, so the first argument of each statement is
+//! the number of the store. The column `place` is the position of a link in the order of creation. A link
+//! `is_shared` if every request of its owner for its URL gets it.
 
 use std::{ops::Range, sync::Arc};
 
@@ -62,8 +65,8 @@ impl PostgresStore {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](ErrorKind::Invalid) if the name has characters other than letters, digits, dots, dashes, colons and underscores;
-    /// otherwise if the server is not available.
+    /// [`Invalid`](ErrorKind::Invalid) if the name has characters other than letters, digits, dots, dashes,
+    /// colons and underscores; otherwise if the server is not available.
     pub async fn open(postgres: Postgres, name: &str) -> Result<Self> {
         check_name("a store", name).map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, "open", text))?;
         postgres.migrate("url_shortener", MIGRATIONS).await?;

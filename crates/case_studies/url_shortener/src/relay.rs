@@ -94,8 +94,8 @@ impl<S: ClickStore> ClickWorker<S> {
     ///
     /// # Errors
     ///
-    /// [`Unsupported`](ErrorKind::Unsupported) on a bus that does not keep messages until they are received; otherwise those of
-    /// [`Bus::subscribe`].
+    /// [`Unsupported`](ErrorKind::Unsupported) on a bus that does not keep messages until they are received;
+    /// otherwise those of [`Bus::subscribe`].
     pub async fn join(bus: &impl Bus, topic: &Topic, store: S) -> Result<Self> {
         require_durable(bus)?;
         // Include the clicks from before the first worker joined.
@@ -120,8 +120,8 @@ impl<S: ClickStore> ClickWorker<S> {
     ///
     /// # Errors
     ///
-    /// Permanent errors of the store, and [`Unsupported`](ErrorKind::Unsupported) for a batch of a newer release. The next worker
-    /// receives that batch again.
+    /// Permanent errors of the store, and [`Unsupported`](ErrorKind::Unsupported) for a batch of a newer
+    /// release. The next worker receives that batch again.
     pub async fn run(mut self, mut on_error: impl FnMut(Error) + Send) -> Result<()> {
         // The request for the next event acknowledges the previous one.
         while let Some(event) = self.batches.next().await {

@@ -1,11 +1,11 @@
-//! Links on ScyllaDB and Cassandra. [`tables`] has the stored layout; the other modules have the steps of each
-//! operation. These rules hold in all of them:
+//! Links on ScyllaDB and Cassandra. [`tables`] has the stored layout; the other modules have the steps of
+//! each operation. These rules hold in all of them:
 //!
 //! - Processes take numbers in ranges, and use each range for a second at most, so numbers grow with time
 //!   across all processes. Unused numbers are gaps.
 //! - No cell is written both by lightweight transactions and by plain writes, and plain writes set their own
-//!   timestamps, so the clocks of clients and servers do not matter. A list entry is written at timestamp 1 and
-//!   deleted at 2, so it cannot come back.
+//!   timestamps, so the clocks of clients and servers do not matter. A list entry is written at timestamp 1
+//!   and deleted at 2, so it cannot come back.
 //! - Partitions are bounded: one holds the links of an owner from a range of 4 million numbers, or the clicks
 //!   on a link in 30 days.
 
@@ -51,8 +51,8 @@ impl CqlStore {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](ErrorKind::Invalid) if the name has characters other than letters, digits, dots, dashes, colons and underscores;
-    /// otherwise if the database is not available.
+    /// [`Invalid`](ErrorKind::Invalid) if the name has characters other than letters, digits, dots, dashes,
+    /// colons and underscores; otherwise if the database is not available.
     pub async fn open(cql: Cql, name: &str) -> Result<Self> {
         check_name("links", name).map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, "open", text))?;
 

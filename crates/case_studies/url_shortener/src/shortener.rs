@@ -298,8 +298,8 @@ impl Shortener {
         self.0.store.find_detailed(code).await
     }
 
-    /// Lists up to `limit` links of `owner` whose code, URL or title contains `text` ignoring case, the newest
-    /// first. With `after`, the list continues behind that code. Cancel safe.
+    /// Lists up to `limit` links of `owner` whose code, URL or title contains `text` ignoring case, the
+    /// newest first. With `after`, the list continues behind that code. Cancel safe.
     ///
     /// # Errors
     ///
@@ -460,8 +460,8 @@ impl Shortener {
         self.send(false).await
     }
 
-    /// Calls [`flush`](Self::flush) at an interval, for ever; a service spawns this. Calls `on_error` once for
-    /// each outage of the store, during which the clicks wait.
+    /// Calls [`flush`](Self::flush) at an interval, for ever; a service spawns this. Calls `on_error` once
+    /// for each outage of the store, during which the clicks wait.
     ///
     /// Cancel safe.
     ///

@@ -1,6 +1,8 @@
-//! The contract of a backend: [`Store`] for links, [`ClickStore`] for their clicks, and the types in their methods.
+//! The contract of a backend: [`Store`] for links, [`ClickStore`] for their clicks, and the types in their
+//! methods.
 //!
-//! The *code* of a link is the path of its short URL. It is generated from a number, or it is an *alias* that the owner chose. A link is *shared* if every request of its owner for the same URL gets it; all others are *separate*.
+//! The *code* of a link is the path of its short URL. It is generated from a number, or it is an *alias* that
+//! the owner chose. A link is *shared* if every request of its owner for the same URL gets it; all others are *separate*.
 
 use std::{fmt, pin::Pin, sync::Arc};
 
@@ -65,8 +67,8 @@ impl NewLink<'_> {
     }
 
     /// Whether `link`, which has the alias, is what this request asks for. An earlier attempt may have
-    /// created it without storing its response. A link with an expiry therefore matches too, if it has the same
-    /// lifetime.
+    /// created it without storing its response. A link with an expiry therefore matches too, if it has the
+    /// same lifetime.
     #[cfg(any(feature = "redis", feature = "scylla"))]
     pub(super) fn is_satisfied_by(&self, link: &Link, now: Time) -> bool {
         let has_same_lifetime = match (link.expires, self.expires) {
@@ -162,7 +164,8 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// Fails if the backend is not available, and with [`Overloaded`](ErrorKind::Overloaded) if its space or its codes are used up.
+        /// Fails if the backend is not available, and with [`Overloaded`](ErrorKind::Overloaded) if its space
+        /// or its codes are used up.
         fn create(&self, new: &NewLink<'_>, now: Time) -> impl Future<Output = Result<Created>> + Send;
 
         /// The link of a code, even if it has expired or was removed. Cancel safe.

@@ -161,8 +161,8 @@ fn is_normalized(text: &[u8]) -> bool {
     plain_host_len(rest).is_some_and(|len| is_plain_path(&rest[len + 1..]))
 }
 
-/// The length of the host at the beginning of `text`, if a slash follows it and it needs no normalization: its
-/// labels have only lower-case letters, digits and inner dashes.
+/// The length of the host at the beginning of `text`, if a slash follows it and it needs no normalization:
+/// its labels have only lower-case letters, digits and inner dashes.
 #[inline]
 fn plain_host_len(text: &[u8]) -> Option<usize> {
     const MAX_HOST_LEN: usize = 253;

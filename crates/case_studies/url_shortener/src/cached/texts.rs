@@ -97,8 +97,8 @@ impl Texts {
         }
     }
 
-    /// Adds the newest links of an owner, the newest first. `limit` is how many were requested, so a full list may be followed by more. Returns
-    /// `false` if the texts cannot be used.
+    /// Adds the newest links of an owner, the newest first. `limit` is how many were requested, so a full
+    /// list may be followed by more. Returns `false` if the texts cannot be used.
     pub(super) fn add_newest(
         &self,
         owner: &str,
@@ -163,7 +163,8 @@ impl Texts {
 }
 
 impl OwnerTexts {
-    /// Replaces the text of a link. A load in progress may have read the old text, so it is replaced again then.
+    /// Replaces the text of a link. A load in progress may have read the old text, so it is replaced again
+    /// then.
     fn change(&mut self, changed: LinkText) {
         if let Some(link) = self
             .links

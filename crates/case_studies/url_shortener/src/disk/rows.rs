@@ -1,5 +1,5 @@
-//! Reads links from the table `short_links`. The key of a row is the number of the link. Its code is the alias
-//! in the row or, if there is none, what [`Numbering`] makes of the number.
+//! Reads links from the table `short_links`. The key of a row is the number of the link. Its code is the
+//! alias in the row or, if there is none, what [`Numbering`] makes of the number.
 
 use std::sync::Arc;
 

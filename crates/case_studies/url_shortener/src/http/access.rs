@@ -169,7 +169,8 @@ impl Service {
                 return Ok(Vec::new());
             };
 
-            // Continue with the owner of that link. If that owner has no links left, the next one starts anew.
+            // Continue with the owner of that link. If that owner has no links left, the next one starts
+            // anew.
             owners.retain(|owner| *owner >= last.owner);
             after = after.filter(|_| owners.first() == Some(&last.owner));
         }

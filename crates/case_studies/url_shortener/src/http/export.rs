@@ -63,6 +63,14 @@ impl Export {
     }
 }
 
+/// Ends lines as RFC 4180 does. No cell of this service contains a line break.
+pub(super) fn with_crlf(table: &[u8]) -> Vec<u8> {
+    table
+        .split(|byte| *byte == b'\n')
+        .collect::<Vec<_>>()
+        .join(&b"\r\n"[..])
+}
+
 impl Service {
     /// Returns the next part of an exported file, or `None` at its end. Cancel safe.
     ///
@@ -96,7 +104,7 @@ impl Service {
         }
 
         export.is_header_written = true;
-        Ok(Some(writer.take()))
+        Ok(Some(with_crlf(&writer.take())))
     }
 
     /// Writes links of `owner` as CSV, the newest first: with `after`, those behind that code, and otherwise

@@ -1,4 +1,5 @@
-//! The aliases of the store in memory. An *alias* is a name that an owner chose for a link. Other links are reached by a code that is computed from their *number*; no alias may equal such a code.
+//! The aliases of the store in memory. An *alias* is a name that an owner chose for a link. Other links are
+//! reached by a code that is computed from their *number*; no alias may equal such a code.
 
 use std::{
     collections::{HashMap, hash_map::Entry},
@@ -49,8 +50,9 @@ impl Aliases {
         maps.numbers.get(alias) == Some(&number) && maps.numbers.remove(alias).is_some()
     }
 
-    /// Assigns the alias to the link with this number, unless it is in use, or `is_assigned_code` reports that it is
-    /// the code of a number that was taken. The error has the number of the link that has the alias, if any.
+    /// Assigns the alias to the link with this number, unless it is in use, or `is_assigned_code` reports
+    /// that it is the code of a number that was taken. The error has the number of the link that has the
+    /// alias, if any.
     ///
     /// A thread that takes a number checks the aliases afterwards, and a thread that claims an alias checks
     /// the numbers afterwards. At least one of them sees the other, so a code and an alias are never equal.

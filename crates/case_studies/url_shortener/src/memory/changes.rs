@@ -1,4 +1,5 @@
-//! The titles and changed URLs of the store in memory. Few links have them, so they are in a hash table and not in the slot of each link. A link is identified by its number, which is the index of its slot.
+//! The titles and changed URLs of the store in memory. Few links have them, so they are in a hash table and
+//! not in the slot of each link. A link is identified by its number, which is the index of its slot.
 
 use std::{
     collections::HashMap,
@@ -56,7 +57,8 @@ impl Changes {
         self.by_number.read().get(&number)?.url_slot
     }
 
-    /// Changes a link, unless `is_live`, which is called under the lock, returns `false`. `url_slot` is the slot of its new URL.
+    /// Changes a link, unless `is_live`, which is called under the lock, returns `false`. `url_slot` is the
+    /// slot of its new URL.
     pub(super) fn apply(
         &self,
         number: u32,

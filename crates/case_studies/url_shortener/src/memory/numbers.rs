@@ -16,7 +16,8 @@ pub(super) struct NumberAllocator {
     blocks: [Block; OPEN_BLOCKS],
 }
 
-/// The next number of a block of [`BLOCK_SIZE`] numbers. A multiple of `BLOCK_SIZE` means that the block is used up.
+/// The next number of a block of [`BLOCK_SIZE`] numbers. A multiple of `BLOCK_SIZE` means that the block is
+/// used up.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct Block(AtomicU64);

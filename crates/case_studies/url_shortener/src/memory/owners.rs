@@ -1,4 +1,5 @@
-//! The owners of links in memory. Each has an id, and the head of a linked list of its links: the entry of a link names the previous one. A link is identified by its number.
+//! The owners of links in memory. Each has an id, and the head of a linked list of its links: the entry of a
+//! link names the previous one. A link is identified by its number.
 
 use std::{
     hash::BuildHasher,

@@ -1,9 +1,9 @@
 //! Changes, reassigns and removes links on Redis.
 //!
-//! A link has up to three keys: its hash, its entry in the list of its owner and, if the owner gets it for every
-//! request for its URL, a *claim* to that URL. They may be on different nodes, so they are changed one by one,
-//! in an order that is safe if the process dies in between. The claim always goes first: otherwise a request for
-//! the URL could get a code that leads elsewhere.
+//! A link has up to three keys: its hash, its entry in the list of its owner and, if the owner gets it for
+//! every request for its URL, a *claim* to that URL. They may be on different nodes, so they are changed one
+//! by one, in an order that is safe if the process dies in between. The claim always goes first: otherwise a
+//! request for the URL could get a code that leads elsewhere.
 
 use ::redis::{Cmd, cmd};
 use backends::Result;

@@ -1,9 +1,9 @@
 //! Changes, reassigns and removes links on ScyllaDB or Cassandra.
 //!
-//! A link has rows in several tables: the link itself, its details, its entry in the list of its owner and, if
-//! the owner gets it for every request for its URL, a *claim* to that URL. They are changed one by one, in an
-//! order that is safe if the process dies in between. The claim always goes first: otherwise a request for the
-//! URL could get a code that leads elsewhere.
+//! A link has rows in several tables: the link itself, its details, its entry in the list of its owner and,
+//! if the owner gets it for every request for its URL, a *claim* to that URL. They are changed one by one, in
+//! an order that is safe if the process dies in between. The claim always goes first: otherwise a request for
+//! the URL could get a code that leads elsewhere.
 
 use std::sync::Arc;
 
@@ -68,7 +68,8 @@ impl Client {
                 .await?;
         }
 
-        // The rest applies to a removed link too: the process that removed it may have died before these steps.
+        // The rest applies to a removed link too: the process that removed it may have died before these
+        // steps.
         let entry = (name, owner, part_of(number), number.cast_signed());
         self.cql
             .write("remove", &self.statements.delete_list_entry, entry)

@@ -1,9 +1,9 @@
 //! The clicks on links, on ScyllaDB or Cassandra.
 //!
-//! Each process is a *writer* that sends numbered batches in order. A row holds everything that one writer has
-//! counted for a link in an hour, and the number of the last batch that it includes. A row after a batch is
-//! thus the same whichever process adds the batch, and however often. It is written with a timestamp from the
-//! number of the batch, so an earlier state never replaces a later one, and no transaction is needed.
+//! Each process is a *writer* that sends numbered batches in order. A row holds everything that one writer
+//! has counted for a link in an hour, and the number of the last batch that it includes. A row after a batch
+//! is thus the same whichever process adds the batch, and however often. It is written with a timestamp from
+//! the number of the batch, so an earlier state never replaces a later one, and no transaction is needed.
 //!
 //! The rows of a link are spread over *parts*, one partition for 30 days, which `short1_parts` lists.
 

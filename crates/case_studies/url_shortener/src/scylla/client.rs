@@ -29,8 +29,8 @@ pub(super) struct Client {
     pub(super) numbering: Numbering,
     pub(super) statements: Statements,
     numbers: Mutex<NumberRange>,
-    /// Locks by the hash of owner and URL, so that requests of one process for the same link do not compete in
-    /// the database.
+    /// Locks by the hash of owner and URL, so that requests of one process for the same link do not compete
+    /// in the database.
     pub(super) url_locks: Box<[Mutex<()>]>,
     pub(super) hasher: RandomState,
 }

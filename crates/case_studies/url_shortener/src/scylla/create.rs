@@ -8,8 +8,8 @@
 //! 4. Add the link to the list of its owner. A request that finds an existing link repeats this step, since
 //!    the process that created the link may have died before it.
 //!
-//! A transaction whose reply is lost is repeated, and then fails on its own row. So after a failed transaction,
-//! each step reads the row to see whose it is.
+//! A transaction whose reply is lost is repeated, and then fails on its own row. So after a failed
+//! transaction, each step reads the row to see whose it is.
 
 use std::hash::BuildHasher;
 

@@ -1,6 +1,7 @@
-//! The tables and the prepared statements. A *transaction* is a lightweight transaction, a statement with `IF`.
-//! A *part* numbers the partitions over which the links of an owner, or the clicks on a link, are spread. A
-//! *writer* is a process that sends numbered batches of clicks; `up_to` is the last batch that a row includes.
+//! The tables and the prepared statements. A *transaction* is a lightweight transaction, a statement with
+//! `IF`. A *part* numbers the partitions over which the links of an owner, or the clicks on a link, are
+//! spread. A *writer* is a process that sends numbered batches of clicks; `up_to` is the last batch that a
+//! row includes.
 //!
 //! The tables of the keyspace. Every key includes the name of the store, so any number of stores can share
 //! the tables:

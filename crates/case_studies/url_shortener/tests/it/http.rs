@@ -15,6 +15,7 @@ use url_shortener::{Builder, Key, Memory, Numbering, Shortener, http::Service};
 
 mod description;
 mod owners;
+mod reports;
 mod security;
 mod transfer;
 mod visits;
@@ -75,6 +76,11 @@ impl Site {
             .method(method)
             .uri(path)
             .header("host", "sho.rt");
+
+        // A request without this header counts as that of a bot.
+        if !headers.iter().any(|header| header.starts_with("user-agent:")) {
+            request = request.header("user-agent", "Mozilla/5.0 Firefox/133.0");
+        }
 
         let mut peer = "192.0.2.1";
         for header in headers {

@@ -18,7 +18,11 @@ pub(crate) fn trials() -> Trials {
         details_change_one_by_one_and_go_with_the_link,
         a_name_is_available_again_when_its_owner_asks_and_a_code_never,
         links_are_found_by_any_part_page_by_page,
+        links_go_to_another_owner_and_back_with_their_order,
     ];
+
+    #[cfg(feature = "http")]
+    let suite = suite.and(on_every_store![an_export_is_imported_in_its_order]);
 
     #[cfg(feature = "disk")]
     let suite = suite.and(
@@ -394,4 +398,73 @@ async fn a_search_in_memory_finds_what_the_store_has() {
     }
 
     assert_eq!(found("page-1000").await, []);
+}
+
+async fn links_go_to_another_owner_and_back_with_their_order(store: Arc<dyn DynStore>) {
+    let target = Target::new("https://example.com/").unwrap();
+    let named = |owner, alias| NewLink {
+        alias: Code::new(alias),
+        ..new(owner, &target)
+    };
+    let listed = async |owner| -> Vec<Code> {
+        let links = store.search(owner, "example", None, 10).await.unwrap();
+        links.iter().map(|found| found.link.code).collect()
+    };
+
+    let own = make(&store, &named("ann", "own")).await.code().unwrap();
+    let shared = make(&store, &new("", &target)).await.code().unwrap();
+    let gone = make(&store, &named("", "gone")).await.code().unwrap();
+    let sale = make(&store, &named("", "sale")).await.code().unwrap();
+    store.remove(&gone, "").await.unwrap();
+    assert_eq!(listed("").await, [sale, shared]);
+
+    let owners = store.owners().await.unwrap();
+    assert!(
+        owners.contains(&"".into()) && owners.contains(&"ann".into()),
+        "{owners:?}"
+    );
+
+    assert_eq!(store.reassign("", "ann").await.unwrap(), 2);
+    assert_eq!(store.reassign("", "ann").await.unwrap(), 0);
+    assert_eq!(
+        (listed("").await, listed("ann").await),
+        (vec![], vec![sale, shared, own])
+    );
+    assert_eq!(&*store.find(&sale).await.unwrap().unwrap().owner, "ann");
+    assert!(!store.remove(&sale, "").await.unwrap());
+
+    // The former owner must not get the code of a link that is no longer its own.
+    let Created::New(other) = make(&store, &new("", &target)).await else {
+        panic!("the URL is still claimed")
+    };
+    store.remove(&other, "").await.unwrap();
+
+    assert_eq!(store.reassign("ann", "").await.unwrap(), 3);
+    assert_eq!(listed("").await, [sale, shared, own]);
+    assert!(store.remove(&sale, "").await.unwrap());
+}
+
+/// The file has more links than one batch of an import.
+#[cfg(feature = "http")]
+async fn an_export_is_imported_in_its_order(store: Arc<dyn DynStore>) {
+    use url_shortener::{Shortener, http::Service};
+
+    let is_slow = store.capability().backend == "scylla";
+    let names: Vec<String> = (0..if is_slow { 20 } else { 300 })
+        .map(|number| format!("n{number}"))
+        .collect();
+    let rows: String = names
+        .iter()
+        .map(|name| format!("{name},https://example.com/,false,0\n"))
+        .collect();
+
+    let service = Service::new(Shortener::builder(Arc::clone(&store)).build(), "https://sho.rt").unwrap();
+    let file = format!("code,url,passes_query,bots\n{rows}");
+    service.import("ann", file.as_bytes()).await.unwrap();
+
+    let listed = store.list("ann", None, 500).await.unwrap();
+    assert_eq!(
+        listed.iter().map(|link| link.code.as_str()).collect::<Vec<_>>(),
+        names
+    );
 }

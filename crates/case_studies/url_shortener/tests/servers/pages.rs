@@ -9,10 +9,13 @@ use testkit::{
     pages::{self, look, serve, settled},
 };
 use tower_service::Service as _;
-use url_shortener::{Code, Key, Memory, Numbering, Shortener, http::Service};
+use url_shortener::{
+    Code, CreateRequest, Key, Memory, Numbering, Shortener,
+    http::{Owners, Service},
+};
 
 pub(crate) fn trials() -> Trials {
-    pages::trials(&[("short_urls", short_urls)])
+    pages::trials(&[("short_urls", short_urls), ("operator", operator)])
 }
 
 fn short_urls(browser: &mut Browser, width: u32) -> Result<(), Failed> {
@@ -62,7 +65,7 @@ fn short_urls(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     settled(shortener.flush())?;
 
     page.go(&base)?;
-    page.until("document.body.innerText.includes('Newest links')")?;
+    page.until("document.querySelector('table a[href^=stats]')?.textContent === '1 click'")?;
     look(&mut page)?;
     page.write("[name=q]", "FIND US")?;
     page.click("[role=search] button")?;
@@ -79,7 +82,11 @@ fn short_urls(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     page.go(&base)?;
     page.click("details:last-of-type summary")?;
     page.choose("#file", &file)?;
-    page.until("document.querySelector('#imported').textContent === '1 new, 0 existed already'")?;
+    page.click("button[value=check]")?;
+    page.until("document.querySelector('#imported').textContent.startsWith('Checked only: 1 would be new')")?;
+    page.click("button[value=import]")?;
+    page.until("document.querySelector('#imported p').textContent === '1 new, 0 existed already'")?;
+    page.until("document.querySelectorAll('table tr').length === 2")?;
     look(&mut page)?;
     page.go(&format!("{base}map+"))?;
     page.until("document.querySelector('h2')?.textContent === 'City map'")?;
@@ -89,12 +96,70 @@ fn short_urls(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     page.until("document.querySelectorAll('table tr').length === 1")?;
     look(&mut page)?;
 
-    fs::write(&file, "url\nnowhere\n")?;
+    fs::write(&file, "url\nnowhere\nexample.com\nnothing\n")?;
     page.click("details:last-of-type summary")?;
     page.choose("#file", &file)?;
+    page.click("button[value=import]")?;
 
     // The browser writes the status 422 to the console.
-    page.until("document.querySelector('#imported').textContent.startsWith('line 2: ')")
+    page.until("/wrong lines: 2.*Line 2: .*Line 4: /.test(document.querySelector('#imported').textContent)")?;
+    page.click("[name=skip_invalid]")?;
+    page.click("button[value=import]")?;
+    page.until(
+        "document.querySelector('#imported p').textContent === '1 new, 0 existed already; skipped lines: 2'",
+    )
+}
+
+/// An operator logs in, returns to the list of all links, and gives those without an owner to one.
+fn operator(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    const TOKEN: &str = "0123456789abcdef";
+
+    let shortener = Shortener::builder(Memory::new(Numbering::Scattered(Key::random()))).build();
+    for owner in ["", "ben"] {
+        let request = CreateRequest {
+            owner,
+            url: "https://example.com/",
+            ..CreateRequest::default()
+        };
+        settled(shortener.create(request))?;
+    }
+
+    let owners = Owners::parse(&format!("ann {TOKEN}"))?;
+    let base = serve(|base| {
+        Service::new(shortener.clone(), base)
+            .unwrap()
+            .owners(owners)
+            .router()
+    })?;
+
+    let mut page = browser.open(&format!("{base}/?all=true"), width)?;
+    page.write("[name=token]", TOKEN)?;
+    page.click("form button")?;
+    page.until("location.search === '?all=true' && document.body.innerText.includes('(no owner)')")?;
+
+    page.click("#reassign summary")?;
+    page.write("#to", "ann")?;
+    look(&mut page)?;
+    page.click("#reassign button")?;
+    page.until("document.querySelector('table')?.innerText.includes('(ann)')")?;
+
+    page.click("a[href$='owner=ben']")?;
+    page.until("document.querySelector('.figures dd')?.textContent === '0'")?;
+    look(&mut page)?;
+
+    // The session ends while the page is open: the next request of its script leads to the login.
+    let scratch = Scratch::new()?;
+    let file = scratch.path().join("links.csv");
+    fs::write(&file, "https://example.com/new\n")?;
+    page.go(&format!("{base}/?q=example"))?;
+    page.value("void fetch('logout', { method: 'POST' }).then(() => (window.isOut = true))")?;
+    page.until("window.isOut === true")?;
+    page.click("body > details summary")?;
+    page.choose("#file", &file)?;
+    page.click("button[value=import]")?;
+    page.until(
+        "location.pathname === '/login' && decodeURIComponent(location.search).endsWith('/?q=example')",
+    )
 }
 
 /// Removes the path `/go` from requests, as a proxy does.

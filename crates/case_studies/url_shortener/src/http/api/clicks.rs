@@ -17,6 +17,7 @@ use super::download;
 use crate::{
     http::{
         App,
+        export::with_crlf,
         statistics::{by_referrer, without_bots},
     },
     system::utc,
@@ -115,7 +116,10 @@ pub(super) async fn table(
         ]);
     }
 
-    Ok(download(&format!("clicks-{code}.csv"), writer.take().into()))
+    Ok(download(
+        &format!("clicks-{code}.csv"),
+        with_crlf(&writer.take()).into(),
+    ))
 }
 
 /// The totals of the clicks on all links.

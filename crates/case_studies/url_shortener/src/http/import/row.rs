@@ -89,13 +89,9 @@ impl RowReader<'_> {
         /// More short URLs in one row are a misread file.
         const MAX_NAMES: usize = 100;
 
-        let own_name = Some(row.get(CODE))
-            .filter(|name| !self.is_null(name))
-            .unwrap_or_default();
-        let own_name = own_name.trim_matches('/');
-
-        let short_urls = row.all(SHORT_URL).filter(|cell| !self.is_null(cell));
-        let paths = short_urls
+        let own_name = self.text(row, CODE).trim_matches('/');
+        let paths = row
+            .all(SHORT_URL)
             .flat_map(|cell| cell.split([',', ';', '|', ' ', '\n']))
             .map(path_of)
             // A short URL may repeat the name below a directory, as `example.com/go/sale` does.
@@ -159,10 +155,7 @@ impl RowReader<'_> {
 
     /// The first title of the row that is not empty.
     fn title(&self, row: &Row<'_>, warnings: &mut Vec<String>) -> String {
-        let text = row
-            .all(TITLE)
-            .find(|cell| !self.is_null(cell))
-            .unwrap_or_default();
+        let text = self.text(row, TITLE);
         let title = normalize_title(text);
 
         if title.chars().count() == MAX_TITLE_CHARS && text.chars().count() > MAX_TITLE_CHARS {
@@ -186,9 +179,13 @@ impl RowReader<'_> {
         None
     }
 
-    /// Whether a cell is how databases write a missing value.
-    fn is_null(&self, cell: &str) -> bool {
-        !self.is_own_export && matches!(cell, "NULL" | "null" | "\\N")
+    /// The first cell of these columns that has a value.
+    fn text<'r>(&self, row: &'r Row<'_>, column: &str) -> &'r str {
+        if self.is_own_export {
+            row.get(column)
+        } else {
+            row.value(column).unwrap_or_default()
+        }
     }
 }
 

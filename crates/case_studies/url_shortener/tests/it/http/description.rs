@@ -84,6 +84,22 @@ async fn every_operation_answers_as_it_is_described() {
                 check(&description, operation, &answer);
             }
 
+            if path == "/api/reassign" {
+                for (from, to, status) in [
+                    ("", "ann", 200),
+                    ("", "ann", 404),
+                    ("ann", "a b", 422),
+                    ("ann", "", 200),
+                ] {
+                    let body = json!({"from": from, "to": to}).to_string();
+                    let answer = site
+                        .ask("POST /api/reassign", &["content-type: application/json"], &body)
+                        .await;
+                    assert_eq!(answer.status, status);
+                    check(&description, operation, &answer);
+                }
+            }
+
             if path == "/api/import" {
                 for (file, status) in [("url\nhttps://example.com/new\n", 200), ("url\nnew\n", 422)] {
                     let answer = site
@@ -119,7 +135,7 @@ async fn every_operation_answers_as_it_is_described() {
         check(&description, remove, &answer);
     }
 
-    assert_eq!(operations.len(), 13, "{operations:?}");
+    assert_eq!(operations.len(), 14, "{operations:?}");
 }
 
 #[tokio::test]

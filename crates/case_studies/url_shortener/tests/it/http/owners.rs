@@ -1,7 +1,7 @@
 //! A service whose owners have tokens.
 
 use serde_json::json;
-use url_shortener::http::Owners;
+use url_shortener::{CreateRequest, http::Owners};
 
 use super::Site;
 
@@ -131,4 +131,129 @@ fn a_list_of_owners_is_refused_with_the_line_and_without_the_token() {
         let error = Owners::parse(text).unwrap_err().to_string();
         assert!(error.contains(why) && !error.contains("0123456789"), "{error}");
     }
+}
+
+const OPERATOR: &str = "authorization: Bearer 0123456789abcdef-ops";
+const READER: &str = "authorization: Bearer 0123456789abcdef-see";
+
+/// A site where `ann` has the link `a`, `ben` has `b`, and `old` has no owner. Only `ops` is an operator.
+async fn site_with_roles() -> Site {
+    let tokens =
+        "ann 0123456789abcdef-ann read write\nann 0123456789abcdef-see read\nops 0123456789abcdef-ops";
+    let site = Site::with(
+        |builder| builder,
+        |service| service.owners(Owners::parse(tokens).unwrap()),
+    );
+
+    for (owner, alias) in [("ann", "a"), ("ben", "b"), ("", "old")] {
+        let request = CreateRequest {
+            owner,
+            url: "https://example.com/",
+            alias: Some(alias),
+            ..CreateRequest::default()
+        };
+        site.shortener.create(request).await.unwrap();
+    }
+    site
+}
+
+async fn codes(site: &Site, token: &str, query: &str) -> Vec<String> {
+    let page = site
+        .ask(&format!("GET /api/links{query}"), &[token], "")
+        .await
+        .json();
+    page["links"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|link| link["code"].as_str().unwrap().to_owned())
+        .collect()
+}
+
+#[tokio::test]
+async fn an_operator_sees_exports_and_reassigns_all_links() {
+    let site = site_with_roles().await;
+    assert_eq!(codes(&site, OPERATOR, "?all=true").await, ["old", "a", "b"]);
+    assert_eq!(codes(&site, OPERATOR, "?all=true&after=old&limit=1").await, ["a"]);
+    assert_eq!(codes(&site, OPERATOR, "?owner=").await, ["old"]);
+    assert_eq!(
+        site.ask("GET /api/links/b/clicks?owner=ben", &[OPERATOR], "")
+            .await
+            .status,
+        200
+    );
+
+    let reassign = r#"{"from": "", "to": "ann"}"#;
+    let headers = [OPERATOR, "content-type: application/json"];
+    assert_eq!(
+        site.ask("POST /api/reassign", &headers, reassign).await.json(),
+        json!({"reassigned": 1})
+    );
+    assert_eq!(
+        site.ask("POST /api/reassign", &headers, reassign).await.status,
+        404
+    );
+    assert_eq!(codes(&site, ANN, "").await, ["old", "a"]);
+
+    let table = site.ask("GET /api/export?all=true", &[OPERATOR], "").await.text;
+    let other = self::site();
+    other
+        .ask(
+            "POST /api/import?all=true",
+            &[BEN, "content-type: text/csv"],
+            &table,
+        )
+        .await;
+    assert_eq!(codes(&other, ANN, "").await, ["old", "a"]);
+    assert_eq!(codes(&other, BEN, "").await, ["b"]);
+}
+
+#[tokio::test]
+async fn the_links_of_others_need_the_role_operate() {
+    let site = site_with_roles().await;
+    for request in [
+        "GET /api/links?all=true",
+        "GET /api/export?owner=ben",
+        "GET /api/links/b?owner=ben",
+        "DELETE /api/links/b?owner=ben",
+        "POST /api/import?all=true",
+        "POST /api/reassign",
+        "POST /links/reassign",
+        "GET /?all=true",
+        "GET /stats/b?owner=ben",
+    ] {
+        assert_eq!(site.ask(request, &[ANN], "").await.status, 403, "{request}");
+    }
+
+    // Without `all`, a column of owners gives no link to anyone else.
+    let file = "code,url,passes_query,bots,owner\nc,https://example.com/,false,0,ben\n";
+    let report = site
+        .ask("POST /api/import", &[ANN, "content-type: text/csv"], file)
+        .await
+        .json();
+    assert_eq!(report["ignored_columns"], json!(["owner"]));
+    assert_eq!(codes(&site, ANN, "").await, ["c", "a"]);
+}
+
+#[tokio::test]
+async fn forms_show_only_to_roles_that_may_use_them() {
+    let site = site_with_roles().await;
+    for (path, text, is_shown) in [
+        ("/", "Make it short", [false, true, true]),
+        ("/", "id=\"import\"", [false, true, true]),
+        ("/", "All owners", [false, false, true]),
+        ("/a+", "QR code", [true, true, false]),
+        ("/a+", "Change it", [false, true, false]),
+        ("/a+", "Remove it", [false, true, false]),
+    ] {
+        for (token, is_shown) in [READER, ANN, OPERATOR].into_iter().zip(is_shown) {
+            let page = site.ask(&format!("GET {path}"), &[token], "").await;
+            assert_eq!(page.text.contains(text), is_shown, "{path}: {text} for {token}");
+        }
+    }
+
+    assert_eq!(
+        site.get("/stats/a?last=day").await.header("location"),
+        "/login?next=%2Fstats%2Fa%3Flast%3Dday"
+    );
 }

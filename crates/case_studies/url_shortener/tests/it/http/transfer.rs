@@ -1,4 +1,4 @@
-//! CSV files of other services are imported whole, or refused with the first wrong line.
+//! CSV files of other services are imported whole, or refused with their wrong lines.
 
 use serde_json::{Value, json};
 use url_shortener::http::Service;
@@ -9,6 +9,11 @@ const CSV: &str = "content-type: text/csv";
 
 async fn import(site: &Site, file: &[u8]) -> Answer {
     site.send("POST /api/import", &[CSV], file.to_vec().into()).await
+}
+
+/// The numbers of new and of existing links in a report.
+fn counts(report: &Value) -> Value {
+    json!({"created": report["created"], "existing": report["existing"]})
 }
 
 fn site() -> Site {
@@ -186,8 +191,14 @@ async fn files_of_other_services_are_imported_whole_and_once() {
         (
             include_bytes!("files/semicolons.csv"),
             &[
-                ("(1)", "https://example.com/first", "", NOW, 0),
-                ("(2)", "https://example.com/second", "", "2024-04-03T00:00:00Z", 0),
+                ("(1)", "https://example.com/first", "First", NOW, 0),
+                (
+                    "(2)",
+                    "https://example.com/second",
+                    "Second; or not",
+                    "2024-04-03T00:00:00Z",
+                    0,
+                ),
             ],
         ),
     ];
@@ -196,7 +207,10 @@ async fn files_of_other_services_are_imported_whole_and_once() {
         let site = site();
         let imported = import(&site, file).await;
         assert_eq!(imported.status, 200, "{}", imported.text);
-        assert_eq!(imported.json(), json!({"created": expected.len(), "existing": 0}));
+        assert_eq!(
+            counts(&imported.json()),
+            json!({"created": expected.len(), "existing": 0})
+        );
 
         let links = links(&site).await;
         assert_eq!(links.len(), expected.len());
@@ -213,7 +227,7 @@ async fn files_of_other_services_are_imported_whole_and_once() {
             assert_eq!(site.get(&format!("/{code}")).await.header("location"), url);
         }
 
-        let again = import(&site, file).await.json();
+        let again = counts(&import(&site, file).await.json());
         assert_eq!(
             again,
             json!({"created": 0, "existing": expected.len()}),
@@ -261,8 +275,8 @@ async fn what_cannot_be_imported_is_refused_with_its_line_and_nothing_is_created
             "line 3: the name taken is taken",
         ),
         (
-            "keyword,url\nstats,https://example.com/1\n",
-            "line 2: stats: this alias is the name of a page here",
+            "keyword,url\nlogin,https://example.com/1\n",
+            "line 2: the name login is the path of a page here",
         ),
         (
             "keyword,url\na.b,https://example.com/1\n",
@@ -325,7 +339,7 @@ async fn titles_above_the_names_and_numbers_of_spreadsheets_are_understood() {
 #[tokio::test]
 async fn a_table_without_names_keeps_its_short_urls() {
     for (time, created) in [
-        ("6.4.2013 12:33", "2027-01-15T08:00:00Z"),
+        ("6.4.2013 12:33", "2013-04-06T12:33:00Z"),
         ("2013/04/06", "2013-04-06T00:00:00Z"),
     ] {
         let site = site();
@@ -363,7 +377,7 @@ async fn an_export_is_imported_elsewhere_as_it_was() {
 
     let other = site();
     assert_eq!(
-        import(&other, table.text.as_bytes()).await.json(),
+        counts(&import(&other, table.text.as_bytes()).await.json()),
         json!({"created": 2, "existing": 0})
     );
 

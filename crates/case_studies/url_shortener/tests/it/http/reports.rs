@@ -1,0 +1,288 @@
+//! An import says what it did, and drops nothing without a word.
+
+use serde_json::{Value, json};
+use url_shortener::{CreateRequest, http::Service};
+
+use super::Site;
+
+fn site() -> Site {
+    Site::with(
+        |builder| builder,
+        |service: Service| service.creates("10000/s".parse().unwrap()).unwrap(),
+    )
+}
+
+async fn import(site: &Site, query: &str, file: &str) -> (u16, Value) {
+    let response = site
+        .ask(
+            &format!("POST /api/import{query}"),
+            &["content-type: text/csv"],
+            file,
+        )
+        .await;
+    (response.status, response.json())
+}
+
+/// These columns of the export, with a row for each link.
+async fn exported(site: &Site, columns: &[usize]) -> Vec<String> {
+    let table = site.get("/api/export").await.text;
+    let select = |line: &str| {
+        let cells: Vec<&str> = line.split(',').collect();
+        columns
+            .iter()
+            .map(|column| cells[*column])
+            .collect::<Vec<_>>()
+            .join(" ")
+    };
+    table.lines().skip(1).map(select).collect()
+}
+
+const CODE: usize = 0;
+const TITLE: usize = 3;
+const CREATED: usize = 4;
+const CLICKS: usize = 7;
+
+fn lines(messages: &Value) -> Vec<u64> {
+    messages
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|message| message["line"].as_u64().unwrap())
+        .collect()
+}
+
+#[tokio::test]
+async fn names_are_kept_in_every_layout() {
+    for (file, expected) in [
+        (
+            "https://x.example/a,sale,Sale\nhttps://x.example/b,jobs,Our jobs\n",
+            &["jobs Our jobs", "sale Sale"][..],
+        ),
+        ("sale,https://x.example/a,Sale\n", &["sale Sale"]),
+        ("slashtag,destination\nsale,https://x.example/a\n", &["sale "]),
+        ("Name,URL,Title\nsale,https://x.example/a,Sale\n", &["sale Sale"]),
+        ("bit.ly/sale,https://x.example/a\n", &["sale "]),
+        ("short_url,url\nsale,https://x.example/a\n", &["sale "]),
+        (
+            "Bitlink,Long URL,Custom back-half\nbit.ly/3abcDEF,https://x.example/a,\nbit.ly/4abcDEF,https://x.example/b,jobs\n",
+            &["4abcDEF ", "jobs ", "3abcDEF "],
+        ),
+    ] {
+        let site = site();
+        let (status, report) = import(&site, "", file).await;
+        assert_eq!(
+            (status, &report["new_codes"]),
+            (200, &json!(0)),
+            "{file}: {report}"
+        );
+        assert_eq!(exported(&site, &[CODE, TITLE]).await, expected, "{file}");
+    }
+}
+
+#[tokio::test]
+async fn names_that_no_route_needs_lead_to_their_urls() {
+    let site = site();
+    let names = [
+        "help", "docs", "about", "status", "admin", "stats", "links", "Login",
+    ];
+    let file = names
+        .map(|name| format!("{name},https://x.example/{name}\n"))
+        .concat();
+    assert_eq!(import(&site, "", &file).await.0, 200);
+
+    for name in names {
+        for path in [format!("/{name}"), format!("/{name}/")] {
+            assert_eq!(
+                site.get(&path).await.header("location"),
+                format!("https://x.example/{name}")
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn all_wrong_lines_are_reported_at_once_and_can_be_skipped() {
+    let site = site();
+    site.make(&json!({"url": "https://x.example/", "alias": "taken"}))
+        .await;
+    let file = "code,url,tags,enabled,max_visits\n\
+                taken,https://x.example/1,,,\n\
+                good,https://x.example/2,news,yes,\n\
+                v1.2,https://x.example/3,,,\n\
+                off,https://x.example/4,,no,\n\
+                once,https://x.example/5,,,1\n\
+                ,https://x.example/6,,,\n";
+
+    let (status, report) = import(&site, "", file).await;
+    assert_eq!(
+        (status, lines(&report["errors"])),
+        (422, vec![2, 4, 5, 6]),
+        "{report}"
+    );
+    assert_eq!(report["ignored_columns"], json!(["tags"]));
+    assert_eq!(
+        report["used_columns"][1],
+        json!({"column": "url", "holds": "target"})
+    );
+
+    let (status, mut planned) = import(&site, "?skip_invalid=true&dry_run=true", file).await;
+    assert_eq!(
+        (status, &planned["created"], &planned["new_codes"]),
+        (200, &json!(2), &json!(1))
+    );
+    assert_eq!(exported(&site, &[CODE]).await, ["taken"]);
+
+    planned["dry_run"] = json!(false);
+    assert_eq!(import(&site, "?skip_invalid=true", file).await, (200, planned));
+    assert_eq!(exported(&site, &[CODE]).await[1..], ["good", "taken"]);
+}
+
+#[tokio::test]
+async fn a_report_on_many_wrong_lines_is_short() {
+    let file = format!(
+        "code,url\n{}",
+        format!("{},https://x.example/\n", "x".repeat(500)).repeat(1_500)
+    );
+    let (status, report) = import(&site(), "", &file).await;
+
+    assert_eq!(
+        (status, &report["error_count"], lines(&report["errors"]).len()),
+        (422, &json!(1_500), 1_000)
+    );
+    assert!(report["detail"].as_str().unwrap().len() < 2_500 && report.to_string().len() < 250_000);
+}
+
+#[tokio::test]
+async fn an_ambiguous_date_is_a_warning_unless_its_order_is_given() {
+    let file = "code,url,created\na,https://x.example/,03/04/2024\n";
+    for (query, warnings, created) in [
+        ("", vec![2], "2027-01-15T08:00:00Z"),
+        ("?dates=day-first", vec![], "2024-04-03T00:00:00Z"),
+        ("?dates=month-first", vec![], "2024-03-04T00:00:00Z"),
+    ] {
+        let site = site();
+        assert_eq!(lines(&import(&site, query, file).await.1["warnings"]), warnings);
+        assert_eq!(exported(&site, &[CREATED]).await, [created]);
+    }
+}
+
+#[tokio::test]
+async fn the_next_import_completes_an_interrupted_one_and_adds_nothing_twice() {
+    let site = site();
+    let file = "code,url,title,clicks,expires\n\
+                a,https://x.example/a,One,10,\n\
+                ,https://x.example/b,Two,20,\n\
+                ,https://x.example/c,Three,30,2030-01-01\n\
+                ,https://x.example/b,Two,5,\n";
+
+    // The first import has created these links, and neither their titles nor their clicks.
+    for (alias, url) in [(Some("a"), "https://x.example/a"), (None, "https://x.example/b")] {
+        site.shortener
+            .create(CreateRequest {
+                url,
+                alias,
+                ..CreateRequest::default()
+            })
+            .await
+            .unwrap();
+    }
+    site.get("/a").await;
+    site.shortener.flush().await.unwrap();
+
+    for created in [1, 0] {
+        let (_, report) = import(&site, "", file).await;
+        assert_eq!(
+            (&report["created"], lines(&report["warnings"])),
+            (&json!(created), vec![5])
+        );
+        assert_eq!(
+            exported(&site, &[TITLE, CLICKS]).await,
+            ["Three 30", "Two 25", "One 11"]
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_export_comes_back_byte_for_byte_also_into_its_own_store() {
+    let one = site();
+    for (alias, title) in [
+        ("first", "=1+1"),
+        ("null", "NULL"),
+        ("0812", "Grüße, \"du\""),
+        ("-x", "'+49 line"),
+        ("help-", "3-4"),
+    ] {
+        one.make(&json!({"url": "https://x.example/", "alias": alias, "title": title}))
+            .await;
+    }
+    one.make(&json!({"url": "https://x.example/?a=1,2#f", "passes_query": true, "expires_in": 1}))
+        .await;
+    one.get("/first").await;
+    one.ask("GET /first", &["user-agent: Googlebot/2.1"], "").await;
+    one.shortener.flush().await.unwrap();
+
+    let table = one.get("/api/export").await.text;
+    for site in [site(), one] {
+        assert_eq!(import(&site, "", &table).await.0, 200);
+        assert_eq!(site.get("/api/export").await.text, table);
+    }
+}
+
+#[tokio::test]
+async fn a_write_refuses_what_it_does_not_know_and_takes_back_what_get_returned() {
+    let site = site();
+    site.make(&json!({"url": "https://x.example/", "alias": "sale"}))
+        .await;
+    let json = ["content-type: application/json"];
+
+    assert_eq!(
+        site.ask("DELETE /api/links/sale?dry_run=true", &[], "")
+            .await
+            .status,
+        400
+    );
+    assert_eq!(import(&site, "?dryrun=true", "https://x.example/1").await.0, 400);
+    assert_eq!(
+        site.ask("POST /", &[], "url=x.example&name=mine").await.status,
+        400
+    );
+    assert_eq!(
+        site.ask("POST /", &[], "url=x.example&lifetime=5").await.status,
+        400
+    );
+    assert_eq!(exported(&site, &[CODE]).await, ["sale"]);
+
+    let mut link = site.get("/api/links/sale").await.json();
+    link["title"] = json!("Summer");
+    assert_eq!(
+        site.ask("PATCH /api/links/sale", &json, &link.to_string())
+            .await
+            .json(),
+        link
+    );
+
+    link["expires_at"] = json!("2030-01-01T00:00:00Z");
+    assert_eq!(
+        site.ask("PATCH /api/links/sale", &json, &link.to_string())
+            .await
+            .status,
+        400
+    );
+}
+
+#[tokio::test]
+async fn the_list_shows_the_clicks_of_people() {
+    let site = site();
+    import(&site, "", "code,url,clicks\nsale,https://x.example/,1203\n").await;
+    for agent in [
+        "Mozilla/5.0 Firefox/133.0",
+        "http.rb/5.1.0 (Mastodon/4.0.2; +https://m.example/)",
+        "",
+    ] {
+        site.ask("GET /sale", &[&format!("user-agent: {agent}")], "")
+            .await;
+    }
+    site.shortener.flush().await.unwrap();
+
+    assert!(site.get("/").await.text.contains(">1,204 clicks<"));
+}
