@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context, anyhow, bail};
 use bench::{ExitStatus, Usage, print};
 use binkit::Runtime;
-use clap::ValueEnum;
+use clap::{Args as _, Command, ValueEnum, builder::ValueParser};
 use service::{Access, PublicUrl};
 use servicekit::{LogFormat, ServiceArgs};
 use url_shortener::{
@@ -69,7 +69,7 @@ struct StorageArgs {
     #[arg(long, value_name = "DIRECTORY", conflicts_with = "backend")]
     data: Option<PathBuf>,
     /// Storage of the service, as for serve
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", value_parser = backend_parser())]
     backend: Option<String>,
     /// Name of the service's data on a server
     #[arg(long, value_name = "NAME")]
@@ -175,6 +175,13 @@ async fn require_links(shortener: &Shortener, owner: &str) -> anyhow::Result<()>
         bail!("the owner {owner:?} has no links; among those that have are {owners:?}");
     }
     Ok(())
+}
+
+/// The parser that `serve` has for `--backend`, so that every form of its value works here too.
+fn backend_parser() -> ValueParser {
+    let serve = ServiceArgs::augment_args(Command::new("serve"));
+    let backend = serve.get_arguments().find(|arg| arg.get_id() == "backend");
+    backend.map_or_else(ValueParser::string, |arg| arg.get_value_parser().clone())
 }
 
 /// The contents of a file or of standard input, and its name for messages.

@@ -78,6 +78,8 @@ impl<S: Store> Cached<S> {
         let written = write.await;
         // This fails only if the cache is closed.
         let _ = self.cache.invalidate(code, Floor::UNKNOWN).await;
+
+        // Disarm the guard.
         entry.0 = None;
         written
     }
@@ -130,10 +132,8 @@ impl<S: Store> Cached<S> {
             last = codes.last().copied();
             // Another process may have changed or removed them.
             for link in self.cache.get_many(&codes).await {
-                let is_found = |one: &Arc<DetailedLink>| {
-                    !one.link.is_removed && *one.link.owner == *owner && pattern.matches(one)
-                };
-                found.extend(link?.filter(is_found));
+                let owned = link?.filter(|current| !current.link.is_removed && *current.link.owner == *owner);
+                found.extend(owned.filter(|current| pattern.matches(current)));
             }
         }
 
@@ -215,7 +215,9 @@ impl<S: Store> Store for Cached<S> {
 
     async fn create(&self, new: &NewLink<'_>, now: Time) -> Result<Created> {
         let created = self.store().create(new, now).await?;
-        if let (Created::New(code), true) = (created, new.alias.is_some()) {
+        if let Created::New(code) = created
+            && new.alias.is_some()
+        {
             // The alias may have belonged to a link that was removed.
             let _ = self.cache.invalidate(&code, Floor::UNKNOWN).await;
         }

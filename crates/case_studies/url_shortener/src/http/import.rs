@@ -14,11 +14,11 @@ use std::collections::{BTreeSet, HashSet};
 use axum::http::StatusCode;
 use futures_util::future::try_join_all;
 use service::{Permit, Problem, table::DateOrder};
-use tokio::task::unconstrained;
+use tokio::task::{coop::unconstrained, yield_now};
 
 use self::plan::{Plan, PlannedLink};
 use super::{Service, statistics::ClickCounts};
-use crate::{Code, CreateError, Created, Details, Edit, NewLink, Numbering, Referrer, Target};
+use crate::{Code, CreateError, Created, Details, Edit, Link, NewLink, Numbering, Referrer, Target};
 
 mod columns;
 mod plan;
@@ -163,6 +163,9 @@ impl Service {
         for batch in plan.links.chunks(BATCH_SIZE) {
             let codes = self.create_batch(batch, plan.is_own_export).await?;
             self.complete_batch(batch, &codes, plan.is_own_export).await?;
+
+            // A store in memory never waits, and would keep the thread from serving redirects.
+            yield_now().await;
         }
 
         Ok(report)
@@ -183,8 +186,8 @@ impl Service {
 
                 if stored.is_removed || *stored.owner != *link.owner || *stored.url != *link.url {
                     if wrong_lines.insert(link.line) {
-                        let message = format!("the name {name} is taken, or was taken before");
-                        plan.report.add_error(link.line, message);
+                        plan.report
+                            .add_error(link.line, name_is_taken(&stored, &link.url));
                     }
                     continue;
                 }
@@ -320,5 +323,15 @@ impl Service {
             Some(code) if link.clicks > 0 || link.bots > 0 => self.click_counts(code).await,
             _ => Ok(ClickCounts::default()),
         }
+    }
+}
+
+/// Why a row that leads to `url` cannot have the name of a stored link.
+fn name_is_taken(stored: &Link, url: &str) -> String {
+    let name = stored.code;
+    if stored.owner.is_empty() && *stored.url == *url {
+        format!("the link {name} exists without an owner; an operator can reassign it")
+    } else {
+        format!("the name {name} is taken, or was taken before")
     }
 }

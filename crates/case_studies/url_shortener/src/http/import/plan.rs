@@ -119,7 +119,7 @@ impl Plan {
             }
 
             // A large file takes seconds, during which the thread has to serve redirects too.
-            tokio::task::consume_budget().await;
+            tokio::task::coop::consume_budget().await;
         }
 
         Ok(plan)

@@ -22,6 +22,22 @@ use crate::{
 /// The highest number of clicks on an imported link. Sums of such numbers fit into every store.
 pub(super) const MAX_IMPORTED_CLICKS: u64 = 1_000_000_000_000;
 
+/// The values in a column `status` that mean that a link works, and that it does not.
+const ACTIVE_STATUSES: [&str; 7] = ["active", "enabled", "live", "ok", "published", "true", "1"];
+const INACTIVE_STATUSES: [&str; 11] = [
+    "inactive",
+    "disabled",
+    "deleted",
+    "removed",
+    "blocked",
+    "banned",
+    "suspended",
+    "paused",
+    "expired",
+    "false",
+    "0",
+];
+
 /// The contents of a valid row.
 #[derive(Debug)]
 pub(super) struct LinkRow {
@@ -58,6 +74,15 @@ impl RowReader<'_> {
         self.check_restrictions(row)?;
 
         let mut warnings = Vec::new();
+        if let Some(status) = row.value(STATUS)
+            && !ACTIVE_STATUSES.contains(&&*status.to_lowercase())
+        {
+            warnings.push(format!(
+                "the status {} is not kept: the link works",
+                quote(status)
+            ));
+        }
+
         Ok(LinkRow {
             url,
             names,
@@ -117,19 +142,7 @@ impl RowReader<'_> {
     /// Refuses a link that the other service restricts: here, anyone could follow it at any time.
     fn check_restrictions(&self, row: &Row<'_>) -> Result<(), LineError> {
         let has_password = row.value(PASSWORD).is_some() && !matches!(row.boolean(PASSWORD), Ok(Some(false)));
-        let status = row.get(STATUS).to_lowercase();
-        let is_status_off = [
-            "inactive",
-            "disabled",
-            "deleted",
-            "removed",
-            "blocked",
-            "banned",
-            "suspended",
-            "paused",
-            "expired",
-        ]
-        .contains(&&*status);
+        let is_status_off = INACTIVE_STATUSES.contains(&&*row.get(STATUS).to_lowercase());
         let starts_later = row
             .time(VALID_SINCE)?
             .and_then(to_time)

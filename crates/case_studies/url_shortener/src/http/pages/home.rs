@@ -114,7 +114,7 @@ async fn home_html(service: &Service, viewer: &Viewer, form: &str, list: &str) -
     if may_add_links {
         page += form;
     }
-    let _ = writeln!(page, "<div id=\"links\">{list}</div>");
+    let _ = writeln!(page, "<div id=\"links\" style=\"margin-top:1rem\">{list}</div>");
 
     if viewer.may_operate && viewer.scope.is_all {
         page += &reassign_form(&service.shortener.owners().await?);

@@ -256,7 +256,7 @@ async fn what_cannot_be_imported_is_refused_with_its_line_and_nothing_is_created
         ),
         (
             "url,title\nhttps://example.com/,\"never\nclosed\nhttps://example.com/2,x\n",
-            "line 2: a quotation mark opens here",
+            "line 2: a quotation mark opens a cell here",
         ),
         (
             "keyword,url\na,https://example.com/?q=1,2\n",
