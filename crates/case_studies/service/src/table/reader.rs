@@ -3,7 +3,7 @@
 //! A column has a *position* in the file, from 0, and a *label* in its header. The caller refers to it by the
 //! *name* of the [`Column`] that the label matches.
 
-use std::{borrow::Cow, fmt, sync::OnceLock};
+use std::{borrow::Cow, collections::BTreeSet, fmt, sync::OnceLock};
 
 use jiff::{Timestamp, tz::TimeZone};
 
@@ -32,6 +32,8 @@ pub struct Table<'a> {
     title_lines: usize,
     /// One for each position.
     columns: Vec<FileColumn>,
+    /// The positions that have or had a name, in order. A sheet may have thousands of other columns.
+    named_positions: BTreeSet<usize>,
     date_order: Option<DateOrder>,
     decimal_mark: Option<DecimalMark>,
     time_zone: TimeZone,
@@ -119,6 +121,9 @@ impl<'a> Table<'a> {
                 line: declaration_line,
             }),
             title_lines: header_index.unwrap_or(0),
+            named_positions: (0..names.len())
+                .filter(|position| names[*position].is_some())
+                .collect(),
             columns: names.into_iter().map(FileColumn::new).collect(),
             date_order: None,
             decimal_mark: None,
@@ -143,6 +148,8 @@ impl<'a> Table<'a> {
         let first_row = self.records().next().map(|record| Header::from(&record));
         if let Some(header) = first_row.filter(|_| !self.has_header()) {
             self.columns.truncate(header.labels.len());
+            self.named_positions
+                .retain(|position| *position < header.labels.len());
             self.header = header;
         }
     }
@@ -169,6 +176,7 @@ impl<'a> Table<'a> {
     pub fn assign(&mut self, position: usize, name: &'static str) {
         if let Some(column) = self.columns.get_mut(position) {
             column.name = Some(name);
+            self.named_positions.insert(position);
         }
     }
 
@@ -280,7 +288,10 @@ impl<'a> Table<'a> {
     }
 
     fn positions(&self, name: &str) -> impl Iterator<Item = usize> {
-        (0..self.width()).filter(move |position| self.columns[*position].name == Some(name))
+        self.named_positions
+            .iter()
+            .copied()
+            .filter(move |position| self.columns[*position].name == Some(name))
     }
 
     fn label(&self, position: usize) -> String {

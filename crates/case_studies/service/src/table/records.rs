@@ -65,10 +65,14 @@ impl<'a> Records<'a> {
         let mut cells = vec![self.read_cell()?];
 
         while let Some(rest) = self.rest.strip_prefix(char::from(self.separator)) {
-            if cells.len() == MAX_CELLS {
+            // Sheets often have long runs of empty cells, which need no parsing.
+            let empty_cells = rest.bytes().take_while(|byte| *byte == self.separator).count();
+            if cells.len() + empty_cells >= MAX_CELLS {
                 return Err(LineError::new(line, "this row has more than 16,384 cells"));
             }
-            self.rest = rest;
+
+            cells.resize(cells.len() + empty_cells, Cow::Borrowed(""));
+            self.rest = &rest[empty_cells..];
             cells.push(self.read_cell()?);
         }
 

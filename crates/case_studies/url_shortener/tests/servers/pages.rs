@@ -80,7 +80,7 @@ fn short_urls(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     let file = scratch.path().join("links.csv");
     fs::write(&file, "keyword,url,title\nmap,https://example.com/map,City map\n")?;
     page.go(&base)?;
-    page.click("details:last-of-type summary")?;
+    page.click("body > details summary")?;
     page.choose("#file", &file)?;
     page.click("button[value=check]")?;
     page.until("document.querySelector('#imported').textContent.startsWith('Checked only: 1 would be new')")?;
@@ -97,7 +97,7 @@ fn short_urls(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     look(&mut page)?;
 
     fs::write(&file, "url\nnowhere\nexample.com\nnothing\n")?;
-    page.click("details:last-of-type summary")?;
+    page.click("body > details summary")?;
     page.choose("#file", &file)?;
     page.click("button[value=import]")?;
 
