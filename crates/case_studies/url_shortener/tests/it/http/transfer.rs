@@ -295,11 +295,11 @@ async fn what_cannot_be_imported_is_refused_with_its_line_and_nothing_is_created
         ),
         (
             "url,expires_at\nhttps://example.com/,soon\n",
-            "line 2: \"soon\" is not an expiry time",
+            "line 2: expires_at: \"soon\" is not a time",
         ),
         (
             "url,clicks\nhttps://example.com/,1.5\n",
-            "line 2: \"1.5\" is not a number of clicks",
+            "line 2: clicks: \"1.5\" is not a whole number",
         ),
         ("PK\u{3}\u{4} any Excel file", "line 1: this is a spreadsheet"),
     ] {
