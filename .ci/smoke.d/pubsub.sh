@@ -4,3 +4,4 @@ patterns pubsub --patterns 300 --subscribers 600 --topics 1k --queue-group --req
 patterns pubsub --rate 5k --arrivals poisson --duration 1s --overflow conflate
 patterns pubsub --backend redis --publishers 32 --requests 5k
 patterns pubsub --backend redis-cluster --publishers 8 --batch 64 --requests 20k
+patterns pubsub --backend redis --requests 10k

@@ -1,4 +1,4 @@
-//! Measures the runner itself, compares reports, and renders them.
+//! The program `bench`. Its code is in the library, so that `patterns` can run it as a subcommand.
 
 use std::process::ExitCode;
 

@@ -75,7 +75,7 @@ pub(crate) fn calibrate() -> anyhow::Result<ExitStatus> {
     let mut text = format!("{:<32}{:>14}{:>14}\n", "", "no operation", "clock reading");
     for (name, concurrency, sample_every) in [
         ("one worker, all timed", 1, 1),
-        ("a worker a processor, all timed", bench::cpus(), 1),
+        ("a worker a CPU, all timed", bench::cpus(), 1),
         ("one worker, every 64th timed", 1, 64),
     ] {
         let config = Config {

@@ -114,7 +114,7 @@ impl crate::Args {
 
         self.db.check("cache-filter", cfg!(feature = "scylla"), None)?;
         check_run(&self.run)?;
-        self.check_places()?;
+        self.check_store_and_database_flags()?;
         self.check_filter()?;
 
         if !(1..=MAX_ITEMS).contains(&self.rows.items) {
@@ -133,7 +133,7 @@ impl crate::Args {
         Ok(())
     }
 
-    fn check_places(&self) -> Result<(), String> {
+    fn check_store_and_database_flags(&self) -> Result<(), String> {
         let backend = self.backend;
         let db = self.db;
         let entries = &self.cache.entries;

@@ -9,12 +9,12 @@ use filters::{Answer, Membership};
 
 use crate::{
     row::{INSERTED, is_value_of},
-    workload::RunState,
+    state::RunState,
 };
 
-/// The most initial rows, and the most inserted rows, that are read through the cache. The limit is lower
-/// with servers.
-const SAMPLE: u64 = 100_000;
+/// The maximum number of initial rows, and of inserted rows, that are read through the cache. The limit is
+/// lower with servers.
+const SAMPLE_IN_MEMORY: u64 = 100_000;
 const SAMPLE_OF_SERVERS: u64 = 10_000;
 /// The number of keys read at once.
 const BATCH: usize = 256;
@@ -99,9 +99,13 @@ impl<T: Store<u64, Bytes>> RunState<T> {
             checked.scanned = self.scan().await?;
         }
 
-        let most = if self.in_memory { SAMPLE } else { SAMPLE_OF_SERVERS };
+        let max_sample = if self.in_memory {
+            SAMPLE_IN_MEMORY
+        } else {
+            SAMPLE_OF_SERVERS
+        };
         let sample = |count: u64| {
-            (0..count).step_by(usize::try_from(count.div_ceil(most).max(1)).unwrap_or(usize::MAX))
+            (0..count).step_by(usize::try_from(count.div_ceil(max_sample).max(1)).unwrap_or(usize::MAX))
         };
 
         let rows: Vec<u64> = sample(self.keys.count()).collect();
@@ -120,7 +124,12 @@ impl<T: Store<u64, Bytes>> RunState<T> {
             }
         }
 
-        self.cache.source().inner.rows.tidy_up(inserted_all(self)).await?;
+        self.cache
+            .source()
+            .inner
+            .rows
+            .delete_inserted(inserted_all(self))
+            .await?;
         Ok(())
     }
 
@@ -133,8 +142,8 @@ impl<T: Store<u64, Bytes>> RunState<T> {
         let mut scan = self.cache.source().inner.rows.scan(self.hasher).await?;
         let mut hashes = Vec::new();
         let mut scanned = 0;
-
         let mut denied = 0;
+
         while scan.next(&mut hashes).await? {
             for hashes in hashes.chunks(4_096) {
                 let answers = filter.inner.check(hashes).await?;

@@ -8,8 +8,8 @@ use filters::{AnyFilter, ErrorKind, Filter, Kind, Plan, rate::Observed};
 
 use crate::{
     Args,
-    facts::{percent, theory},
     filter_name::FilterName,
+    report::{percent, theory},
     row::{ABSENT, ABSENT_KEYS},
 };
 

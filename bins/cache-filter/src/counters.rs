@@ -24,6 +24,7 @@ pub(crate) enum Existence {
     Absent,
 }
 
+/// Declares each counter twice: as an atomic of one worker, and as a plain sum.
 macro_rules! counts {
     ($($(#[$doc:meta])* $name:ident,)*) => {
         /// The counts of one worker, which only that worker changes.
@@ -85,11 +86,15 @@ impl Counters {
 
     pub(crate) fn total(&self) -> Totals {
         let mut total = Totals::default();
-        self.0.lock().iter().for_each(|counts| total.add(counts));
+        for counts in &*self.0.lock() {
+            total.add(counts);
+        }
+
         total
     }
 }
 
+/// Only one worker writes a counter, so it needs no atomic addition.
 fn increment(count: &AtomicU64) {
     count.store(count.load(Relaxed) + 1, Relaxed);
 }
@@ -174,10 +179,10 @@ impl Totals {
 
     /// Compares the counts of the workers with those of the cache.
     pub(crate) fn adds_up(&self, stats: &Stats) -> Invariant {
-        let trace = stats.filtered + stats.hits + stats.misses;
+        let counted_by_cache = stats.filtered + stats.hits + stats.misses;
         Invariant {
             name: "the counts add up".to_owned(),
-            held: self.reads() == trace && self.denied == stats.filtered,
+            held: self.reads() == counted_by_cache && self.denied == stats.filtered,
             detail: format!(
                 "{} reads = {} denied + {} hits + {} misses; {} answers were denials",
                 grouped(self.reads()),

@@ -51,7 +51,7 @@ impl Rows {
             reason = "only a server needs an async call"
         )
     )]
-    pub(crate) async fn tidy_up(
+    pub(crate) async fn delete_inserted(
         &self,
         keys: impl Iterator<Item = u64> + Send + 'static,
     ) -> anyhow::Result<()> {

@@ -10,24 +10,25 @@ use cache::Store;
 #[cfg(feature = "scylla")]
 use cachekit::database::Db;
 use cachekit::{EntryReads, TimedStore, timed_every};
+use filters::{Membership, Rebuilt};
 use parking_lot::Mutex;
 
 use crate::{
-    Args,
+    Args, ceilings,
     counters::Counters,
     database::{CountedRows, Database, Rows},
-    facts::{self, FilterFacts},
-    filter::{self, InitialFilter},
-    floor,
-    rebuild::{RebuildSettings, Rebuilds},
+    filter::{self, InitialFilter, LossyScan},
+    report::{self, FilterFacts},
     row::value,
     servers,
+    size::Size,
+    state::{Inserts, RunState},
     table::Table,
     trace::Trace,
-    workload::{FilterWorkload, Inserts, RunState},
+    workload::FilterWorkload,
 };
 
-/// The most rows that a run inserts. Further inserts start again with the first of them.
+/// The maximum number of rows that a run inserts. Further inserts start again with the first of them.
 const MAX_INSERTS: u64 = 1 << 30;
 
 /// The components of a run.
@@ -59,10 +60,10 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
             ceilings.push(alone(
                 &config,
                 "database alone: loads",
-                floor::Loads { table, keys, batch },
+                ceilings::Loads { table, keys, batch },
             )?);
         }
-        // Its limit was measured when it was opened.
+        // Its ceiling was measured when it was opened.
         #[cfg(feature = "scylla")]
         Rows::Cql(_) => {}
     }
@@ -95,7 +96,7 @@ fn run(args: &Args, mut parts: Parts<'_>) -> anyhow::Result<ExitStatus> {
         let hasher = args.hasher();
         let present = args.rows.present_share;
 
-        let queries = floor::Queries {
+        let queries = ceilings::Queries {
             filter,
             hasher,
             keys: parts.keys.clone(),
@@ -125,7 +126,7 @@ fn run(args: &Args, mut parts: Parts<'_>) -> anyhow::Result<ExitStatus> {
     measure(args, parts, Arc::clone(&store), Vec::new)
 }
 
-/// Opens the database, and measures the limit of a server.
+/// Opens the database, and measures the ceiling of a server.
 #[cfg_attr(
     not(feature = "scylla"),
     expect(
@@ -152,7 +153,12 @@ async fn database(args: &Args, config: &Config) -> anyhow::Result<(Database, Vec
         }
         _ => {
             let latency = args.faults.db_latency.unwrap_or_default();
-            let table = Table::new(args.rows.items, room(args), args.rows.size.payload, latency);
+            let table = Table::new(
+                args.rows.items,
+                insert_capacity(args),
+                args.rows.size.payload,
+                latency,
+            );
 
             (
                 Rows::Memory(Arc::new(table)),
@@ -169,7 +175,7 @@ async fn database(args: &Args, config: &Config) -> anyhow::Result<(Database, Vec
 }
 
 /// The space for inserted rows, including the warm-up.
-fn room(args: &Args) -> u64 {
+fn insert_capacity(args: &Args) -> u64 {
     match args.expected_inserts() {
         0 => 0,
         expected => (expected * 4).clamp(1 << 20, MAX_INSERTS),
@@ -218,23 +224,24 @@ fn measure<T: Store<u64, Bytes> + Clone>(
         keys,
         rows: args.rows.clone(),
         counters: Counters::default(),
-        inserts: Inserts::new(room(args)),
-        rebuilds: Rebuilds::default(),
+        inserts: Inserts::new(insert_capacity(args)),
+        rebuilds: Arc::default(),
         in_memory: !args.uses_redis() && args.db.is_memory(),
         handle: runtime.handle().clone(),
         measured: Mutex::default(),
     });
 
     if let Some(every) = args.filter.rebuild_every {
-        Rebuilds::start(
-            &shared,
-            RebuildSettings {
-                every,
-                size: args.size(),
-                planned: args.planned(),
-            },
-            args,
-        );
+        let state = Arc::clone(&shared);
+        let settings = RebuildSettings {
+            size: args.size(),
+            min_keys: args.planned(),
+            lost_share: args.faults.lose_keys.unwrap_or_default(),
+            seed: args.run.seed,
+        };
+        shared.rebuilds.start(runtime.handle(), every, move || {
+            rebuild(Arc::clone(&state), settings)
+        });
     }
 
     let complete = |report: &mut Report| {
@@ -245,7 +252,7 @@ fn measure<T: Store<u64, Bytes> + Clone>(
         let state = shared
             .filter
             .as_ref()
-            .map(|filter| runtime.block_on(filters::Membership::state(&**filter)));
+            .map(|filter| runtime.block_on(Membership::state(&**filter)));
         let state = state.and_then(Result::ok);
         let positions = args.plan(args.planned()).map_or(0, |plan| plan.positions());
 
@@ -256,7 +263,7 @@ fn measure<T: Store<u64, Bytes> + Clone>(
             positions,
         };
 
-        facts::add(args, &shared, &known, report);
+        report::add(args, &shared, &known, report);
         report.facts.extend(extra_facts());
 
         if args.uses_redis()
@@ -270,4 +277,37 @@ fn measure<T: Store<u64, Bytes> + Clone>(
 
     let workload = FilterWorkload(Arc::clone(&shared));
     binkit::drive("cache-filter", &args.run, &config, workload, complete)
+}
+
+/// The parameters of the filters that rebuilds create.
+#[derive(Clone, Copy, Debug)]
+struct RebuildSettings {
+    size: Size,
+    /// The minimum number of keys to plan for.
+    min_keys: u64,
+    /// The fault of `--lose-keys`, and its seed.
+    lost_share: f64,
+    seed: u64,
+}
+
+/// Rebuilds the filter from the database once.
+async fn rebuild<T: Store<u64, Bytes>>(
+    state: Arc<RunState<T>>,
+    settings: RebuildSettings,
+) -> anyhow::Result<Rebuilt> {
+    let filter = state.filter.as_ref().context("there is no filter")?;
+
+    // If more rows were inserted than planned, allow for a quarter more.
+    let keys = settings
+        .min_keys
+        .max(state.keys.count() + state.inserts.begun() * 5 / 4);
+    let plan = settings.size.plan(keys).map_err(anyhow::Error::msg)?;
+
+    let scan = state.cache.source().inner.rows.scan(state.hasher).await?;
+    let mut scan = LossyScan {
+        scan,
+        share: settings.lost_share,
+        seed: settings.seed,
+    };
+    Ok(filter.rebuild(plan, &mut scan).await?)
 }

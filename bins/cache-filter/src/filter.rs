@@ -19,7 +19,7 @@ pub(crate) struct TimedFilter {
     /// The same filter if it is hosted, to remove it from the server after the run.
     hosted: Option<Arc<HostedBloom>>,
     /// Whether the filter answers without a round trip.
-    at_once: bool,
+    is_local: bool,
     pub(crate) queries: Stage,
     announces: Stage,
 }
@@ -42,13 +42,13 @@ impl TimedFilter {
         inner: Arc<dyn filters::DynMembership>,
         hosted: Option<Arc<HostedBloom>>,
     ) -> Result<Self, BoxError> {
-        let at_once = inner.look(0).is_some();
-        let every = cachekit::timed_every(at_once);
+        let is_local = inner.look(0).is_some();
+        let every = cachekit::timed_every(is_local);
 
         Ok(Self {
             inner,
             hosted,
-            at_once,
+            is_local,
             queries: Stage::new(every)?,
             announces: Stage::new(1)?,
         })
@@ -191,7 +191,7 @@ impl Membership for TimedFilter {
 
     #[inline]
     fn look(&self, hash: u64) -> Option<Answer> {
-        if !self.at_once {
+        if !self.is_local {
             return None;
         }
 

@@ -7,22 +7,23 @@ use cachekit::database::Db;
 use clap::Parser;
 
 mod args;
+mod ceilings;
 mod check;
 mod compare;
 mod counters;
 mod database;
 mod drive;
-mod facts;
 mod filter;
 mod filter_name;
-mod floor;
 mod hasher;
 mod rebuild;
+mod report;
 mod row;
 #[cfg(feature = "scylla")]
 mod scylla;
 mod servers;
 mod size;
+mod state;
 mod table;
 mod trace;
 mod workload;

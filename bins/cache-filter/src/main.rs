@@ -1,5 +1,4 @@
-//! Drives a membership filter in front of the cache at 10-million-request scale, and checks that it denies no
-//! existing row.
+//! The program `cache-filter`. Its code is in the library, so that `patterns` can run it as a subcommand.
 
 use std::process::ExitCode;
 

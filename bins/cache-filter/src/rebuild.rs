@@ -9,19 +9,14 @@ use std::{
     time::Duration,
 };
 
-use anyhow::bail;
 use bench::{
     Fact,
     format::{bytes, grouped, nanos},
 };
-use bytes::Bytes;
-use cache::Store;
 use clock::{Clock, PreciseClock};
-use filters::{Membership, Rebuilt};
+use filters::Rebuilt;
 use parking_lot::Mutex;
-use tokio::{sync::Notify, task::JoinHandle};
-
-use crate::{Args, filter::LossyScan, size::Size, workload::RunState};
+use tokio::{runtime::Handle, sync::Notify, task::JoinHandle, time::timeout};
 
 /// Runs rebuilds one after the other, and records their results.
 #[derive(Debug, Default)]
@@ -34,45 +29,36 @@ pub(crate) struct Rebuilds {
 #[derive(Clone, Debug, Default)]
 struct Statistics {
     done: u64,
+    /// The number of keys that the last rebuild read from the database.
     scanned: u64,
+    /// The number of keys that were inserted during rebuilds, and carried over into the new filters.
     carried: u64,
     longest: Duration,
-    all: Duration,
+    total_time: Duration,
     /// The peak memory of the process beyond its memory at the start of the rebuild.
     extra: Option<u64>,
     failed: u64,
     error: Option<String>,
 }
 
-/// The interval of rebuilds, and the parameters of the new filters.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct RebuildSettings {
-    pub(crate) every: Duration,
-    pub(crate) size: Size,
-    /// The minimum number of keys to plan for.
-    pub(crate) planned: u64,
-}
-
 impl Rebuilds {
-    /// Starts the rebuilds, which continue until [`end`](Self::end).
-    pub(crate) fn start<T: Store<u64, Bytes>>(
-        shared: &Arc<RunState<T>>,
-        settings: RebuildSettings,
-        args: &Args,
-    ) {
-        let lose = (args.faults.lose_keys.unwrap_or_default(), args.run.seed);
-        let copy = Arc::clone(shared);
-
-        let task = shared.handle.spawn(async move {
-            let rebuilds = &copy.rebuilds;
-            while tokio::time::timeout(settings.every, rebuilds.stop.notified())
-                .await
-                .is_err()
-            {
+    /// Calls `rebuild` on `runtime` after each pause of `interval`, until [`end`](Self::end).
+    pub(crate) fn start<F>(
+        self: &Arc<Self>,
+        runtime: &Handle,
+        interval: Duration,
+        rebuild: impl Fn() -> F + Send + 'static,
+    ) where
+        F: Future<Output = anyhow::Result<Rebuilt>> + Send,
+    {
+        let rebuilds = Arc::clone(self);
+        let task = runtime.spawn(async move {
+            while timeout(interval, rebuilds.stop.notified()).await.is_err() {
                 let clock = PreciseClock::new();
                 let memory = MemoryWatch::watch();
                 let began = clock.now();
-                let rebuilt = copy.rebuild(settings, lose).await;
+
+                let rebuilt = rebuild().await;
                 rebuilds
                     .statistics
                     .lock()
@@ -80,7 +66,7 @@ impl Rebuilds {
             }
         });
 
-        *shared.rebuilds.task.lock() = Some(task);
+        *self.task.lock() = Some(task);
     }
 
     /// Waits for the current rebuild, and starts no more.
@@ -107,7 +93,7 @@ impl Rebuilds {
             scanned,
             carried,
             longest,
-            all,
+            total_time,
             extra,
             failed,
             ..
@@ -118,7 +104,7 @@ impl Rebuilds {
         }
 
         let of = |time: Duration| nanos(time.as_nanos() as f64);
-        let mean = of(all / u32::try_from(done.max(1)).unwrap_or(u32::MAX));
+        let mean = of(total_time / u32::try_from(done.max(1)).unwrap_or(u32::MAX));
         let extra = extra.map_or_else(|| "unknown".to_owned(), bytes);
 
         let value = format!(
@@ -140,7 +126,7 @@ impl Statistics {
                 self.scanned = rebuilt.scanned;
                 self.carried += rebuilt.carried;
                 self.longest = self.longest.max(took);
-                self.all += took;
+                self.total_time += took;
                 self.extra = self.extra.max(extra);
             }
             Err(error) => {
@@ -151,31 +137,10 @@ impl Statistics {
     }
 }
 
-impl<T: Store<u64, Bytes>> RunState<T> {
-    async fn rebuild(&self, settings: RebuildSettings, (share, seed): (f64, u64)) -> anyhow::Result<Rebuilt> {
-        let Some(filter) = &self.filter else {
-            bail!("there is no filter")
-        };
-
-        // If more rows were inserted than planned, allow for a quarter more.
-        let items = settings
-            .planned
-            .max(self.keys.count() + self.inserts.begun() * 5 / 4);
-        let plan = settings.size.plan(items).map_err(anyhow::Error::msg)?;
-
-        let mut scan = LossyScan {
-            scan: self.cache.source().inner.rows.scan(self.hasher).await?,
-            share,
-            seed,
-        };
-        Ok(filter.rebuild(plan, &mut scan).await?)
-    }
-}
-
 /// A thread that reads the memory of this process repeatedly.
 struct MemoryWatch {
     before: Option<u64>,
-    over: Arc<AtomicBool>,
+    has_ended: Arc<AtomicBool>,
     reader: thread::JoinHandle<Option<u64>>,
 }
 
@@ -183,29 +148,29 @@ impl MemoryWatch {
     const STEP: Duration = Duration::from_millis(1);
 
     fn watch() -> Self {
-        let over = Arc::new(AtomicBool::new(false));
-        let is_over = Arc::clone(&over);
+        let has_ended = Arc::new(AtomicBool::new(false));
+        let must_end = Arc::clone(&has_ended);
 
         let reader = thread::spawn(move || {
-            let mut most = bench::resident_bytes();
-            while !is_over.load(Ordering::Relaxed) {
+            let mut peak = bench::resident_bytes();
+            while !must_end.load(Ordering::Relaxed) {
                 thread::sleep(Self::STEP);
-                most = most.max(bench::resident_bytes());
+                peak = peak.max(bench::resident_bytes());
             }
-            most
+            peak
         });
 
         Self {
             before: bench::resident_bytes(),
-            over,
+            has_ended,
             reader,
         }
     }
 
     /// The largest increase of the memory.
     fn end(self) -> Option<u64> {
-        self.over.store(true, Ordering::Relaxed);
-        let most = self.reader.join().ok()??;
-        Some(most.saturating_sub(self.before?))
+        self.has_ended.store(true, Ordering::Relaxed);
+        let peak = self.reader.join().ok()??;
+        Some(peak.saturating_sub(self.before?))
     }
 }

@@ -5,8 +5,8 @@ use filters::{Kind, MAX_BITS, Plan};
 
 use crate::{Args, filter_name::FilterName};
 
-const BITS: f64 = 10.0;
-const POSITIONS: u32 = 7;
+const DEFAULT_BITS: f64 = 10.0;
+const DEFAULT_POSITIONS: u32 = 7;
 
 /// A size that applies to any number of keys.
 #[derive(Clone, Copy, Debug)]
@@ -73,14 +73,14 @@ impl Args {
             (_, Some(bytes), _) => SizeBy::Memory(bytes, width),
             (.., bits) => size
                 .total_bits
-                .map_or(SizeBy::Bits(bits.unwrap_or(BITS)), SizeBy::TotalBits),
+                .map_or(SizeBy::Bits(bits.unwrap_or(DEFAULT_BITS)), SizeBy::TotalBits),
         };
 
-        let usual =
-            (size.memory.is_none() && size.bits.is_none() && size.total_bits.is_none()).then_some(POSITIONS);
+        let default_positions = (size.memory.is_none() && size.bits.is_none() && size.total_bits.is_none())
+            .then_some(DEFAULT_POSITIONS);
         Size {
             by,
-            positions: size.positions.or(usual),
+            positions: size.positions.or(default_positions),
         }
     }
 
@@ -93,8 +93,8 @@ impl Args {
         self.size().plan(items)
     }
 
-    /// The number of keys that the filter has room for from the start: the existing rows, and those that the
-    /// run will insert.
+    /// The number of keys that the filter is planned for from the start: the existing rows, and those that
+    /// the run will insert.
     pub(crate) fn planned(&self) -> u64 {
         self.rows.items + self.expected_inserts()
     }
@@ -118,9 +118,9 @@ impl Args {
 fn in_bits(bytes: u64, items: u64) -> Result<f64, String> {
     let bits = bytes as f64 * 8.0 / items as f64;
     if bits > MAX_BITS {
-        let least = (bytes as f64 * 8.0 / MAX_BITS).ceil() as u64;
+        let min_items = (bytes as f64 * 8.0 / MAX_BITS).ceil() as u64;
         return Err(format!(
-            "--memory: {} bytes are {bits:.0} bits for each of {} keys, and more than {MAX_BITS} have no effect with 64-bit hashes; use --items {least} or more, or less memory",
+            "--memory: {} bytes are {bits:.0} bits for each of {} keys, and more than {MAX_BITS} have no effect with 64-bit hashes; use --items {min_items} or more, or less memory",
             grouped(bytes),
             grouped(items)
         ));
@@ -142,13 +142,13 @@ pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {
         ("B", 1),
     ];
 
-    let wrong = || format!("{text:?} is not a size; write it like 95MB or 64MiB");
+    let invalid = || format!("{text:?} is not a size; write it like 95MB or 64MiB");
     let (number, unit) = UNITS
         .iter()
         .find_map(|(name, unit)| Some((text.strip_suffix(name)?, *unit)))
-        .ok_or_else(wrong)?;
+        .ok_or_else(invalid)?;
     let bytes = parse_count(number)?.checked_mul(unit).filter(|bytes| *bytes >= 8);
-    bytes.ok_or_else(wrong)
+    bytes.ok_or_else(invalid)
 }
 
 #[cfg(test)]
@@ -159,8 +159,8 @@ mod tests {
     fn sizes_are_read_as_people_write_them() {
         assert_eq!(parse_bytes("95MB"), Ok(95_000_000));
         assert_eq!(parse_bytes("64MiB"), Ok(64 << 20));
-        for wrong in ["95", "MB", "-1MB", "7B", "95 megabytes"] {
-            assert!(parse_bytes(wrong).is_err(), "{wrong}");
+        for invalid in ["95", "MB", "-1MB", "7B", "95 megabytes"] {
+            assert!(parse_bytes(invalid).is_err(), "{invalid}");
         }
     }
 

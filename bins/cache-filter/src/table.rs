@@ -25,7 +25,7 @@ pub(crate) struct Table {
 const VERSION: u64 = 1;
 
 impl Table {
-    /// Creates a table with `items` rows, and room for `inserts` more. A load or a write takes `latency`.
+    /// Creates a table with `items` rows, and capacity for `inserts` more. A load or a write takes `latency`.
     pub(crate) fn new(items: u64, inserts: u64, payload: usize, latency: Duration) -> Self {
         Self {
             items,
@@ -62,7 +62,7 @@ impl Table {
                 ErrorKind::Invalid,
                 "table",
                 "store",
-                format!("no room for a row {key}"),
+                format!("no capacity for a row {key}"),
             ));
         }
 
@@ -108,10 +108,12 @@ impl Scan for TableScan {
             while *next < end && hashes.len() == before {
                 let batch = *next..(*next + BATCH).min(end);
                 *next = batch.end;
-                hashes.extend(batch.filter_map(|place| match place.checked_sub(table.items) {
-                    None => Some(hasher.of(place)),
-                    Some(number) => table.inserted.has(number).then(|| hasher.of(INSERTED + number)),
-                }));
+                hashes.extend(
+                    batch.filter_map(|position| match position.checked_sub(table.items) {
+                        None => Some(hasher.of(position)),
+                        Some(number) => table.inserted.has(number).then(|| hasher.of(INSERTED + number)),
+                    }),
+                );
             }
 
             Ok(hashes.len() > before)

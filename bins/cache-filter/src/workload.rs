@@ -1,76 +1,22 @@
 //! The workload: reads of existing rows and of absent keys, and inserts.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
-};
+use std::sync::Arc;
 
-use bench::{
-    BoxError, Class, ClassKind, Invariant, Keys, Measurement, Outcome, Rng, RunFacts, Unit, Workload,
-};
+use bench::{BoxError, Class, ClassKind, Invariant, Measurement, Outcome, Rng, RunFacts, Unit, Workload};
 use bytes::Bytes;
-use cache::{Acks, Cache, Result, Store, WriteError};
-use cachekit::{Bits, TimedStore};
+use cache::{Acks, Result, Store, WriteError};
 use filters::Answer;
-use tokio::runtime::Handle;
 
 use crate::{
     args::RowArgs,
-    counters::{Counters, Existence, WorkerCounters},
-    database::Database,
-    facts::Measurements,
-    filter,
-    hasher::AnyHasher,
-    rebuild::Rebuilds,
+    counters::{Existence, WorkerCounters},
     row::{ABSENT, ABSENT_KEYS, INSERTED, value},
+    state::RunState,
     trace::{TRACE, Trace},
 };
 
 /// Reads through the filter and the cache, and inserts.
 pub(crate) struct FilterWorkload<T: Store<u64, Bytes>>(pub(crate) Arc<RunState<T>>);
-
-/// The state of a run, which the report also uses.
-pub(crate) struct RunState<T: Store<u64, Bytes>> {
-    pub(crate) cache: Cache<u64, Bytes, Database, TimedStore<T>>,
-    pub(crate) filter: Option<Arc<filter::TimedFilter>>,
-    pub(crate) hasher: AnyHasher,
-    pub(crate) keys: Keys,
-    /// The composition of the operations.
-    pub(crate) rows: RowArgs,
-    pub(crate) counters: Counters,
-    pub(crate) inserts: Inserts,
-    pub(crate) rebuilds: Rebuilds,
-    /// Whether the run uses no server that a check would have to query.
-    pub(crate) in_memory: bool,
-    /// The handle of the runtime that runs the connections.
-    pub(crate) handle: Handle,
-    pub(crate) measured: parking_lot::Mutex<Measurements>,
-}
-
-/// The inserted rows by number.
-pub(crate) struct Inserts {
-    begun: AtomicU64,
-    /// The rows whose write has completed.
-    done: Bits,
-}
-
-impl Inserts {
-    /// Creates room for `room` rows; further inserts start again with the first.
-    pub(crate) fn new(room: u64) -> Self {
-        Self {
-            begun: AtomicU64::new(0),
-            done: Bits::new(room),
-        }
-    }
-
-    pub(crate) fn begun(&self) -> u64 {
-        self.begun.load(Ordering::Acquire).min(self.done.end())
-    }
-
-    pub(crate) fn is_done(&self, number: u64) -> bool {
-        self.done.has(number)
-    }
-}
 
 /// A key of an operation.
 #[derive(Clone, Copy, Debug, Hash)]
@@ -119,7 +65,7 @@ const CLASSES: [Class; 9] = [
         kind: ClassKind::Success,
     },
     Class {
-        name: IN_VAIN_CLASS,
+        name: NOT_DENIED_CLASS,
         kind: ClassKind::Success,
     },
     Class {
@@ -148,12 +94,12 @@ const READS: usize = 5;
 const SINGLE: usize = 8;
 
 /// The class of absent keys that the filter did not deny.
-pub(crate) const IN_VAIN_CLASS: &str = "in vain";
+pub(crate) const NOT_DENIED_CLASS: &str = "in vain";
 
 const DENIED: u8 = 0;
 const HIT: u8 = 1;
 const MISS: u8 = 2;
-const IN_VAIN: u8 = 3;
+const NOT_DENIED: u8 = 3;
 const READ_FAILED: u8 = 4;
 const INSERT: u8 = 5;
 const WRITE_FAILED: u8 = 6;
@@ -169,8 +115,8 @@ impl<T: Store<u64, Bytes>> RunState<T> {
         match request {
             Request::Present(key) => (key, Existence::Present),
             Request::Absent(key) => (key, Existence::Absent),
-            Request::Inserted(place) => {
-                let number = ((u128::from(place) * u128::from(self.inserts.begun())) >> 64) as u64;
+            Request::Inserted(fraction) => {
+                let number = ((u128::from(fraction) * u128::from(self.inserts.begun())) >> 64) as u64;
                 let existence = if self.inserts.is_done(number) {
                     Existence::Present
                 } else {
@@ -179,6 +125,7 @@ impl<T: Store<u64, Bytes>> RunState<T> {
 
                 (INSERTED + number, existence)
             }
+            // Inserts choose their key when they begin, so this one is never used.
             Request::Insert => (INSERTED, Existence::Unsettled),
         }
     }
@@ -228,7 +175,7 @@ impl<T: Store<u64, Bytes>> RunState<T> {
     }
 
     async fn insert(&self) -> Result<Acks, WriteError> {
-        let number = self.inserts.begun.fetch_add(1, Ordering::AcqRel) % self.inserts.done.end();
+        let number = self.inserts.begin();
         let key = INSERTED + number;
         let written = self.cache.write(&key, value(key, self.rows.size.payload)).await;
 
@@ -237,7 +184,7 @@ impl<T: Store<u64, Bytes>> RunState<T> {
             written,
             Ok(_) | Err(WriteError::NotInvalidated { .. } | WriteError::Under { .. })
         ) {
-            self.inserts.done.set(number);
+            self.inserts.complete(number);
         }
 
         written
@@ -297,7 +244,7 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
                 match value {
                     Err(error) => Outcome::Error(READ_FAILED, error.to_string().into()),
                     Ok(_) if answer == Some(Answer::Absent) => Outcome::Class(DENIED),
-                    Ok(_) if existence == Existence::Absent => Outcome::Class(IN_VAIN),
+                    Ok(_) if existence == Existence::Absent => Outcome::Class(NOT_DENIED),
                     Ok(_) => Outcome::Class(if hit { HIT } else { MISS }),
                 }
             }
@@ -332,7 +279,7 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
         let shared = &*self.0;
         // Take the totals before the check, which also reads.
         let total = shared.counters.total();
-        let mut measured = Measurements::of(shared);
+        let mut measured = shared.snapshot();
         let checked = shared.check(run.interrupted);
 
         let mut invariants = vec![total.none_denied(), total.none_wrong()];

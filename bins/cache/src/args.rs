@@ -170,8 +170,23 @@ impl crate::Args {
         )?;
 
         check_run(&self.run)?;
+        self.check_store_flags()?;
+        self.check_database_flags()?;
+        self.check_ack()?;
+
+        if !(1..=MAX_ROWS).contains(&self.rows.rows) {
+            return Err(format!(
+                "{} rows cannot be checked one by one; use 1 to {MAX_ROWS}",
+                self.rows.rows
+            ));
+        }
+
+        self.rows.size.check(MIN_PAYLOAD)
+    }
+
+    /// Refuses flags that the store of `--backend` does not support.
+    fn check_store_flags(&self) -> Result<(), String> {
         let backend = self.backend;
-        let db = self.db;
         let faults = &self.faults;
         let entries = &self.cache.entries;
         let has_redis = matches!(backend, Backend::Redis | Backend::Tiered);
@@ -183,6 +198,7 @@ impl crate::Args {
         let use_cluster = "a replica takes the place of a master in a cluster; use --backend redis-cluster";
         let use_memory = "the server decides how much it holds; use --backend memory or tiered";
 
+        // Each flag, whether it conflicts, and the advice if it does.
         let flags = [
             ("--url", self.url.is_some() && backend.is_memory(), use_server),
             (
@@ -239,6 +255,13 @@ impl crate::Args {
             );
         }
 
+        Ok(())
+    }
+
+    /// Refuses flags that the database of `--db` does not support.
+    fn check_database_flags(&self) -> Result<(), String> {
+        let db = self.db;
+        let faults = &self.faults;
         let is_cql = matches!(db, Db::Scylla | Db::ScyllaCluster);
         let use_database = "use --db postgres, scylla or scylla-cluster";
 
@@ -261,10 +284,13 @@ impl crate::Args {
             ),
         ];
 
-        check_conflicts(&format!("--db {db}"), &flags)?;
+        check_conflicts(&format!("--db {db}"), &flags)
+    }
 
+    /// Refuses acknowledgements that the store or the protocol cannot give.
+    fn check_ack(&self) -> Result<(), String> {
         if self.cache.ack.0 != Ack::None {
-            if backend.is_memory() {
+            if self.backend.is_memory() {
                 return Err(format!(
                     "--ack {}: the memory of a process has no replicas and no disk; use --backend redis",
                     self.cache.ack
@@ -283,14 +309,7 @@ impl crate::Args {
             return Err("--trust-fsync: this flag needs --ack fsync:local".to_owned());
         }
 
-        if !(1..=MAX_ROWS).contains(&self.rows.rows) {
-            return Err(format!(
-                "{} rows cannot be checked one by one; use 1 to {MAX_ROWS}",
-                self.rows.rows
-            ));
-        }
-
-        self.rows.size.check(MIN_PAYLOAD)
+        Ok(())
     }
 
     /// The flags of the runner, with the concurrency that loads the store and the database unless a flag sets
@@ -311,7 +330,7 @@ impl crate::Args {
             || self.fails_over()
     }
 
-    /// Whether replicas are to take the places of their masters.
+    /// Whether replicas are to replace their masters.
     pub(crate) const fn fails_over(&self) -> bool {
         self.faults.fail_over.is_some() || self.faults.cut_off.is_some()
     }

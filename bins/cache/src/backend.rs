@@ -1,4 +1,4 @@
-//! The places of entries and rows.
+//! The values of `--backend` and `--consistency`.
 
 use clap::ValueEnum;
 

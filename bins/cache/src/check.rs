@@ -13,12 +13,12 @@ use crate::{
 };
 
 /// The number of rows that are checked in addition to the written ones, evenly spread over all rows.
-const SAMPLE: u64 = 100_000;
+const SAMPLE_ROWS: u64 = 100_000;
 /// The number of keys that are read from a server at once.
 const BATCH: usize = 256;
 /// How long to wait for the store to answer.
-const PATIENCE: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(5);
+const STORE_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 /// The number of stale keys that are kept, and the number that are named in a message.
 const MAX_EXAMPLES: usize = 100;
 const SHOWN_EXAMPLES: usize = 3;
@@ -111,7 +111,7 @@ pub(crate) async fn check<T: Store<u64, Value>>(
         written: keys.len() as u64,
         ..FinalCheck::default()
     };
-    let step = rows.div_ceil(SAMPLE).max(1);
+    let step = rows.div_ceil(SAMPLE_ROWS).max(1);
     keys.extend((0..rows).step_by(usize::try_from(step).unwrap_or(usize::MAX)));
     keys.sort_unstable();
     keys.dedup();
@@ -124,9 +124,10 @@ pub(crate) async fn check<T: Store<u64, Value>>(
     let clock = PreciseClock::new();
     let began = clock.now();
     let mut chunks = keys.chunks(BATCH);
-
     let mut next = chunks.next();
+
     while let Some(keys) = next {
+        // Count in a copy, so that a batch that is retried counts once.
         let mut seen = checked.clone();
         let compared = async {
             compare(
@@ -151,8 +152,8 @@ pub(crate) async fn check<T: Store<u64, Value>>(
                 next = chunks.next();
             }
             // Some clients may not have noticed yet that a server has gone.
-            Err(error) if error.retry() != Retry::Never && clock.now().since(began) < PATIENCE => {
-                tokio::time::sleep(PAUSE).await;
+            Err(error) if error.retry() != Retry::Never && clock.now().since(began) < STORE_TIMEOUT => {
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             Err(error) => {
                 checked.failed = Some(error.to_string());
@@ -180,7 +181,7 @@ async fn compare<T: Store<u64, Value>>(
     checked.entries += entries.len() as u64;
     let keys: Vec<u64> = entries.iter().map(|(key, _)| *key).collect();
 
-    let rows = database.latest_of(&keys).await?;
+    let rows = database.latest_rows(&keys).await?;
     for ((key, cached), row) in entries.into_iter().zip(rows) {
         let version = row.value.map_or(0, |value| value.version);
         if cached < version {

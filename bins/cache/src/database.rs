@@ -21,15 +21,15 @@ pub(crate) enum Rows {
 
 impl Rows {
     /// The current rows, never from a lagging replica.
-    pub(crate) async fn latest_of(&self, keys: &[u64]) -> Result<Vec<Row<Value>>> {
+    pub(crate) async fn latest_rows(&self, keys: &[u64]) -> Result<Vec<Row<Value>>> {
         match self {
             Self::Memory(table) => {
                 std::future::ready(Ok(keys.iter().map(|key| table.latest(*key)).collect())).await
             }
             #[cfg(feature = "scylla")]
-            Self::Cql(rows) => rows.latest_of(keys).await,
+            Self::Cql(rows) => rows.latest_rows(keys).await,
             #[cfg(feature = "postgres")]
-            Self::Postgres(rows) => rows.latest_of(keys).await,
+            Self::Postgres(rows) => rows.latest_rows(keys).await,
         }
     }
 }

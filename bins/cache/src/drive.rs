@@ -12,10 +12,10 @@ use parking_lot::Mutex;
 
 use crate::{
     Args,
+    ceilings::Versions,
     database::{Database, Rows},
-    facts,
     faults::Faults,
-    floor::Versions,
+    report,
     row::Value,
     servers::{self, PrivateServers, SharedStore},
     table::Table,
@@ -28,7 +28,7 @@ struct StoreSetup<T> {
     store: T,
     /// The store behind `store`, if that has copies of its own.
     behind: Option<SharedStore>,
-    own: PrivateServers,
+    private_servers: PrivateServers,
     ceilings: Vec<Ceiling>,
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     drive_with(args, &config, &keys, &runtime, database, ceilings)
 }
 
-/// The same, on this database.
+/// Opens the store, and runs the operations on it and on `database`.
 fn drive_with(
     args: &Args,
     config: &Config,
@@ -81,20 +81,20 @@ fn drive_with(
             Versions::of(keys),
         )?);
 
-        let place = StoreSetup {
+        let setup = StoreSetup {
             store: Arc::clone(&store),
             behind: None,
-            own: PrivateServers::default(),
+            private_servers: PrivateServers::default(),
             ceilings,
         };
 
-        return measure(args, config, keys, runtime, database, place, || {
+        return measure(args, config, keys, runtime, database, setup, || {
             vec![entries.fact(rows, &store)]
         });
     }
 
-    let own = servers::spawn(args)?;
-    let remote = runtime.block_on(servers::connect(args, &own))?;
+    let private_servers = servers::spawn(args)?;
+    let remote = runtime.block_on(servers::connect(args, &private_servers))?;
     ceilings.extend(remote.ceiling(args, config.concurrency));
 
     let value = |key| Value::new(key, 0, args.rows.size.payload, 1);
@@ -106,19 +106,23 @@ fn drive_with(
 
     ceilings.push(alone(config, "reads of one entry, by the same store", reads)?);
 
-    let place = StoreSetup {
+    let setup = StoreSetup {
         store: Arc::clone(&remote.store),
         behind: remote.behind.clone(),
-        own,
+        private_servers,
         ceilings,
     };
 
-    measure(args, config, keys, runtime, database, place, || {
+    measure(args, config, keys, runtime, database, setup, || {
         runtime.block_on(remote.facts())
     })
 }
 
-/// Opens the database, and measures its limit.
+/// Opens the database, and measures its ceiling.
+#[cfg_attr(
+    not(feature = "scylla"),
+    expect(unused_variables, reason = "only a server has a ceiling")
+)]
 async fn database(args: &Args, config: &Config) -> anyhow::Result<(Database, Vec<Ceiling>)> {
     let (rows, every, ceilings) = match args.db {
         #[cfg(feature = "scylla")]
@@ -130,7 +134,7 @@ async fn database(args: &Args, config: &Config) -> anyhow::Result<(Database, Vec
                 .await?;
             (Rows::Cql(Box::new(rows)), 1, vec![ceiling])
         }
-        _ => std::future::ready(table(args, config)).await,
+        _ => std::future::ready(table_in_memory(args)).await,
     };
 
     Ok((
@@ -139,7 +143,8 @@ async fn database(args: &Args, config: &Config) -> anyhow::Result<(Database, Vec
     ))
 }
 
-fn table(args: &Args, _: &Config) -> (Rows, u64, Vec<Ceiling>) {
+/// The rows, every how many calls one is timed, and no ceiling.
+fn table_in_memory(args: &Args) -> (Rows, u64, Vec<Ceiling>) {
     let latency = args.faults.db_latency.unwrap_or_default();
     let table = Table::new(args.rows.rows, args.rows.size.payload, latency, args.run.seed);
     let table = match args.faults.replica_lag {
@@ -156,17 +161,17 @@ fn measure<T: Store<u64, Value> + Clone>(
     keys: &Keys,
     runtime: &Runtime,
     database: Database,
-    place: StoreSetup<T>,
+    setup: StoreSetup<T>,
     extra_facts: impl FnOnce() -> Vec<Fact>,
 ) -> anyhow::Result<ExitStatus> {
     let StoreSetup {
         store,
         behind,
-        own,
+        private_servers,
         ceilings,
-    } = place;
+    } = setup;
 
-    let faults = Faults::start(args, runtime.handle(), &own, &store, keys);
+    let faults = Faults::start(args, runtime.handle(), &private_servers, &store, keys);
     let store = TimedStore::new(store, timed_every(args.backend.is_memory()), record_hit);
     let lose = args.faults.lose_invalidations.unwrap_or_default();
     let store = store
@@ -190,7 +195,7 @@ fn measure<T: Store<u64, Value> + Clone>(
         versions: VersionTracker::new(keys.count()),
         faults,
         in_memory: args.backend.is_memory(),
-        is_own: args.spawns(),
+        has_private_server: args.spawns(),
         fails_over: args.fails_over(),
         handle: runtime.handle().clone(),
         sequence: AtomicU64::new(1),
@@ -201,7 +206,7 @@ fn measure<T: Store<u64, Value> + Clone>(
     let complete = |report: &mut Report| {
         args.describe(report);
         report.ceilings.extend(ceilings);
-        facts::add(args, &shared, report);
+        report::add(args, &shared, report);
         report.facts.extend(extra_facts());
     };
 

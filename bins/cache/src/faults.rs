@@ -42,8 +42,8 @@ impl Faults {
     /// Starts the faults that the flags ask for, on `store` and on the private servers.
     pub(crate) fn start<T: Store<u64, Value> + Clone>(
         args: &Args,
-        on: &Handle,
-        own: &PrivateServers,
+        runtime: &Handle,
+        servers: &PrivateServers,
         store: &T,
         keys: &Keys,
     ) -> Self {
@@ -59,37 +59,37 @@ impl Faults {
 
         let intervals = &args.faults;
         if let Some(per_second) = intervals.evict {
-            faults.evict(on, store.clone(), keys.clone(), per_second);
+            faults.evict(runtime, store.clone(), keys.clone(), per_second);
         }
 
-        if let (Some(server), Some(every)) = (&own.master, intervals.kill_store) {
-            faults.kill(on, Arc::clone(server), every);
+        if let (Some(server), Some(every)) = (&servers.master, intervals.kill_store) {
+            faults.kill(runtime, Arc::clone(server), every);
         }
 
-        if let (Some(server), Some(every)) = (&own.master, intervals.freeze_store) {
-            faults.freeze(on, Arc::clone(server), every);
+        if let (Some(server), Some(every)) = (&servers.master, intervals.freeze_store) {
+            faults.freeze(runtime, Arc::clone(server), every);
         }
 
-        if let (Some(cluster), Some(every)) = (&own.cluster, intervals.fail_over) {
+        if let (Some(cluster), Some(every)) = (&servers.cluster, intervals.fail_over) {
             let lag = intervals.fail_over_lag.unwrap_or_default();
-            faults.fail_over(on, Arc::clone(cluster), every, lag);
+            faults.fail_over(runtime, Arc::clone(cluster), every, lag);
         }
 
-        if let (Some(cluster), Some(every)) = (&own.cluster, intervals.cut_off) {
-            faults.cut_off(on, Arc::clone(cluster), every);
+        if let (Some(cluster), Some(every)) = (&servers.cluster, intervals.cut_off) {
+            faults.cut_off(runtime, Arc::clone(cluster), every);
         }
         faults
     }
 
     /// Removes `per_second` keys each second from `store`, drawn from the distribution of the requests.
-    fn evict<T: Store<u64, Value>>(&self, on: &Handle, store: T, keys: Keys, per_second: f64) {
+    fn evict<T: Store<u64, Value>>(&self, runtime: &Handle, store: T, keys: Keys, per_second: f64) {
         const STEP: Duration = Duration::from_millis(10);
 
         let counts = Arc::clone(&self.counts);
         let seed = self.seed;
 
         let mut end = self.end.subscribe();
-        let task = on.spawn(async move {
+        let task = runtime.spawn(async move {
             let mut ticks = interval(STEP);
             let mut due = 0.0;
 
@@ -118,18 +118,18 @@ impl Faults {
     }
 
     /// Kills and restarts `server` at an interval.
-    fn kill(&self, on: &Handle, server: Arc<Mutex<RedisServer>>, every: Duration) {
+    fn kill(&self, runtime: &Handle, server: Arc<Mutex<RedisServer>>, every: Duration) {
         let counts = Arc::clone(&self.counts);
         let fault = move || {
             counts.killed.fetch_add(1, Ordering::Relaxed);
             Ok(server.lock().restart()?)
         };
-        self.repeat(on, every, Arc::new(fault));
+        self.repeat(runtime, every, Arc::new(fault));
     }
 
     /// Freezes `server` for a while at an interval.
-    fn freeze(&self, on: &Handle, server: Arc<Mutex<RedisServer>>, every: Duration) {
-        const LONGEST: Duration = Duration::from_secs(1);
+    fn freeze(&self, runtime: &Handle, server: Arc<Mutex<RedisServer>>, every: Duration) {
+        const MAX_FREEZE: Duration = Duration::from_secs(1);
 
         let counts = Arc::clone(&self.counts);
         let fault = move || {
@@ -137,16 +137,16 @@ impl Faults {
             let server = server.lock();
             counts.frozen.fetch_add(1, Ordering::Relaxed);
             server.freeze()?;
-            std::thread::sleep((every / 4).min(LONGEST));
+            std::thread::sleep((every / 4).min(MAX_FREEZE));
             Ok(server.thaw()?)
         };
 
-        self.repeat(on, every, Arc::new(fault));
+        self.repeat(runtime, every, Arc::new(fault));
     }
 
     /// Kills a master of `cluster` permanently at an interval, as long as a replica can replace it. The
     /// replica misses the writes of the time `lag` before.
-    fn fail_over(&self, on: &Handle, cluster: Arc<Mutex<Cluster>>, every: Duration, lag: Duration) {
+    fn fail_over(&self, runtime: &Handle, cluster: Arc<Mutex<Cluster>>, every: Duration, lag: Duration) {
         let counts = Arc::clone(&self.counts);
         let fault = move || {
             let done = cluster.lock().fail_over(lag)?;
@@ -154,11 +154,11 @@ impl Faults {
             Ok(())
         };
 
-        self.repeat(on, every, Arc::new(fault));
+        self.repeat(runtime, every, Arc::new(fault));
     }
 
     /// Freezes a master of `cluster` at an interval until its replica has replaced it.
-    fn cut_off(&self, on: &Handle, cluster: Arc<Mutex<Cluster>>, every: Duration) {
+    fn cut_off(&self, runtime: &Handle, cluster: Arc<Mutex<Cluster>>, every: Duration) {
         let counts = Arc::clone(&self.counts);
         let fault = move || {
             let done = cluster.lock().cut_off()?;
@@ -166,7 +166,7 @@ impl Faults {
             Ok(())
         };
 
-        self.repeat(on, every, Arc::new(fault));
+        self.repeat(runtime, every, Arc::new(fault));
     }
 
     /// Whether a replica has replaced its master.
@@ -178,9 +178,14 @@ impl Faults {
     }
 
     /// Injects `fault` at an interval, on a thread that may block.
-    fn repeat(&self, on: &Handle, every: Duration, fault: Arc<dyn Fn() -> anyhow::Result<()> + Send + Sync>) {
+    fn repeat(
+        &self,
+        runtime: &Handle,
+        every: Duration,
+        fault: Arc<dyn Fn() -> anyhow::Result<()> + Send + Sync>,
+    ) {
         let mut end = self.end.subscribe();
-        let task = on.spawn(async move {
+        let task = runtime.spawn(async move {
             let mut ticks = interval_at(Instant::now() + every, every);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 

@@ -6,16 +6,16 @@ use clap::Parser;
 
 mod args;
 mod backend;
+mod best_hit_rate;
+mod ceilings;
 mod check;
 mod cluster;
 mod database;
 mod drive;
-mod facts;
 mod faults;
-mod floor;
-mod optimum;
 #[cfg(feature = "postgres")]
 mod postgres;
+mod report;
 mod row;
 #[cfg(feature = "scylla")]
 mod scylla;

@@ -1,4 +1,4 @@
-//! Drives the cache at 10-million-request scale, and checks for stale entries.
+//! The program `cache`. Its code is in the library, so that `patterns` can run it as a subcommand.
 
 use std::process::ExitCode;
 

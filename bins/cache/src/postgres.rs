@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Creating a million rows takes some seconds.
-const PATIENCE: Duration = Duration::from_secs(300);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A table that belongs to the run.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ impl PostgresRows {
     /// Connects to the server, and creates a table with all rows.
     pub(crate) async fn open(args: &Args) -> anyhow::Result<Self> {
         let url = args.db_url.as_deref().unwrap_or(Backend::Postgres.url());
-        let config = servers::config("--db-url", url)?.request_timeout(PATIENCE);
+        let config = servers::config("--db-url", url)?.request_timeout(REQUEST_TIMEOUT);
         let postgres = Postgres::connect(&config).await?;
         let table = format!("\"{}\"", servers::run_name("cache"));
 
@@ -99,14 +99,14 @@ impl PostgresRows {
             bytes: to_hex(&value.bytes),
         });
         let floor = self.source.store(&key, columns.as_ref()).await?;
-        // The floor is just below the version of the write.
+        // The floor (the version up to which loads are outdated) is just below the version of the write.
         Ok((floor.version().get() + 1, floor))
     }
 
-    pub(crate) async fn latest_of(&self, keys: &[u64]) -> Result<Vec<Row<Value>>> {
+    pub(crate) async fn latest_rows(&self, keys: &[u64]) -> Result<Vec<Row<Value>>> {
         let sql = format!(
-            "SELECT t.row_version, t.bytes FROM unnest($1) WITH ORDINALITY u (key, place)
-             LEFT JOIN {} t ON t.key = u.key ORDER BY u.place",
+            "SELECT t.row_version, t.bytes FROM unnest($1) WITH ORDINALITY u (key, position)
+             LEFT JOIN {} t ON t.key = u.key ORDER BY u.position",
             self.table
         );
 

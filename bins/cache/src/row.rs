@@ -13,8 +13,9 @@ pub(crate) const MIN_PAYLOAD: usize = 16;
 pub(crate) struct Value {
     /// The position of the write among those of the row; zero before the row is written.
     pub(crate) version: u64,
-    /// Shared by one counter beside the bytes, so that a hit reads one place in memory.
+    /// An `Arc` has its reference count beside the bytes, so a hit touches one allocation.
     pub(crate) bytes: Arc<[u8]>,
+    /// For a value that is being written: where the database reports its version.
     receipt: Option<AssignedVersion>,
 }
 

@@ -63,20 +63,20 @@ impl CqlRows {
     }
 
     /// The newest rows among all replicas.
-    pub(crate) async fn latest_of(&self, keys: &[u64]) -> Result<Vec<Row<Value>>> {
+    pub(crate) async fn latest_rows(&self, keys: &[u64]) -> Result<Vec<Row<Value>>> {
         let mut rows = vec![Row::ABSENT; keys.len()];
         let mut loads = JoinSet::new();
 
         let mut keys = keys.iter().copied().enumerate();
         loop {
-            for (place, key) in keys.by_ref().take(IN_FLIGHT - loads.len()) {
+            for (index, key) in keys.by_ref().take(IN_FLIGHT - loads.len()) {
                 let all = Arc::clone(&self.all);
-                loads.spawn(async move { (place, all.load(&key).await) });
+                loads.spawn(async move { (index, all.load(&key).await) });
             }
 
             match loads.join_next().await {
                 None => return Ok(rows),
-                Some(Ok((place, row))) => rows[place] = with_version(row?),
+                Some(Ok((index, row))) => rows[index] = with_version(row?),
                 Some(Err(error)) => match error.try_into_panic() {
                     Ok(panic) => std::panic::resume_unwind(panic),
                     // Tasks are cancelled only when the runtime is shutting down.

@@ -21,10 +21,10 @@ use crate::{Args, backend::Backend, cluster::Cluster, row::Value};
 pub(crate) type SharedStore = Arc<dyn DynStore<u64, Value>>;
 type TieredStore = Tiered<u64, Value, RedisStore<u64, Value, ValueCodec>>;
 
-/// A short time-out: operations ask the database instead of waiting for a server that was killed or frozen.
+/// A short timeout: operations ask the database instead of waiting for a server that was killed or frozen.
 const FAULT_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// The time-out with acknowledgements: under `appendfsync everysec`, a disk takes up to two seconds.
+/// The timeout with acknowledgements: under `appendfsync everysec`, a disk takes up to two seconds.
 const ACK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a replica may take to copy the data of its master.
@@ -145,8 +145,8 @@ fn program(given: Option<&Path>) -> Result<PathBuf, String> {
 }
 
 /// Connects to the private servers, or else to those of the flags.
-pub(crate) async fn connect(args: &Args, own: &PrivateServers) -> anyhow::Result<ServerStore> {
-    let url = match (&own.master, &own.cluster, &args.url) {
+pub(crate) async fn connect(args: &Args, private: &PrivateServers) -> anyhow::Result<ServerStore> {
+    let url = match (&private.master, &private.cluster, &args.url) {
         (Some(master), ..) => master.lock().url(),
         (_, Some(cluster), _) => cluster.lock().url(),
         (.., Some(url)) => url.clone(),
@@ -161,7 +161,7 @@ pub(crate) async fn connect(args: &Args, own: &PrivateServers) -> anyhow::Result
     let prefix = servers::run_name("cache-bench");
     let store = async || -> anyhow::Result<_> {
         let redis = Redis::connect(&config).await?;
-        let patience = if args.fails_over() {
+        let ack_timeout = if args.fails_over() {
             FAULT_TIMEOUT
         } else {
             ACK_TIMEOUT
@@ -170,7 +170,7 @@ pub(crate) async fn connect(args: &Args, own: &PrivateServers) -> anyhow::Result
         let builder = RedisStore::<u64, Value>::builder()
             .prefix(&prefix)
             .codec(ValueCodec)
-            .ack_timeout(patience);
+            .ack_timeout(ack_timeout);
 
         Ok(match args.cache.ack.0 {
             Ack::Fsync { .. } if !args.cache.trust_fsync => {

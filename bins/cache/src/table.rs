@@ -19,7 +19,8 @@ pub(crate) struct Table {
     payload: usize,
     latency: Duration,
     seed: u64,
-    trips: AtomicU64,
+    /// The number of simulated network delays so far, which seeds the next one.
+    delays: AtomicU64,
     lag: Option<LaggingReplica>,
 }
 
@@ -33,26 +34,26 @@ struct LaggingReplica {
     lagging: AtomicU64,
     clock: PreciseClock,
     /// The recent write times of each row, which determine how many versions the replica is behind.
-    written: Box<[Mutex<Times>]>,
+    written: Box<[Mutex<WriteTimes>]>,
 }
 
 /// By key, in nanoseconds.
-type Times = HashMap<u64, VecDeque<u64>>;
+type WriteTimes = HashMap<u64, VecDeque<u64>>;
 
 /// The initial version of every row.
-const FIRST: u64 = 1;
+const FIRST_VERSION: u64 = 1;
 const SHARDS: u64 = 64;
 
 impl Table {
     /// Creates a table. A load or a write takes between 0.5 and 1.5 times `latency`.
     pub(crate) fn new(rows: u64, payload: usize, latency: Duration, seed: u64) -> Self {
-        let versions = (0..rows).map(|_| AtomicU64::new(FIRST)).collect();
+        let versions = (0..rows).map(|_| AtomicU64::new(FIRST_VERSION)).collect();
         Self {
             versions,
             payload,
             latency,
             seed,
-            trips: AtomicU64::new(0),
+            delays: AtomicU64::new(0),
             lag: None,
         }
     }
@@ -96,13 +97,13 @@ impl Table {
     }
 
     pub(crate) async fn load(&self, key: u64) -> Row<Value> {
-        self.travel().await;
+        self.network_delay().await;
         let row = match &self.lag {
             Some(lag) if lag.answers_next() => self.row(key, |row| lag.version(key, row)),
             _ => self.latest(key),
         };
 
-        self.travel().await;
+        self.network_delay().await;
         row
     }
 
@@ -113,9 +114,9 @@ impl Table {
 
     /// Increments the version of the row, and returns the new one.
     pub(crate) async fn store(&self, key: u64) -> Result<(u64, Floor)> {
-        self.travel().await;
+        self.network_delay().await;
 
-        let Some(row) = self.place(key) else {
+        let Some(row) = self.counter(key) else {
             return Err(Error::new(
                 ErrorKind::Invalid,
                 "table",
@@ -128,7 +129,7 @@ impl Table {
             Some(lag) => lag.write(key, row),
             None => row.fetch_add(1, Ordering::AcqRel),
         };
-        self.travel().await;
+        self.network_delay().await;
 
         // The version is unique to this write.
         Ok((
@@ -137,12 +138,12 @@ impl Table {
         ))
     }
 
-    fn place(&self, key: u64) -> Option<&AtomicU64> {
+    fn counter(&self, key: u64) -> Option<&AtomicU64> {
         self.versions.get(usize::try_from(key).ok()?)
     }
 
     fn row(&self, key: u64, version: impl FnOnce(&AtomicU64) -> u64) -> Row<Value> {
-        let Some(row) = self.place(key) else {
+        let Some(row) = self.counter(key) else {
             return Row::ABSENT;
         };
 
@@ -155,10 +156,10 @@ impl Table {
 
     /// Simulates the network delay of a request or of a response. The times vary, so that responses can
     /// overtake each other.
-    async fn travel(&self) {
+    async fn network_delay(&self) {
         if !self.latency.is_zero() {
-            let trip = self.trips.fetch_add(1, Ordering::Relaxed);
-            let part = 0.5 + Rng::new(self.seed ^ 0x7761_7973, trip).unit();
+            let number = self.delays.fetch_add(1, Ordering::Relaxed);
+            let part = 0.5 + Rng::new(self.seed ^ 0x7761_7973, number).unit();
             tokio::time::sleep((self.latency / 2).mul_f64(part)).await;
         }
     }
@@ -178,7 +179,7 @@ impl LaggingReplica {
         let mut written = self.shard(key).lock();
         let times = written.entry(key).or_default();
         let now = self.clock.now().as_nanos();
-        forget(times, self.horizon(now));
+        drop_replicated(times, self.horizon(now));
         times.push_back(now);
         row.fetch_add(1, Ordering::AcqRel)
     }
@@ -190,13 +191,15 @@ impl LaggingReplica {
             return row.load(Ordering::Acquire);
         };
 
-        forget(times, self.horizon(self.clock.now().as_nanos()));
+        drop_replicated(times, self.horizon(self.clock.now().as_nanos()));
         let behind = times.len() as u64;
         if behind == 0 {
             written.remove(&key);
         }
 
-        row.load(Ordering::Acquire).saturating_sub(behind).max(FIRST)
+        row.load(Ordering::Acquire)
+            .saturating_sub(behind)
+            .max(FIRST_VERSION)
     }
 
     /// The replica has received all writes before this time.
@@ -204,12 +207,12 @@ impl LaggingReplica {
         now.saturating_sub(u64::try_from(self.delay.as_nanos()).unwrap_or(u64::MAX))
     }
 
-    fn shard(&self, key: u64) -> &Mutex<Times> {
+    fn shard(&self, key: u64) -> &Mutex<WriteTimes> {
         &self.written[(key % SHARDS) as usize]
     }
 }
 
-fn forget(times: &mut VecDeque<u64>, horizon: u64) {
+fn drop_replicated(times: &mut VecDeque<u64>, horizon: u64) {
     while times.front().is_some_and(|time| *time <= horizon) {
         times.pop_front();
     }

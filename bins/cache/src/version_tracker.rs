@@ -36,7 +36,7 @@ impl VersionTracker {
     /// The lowest version that a read that begins now may return; zero for an absent row.
     #[inline]
     pub(crate) fn min_version(&self, key: u64) -> u64 {
-        self.place(key)
+        self.counter(key)
             .map_or(0, |confirmed| confirmed.load(Ordering::Acquire))
     }
 
@@ -47,7 +47,7 @@ impl VersionTracker {
 
     /// Records that a write has completed, and that its entry is invalidated.
     pub(crate) fn confirm(&self, key: u64, version: u64) {
-        if let Some(confirmed) = self.place(key) {
+        if let Some(confirmed) = self.counter(key) {
             confirmed.fetch_max(version, Ordering::AcqRel);
         }
     }
@@ -91,7 +91,7 @@ impl VersionTracker {
         }
     }
 
-    fn place(&self, key: u64) -> Option<&AtomicU64> {
+    fn counter(&self, key: u64) -> Option<&AtomicU64> {
         self.confirmed.get(usize::try_from(key).ok()?)
     }
 }

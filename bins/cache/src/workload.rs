@@ -52,7 +52,7 @@ pub(crate) struct RunState<T: Store<u64, Value>> {
     /// Whether the run uses no server that could fail.
     pub(crate) in_memory: bool,
     /// Whether the run uses a private server, which only the run itself can fail over.
-    pub(crate) is_own: bool,
+    pub(crate) has_private_server: bool,
     /// Whether replicas replace their masters during the run, so that only acknowledged writes are confirmed.
     pub(crate) fails_over: bool,
     /// The handle of the runtime that runs the connections.
@@ -156,16 +156,16 @@ impl<T: Store<u64, Value>> RunState<T> {
         self.versions.begin_write(key);
 
         let written = self.cache.write(&key, value).await;
-        let known = match &written {
+        let is_confirmed = match &written {
             Ok(_) => true,
             // A failover may undo this invalidation.
             Err(WriteError::Under { .. }) => !self.fails_over,
-            // This process no longer uses the entry.
+            // While an invalidation is queued, this process no longer uses the entry.
             Err(WriteError::NotInvalidated { queued, .. }) => *queued && !self.fails_over,
             Err(_) => false,
         };
 
-        if known {
+        if is_confirmed {
             self.versions.confirm(key, receipt.version());
         }
         written
@@ -187,7 +187,7 @@ impl<T: Store<u64, Value>> RunState<T> {
         let stats = self.cache.stats();
         // A server that did not fail did not fail over either. A private server is empty after a restart, and
         // its failovers are known.
-        let failed = if self.is_own {
+        let failed = if self.has_private_server {
             self.faults.failed_over()
         } else {
             stats.store_errors > 0
@@ -200,7 +200,7 @@ impl<T: Store<u64, Value>> RunState<T> {
         let lost = self.cache.store().lost();
         let lost = (lost > 0).then(|| format!("{lost} invalidations were lost on purpose"));
         let dropped = stats.invalidations_dropped;
-        let dropped = (dropped > 0).then(|| format!("{dropped} invalidations found no room in the queue"));
+        let dropped = (dropped > 0).then(|| format!("{dropped} invalidations did not fit into the queue"));
 
         gaps.chain(lost).chain(dropped).collect()
     }
@@ -264,11 +264,11 @@ impl<T: Store<u64, Value>> Workload for CacheWorkload<T> {
             keys, rows, versions, ..
         } = &*self.0;
 
-        let mut one = || {
+        let mut draw_request = || {
             let writes = rng.unit() < rows.writes;
             let key = keys.choose(rng);
 
-            // Several inputs are made at once. The checks of their operations need not wait for memory then.
+            // Prefetch the version into the CPU cache, so that the timed operation does not wait for it.
             black_box(versions.min_version(key));
             // The absent rows follow the existing ones, with the same distribution.
             let absent = !writes && rows.absent > 0.0 && rng.unit() < rows.absent;
@@ -276,7 +276,7 @@ impl<T: Store<u64, Value>> Workload for CacheWorkload<T> {
         };
 
         if rows.size.batch == 1 {
-            return match one() {
+            return match draw_request() {
                 (true, key) => Input::Write(key),
                 (false, key) => Input::Read(key),
             };
@@ -285,7 +285,7 @@ impl<T: Store<u64, Value>> Workload for CacheWorkload<T> {
         let mut reads = Vec::with_capacity(rows.size.batch);
         let mut writes = Vec::new();
         for _ in 0..rows.size.batch {
-            let (is_write, key) = one();
+            let (is_write, key) = draw_request();
             if is_write {
                 writes.push(key);
             } else {
@@ -367,10 +367,10 @@ impl<T: Store<u64, Value>> Workload for CacheWorkload<T> {
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
         let shared = &*self.0;
         let checked = shared.check();
-        let is_covered = shared.missing_guarantees().is_empty();
+        let has_guarantees = shared.missing_guarantees().is_empty();
 
         let mut invariants = vec![shared.versions.no_wrong_values()];
-        if is_covered {
+        if has_guarantees {
             invariants.push(shared.versions.no_stale_reads());
             // Put this first, since the report begins with it.
             invariants.insert(0, checked.none_stale());

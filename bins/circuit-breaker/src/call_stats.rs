@@ -1,4 +1,7 @@
 //! Records what callers saw, and checks whether the circuit kept its guarantees.
+//!
+//! The script is divided into [`INTERVALS`] of equal length. An *epoch* of the circuit lasts from one change
+//! of its state to the next; a *probe* is a call that tests whether an outage is over.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -6,13 +9,13 @@ use std::{
 };
 
 use bench::{BoxError, Invariant, RunFacts, Stage, format::grouped};
-use circuit_breaker::{CircuitBreaker, Event, State};
+use circuit_breaker::{CircuitBreaker, Event, Mode, State};
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 
 use crate::{
     rules::RuleArgs,
-    script::{Health, LENGTH, PHASES, Response},
+    script::{Health, PHASES, Phase, Response, SCRIPT_MICROS},
     timeline::Timeline,
 };
 
@@ -22,32 +25,34 @@ pub(crate) enum CallOutcome {
     Answered,
     Late,
     Failed,
-    Saved,
-    InVain,
+    /// Rejected; the call would have failed or been late.
+    RejectedBad,
+    /// Rejected; the call would have been answered in time.
+    RejectedGood,
 }
 
 /// A caller that waits for this many microseconds or more has waited too long.
-const LATE: u64 = 200_000;
+const LATE_MICROS: u64 = 200_000;
 
 impl CallOutcome {
-    pub(crate) const fn new(fate: Response, went_through: bool) -> Self {
-        match (went_through, fate.fails, fate.takes > LATE) {
+    pub(crate) const fn new(response: Response, was_admitted: bool) -> Self {
+        match (was_admitted, response.fails, response.duration > LATE_MICROS) {
             (true, true, _) => Self::Failed,
             (true, false, true) => Self::Late,
             (true, false, false) => Self::Answered,
-            (false, false, false) => Self::InVain,
-            (false, ..) => Self::Saved,
+            (false, false, false) => Self::RejectedGood,
+            (false, ..) => Self::RejectedBad,
         }
     }
 }
 
-/// Number of parts of the timeline.
-pub(crate) const PARTS: usize = 200;
+/// The number of intervals of the timeline.
+pub(crate) const INTERVALS: usize = 200;
 
 /// The clock is read for one call in this many, because a reading costs as much as a call.
-const EVERY: u64 = 16;
+const TIME_EVERY: u64 = 16;
 
-/// The events in one part of the timeline.
+/// The calls in one interval of the timeline.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Interval {
     /// Indexed by [`CallOutcome`].
@@ -56,11 +61,28 @@ pub(crate) struct Interval {
     pub(crate) waits: Option<Histogram<u64>>,
 }
 
+impl Interval {
+    pub(crate) fn calls(&self) -> u64 {
+        self.counts.iter().sum()
+    }
+
+    pub(crate) fn rejected(&self) -> u64 {
+        self.counts[CallOutcome::RejectedBad as usize] + self.counts[CallOutcome::RejectedGood as usize]
+    }
+}
+
+fn add_counts(sums: &mut [u64; 5], counts: [u64; 5]) {
+    for (sum, count) in sums.iter_mut().zip(counts) {
+        *sum += count;
+    }
+}
+
+/// The records of some of the callers, so that they rarely wait for each other's lock.
 #[derive(Debug)]
 struct Shard {
-    parts: Vec<Interval>,
+    intervals: Vec<Interval>,
     /// How long callers would have waited without a circuit.
-    without: Option<Histogram<u64>>,
+    waits_without_circuit: Option<Histogram<u64>>,
     /// Calls whose outcome was reported to the circuit.
     reported: u64,
 }
@@ -79,26 +101,35 @@ pub(crate) struct CallStats {
 
 /// Concurrent probes, by epoch: a new epoch begins when a lease is over.
 #[derive(Debug, Default)]
-pub(crate) struct Probes(Mutex<(BTreeMap<u64, u32>, u32)>);
+pub(crate) struct Probes(Mutex<ProbeCounts>);
+
+#[derive(Debug, Default)]
+struct ProbeCounts {
+    by_epoch: BTreeMap<u64, u32>,
+    max_in_flight: u32,
+}
 
 impl Probes {
     /// Called after the probe was admitted.
     pub(crate) fn enter(&self, epoch: u64) {
-        let (in_flight, most) = &mut *self.0.lock();
-        let count = in_flight.entry(epoch).or_default();
+        let ProbeCounts {
+            by_epoch,
+            max_in_flight,
+        } = &mut *self.0.lock();
+        let count = by_epoch.entry(epoch).or_default();
         *count += 1;
-        *most = (*most).max(*count);
+        *max_in_flight = (*max_in_flight).max(*count);
     }
 
     /// Called before the outcome of the probe is reported.
     pub(crate) fn leave(&self, epoch: u64) {
-        if let Some(count) = self.0.lock().0.get_mut(&epoch) {
+        if let Some(count) = self.0.lock().by_epoch.get_mut(&epoch) {
             *count -= 1;
         }
     }
 
-    fn most(&self) -> u32 {
-        self.0.lock().1
+    fn max_in_flight(&self) -> u32 {
+        self.0.lock().max_in_flight
     }
 }
 
@@ -114,14 +145,14 @@ impl CallStats {
     pub(crate) fn new(callers: usize, rules: &RuleArgs) -> Result<Self, BoxError> {
         let shard = || {
             Mutex::new(Shard {
-                parts: vec![Interval::default(); PARTS],
-                without: waits(),
+                intervals: vec![Interval::default(); INTERVALS],
+                waits_without_circuit: waits(),
                 reported: 0,
             })
         };
 
         Ok(Self {
-            circuit: Stage::new(EVERY)?,
+            circuit: Stage::new(TIME_EVERY)?,
             shards: (0..callers.clamp(1, 4)).map(|_| shard()).collect(),
             probes: Probes::default(),
             epochs: Mutex::default(),
@@ -138,34 +169,34 @@ impl CallStats {
     }
 
     /// Records a call at `now`.
-    pub(crate) fn count(&self, caller: usize, now: u64, seen: CallOutcome, fate: Response) {
+    pub(crate) fn count(&self, caller: usize, now: u64, outcome: CallOutcome, response: Response) {
         let mut shard = self.shards[caller % self.shards.len()].lock();
-        if let Some(without) = &mut shard.without {
-            without.saturating_record(fate.takes);
+        if let Some(waits_without_circuit) = &mut shard.waits_without_circuit {
+            waits_without_circuit.saturating_record(response.duration);
         }
 
-        let place = usize::try_from(now * PARTS as u64 / LENGTH).unwrap_or(PARTS);
-        let part = &mut shard.parts[place.min(PARTS - 1)];
-        part.counts[seen as usize] += 1;
+        let index = usize::try_from(now * INTERVALS as u64 / SCRIPT_MICROS).unwrap_or(INTERVALS);
+        let interval = &mut shard.intervals[index.min(INTERVALS - 1)];
+        interval.counts[outcome as usize] += 1;
 
         // The time for a rejection is negligible.
-        let waited = if matches!(seen, CallOutcome::Saved | CallOutcome::InVain) {
+        let waited = if matches!(outcome, CallOutcome::RejectedBad | CallOutcome::RejectedGood) {
             1
         } else {
-            fate.takes
+            response.duration
         };
 
-        if part.waits.is_none() {
-            part.waits = waits();
+        if interval.waits.is_none() {
+            interval.waits = waits();
         }
 
-        if let Some(waits) = &mut part.waits {
+        if let Some(waits) = &mut interval.waits {
             waits.saturating_record(waited);
         }
     }
 
     /// Notes the first call of a caller that went through in this epoch.
-    pub(crate) fn went_through(&self, epoch: u64, breaker: &CircuitBreaker<Timeline>) {
+    pub(crate) fn record_epoch(&self, epoch: u64, breaker: &CircuitBreaker<Timeline>) {
         self.epochs.lock().insert(epoch);
         self.collect(breaker);
     }
@@ -181,16 +212,13 @@ impl CallStats {
         self.events.lock().clone()
     }
 
-    /// The events of each part.
-    pub(crate) fn parts(&self) -> Vec<Interval> {
-        let mut sum = vec![Interval::default(); PARTS];
+    /// The calls of each interval.
+    pub(crate) fn intervals(&self) -> Vec<Interval> {
+        let mut sum = vec![Interval::default(); INTERVALS];
         for shard in &self.shards {
-            for (sum, part) in sum.iter_mut().zip(&shard.lock().parts) {
-                sum.counts
-                    .iter_mut()
-                    .zip(part.counts)
-                    .for_each(|(sum, count)| *sum += count);
-                add_histogram(&mut sum.waits, part.waits.as_ref());
+            for (sum, interval) in sum.iter_mut().zip(&shard.lock().intervals) {
+                add_counts(&mut sum.counts, interval.counts);
+                add_histogram(&mut sum.waits, interval.waits.as_ref());
             }
         }
 
@@ -198,114 +226,132 @@ impl CallStats {
     }
 
     /// How long callers would have waited without a circuit, in microseconds.
-    pub(crate) fn without(&self) -> Option<Histogram<u64>> {
+    pub(crate) fn waits_without_circuit(&self) -> Option<Histogram<u64>> {
         let mut sum = None;
-        self.shards
-            .iter()
-            .for_each(|shard| add_histogram(&mut sum, shard.lock().without.as_ref()));
+        for shard in &self.shards {
+            add_histogram(&mut sum, shard.lock().waits_without_circuit.as_ref());
+        }
+
         sum
     }
 
+    /// Checks the guarantees of the circuit against what the callers saw.
     pub(crate) fn check(&self, breaker: &CircuitBreaker<Timeline>, run: &RunFacts) -> Vec<Invariant> {
         self.collect(breaker);
-        let events = self.events();
-
-        let mut invariants = Vec::new();
-        let mut must = |name: &str, held: bool, detail: String| {
-            invariants.push(Invariant::new(name, held, detail));
-        };
-
-        let epochs = self.epochs.lock().clone();
-        let is_open = |event: &&Event| event.to == State::Open && epochs.contains(&event.epoch);
-        let wrong = events.iter().filter(is_open).count();
-        let opened = events.iter().filter(|event| event.to == State::Open).count();
-
-        must(
-            "no call went through while the circuit was open",
-            wrong == 0,
-            format!("{wrong} of {opened} times that it was open"),
-        );
-
-        let most = self.probes.most();
-        let may = self.rules.probes;
-
-        must(
-            "no more probes ran at a time than allowed",
-            most <= may,
-            format!("at most {most}, of {may} allowed"),
-        );
-
+        let mut invariants = vec![self.no_call_while_open(), self.probes_within_limit()];
         if run.interrupted {
             return invariants;
         }
 
-        let stats = breaker.stats();
-        let parts = self.parts();
-        let counted = |seen: CallOutcome| parts.iter().map(|part| part.counts[seen as usize]).sum::<u64>();
-        let rejected = counted(CallOutcome::Saved) + counted(CallOutcome::InVain);
-        let ended = stats.successes + stats.failures + stats.late;
+        let intervals = self.intervals();
+        invariants.push(self.counted_once(breaker, &intervals));
+
+        if self.must_react(&intervals) {
+            let state = breaker.state();
+            invariants.push(self.opened_in_outages());
+            invariants.push(Invariant::new(
+                "the circuit was closed after the last recovery",
+                state == State::Closed,
+                format!("it is {state}"),
+            ));
+        }
+
+        invariants
+    }
+
+    /// The events by which the circuit opened.
+    fn openings(&self) -> Vec<Event> {
+        self.events()
+            .into_iter()
+            .filter(|event| event.to == State::Open)
+            .collect()
+    }
+
+    fn no_call_while_open(&self) -> Invariant {
+        let openings = self.openings();
+        let epochs_with_calls = self.epochs.lock();
+        let wrong = openings
+            .iter()
+            .filter(|event| epochs_with_calls.contains(&event.epoch))
+            .count();
+
+        let detail = format!("{wrong} of {} times that it was open", openings.len());
+        Invariant::new(
+            "no call went through while the circuit was open",
+            wrong == 0,
+            detail,
+        )
+    }
+
+    fn probes_within_limit(&self) -> Invariant {
+        let max = self.probes.max_in_flight();
+        let allowed = self.rules.probes;
+
+        Invariant::new(
+            "no more probes ran at a time than allowed",
+            max <= allowed,
+            format!("at most {max}, of {allowed} allowed"),
+        )
+    }
+
+    fn counted_once(&self, breaker: &CircuitBreaker<Timeline>, intervals: &[Interval]) -> Invariant {
+        let rejected: u64 = intervals.iter().map(Interval::rejected).sum();
         let reported: u64 = self.shards.iter().map(|shard| shard.lock().reported).sum();
-        let is_counting = breaker.mode() != circuit_breaker::Mode::Disabled;
 
-        must(
-            "the circuit counted every call once",
-            (stats.rejected, ended) == (rejected, if is_counting { reported } else { 0 }),
-            format!(
-                "it counted {} ended and {} rejected; callers saw {} and {}",
-                grouped(ended),
-                grouped(stats.rejected),
-                grouped(reported),
-                grouped(rejected)
-            ),
+        let stats = breaker.stats();
+        let ended = stats.successes + stats.failures + stats.late;
+        let expected_ended = if breaker.mode() == Mode::Disabled {
+            0
+        } else {
+            reported
+        };
+
+        let detail = format!(
+            "it counted {} ended and {} rejected; callers saw {} and {}",
+            grouped(ended),
+            grouped(stats.rejected),
+            grouped(reported),
+            grouped(rejected)
         );
+        Invariant::new(
+            "the circuit counted every call once",
+            stats.rejected == rejected && ended == expected_ended,
+            detail,
+        )
+    }
 
+    /// Whether even the shortest phase had enough time and calls for the circuit to open and to close.
+    fn must_react(&self, intervals: &[Interval]) -> bool {
         let shortest = PHASES
             .iter()
             .map(|phase| phase.to - phase.from)
             .min()
             .unwrap_or(0);
 
-        // Without the calls of the warm-up, which are all in the first part.
-        let later: u64 = parts[1..]
+        // Without the calls of the warm-up, which are all in the first interval.
+        let calls: u64 = intervals[1..].iter().map(Interval::calls).sum();
+        self.rules
+            .must_react_within(Duration::from_micros(shortest), calls * shortest / SCRIPT_MICROS)
+    }
+
+    fn opened_in_outages(&self) -> Invariant {
+        let openings = self.openings();
+        let outages = PHASES
             .iter()
-            .map(|part| part.counts.iter().sum::<u64>())
-            .sum();
-        let calls = later * shortest / LENGTH;
-
-        if self
-            .rules
-            .must_react_within(Duration::from_micros(shortest), calls)
-        {
-            let outages = PHASES
+            .filter(|phase| matches!(phase.health, Health::Slow | Health::Failing));
+        let has_opening = |phase: &&Phase| {
+            openings
                 .iter()
-                .filter(|phase| matches!(phase.health, Health::Slow | Health::Failing));
+                .any(|event| (phase.from..phase.to).contains(&event.at.as_micros()))
+        };
 
-            let opened: Vec<bool> = outages
-                .map(|phase| {
-                    let mut times = events
-                        .iter()
-                        .filter(|event| event.to == State::Open)
-                        .map(|event| event.at);
-                    times.any(|at| (phase.from..phase.to).contains(&at.as_micros()))
-                })
-                .collect();
-
-            let count = opened.iter().filter(|opened| **opened).count();
-            must(
-                "the circuit opened in each outage",
-                count == opened.len(),
-                format!("{count} of {}", opened.len()),
-            );
-
-            let state = breaker.state();
-            must(
-                "the circuit was closed after the last recovery",
-                state == State::Closed,
-                format!("it is {state}"),
-            );
-        }
-
-        invariants
+        let all = outages.clone().count();
+        let opened = outages.filter(has_opening).count();
+        Invariant::new(
+            "the circuit opened in each outage",
+            opened == all,
+            format!("{opened} of {all}"),
+        )
     }
 }
 

@@ -23,13 +23,13 @@ use tokio::{task::JoinSet, time::sleep};
 #[command(next_help_heading = "Fleet")]
 pub(crate) struct FleetArgs {
     /// Share the circuit among this many processes, and measure how soon all of them know of an outage
-    #[arg(long, value_name = "N", value_parser = count_in::<u32>(1..=MOST))]
+    #[arg(long, value_name = "N", value_parser = count_in::<u32>(1..=MAX_COUNT))]
     pub(crate) fleet: Option<u32>,
     /// Number of processes that must see the outage before the circuit opens for all
-    #[arg(long, default_value = "2", value_name = "N", value_parser = count_in::<u32>(1..=MOST), requires = "fleet")]
+    #[arg(long, default_value = "2", value_name = "N", value_parser = count_in::<u32>(1..=MAX_COUNT), requires = "fleet")]
     agree: u32,
     /// Number of outages
-    #[arg(long, default_value = "10", value_name = "N", value_parser = count_in::<u32>(1..=MOST), requires = "fleet")]
+    #[arg(long, default_value = "10", value_name = "N", value_parser = count_in::<u32>(1..=MAX_COUNT), requires = "fleet")]
     outages: u32,
     /// Where the processes share their state
     #[arg(long, default_value = "memory", requires = "fleet", value_parser = Backend::among(["memory", "redis", "redis-cluster"]))]
@@ -39,26 +39,26 @@ pub(crate) struct FleetArgs {
     url: Option<String>,
 }
 
-const MOST: u64 = 1_000;
+const MAX_COUNT: u64 = 1_000;
 /// Pause between two calls of a process, and duration of a call.
-const CALL: Duration = Duration::from_millis(2);
-const OPEN: Duration = Duration::from_millis(500);
-const PATIENCE: Duration = Duration::from_secs(30);
+const CALL_TIME: Duration = Duration::from_millis(2);
+const OPEN_FOR: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The dependency that all processes call.
 #[derive(Debug, Default)]
 struct Dependency {
     /// The number of processes that cannot reach it, counted from the first.
     cut_off: AtomicU32,
-    flying: AtomicU32,
-    most: AtomicU32,
+    in_flight: AtomicU32,
+    max_in_flight: AtomicU32,
 }
 
 struct Process {
     breaker: CircuitBreaker,
     _member: FleetMember,
     /// The number of the last event that was processed.
-    seen: u64,
+    last_event: u64,
 }
 
 impl FleetArgs {
@@ -80,10 +80,10 @@ impl FleetArgs {
 
 impl Dependency {
     async fn call(&self, process: u32) -> Result<(), ()> {
-        self.most
-            .fetch_max(self.flying.fetch_add(1, Relaxed) + 1, Relaxed);
-        sleep(CALL).await;
-        self.flying.fetch_sub(1, Relaxed);
+        self.max_in_flight
+            .fetch_max(self.in_flight.fetch_add(1, Relaxed) + 1, Relaxed);
+        sleep(CALL_TIME).await;
+        self.in_flight.fetch_sub(1, Relaxed);
 
         if process < self.cut_off.load(Relaxed) {
             Err(())
@@ -100,11 +100,16 @@ pub(crate) fn drive(args: &FleetArgs, processes: u32) -> anyhow::Result<ExitStat
     runtime.block_on(measure(args, processes))
 }
 
-async fn measure(args: &FleetArgs, count: u32) -> anyhow::Result<ExitStatus> {
-    let dependency = Arc::<Dependency>::default();
+/// Starts `count` simulated processes that share a circuit. They call `dependency` until the tasks are
+/// dropped.
+async fn start_processes(
+    args: &FleetArgs,
+    count: u32,
+    dependency: &Arc<Dependency>,
+) -> anyhow::Result<(Vec<Process>, JoinSet<()>)> {
     let mut processes = Vec::new();
     let mut callers = JoinSet::new();
-    let rules = FleetRules::new(args.agree, OPEN).probes(1, PATIENCE);
+    let rules = FleetRules::new(args.agree, OPEN_FOR).probes(1, TIMEOUT);
     let memory = Memory::new();
     let name = servers::run_name("fleet").replace(':', "-");
 
@@ -116,28 +121,35 @@ async fn measure(args: &FleetArgs, count: u32) -> anyhow::Result<ExitStatus> {
             Arc::new(RedisStore::new(Redis::connect(&config).await?, &name)?)
         };
 
-        let breaker = CircuitBreaker::new(5, OPEN);
+        let breaker = CircuitBreaker::new(5, OPEN_FOR);
         let member = FleetMember::join(&breaker, store, "dependency", rules);
         let calling = breaker.clone();
-        let dependency = Arc::clone(&dependency);
+        let dependency = Arc::clone(dependency);
 
         callers.spawn(async move {
             loop {
                 let _ = calling.call_async(|| dependency.call(number)).await;
-                sleep(CALL).await;
+                sleep(CALL_TIME).await;
             }
         });
 
         processes.push(Process {
             breaker,
             _member: member,
-            seen: 0,
+            last_event: 0,
         });
     }
 
+    Ok((processes, callers))
+}
+
+async fn measure(args: &FleetArgs, count: u32) -> anyhow::Result<ExitStatus> {
+    let dependency = Arc::<Dependency>::default();
+    let (mut processes, _callers) = start_processes(args, count, &dependency).await?;
+
     // One process too few to open the circuit for the others.
     dependency.cut_off.store(args.agree - 1, Relaxed);
-    sleep(2 * OPEN).await;
+    sleep(2 * OPEN_FOR).await;
     let others = &processes[args.agree as usize - 1..];
     let stopped_others = others
         .iter()
@@ -145,33 +157,37 @@ async fn measure(args: &FleetArgs, count: u32) -> anyhow::Result<ExitStatus> {
         .count();
 
     dependency.cut_off.store(0, Relaxed);
-    until(&processes, State::Closed).await?;
+    wait_for_state(&processes, State::Closed).await?;
 
     let mut stop_delays = Vec::new();
-    let mut back = Vec::new();
-
+    let mut recovery_times = Vec::new();
     let mut probes = 0;
+
     for _ in 0..args.outages {
-        processes.iter_mut().for_each(|process| _ = process.news());
+        // Discard the events of the previous outage.
+        for process in &mut processes {
+            process.new_events();
+        }
+
         dependency.cut_off.store(args.agree, Relaxed);
-        until(&processes, State::Open).await?;
+        wait_for_state(&processes, State::Open).await?;
         stop_delays.extend(delays(&mut processes, args.agree as usize));
 
         // Now no process can reach it, and only probes are sent.
         dependency.cut_off.store(count, Relaxed);
-        while dependency.flying.load(Relaxed) > 0 {
-            sleep(CALL).await;
+        while dependency.in_flight.load(Relaxed) > 0 {
+            sleep(CALL_TIME).await;
         }
 
-        dependency.most.store(0, Relaxed);
-        sleep(3 * OPEN).await;
-        probes = probes.max(dependency.most.load(Relaxed));
+        dependency.max_in_flight.store(0, Relaxed);
+        sleep(3 * OPEN_FOR).await;
+        probes = probes.max(dependency.max_in_flight.load(Relaxed));
 
         let clock = PreciseClock::new();
         let began = PreciseClock::new().now();
         dependency.cut_off.store(0, Relaxed);
-        until(&processes, State::Closed).await?;
-        back.push(clock.now().since(began));
+        wait_for_state(&processes, State::Closed).await?;
+        recovery_times.push(clock.now().since(began));
     }
 
     let mut text = format!(
@@ -182,11 +198,14 @@ async fn measure(args: &FleetArgs, count: u32) -> anyhow::Result<ExitStatus> {
     text += &format!(
         "  an outage that {} detect stops all others after {}\n",
         args.agree,
-        spread(stop_delays)
+        median_and_max(stop_delays)
     );
 
     text += &format!("  calls at a time while it lasts: {probes}, of 1 allowed\n");
-    text += &format!("  when it is over, all call again after {}\n", spread(back));
+    text += &format!(
+        "  when it is over, all call again after {}\n",
+        median_and_max(recovery_times)
+    );
     text += &format!("  processes that were stopped by too few: {stopped_others}\n");
     bench::print(&text)?;
 
@@ -198,21 +217,21 @@ async fn measure(args: &FleetArgs, count: u32) -> anyhow::Result<ExitStatus> {
 }
 
 /// Waits until all circuits are in `state`.
-async fn until(processes: &[Process], state: State) -> anyhow::Result<()> {
+async fn wait_for_state(processes: &[Process], state: State) -> anyhow::Result<()> {
     let wait = async {
         while processes.iter().any(|process| process.breaker.state() != state) {
             sleep(Duration::from_millis(1)).await;
         }
     };
 
-    let waited = tokio::time::timeout(PATIENCE, wait).await;
-    waited.map_err(|_| anyhow::anyhow!("the circuits were not all {state} within {PATIENCE:?}"))
+    let waited = tokio::time::timeout(TIMEOUT, wait).await;
+    waited.map_err(|_| anyhow::anyhow!("the circuits were not all {state} within {TIMEOUT:?}"))
 }
 
 impl Process {
-    fn news(&mut self) -> Vec<Event> {
-        let events = self.breaker.events(self.seen);
-        self.seen = events.last().map_or(self.seen, |last| last.number);
+    fn new_events(&mut self) -> Vec<Event> {
+        let events = self.breaker.events(self.last_event);
+        self.last_event = events.last().map_or(self.last_event, |last| last.number);
         events
     }
 }
@@ -221,26 +240,26 @@ impl Process {
 /// the outage.
 fn delays(processes: &mut [Process], agree: usize) -> Vec<Duration> {
     let opened = |process: &mut Process| {
-        let events = process.news();
+        let events = process.new_events();
         let opened = events.iter().find(|event| event.to == State::Open);
         opened.map(|event| (event.at, event.cause == Cause::Fleet))
     };
 
     let (first, others) = processes.split_at_mut(agree);
-    let known = first
+    let detected = first
         .iter_mut()
         .filter_map(opened)
         .filter(|(_, is_from_fleet)| !is_from_fleet);
-    let known = known.map(|(at, _)| at).max().unwrap_or(Time::ZERO);
+    let detected = detected.map(|(at, _)| at).max().unwrap_or(Time::ZERO);
 
     others
         .iter_mut()
         .filter_map(opened)
-        .map(|(at, _)| at.since(known))
+        .map(|(at, _)| at.since(detected))
         .collect()
 }
 
-fn spread(mut times: Vec<Duration>) -> String {
+fn median_and_max(mut times: Vec<Duration>) -> String {
     times.sort_unstable();
     let millis = |time: Option<&Duration>| time.map_or(0, Duration::as_millis);
 

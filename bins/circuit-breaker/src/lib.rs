@@ -7,9 +7,9 @@ use bench::{ExitStatus, Report, RunArgs, Usage};
 use clap::Parser;
 
 mod call_stats;
-mod facts;
+mod ceilings;
 mod fleet;
-mod floor;
+mod report;
 mod rules;
 mod script;
 mod timeline;
@@ -64,15 +64,15 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let config = args.run.config(args.run.virtual_clock());
     let timeline = Timeline::new(&config);
     let breaker = args.rules.build(timeline.clone())?;
-    let ceiling = floor::measure(&config, &args.rules)?;
-    let account = CallStats::new(config.concurrency, &args.rules).map_err(anyhow::Error::from_boxed)?;
-    let account = Arc::new(account);
-    let workload = CallWorkload::new(breaker, timeline, Arc::clone(&account));
+    let ceiling = ceilings::measure(&config, &args.rules)?;
+    let call_stats = CallStats::new(config.concurrency, &args.rules).map_err(anyhow::Error::from_boxed)?;
+    let call_stats = Arc::new(call_stats);
+    let workload = CallWorkload::new(breaker, timeline, Arc::clone(&call_stats));
 
     let complete = |report: &mut Report| {
         args.rules.describe(report);
         report.ceilings.push(ceiling);
-        facts::add(&account, breaker, report);
+        report::add(&call_stats, breaker, report);
     };
 
     binkit::drive("circuit-breaker", &args.run, &config, workload, complete)

@@ -1,4 +1,4 @@
-//! The program `circuit-breaker`. All of its code is in the library.
+//! The program `circuit-breaker`. Its code is in the library, so that `patterns` can run it as a subcommand.
 
 use std::process::ExitCode;
 

@@ -115,13 +115,14 @@ impl RuleArgs {
     pub(crate) fn must_react_within(&self, length: Duration, calls: u64) -> bool {
         let window = match self.window {
             Window::Time(window) => window,
-            Window::Calls(most) if most <= calls / 10 => Duration::ZERO,
+            Window::Calls(size) if size <= calls / 10 => Duration::ZERO,
             Window::Calls(_) => return false,
         };
 
-        let takes = window + self.open_at_most.max(self.open_for) + self.probe_lease + self.ramp_up;
+        // The margins leave a circuit that works well enough time and calls, on any machine.
+        let reaction_time = window + self.open_at_most.max(self.open_for) + self.probe_lease + self.ramp_up;
         self.mode == ModeFlag::Automatic
-            && takes + Duration::from_secs(2) < length
+            && reaction_time + Duration::from_secs(2) < length
             && self.min_calls <= calls / 100
             && u64::from(self.probes) <= calls / 100
             && self.slow_after < Duration::from_millis(300)

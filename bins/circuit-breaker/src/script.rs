@@ -1,7 +1,7 @@
 //! The behaviour of the dependency, as a function of time and a random number. Times are microseconds.
 
 /// The length of the script.
-pub(crate) const LENGTH: u64 = 100_000_000;
+pub(crate) const SCRIPT_MICROS: u64 = 100_000_000;
 
 /// The state of the dependency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +57,7 @@ impl Health {
 /// The result of a call to the dependency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Response {
-    pub(crate) takes: u64,
+    pub(crate) duration: u64,
     pub(crate) fails: bool,
 }
 
@@ -70,43 +70,43 @@ pub(crate) fn phase_at(at: u64) -> Phase {
 }
 
 /// The result of a call at this time.
-pub(crate) fn fate(at: u64, luck: u64) -> Response {
+pub(crate) fn response_at(at: u64, random: u64) -> Response {
     let Phase { health, from, to } = phase_at(at);
-    let chance = luck % 1_000;
-    let spread = (luck >> 32) % 1_000;
-    let fine = Response {
-        takes: 1_000 + 4 * spread,
+    let chance = random % 1_000;
+    let spread = (random >> 32) % 1_000;
+    let healthy = Response {
+        duration: 1_000 + 4 * spread,
         fails: chance == 0,
     };
 
     let down = match chance {
         // Long enough to end after any recovery.
         0 => Response {
-            takes: 20_000_000,
+            duration: 20_000_000,
             fails: true,
         },
         1..=499 => Response {
-            takes: 1_000_000,
+            duration: 1_000_000,
             fails: true,
         },
         _ => Response {
-            takes: 500 + spread,
+            duration: 500 + spread,
             fails: true,
         },
     };
 
     match health {
-        Health::Healthy => fine,
+        Health::Healthy => healthy,
         Health::Slow => Response {
-            takes: 300_000 + 500 * spread,
+            duration: 300_000 + 500 * spread,
             fails: false,
         },
         Health::Failing => down,
         Health::Flapping if at % 1_000_000 < 500_000 => down,
-        Health::Flapping => fine,
+        Health::Flapping => healthy,
         // Other random bits than those that determine how it fails.
-        Health::Recovering if (luck >> 16) % (to - from) >= at - from => down,
-        Health::Recovering => fine,
+        Health::Recovering if (random >> 16) % (to - from) >= at - from => down,
+        Health::Recovering => healthy,
     }
 }
 
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn the_phases_are_the_whole_script() {
-        assert_eq!((PHASES[0].from, PHASES[PHASES.len() - 1].to), (0, LENGTH));
+        assert_eq!((PHASES[0].from, PHASES[PHASES.len() - 1].to), (0, SCRIPT_MICROS));
         assert!(PHASES.windows(2).all(|pair| pair[0].to == pair[1].from));
     }
 
@@ -125,7 +125,7 @@ mod tests {
         let share = |second: u64, is: fn(Response) -> bool| {
             let mut rng = bench::Rng::new(1, second);
             let count = (0..1_000)
-                .filter(|_| is(fate(second * 1_000_000, rng.next_u64())))
+                .filter(|_| is(response_at(second * 1_000_000, rng.next_u64())))
                 .count();
             count / 10
         };
@@ -139,11 +139,11 @@ mod tests {
             (200, 0, 0),
         ] {
             assert!(
-                share(second, |fate| fate.fails).abs_diff(failures) <= 6,
+                share(second, |response| response.fails).abs_diff(failures) <= 6,
                 "{second} s"
             );
             assert!(
-                share(second, |fate| fate.takes > 200_000).abs_diff(slow) <= 6,
+                share(second, |response| response.duration > 200_000).abs_diff(slow) <= 6,
                 "{second} s"
             );
         }

@@ -8,7 +8,7 @@ use std::sync::{
 use bench::{Amount, Config};
 use clock::{Clock, PreciseClock, Time};
 
-use crate::script::LENGTH;
+use crate::script::SCRIPT_MICROS;
 
 /// Advances with each call, so that every machine runs the whole script, however fast it is. If a duration
 /// was specified, it follows real time.
@@ -34,13 +34,13 @@ enum Pace {
 }
 
 /// The resolution, as that of a coarse clock: most calls do not have to write the time.
-const STEP: u64 = 1_000_000;
+const RESOLUTION_NANOS: u64 = 1_000_000;
 /// The runner numbers the calls of a warm-up from here.
-const WARMUP: u64 = 1 << 62;
+const FIRST_WARMUP_INDEX: u64 = 1 << 62;
 
 impl Timeline {
     pub(crate) fn new(config: &Config) -> Self {
-        let length = (LENGTH * 1_000) as f64;
+        let length = (SCRIPT_MICROS * 1_000) as f64;
         let pace = match config.amount {
             Amount::Requests(requests) => Pace::Calls(length / requests.max(1) as f64),
             Amount::Duration(duration) => {
@@ -61,7 +61,7 @@ impl Timeline {
 
     /// Advances the time to that of call number `index`. The time does not advance during a warm-up.
     pub(crate) fn pass(&self, index: u64) {
-        if index >= WARMUP {
+        if index >= FIRST_WARMUP_INDEX {
             return;
         }
 
@@ -73,7 +73,7 @@ impl Timeline {
             }
         };
 
-        let nanos = nanos as u64 / STEP * STEP;
+        let nanos = nanos as u64 / RESOLUTION_NANOS * RESOLUTION_NANOS;
         if nanos > self.0.nanos.load(Ordering::Relaxed) {
             self.0.nanos.fetch_max(nanos, Ordering::AcqRel);
         }

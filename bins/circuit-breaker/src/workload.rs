@@ -1,4 +1,7 @@
-//! A call: first reports the outcomes of calls that have ended meanwhile, then asks the circuit.
+//! The workload: each operation first reports the calls that have ended meanwhile, and then asks the circuit
+//! for a new one.
+//!
+//! An *epoch* of the circuit lasts from one change of its state to the next.
 
 use std::{cmp::Ordering, collections::BinaryHeap, mem, sync::Arc};
 
@@ -16,7 +19,7 @@ use crate::{
 pub(crate) struct CallWorkload {
     breaker: &'static CircuitBreaker<Timeline>,
     timeline: Timeline,
-    account: Arc<CallStats>,
+    call_stats: Arc<CallStats>,
 }
 
 /// The outcomes in the report, in the order of [`CallOutcome`].
@@ -50,15 +53,16 @@ pub(crate) struct Caller {
     in_flight: BinaryHeap<RunningCall>,
     /// Calls whose outcome is about to be reported.
     ended: Vec<RunningCall>,
-    /// Number of reported calls since they were last added to the account.
+    /// Number of reported calls since they were last added to the statistics.
     reported: usize,
     /// The epoch of the last call that went through.
     epoch: Option<u64>,
-    account: Arc<CallStats>,
+    call_stats: Arc<CallStats>,
 }
 
 #[derive(Debug)]
 struct RunningCall {
+    /// When the dependency responds, in microseconds of the script.
     ends: u64,
     outcome: Outcome,
     permit: Permit<'static, Timeline>,
@@ -67,26 +71,26 @@ struct RunningCall {
 #[derive(Debug, Hash)]
 pub(crate) struct Call {
     index: u64,
-    luck: u64,
+    random: u64,
 }
 
-/// When a call was made, if it was.
+/// When a call was attempted, in microseconds of the script, and whether the circuit admitted it.
 #[derive(Debug)]
 pub(crate) struct CallRecord {
     at: u64,
-    went_through: bool,
+    was_admitted: bool,
 }
 
 impl CallWorkload {
     pub(crate) const fn new(
         breaker: &'static CircuitBreaker<Timeline>,
         timeline: Timeline,
-        account: Arc<CallStats>,
+        call_stats: Arc<CallStats>,
     ) -> Self {
         Self {
             breaker,
             timeline,
-            account,
+            call_stats,
         }
     }
 }
@@ -107,7 +111,7 @@ impl Workload for CallWorkload {
     async fn worker(&self, id: usize) -> Result<Caller, BoxError> {
         let in_flight = BinaryHeap::new();
         let ended = Vec::new();
-        let account = Arc::clone(&self.account);
+        let call_stats = Arc::clone(&self.call_stats);
 
         Ok(Caller {
             id,
@@ -115,14 +119,14 @@ impl Workload for CallWorkload {
             ended,
             reported: 0,
             epoch: None,
-            account,
+            call_stats,
         })
     }
 
     fn input(&self, index: u64, rng: &mut Rng) -> Call {
         Call {
             index,
-            luck: rng.next_u64(),
+            random: rng.next_u64(),
         }
     }
 
@@ -135,74 +139,74 @@ impl Workload for CallWorkload {
 
         caller.reported += caller.ended.len();
         // The rest of the time is that of the circuit.
-        let began = self.account.circuit.begin();
+        let began = self.call_stats.circuit.begin();
 
         for RunningCall { outcome, permit, .. } in caller.ended.drain(..) {
             if permit.is_probe() {
-                self.account.probes.leave(permit.epoch());
+                self.call_stats.probes.leave(permit.epoch());
             }
             permit.record(outcome);
         }
 
-        let answer = self.breaker.try_acquire();
-        self.account.circuit.end(began);
+        let admission = self.breaker.try_acquire();
+        self.call_stats.circuit.end(began);
 
-        let Ok(permit) = answer else {
+        let Ok(permit) = admission else {
             return CallRecord {
                 at,
-                went_through: false,
+                was_admitted: false,
             };
         };
 
         if permit.is_probe() {
-            self.account.probes.enter(permit.epoch());
+            self.call_stats.probes.enter(permit.epoch());
         }
 
         if caller.epoch.replace(permit.epoch()) != Some(permit.epoch()) {
-            self.account.went_through(permit.epoch(), self.breaker);
+            self.call_stats.record_epoch(permit.epoch(), self.breaker);
         }
 
-        let fate = script::fate(at, call.luck);
-        let outcome = if fate.fails {
+        let response = script::response_at(at, call.random);
+        let outcome = if response.fails {
             Outcome::Failure
         } else {
             Outcome::Success
         };
 
         caller.in_flight.push(RunningCall {
-            ends: at + fate.takes,
+            ends: at + response.duration,
             outcome,
             permit,
         });
 
         CallRecord {
             at,
-            went_through: true,
+            was_admitted: true,
         }
     }
 
     fn settle(&self, caller: &mut Caller, call: Call, made: CallRecord) -> bench::Outcome {
-        let fate = script::fate(made.at, call.luck);
-        let seen = CallOutcome::new(fate, made.went_through);
-        self.account.count(caller.id, made.at, seen, fate);
-        self.account
+        let response = script::response_at(made.at, call.random);
+        let outcome = CallOutcome::new(response, made.was_admitted);
+        self.call_stats.count(caller.id, made.at, outcome, response);
+        self.call_stats
             .note_reported(caller.id, mem::take(&mut caller.reported));
-        bench::Outcome::Class(seen as u8)
+        bench::Outcome::Class(outcome as u8)
     }
 
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
-        self.account.check(self.breaker, run)
+        self.call_stats.check(self.breaker, run)
     }
 
     fn measures(&self) -> Vec<Measurement> {
-        crate::facts::measures(&self.account)
+        crate::report::measures(&self.call_stats)
     }
 }
 
 /// Calls in progress are dropped, which the circuit counts.
 impl Drop for Caller {
     fn drop(&mut self) {
-        self.account
+        self.call_stats
             .note_reported(self.id, self.reported + self.in_flight.len());
     }
 }

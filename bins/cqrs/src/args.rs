@@ -35,7 +35,7 @@ pub(crate) struct ShopArgs {
     #[arg(long, value_name = "FOLDER")]
     pub(crate) folder: Option<PathBuf>,
     /// Number of accounts, which get six of ten commands; the others go to new orders
-    #[arg(long, value_name = "N", default_value = "100k", value_parser = count_in::<u64>(1..=MOST_ACCOUNTS))]
+    #[arg(long, value_name = "N", default_value = "100k", value_parser = count_in::<u64>(1..=MAX_ACCOUNTS))]
     pub(crate) accounts: u64,
     /// Distribution of commands over accounts: uniform, zipf:EXPONENT or hotspot:FRACTION:SHARE
     #[arg(long, value_name = "DISTRIBUTION", default_value = "uniform")]
@@ -54,8 +54,8 @@ pub(crate) struct ShopArgs {
     pub(crate) skip_event: Option<u64>,
 }
 
-/// Likewise in the folder as in memory.
-pub(crate) const MOST_ACCOUNTS: u64 = 100_000_000;
+/// The read model has an array of all accounts, which this bounds.
+pub(crate) const MAX_ACCOUNTS: u64 = 100_000_000;
 
 fn interval(text: &str) -> Result<Duration, String> {
     match parse_duration(text)? {

@@ -7,20 +7,20 @@ use binkit::servers;
 use cqrs::{Feed, KafkaFeed, KafkaRelay};
 use tokio::task::JoinHandle;
 
-/// A long time-out, since brokers may share the machine with compilers and with each other.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// A long timeout, since brokers may share the machine with compilers and with each other.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(crate) struct Relayed {
+pub(crate) struct RelayedFeed {
     pub(crate) feed: KafkaFeed,
     kafka: Kafka,
     topic: String,
     relaying: JoinHandle<cqrs::Result<()>>,
 }
 
-impl Relayed {
+impl RelayedFeed {
     /// Copies all events of `store` to the topic, including later ones.
     pub(crate) async fn begin(url: &str, store: &(impl Feed + Clone + 'static)) -> anyhow::Result<Self> {
-        let config = servers::config("--feed", url)?.request_timeout(PATIENCE);
+        let config = servers::config("--feed", url)?.request_timeout(REQUEST_TIMEOUT);
         let kafka = Kafka::connect(&config).await?;
         let topic = servers::run_name("cqrs").replace(':', "-");
         let relay = KafkaRelay::open(kafka.clone(), &topic, store).await?;

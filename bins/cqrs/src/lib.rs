@@ -6,20 +6,21 @@ use clap::Parser;
 
 mod account;
 mod args;
-mod digits;
+mod ceilings;
+mod decimal_key;
 mod disk;
 mod drive;
-mod facts;
-mod floor;
 #[cfg(feature = "kafka")]
 mod kafka;
-mod models;
 mod oracle;
 mod order;
 #[cfg(feature = "postgres")]
 mod postgres;
+mod read_models;
 mod rebuilds;
 mod redis;
+mod report;
+mod run;
 #[cfg(feature = "scylla")]
 mod scylla;
 mod workload;

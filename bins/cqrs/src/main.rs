@@ -1,5 +1,4 @@
-//! Drives commands, events and read models at 10-million-command scale, and checks every read model against
-//! an oracle.
+//! The program `cqrs`. Its code is in the library, so that `patterns` can run it as a subcommand.
 
 use std::process::ExitCode;
 

@@ -3,14 +3,14 @@
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use cqrs::{Feed, Position, Token};
+use cqrs::{Feed, Recorded, Token};
 use hashbrown::HashMap;
 
 use crate::{
     account::AccountEvent,
-    digits,
-    models::Product,
+    decimal_key,
     order::{Item, OrderEvent, PRODUCTS, Step},
+    read_models::Product,
 };
 
 /// The sums over all events.
@@ -75,58 +75,83 @@ impl Tally {
 impl Logs {
     /// Reads all logs.
     pub(crate) async fn read(store: &impl Feed) -> cqrs::Result<Self> {
-        let mut logs = Self::default();
-        let mut versions = HashMap::<(bool, u64), u64>::new();
-        let mut accounts = Vec::new();
+        let mut reader = LogReader {
+            products: vec![Product::default(); PRODUCTS],
+            ..LogReader::default()
+        };
 
-        let mut products = vec![Product::default(); PRODUCTS];
         for shard in 0..store.capability().shards {
             loop {
-                let batch = store.read_shard(shard, logs.end.at(shard), 1_024).await?;
+                let batch = store.read_shard(shard, reader.logs.end.at(shard), 1_024).await?;
                 if batch.is_empty() {
                     break;
                 }
 
                 for event in batch.iter() {
-                    let Position { number, .. } = event.position();
-                    let is_account = event.category() == "account";
-
-                    let Ok(key) = digits::read(event.key()) else {
-                        continue;
-                    };
-
-                    let last = versions.entry((is_account, key)).or_default();
-                    if number != logs.end.at(shard) + 1 || event.version() != *last + 1 {
-                        logs.fault
-                            .get_or_insert_with(|| format!("{event:?} after version {last}"));
-                    }
-
-                    *last = event.version();
-                    logs.end.see(event.position());
-
-                    if let (true, Ok(happened)) = (is_account, event.decode::<AccountEvent>()) {
-                        let key = key as usize;
-                        if accounts.len() <= key {
-                            accounts.resize(key + 1, 0);
-                        }
-                        accounts[key] += happened.change();
-                    } else if let Ok(OrderEvent { step, item }) = event.decode() {
-                        let product: &mut Product = &mut products[usize::from(item.product)];
-                        product.steps[step as usize] += 1;
-
-                        product.cents += if step == Step::Ship {
-                            u64::from(item.cents)
-                        } else {
-                            0
-                        };
-                    }
+                    reader.add(shard, &event);
                 }
             }
         }
 
+        let LogReader {
+            mut logs,
+            versions,
+            accounts,
+            products,
+        } = reader;
         logs.streams = versions.len();
         logs.tally = Tally::new(accounts, products, logs.end.total());
         Ok(logs)
+    }
+}
+
+/// The sums so far, while the logs are read.
+#[derive(Default)]
+struct LogReader {
+    logs: Logs,
+    /// The last version of each stream, by whether it is an account, and by its number.
+    versions: HashMap<(bool, u64), u64>,
+    accounts: Vec<i64>,
+    products: Vec<Product>,
+}
+
+impl LogReader {
+    fn add(&mut self, shard: u32, event: &Recorded<'_>) {
+        let Ok(key) = decimal_key::read(event.key()) else {
+            return;
+        };
+        let is_account = event.category() == "account";
+
+        // Each event must be the next one both in its log and in its stream.
+        let last = self.versions.entry((is_account, key)).or_default();
+        if event.position().number != self.logs.end.at(shard) + 1 || event.version() != *last + 1 {
+            self.logs
+                .fault
+                .get_or_insert_with(|| format!("{event:?} after version {last}"));
+        }
+        *last = event.version();
+        self.logs.end.see(event.position());
+
+        if is_account && let Ok(change) = event.decode::<AccountEvent>() {
+            self.add_to_account(key as usize, change);
+        } else if let Ok(OrderEvent { step, item }) = event.decode() {
+            self.add_to_product(step, item);
+        }
+    }
+
+    fn add_to_account(&mut self, account: usize, event: AccountEvent) {
+        if self.accounts.len() <= account {
+            self.accounts.resize(account + 1, 0);
+        }
+        self.accounts[account] += event.change();
+    }
+
+    fn add_to_product(&mut self, step: Step, item: Item) {
+        let product = &mut self.products[usize::from(item.product)];
+        product.steps[step as usize] += 1;
+        if step == Step::Ship {
+            product.cents += u64::from(item.cents);
+        }
     }
 }
 

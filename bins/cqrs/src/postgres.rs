@@ -1,4 +1,4 @@
-//! Runs the benchmark in PostgreSQL, and measures the limit of the server.
+//! Runs the benchmark in PostgreSQL, and measures the ceiling of the server.
 
 use std::time::Duration;
 
@@ -10,24 +10,24 @@ use bench::{Ceiling, ExitStatus, Rng};
 use binkit::{Part, servers};
 use cqrs::PostgresStore;
 
-use crate::drive::RunSettings;
+use crate::run::RunSettings;
 
 /// Removing millions of events takes a while.
-const PATIENCE: Duration = Duration::from_secs(300);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 
-pub(crate) fn drive(setting: &RunSettings<'_>) -> anyhow::Result<ExitStatus> {
-    let shop = &setting.args.shop;
-    let runtime = &setting.runtime;
+pub(crate) fn drive(settings: &RunSettings<'_>) -> anyhow::Result<ExitStatus> {
+    let shop = &settings.args.shop;
+    let runtime = &settings.runtime;
     let config = shop
         .backend
         .config(shop.url.as_deref())?
-        .request_timeout(PATIENCE);
+        .request_timeout(REQUEST_TIMEOUT);
     let postgres = runtime.block_on(Postgres::connect(&config))?;
     let name = servers::run_name("cqrs");
     let store = runtime.block_on(PostgresStore::sized(postgres.clone(), &name, shop.shards))?;
 
-    let status = ceiling(setting, &postgres, &name)
-        .and_then(|ceiling| setting.measure_stored(store.clone(), ceiling, &Vec::new));
+    let status = ceiling(settings, &postgres, &name)
+        .and_then(|ceiling| settings.measure_stored(store.clone(), ceiling, &Vec::new));
     runtime.block_on(store.remove())?;
     status
 }
@@ -54,9 +54,9 @@ impl Part for Rows {
     }
 }
 
-fn ceiling(setting: &RunSettings<'_>, postgres: &Postgres, name: &str) -> anyhow::Result<Ceiling> {
+fn ceiling(settings: &RunSettings<'_>, postgres: &Postgres, name: &str) -> anyhow::Result<Ceiling> {
     let table = format!("patterns.\"{name}\"");
-    let run = |sql: String| setting.runtime.block_on(postgres.query("bare", &sql, &[]));
+    let run = |sql: String| settings.runtime.block_on(postgres.query("bare", &sql, &[]));
 
     match run(format!(
         "CREATE TABLE {table} (key bigint PRIMARY KEY, row bytea)"
@@ -69,7 +69,7 @@ fn ceiling(setting: &RunSettings<'_>, postgres: &Postgres, name: &str) -> anyhow
             };
 
             return binkit::alone(
-                &setting.config,
+                &settings.config,
                 "bare SELECT on the same server, as the user may not create a table",
                 rows,
             );
@@ -81,7 +81,7 @@ fn ceiling(setting: &RunSettings<'_>, postgres: &Postgres, name: &str) -> anyhow
         postgres: postgres.clone(),
         statement: format!("INSERT INTO {table} VALUES ($1, $2)"),
     };
-    let ceiling = binkit::alone(&setting.config, "bare INSERT on the same server", rows);
+    let ceiling = binkit::alone(&settings.config, "bare INSERT on the same server", rows);
 
     run(format!("DROP TABLE {table}"))?;
     ceiling

@@ -5,7 +5,6 @@ use std::time::Duration;
 use clock::{Clock, PreciseClock};
 use cqrs::{Projection, View};
 use parking_lot::Mutex;
-use tokio::time::sleep;
 
 /// The size and the duration of a completed rebuild.
 #[derive(Clone, Copy, Debug)]
@@ -24,7 +23,7 @@ pub(crate) struct Rebuilds {
 
 impl Rebuilds {
     /// Rebuilds `view` once.
-    pub(crate) async fn one<P: Projection>(&self, view: &View<P>, fresh: P) {
+    pub(crate) async fn rebuild<P: Projection>(&self, view: &View<P>, fresh: P) {
         let clock = PreciseClock::new();
         let start = clock.now();
 
@@ -35,10 +34,6 @@ impl Rebuilds {
             }),
             Err(error) => *self.failed.lock() = Some(error.to_string()),
         }
-    }
-
-    pub(crate) async fn pause(every: Duration) {
-        sleep(every).await;
     }
 }
 

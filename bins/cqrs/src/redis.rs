@@ -1,4 +1,4 @@
-//! Runs the benchmark on a Redis server or a cluster, and measures the limit of the server.
+//! Runs the benchmark on a Redis server or a cluster, and measures the ceiling of the server.
 
 use std::sync::Arc;
 
@@ -10,18 +10,18 @@ use bench::{Ceiling, ExitStatus, Rng};
 use binkit::{Part, servers};
 use cqrs::RedisStore;
 
-use crate::drive::RunSettings;
+use crate::run::RunSettings;
 
-pub(crate) fn drive(setting: &RunSettings<'_>) -> anyhow::Result<ExitStatus> {
-    let shop = &setting.args.shop;
-    let runtime = &setting.runtime;
+pub(crate) fn drive(settings: &RunSettings<'_>) -> anyhow::Result<ExitStatus> {
+    let shop = &settings.args.shop;
+    let runtime = &settings.runtime;
     let config = shop.backend.config(shop.url.as_deref())?;
     let redis = Arc::new(runtime.block_on(Redis::connect(&config))?);
     let name = servers::run_name("cqrs");
-    let ceiling = ceiling(setting, &redis, &name)?;
+    let ceiling = ceiling(settings, &redis, &name)?;
     let store = runtime.block_on(RedisStore::sized(redis, &name, shop.shards))?;
     let memory = || runtime.block_on(servers::memory(&config));
-    let status = setting.measure_stored(store.clone(), ceiling, &memory);
+    let status = settings.measure_stored(store.clone(), ceiling, &memory);
 
     runtime.block_on(store.remove())?;
     status
@@ -48,8 +48,8 @@ impl Part for Entries {
     }
 }
 
-fn ceiling(setting: &RunSettings<'_>, redis: &Redis, name: &str) -> anyhow::Result<Ceiling> {
-    let keys: Vec<_> = (0..setting.args.shop.shards)
+fn ceiling(settings: &RunSettings<'_>, redis: &Redis, name: &str) -> anyhow::Result<Ceiling> {
+    let keys: Vec<_> = (0..settings.args.shop.shards)
         .map(|shard| format!("{{{name}:{shard}}}:bare"))
         .collect();
     let connection = redis.connection()?;
@@ -63,9 +63,9 @@ fn ceiling(setting: &RunSettings<'_>, redis: &Redis, name: &str) -> anyhow::Resu
         connection: connection.clone(),
         keys,
     };
-    let ceiling = binkit::alone(&setting.config, "bare XADD on the same server", entries);
+    let ceiling = binkit::alone(&settings.config, "bare XADD on the same server", entries);
 
-    for unlinked in setting.runtime.block_on(connection.send("bare", &unlink)) {
+    for unlinked in settings.runtime.block_on(connection.send("bare", &unlink)) {
         unlinked?;
     }
     ceiling

@@ -1,4 +1,5 @@
-//! Runs the benchmark in a temporary keyspace of ScyllaDB or Cassandra, and measures the limit of the server.
+//! Runs the benchmark in a temporary keyspace of ScyllaDB or Cassandra, and measures the ceiling of the
+//! server.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,25 +9,25 @@ use bench::{Ceiling, ExitStatus, Rng};
 use binkit::{Part, keyspace::OwnKeyspace, servers};
 use cqrs::CqlStore;
 
-use crate::drive::RunSettings;
+use crate::run::RunSettings;
 
 /// Creating a table is slow on a busy server.
-const PATIENCE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(crate) fn drive(setting: &RunSettings<'_>) -> anyhow::Result<ExitStatus> {
-    let shop = &setting.args.shop;
-    let runtime = &setting.runtime;
+pub(crate) fn drive(settings: &RunSettings<'_>) -> anyhow::Result<ExitStatus> {
+    let shop = &settings.args.shop;
+    let runtime = &settings.runtime;
     let url = shop.url.as_deref().unwrap_or_else(|| shop.backend.url());
     let keyspace = runtime.block_on(OwnKeyspace::make(url, "cqrs"))?;
-    let config = servers::config("--url", keyspace.url())?.request_timeout(PATIENCE);
+    let config = servers::config("--url", keyspace.url())?.request_timeout(REQUEST_TIMEOUT);
 
     let status = runtime
         .block_on(Cql::connect(&config))
         .map_err(Into::into)
         .and_then(|cql| {
-            let ceiling = ceiling(setting, &cql)?;
+            let ceiling = ceiling(settings, &cql)?;
             let store = runtime.block_on(CqlStore::sized(cql, "shop", shop.shards))?;
-            setting.measure_stored(store, ceiling, &Vec::new)
+            settings.measure_stored(store, ceiling, &Vec::new)
         });
 
     runtime.block_on(keyspace.remove())?;
@@ -51,8 +52,8 @@ impl Part for Rows {
     }
 }
 
-fn ceiling(setting: &RunSettings<'_>, cql: &Cql) -> anyhow::Result<Ceiling> {
-    let rows = setting.runtime.block_on(async {
+fn ceiling(settings: &RunSettings<'_>, cql: &Cql) -> anyhow::Result<Ceiling> {
+    let rows = settings.runtime.block_on(async {
         let table = cql
             .table("ceiling", "bare", "(key bigint PRIMARY KEY, row blob)")
             .await?;
@@ -64,5 +65,5 @@ fn ceiling(setting: &RunSettings<'_>, cql: &Cql) -> anyhow::Result<Ceiling> {
         anyhow::Ok(Rows(session, insert))
     })?;
 
-    binkit::alone(&setting.config, "bare INSERT on the same server", rows)
+    binkit::alone(&settings.config, "bare INSERT on the same server", rows)
 }

@@ -1,4 +1,5 @@
-//! The workload: clients that send commands, and the invariants at the end.
+//! The workload: clients that send commands, and the invariants at the end. The *oracle* sums up the commands
+//! that were acknowledged; the stored events and the read models must agree with it.
 
 use std::{
     sync::{
@@ -18,14 +19,14 @@ use parking_lot::Mutex;
 
 use crate::{
     account::{Account, AccountCommand, AccountEvent},
-    digits,
-    models::{Balances, Sales},
+    decimal_key,
     oracle::{Logs, Oracle, Tally},
     order::{Item, Order, OrderEvent, Step},
+    read_models::{Balances, Sales},
 };
 
 /// The run fails if a read model has not caught up within this time.
-const LATEST: Duration = Duration::from_secs(60);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct ShopWorkload<S>(pub(crate) Arc<RunState<S>>);
 
@@ -40,6 +41,7 @@ pub(crate) struct RunState<S> {
     /// The number of the first order of this run.
     pub(crate) first_order: u64,
     pub(crate) oracle: Oracle,
+    /// A client reads back every Nth of its commands on accounts.
     pub(crate) read_back: u64,
     pub(crate) reads: Stage,
     /// The number of reads that did not show the write that they waited for.
@@ -77,6 +79,7 @@ pub(crate) enum Input {
 
 pub(crate) enum Output {
     Done,
+    /// The command was accepted without an event.
     Nothing,
     Refused,
     Failed(Error),
@@ -87,6 +90,8 @@ const REFUSED: u8 = 1;
 const FAILED: u8 = 2;
 
 impl<S: EventStore + Clone + 'static> RunState<S> {
+    /// Reads the account from its read model after a command, and counts it as stale if the command is
+    /// missing.
     async fn read_back(&self, account: u64, done: &Done<AccountEvent>) -> Result<(), Error> {
         let version = |balances: &Balances| {
             balances
@@ -97,7 +102,7 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
 
         let read = self
             .reads
-            .time(self.balances.read_after(done.position, LATEST, version))
+            .time(self.balances.read_after(done.position, CATCH_UP_TIMEOUT, version))
             .await?;
 
         if read.is_none_or(|read| read < done.version) {
@@ -110,22 +115,26 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
         let clock = PreciseClock::new();
         let logs = Logs::read(&self.store).await?;
         let start = clock.now();
-        self.balances.wait(logs.end.clone(), LATEST).await?;
-        self.sales.wait(logs.end.clone(), LATEST).await?;
+        self.balances.wait(logs.end.clone(), CATCH_UP_TIMEOUT).await?;
+        self.sales.wait(logs.end.clone(), CATCH_UP_TIMEOUT).await?;
 
         let caught_up = clock.now().since(start);
-        let told = self.oracle.tally();
+        let acknowledged_tally = self.oracle.tally();
         let stored = &logs.tally;
 
         // An interrupted command may have been executed without an answer.
-        let is_cut = run.interrupted && stored.events != told.events;
-        let is_stored = if is_cut {
-            stored.events > told.events
+        let was_interrupted_in_flight = run.interrupted && stored.events != acknowledged_tally.events;
+        let is_stored = if was_interrupted_in_flight {
+            stored.events > acknowledged_tally.events
         } else {
-            *stored == told
+            *stored == acknowledged_tally
         };
 
-        let expected = if is_cut { stored } else { &told };
+        let expected = if was_interrupted_in_flight {
+            stored
+        } else {
+            &acknowledged_tally
+        };
         let balances = self
             .balances
             .read(|balances| balances.accounts.iter().map(|balance| balance.cents).collect());
@@ -140,32 +149,21 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
             caught_up,
         };
 
-        let acknowledged = grouped(told.events);
-        let of = grouped(stored.events);
+        let acknowledged = grouped(acknowledged_tally.events);
+        let stored_count = grouped(stored.events);
         let order = logs
             .fault
             .as_deref()
             .unwrap_or("each stream in order, each log without a gap");
 
-        let wrong = expected
-            .accounts
-            .iter()
-            .zip(&found.accounts)
-            .filter(|(a, b)| a != b)
-            .count();
-
-        let differs = expected
-            .products
-            .iter()
-            .zip(&found.products)
-            .filter(|(a, b)| a != b)
-            .count();
+        let wrong = count_differences(&expected.accounts, &found.accounts);
+        let differs = count_differences(&expected.products, &found.products);
 
         Ok(vec![
             Invariant::new(
                 "what was acknowledged is stored, and nothing else",
                 is_stored && logs.fault.is_none(),
-                format!("{acknowledged} events acknowledged, {of} stored; {order}"),
+                format!("{acknowledged} events acknowledged, {stored_count} stored; {order}"),
             ),
             Invariant::new(
                 "the read model of accounts equals the oracle",
@@ -246,6 +244,7 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
         Input::Account {
             account,
             cents: (amount as u32) % 10_000 + 1,
+            // Nine of sixteen, so that balances grow slowly.
             is_deposit: amount >> 60 < 9,
         }
     }
@@ -258,7 +257,7 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
                 cents,
                 is_deposit,
             } => {
-                digits::write(&mut client.key, account);
+                decimal_key::write(&mut client.key, account);
 
                 let command = if is_deposit {
                     AccountCommand::Deposit(cents)
@@ -287,7 +286,7 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
                 }
             }
             Input::Order { order, step } => {
-                digits::write(&mut client.key, order);
+                decimal_key::write(&mut client.key, order);
                 let command = OrderEvent {
                     step,
                     item: Item::of(order),
@@ -357,4 +356,12 @@ impl Output {
             _ => Self::Refused,
         }
     }
+}
+
+fn count_differences<T: PartialEq>(expected: &[T], found: &[T]) -> usize {
+    expected
+        .iter()
+        .zip(found)
+        .filter(|(expected, found)| expected != found)
+        .count()
 }

@@ -115,10 +115,10 @@ impl Args {
             );
         }
 
-        if !(messages::LEAST as u64..=1 << 20).contains(&self.payload) {
-            let least = messages::LEAST;
+        if !(messages::HEADER_LENGTH as u64..=1 << 20).contains(&self.payload) {
+            let min = messages::HEADER_LENGTH;
             return Err(format!(
-                "--payload takes from {least} bytes, which the check needs, to 1 MiB"
+                "--payload takes from {min} bytes, which the check needs, to 1 MiB"
             ));
         }
 

@@ -14,18 +14,19 @@ use streams::{
 };
 
 use crate::{
-    Args, facts,
-    folder::Folder,
+    Args,
+    directory::StateDirectory,
     kill,
     messages::Messages,
     outages::Outages,
-    receiver::{HandledRequests, Receiver, Register},
+    receiver::{HandledLog, HandledRequests, Receiver},
+    report,
     schedule::Schedule,
     workload::{RequestWorkload, RunState},
 };
 
 /// The clock is read for one delivery in this many, because a reading costs as much as a delivery in memory.
-const EVERY: u64 = 16;
+const TIME_EVERY: u64 = 16;
 
 /// Runs the benchmark with these flags.
 ///
@@ -41,41 +42,42 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let plan = args.plan().map_err(Usage)?;
     // The targets outlive the run, so they need a runtime of their own.
     let runtime = Runtime::with_threads(1)?;
-    let folder = Folder::new(args.resume.as_deref().or(args.state.as_deref()))?;
-    let hints = runtime.block_on(Hints::open(args, &folder))?;
+    let directory = StateDirectory::new(args.resume.as_deref().or(args.state.as_deref()))?;
+    let hints = runtime.block_on(Hints::open(args, &directory))?;
     let shared = Arc::new(runtime.block_on(open(args, plan, &hints))?);
-    let before = (
-        shared.schedule.done(),
-        shared.targets.iter().map(Handoff::waiting).sum::<u64>(),
-    );
+    let handled_before = shared.schedule.done();
+    let hints_before: u64 = shared.targets.iter().map(Handoff::waiting).sum();
 
+    // After a kill, only the remaining requests are sent.
     let run = RunArgs {
         requests: if args.run.duration.is_some() {
             args.run.requests
         } else {
-            shared.schedule.open().max(1)
+            shared.schedule.remaining().max(1)
         },
         concurrency: Some(args.concurrency()),
         ..args.run.clone()
     };
 
     let config = run.config(None);
-    let ceiling = alone(&config, args, plan)?;
+    let ceiling = target_alone(&config, args, plan)?;
+    let server_ceiling = redis_ceiling(args, &config)?;
 
     let workload = RequestWorkload(Arc::clone(&shared));
     let status = binkit::drive("hinted-handoff", &run, &config, workload, |report| {
         args.describe(report);
         report.ceilings.push(ceiling);
+        report.ceilings.extend(server_ceiling);
 
         if args.resume.is_some() {
-            let value = format!(
-                "{} requests were handled, and {} hints were left",
-                before.0, before.1
-            );
+            let value = format!("{handled_before} requests were handled, and {hints_before} hints were left");
             report.add_fact("when the process was killed", value);
         }
 
-        facts::add(args, &plan, &shared, report);
+        report::add(args, &plan, &shared, report);
+        if let Ok(Some(server)) = redis_config(args) {
+            report.facts.extend(runtime.block_on(servers::memory(&server)));
+        }
     });
 
     drop(shared);
@@ -92,8 +94,8 @@ async fn open(args: &Args, plan: Plan, hints: &Hints) -> anyhow::Result<RunState
         _ => HandledRequests::Memory(Sequences::default()),
     };
 
-    let register = Arc::new(Register::open(plan, known, args.keys).await?);
-    let done = (0..args.keys).map(|key| register.handled(key)).collect();
+    let handled_log = Arc::new(HandledLog::open(plan, known, args.keys).await?);
+    let done = (0..args.keys).map(|key| handled_log.handled(key)).collect();
 
     let total = if args.run.duration.is_some() {
         u64::MAX / 2
@@ -102,37 +104,37 @@ async fn open(args: &Args, plan: Plan, hints: &Hints) -> anyhow::Result<RunState
     };
 
     let schedule = Schedule::new(total, done);
-    let mut targets = Vec::new();
 
-    let mut away = Vec::new();
+    let mut targets = Vec::new();
+    let mut down_flags = Vec::new();
     for stream in &hints.streams {
         let receiver = Receiver {
-            register: Arc::clone(&register),
-            is_away: Arc::new(AtomicBool::new(false)),
+            handled_log: Arc::clone(&handled_log),
+            is_down: Arc::new(AtomicBool::new(false)),
         };
-        away.push(Arc::clone(&receiver.is_away));
+        down_flags.push(Arc::clone(&receiver.is_down));
         targets.push(Handoff::builder().build(receiver, Arc::clone(stream)).await?);
     }
 
     let outages = Outages::new(
-        away,
+        down_flags,
         args.outages,
         args.outage,
-        schedule.open(),
+        schedule.remaining(),
         args.run.duration,
     );
 
     let stage = |every| Stage::new(every).map_err(anyhow::Error::from_boxed);
     Ok(RunState {
         targets,
-        register,
+        handled_log,
         schedule,
         messages: Messages::new(args.keys, args.payload as usize),
         outages,
         duration: args.run.duration,
-        calm: stage(EVERY)?,
+        without_replay: stage(TIME_EVERY)?,
         // There are only a few of these, so all are timed.
-        busy: stage(1)?,
+        during_replay: stage(1)?,
     })
 }
 
@@ -154,7 +156,7 @@ enum RemoteStream {
 }
 
 impl Hints {
-    async fn open(args: &Args, folder: &Folder) -> anyhow::Result<Self> {
+    async fn open(args: &Args, directory: &StateDirectory) -> anyhow::Result<Self> {
         let url = args.url.as_deref().unwrap_or_else(|| args.backend.url());
         let name = args
             .name
@@ -166,7 +168,7 @@ impl Hints {
 
         let needs_disk = args.backend == Backend::Memory || args.resume.is_some();
         let disk = if needs_disk {
-            Some(Disk::open(folder.path()).await?)
+            Some(Disk::open(directory.path()).await?)
         } else {
             None
         };
@@ -233,8 +235,20 @@ impl Hints {
     }
 }
 
+/// The Redis server or cluster that stores the hints; `None` for other backends.
+fn redis_config(args: &Args) -> Result<Option<backends::Config>, Usage> {
+    let is_redis = matches!(args.backend, Backend::Redis | Backend::RedisCluster);
+    is_redis
+        .then(|| args.backend.config(args.url.as_deref()))
+        .transpose()
+}
+
+fn redis_ceiling(args: &Args, config: &Config) -> Result<Option<Ceiling>, Usage> {
+    Ok(redis_config(args)?.and_then(|server| servers::redis_ceiling(&server, config.concurrency, 1)))
+}
+
 /// Measures what a target handles without hinted handoff.
-fn alone(config: &Config, args: &Args, plan: Plan) -> anyhow::Result<Ceiling> {
+fn target_alone(config: &Config, args: &Args, plan: Plan) -> anyhow::Result<Ceiling> {
     struct DirectDelivery {
         receiver: Receiver,
         messages: Messages,
@@ -258,15 +272,15 @@ fn alone(config: &Config, args: &Args, plan: Plan) -> anyhow::Result<Ceiling> {
     }
 
     let runtime = Runtime::with_threads(1)?;
-    let register = runtime.block_on(Register::open(
+    let handled_log = runtime.block_on(HandledLog::open(
         plan,
         HandledRequests::Memory(Sequences::default()),
         args.keys,
     ))?;
 
     let receiver = Receiver {
-        register: Arc::new(register),
-        is_away: Arc::default(),
+        handled_log: Arc::new(handled_log),
+        is_down: Arc::default(),
     };
     let messages = Messages::new(args.keys, args.payload as usize);
     let next = (0..args.keys).map(|_| 0.into()).collect();

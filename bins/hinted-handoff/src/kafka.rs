@@ -7,11 +7,11 @@ use binkit::servers;
 use streams::KafkaStream;
 
 /// Brokers may be slow while other processes use the machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Opens a stream for each name.
 pub(crate) async fn open(url: &str, names: &[String]) -> anyhow::Result<Vec<KafkaStream>> {
-    let config = servers::config("--url", url)?.request_timeout(PATIENCE);
+    let config = servers::config("--url", url)?.request_timeout(REQUEST_TIMEOUT);
     let kafka = Arc::new(Kafka::connect(&config).await?);
 
     let mut streams = Vec::new();

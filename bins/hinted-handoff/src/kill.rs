@@ -13,16 +13,16 @@ use binkit::{Runtime, servers};
 use streams::DiskLedger;
 use tokio::time::sleep;
 
-use crate::{Args, folder::Folder};
+use crate::{Args, directory::StateDirectory};
 
 /// The name of the inbox in which the targets store handled requests.
 pub(crate) const INBOX: &str = "targets";
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Starts a process for the work, kills it when half of the requests are handled, and starts another one that
 /// continues.
 pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
-    let folder = Folder::new(args.state.as_deref())?;
+    let directory = StateDirectory::new(args.state.as_deref())?;
     let name = servers::run_name("hinted-handoff");
 
     let start = || -> anyhow::Result<Child> {
@@ -30,7 +30,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         command
             .args(env::args_os().skip(1))
             .arg("--resume")
-            .arg(folder.path())
+            .arg(directory.path())
             .arg("--name")
             .arg(&name);
 
@@ -40,13 +40,13 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let mut first = start()?;
     let runtime = Runtime::with_threads(1)?;
     let ended = runtime.block_on(async {
-        let disk = Disk::open(folder.path()).await?;
+        let disk = Disk::open(directory.path()).await?;
         let ledger = DiskLedger::open(disk.clone(), INBOX).await?;
         while ledger.count().await? < args.run.requests / 2 {
             if let Some(ended) = first.try_wait()? {
                 return Ok(Some(ended));
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
 
         disk.close().await;

@@ -1,15 +1,15 @@
 //! Drives hinted handoff through outages, and checks that each message is handled once and in order.
 
 mod args;
+mod directory;
 mod drive;
-mod facts;
-mod folder;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod kill;
 mod messages;
 mod outages;
 mod receiver;
+mod report;
 mod schedule;
 mod workload;
 

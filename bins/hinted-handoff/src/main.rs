@@ -1,4 +1,4 @@
-//! The program. All of its code is in the library, so that other programs can run it as well.
+//! The program `hinted-handoff`. Its code is in the library, so that `patterns` can run it as a subcommand.
 
 use std::process::ExitCode;
 

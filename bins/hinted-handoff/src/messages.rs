@@ -4,7 +4,7 @@ use bytes::Bytes;
 use streams::{Record, inbox::Id};
 
 /// The length of the header.
-pub(crate) const LEAST: usize = 16;
+pub(crate) const HEADER_LENGTH: usize = 16;
 
 /// Creates requests of equal length for a set of keys.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ impl Messages {
     pub(crate) fn write(&self, key: usize, number: u64) -> Record {
         let mut payload = vec![b'.'; self.length];
         payload[..8].copy_from_slice(&(key as u64).to_be_bytes());
-        payload[8..LEAST].copy_from_slice(&number.to_be_bytes());
+        payload[8..HEADER_LENGTH].copy_from_slice(&number.to_be_bytes());
         Record::new(payload).with_key(self.keys[key].clone())
     }
 }

@@ -13,11 +13,13 @@ use tokio::{task::JoinSet, time::sleep};
 
 #[derive(Debug)]
 pub(crate) struct Outages {
+    /// For each target, whether it is down.
     targets: Vec<Arc<AtomicBool>>,
     length: Duration,
     /// An outage begins each time this many requests were sent. `None` for a run that ends by time, whose
     /// outages follow the clock.
     every: Option<u64>,
+    /// The number of outages that are planned, and of those that have begun.
     count: u64,
     begun: AtomicU64,
     requests: AtomicU64,
@@ -47,9 +49,8 @@ impl Outages {
 
     /// Starts outages by the clock, if the run ends by time.
     pub(crate) fn start(self: &Arc<Self>, duration: Option<Duration>) {
-        let (Some(duration), parts) = (duration, self.count as u32 + 1) else {
-            return;
-        };
+        let Some(duration) = duration else { return };
+        let parts = self.count as u32 + 1;
 
         let outages = Arc::clone(self);
         self.in_progress.lock().spawn(async move {
@@ -74,22 +75,23 @@ impl Outages {
             return;
         }
 
-        let is_away = Arc::clone(&self.targets[number as usize % self.targets.len()]);
+        let is_down = Arc::clone(&self.targets[number as usize % self.targets.len()]);
         let length = self.length;
-        is_away.store(true, Ordering::Release);
+        is_down.store(true, Ordering::Release);
         self.in_progress.lock().spawn(async move {
             sleep(length).await;
-            is_away.store(false, Ordering::Release);
+            is_down.store(false, Ordering::Release);
         });
     }
 
     /// Waits for the end of all outages that have begun.
-    pub(crate) async fn over(&self) {
+    pub(crate) async fn wait_for_end(&self) {
         let mut in_progress = std::mem::take(&mut *self.in_progress.lock());
         while in_progress.join_next().await.is_some() {}
-        self.targets
-            .iter()
-            .for_each(|is_away| is_away.store(false, Ordering::Release));
+
+        for is_down in &self.targets {
+            is_down.store(false, Ordering::Release);
+        }
     }
 
     /// Number of outages so far.

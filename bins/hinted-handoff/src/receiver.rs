@@ -16,11 +16,12 @@ use crate::messages;
 
 /// The requests that all targets have handled.
 #[derive(Debug)]
-pub(crate) struct Register {
+pub(crate) struct HandledLog {
     pub(crate) inbox: Inbox<HandledRequests>,
     /// The number of the last request of each key.
     last: Box<[AtomicU64]>,
-    misplaced: AtomicU64,
+    out_of_order: AtomicU64,
+    /// The number of requests that earlier processes have handled.
     before: u64,
 }
 
@@ -28,38 +29,37 @@ pub(crate) struct Register {
 #[derive(Debug)]
 pub(crate) enum HandledRequests {
     Memory(Sequences),
-    /// The row also represents the effect of handling a request.
+    /// Survives a kill. Writing the row of a request stands for its effect.
     Disk(DiskLedger),
 }
 
+/// One target.
 #[derive(Clone, Debug)]
 pub(crate) struct Receiver {
-    pub(crate) register: Arc<Register>,
-    pub(crate) is_away: Arc<AtomicBool>,
+    pub(crate) handled_log: Arc<HandledLog>,
+    pub(crate) is_down: Arc<AtomicBool>,
 }
 
-impl Register {
-    /// Opens the register with the requests that are in `known`.
+impl HandledLog {
+    /// Opens the log with the requests that are in `known`.
     pub(crate) async fn open(plan: Plan, known: HandledRequests, keys: usize) -> Result<Self> {
-        let last: Box<[AtomicU64]> = (0..keys).map(|_| AtomicU64::new(0)).collect();
-        let mut last_of = vec![0_u64; keys];
+        let mut last_numbers = vec![0_u64; keys];
+        let mut out_of_order = 0;
 
-        let mut misplaced = 0;
-        let mut note = |Id { publisher, sequence }| match last_of.get_mut(publisher as usize) {
+        // The publisher of an id is its key here.
+        let mut replay = |Id { publisher, sequence }| match last_numbers.get_mut(publisher as usize) {
             Some(last) if sequence == *last + 1 => *last = sequence,
-            _ => misplaced += 1,
+            _ => out_of_order += 1,
         };
+        known.each(&mut replay).await?;
 
-        known.each(&mut note).await?;
-        let before = last_of.iter().sum();
-        last.iter()
-            .zip(last_of)
-            .for_each(|(last, number)| last.store(number, Ordering::Release));
+        let before = last_numbers.iter().sum();
+        let last = last_numbers.into_iter().map(AtomicU64::new).collect();
 
         Ok(Self {
             inbox: Inbox::open(plan, known).await?,
             last,
-            misplaced: misplaced.into(),
+            out_of_order: out_of_order.into(),
             before,
         })
     }
@@ -80,16 +80,16 @@ impl Register {
     }
 
     /// Requests that were handled out of order, or without an earlier one of their key.
-    pub(crate) fn misplaced(&self) -> u64 {
-        self.misplaced.load(Ordering::Acquire)
+    pub(crate) fn out_of_order(&self) -> u64 {
+        self.out_of_order.load(Ordering::Acquire)
     }
 
-    fn note(&self, id: Id) {
+    fn record(&self, id: Id) {
         let Some(last) = self.last.get(id.publisher as usize) else {
             return;
         };
         let before = last.swap(id.sequence, Ordering::AcqRel);
-        self.misplaced
+        self.out_of_order
             .fetch_add(u64::from(before + 1 != id.sequence), Ordering::Relaxed);
     }
 }
@@ -97,7 +97,7 @@ impl Register {
 impl Target for Receiver {
     async fn deliver(&self, request: &Record) -> Result<()> {
         let refusal = |kind, text: &str| Err(Error::new(kind, "target", "deliver", text));
-        if self.is_away.load(Ordering::Acquire) {
+        if self.is_down.load(Ordering::Acquire) {
             return refusal(ErrorKind::Unavailable, "the target is unavailable");
         }
 
@@ -106,10 +106,10 @@ impl Target for Receiver {
         };
 
         let handle = async {
-            self.register.note(id);
+            self.handled_log.record(id);
             Ok(())
         };
-        self.register.inbox.once(id, handle).await.map(drop)
+        self.handled_log.inbox.once(id, handle).await.map(drop)
     }
 }
 
@@ -128,10 +128,10 @@ impl Handled for HandledRequests {
         }
     }
 
-    async fn each(&self, tell: &mut (dyn FnMut(Id) + Send)) -> Result<()> {
+    async fn each(&self, visit: &mut (dyn FnMut(Id) + Send)) -> Result<()> {
         match self {
-            Self::Memory(known) => known.each(tell).await,
-            Self::Disk(known) => known.each(tell).await,
+            Self::Memory(known) => known.each(visit).await,
+            Self::Disk(known) => known.each(visit).await,
         }
     }
 }

@@ -26,7 +26,7 @@ pub(crate) struct ReservedKey<'a> {
 }
 
 /// Pause before looking again for a free key.
-const PAUSE: Duration = Duration::from_micros(200);
+const POLL_INTERVAL: Duration = Duration::from_micros(200);
 
 impl Schedule {
     /// A schedule for `total` requests, of which some are done.
@@ -38,14 +38,14 @@ impl Schedule {
         };
 
         let keys = 0..schedule.accepted.len();
-        *schedule.free.lock() = keys.filter(|key| schedule.left(*key) > 0).collect();
+        *schedule.free.lock() = keys.filter(|key| schedule.remaining_of(*key) > 0).collect();
         schedule
     }
 
     /// Number of remaining requests.
-    pub(crate) fn open(&self) -> u64 {
+    pub(crate) fn remaining(&self) -> u64 {
         (0..self.accepted.len())
-            .map(|key| self.left(key))
+            .map(|key| self.remaining_of(key))
             .fold(0, u64::saturating_add)
     }
 
@@ -54,7 +54,7 @@ impl Schedule {
         (0..self.accepted.len()).map(|key| self.accepted(key)).sum()
     }
 
-    fn left(&self, key: usize) -> u64 {
+    fn remaining_of(&self, key: usize) -> u64 {
         let keys = self.accepted.len() as u64;
         let part = self.total / keys + u64::from((key as u64) < self.total % keys);
         part.saturating_sub(self.accepted(key))
@@ -71,7 +71,7 @@ impl Schedule {
             if let Some(key) = key {
                 return ReservedKey { schedule: self, key };
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -90,7 +90,7 @@ impl ReservedKey<'_> {
 
 impl Drop for ReservedKey<'_> {
     fn drop(&mut self) {
-        if self.schedule.left(self.key) > 0 {
+        if self.schedule.remaining_of(self.key) > 0 {
             self.schedule.free.lock().push_back(self.key);
         }
     }

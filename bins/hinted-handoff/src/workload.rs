@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use crate::{
     messages::Messages,
     outages::Outages,
-    receiver::{Receiver, Register},
+    receiver::{HandledLog, Receiver},
     schedule::Schedule,
 };
 
@@ -21,48 +21,53 @@ pub(crate) struct RequestWorkload(pub(crate) Arc<RunState>);
 /// The state of the run, which the report also uses.
 pub(crate) struct RunState {
     pub(crate) targets: Vec<Handoff<Receiver>>,
-    pub(crate) register: Arc<Register>,
+    pub(crate) handled_log: Arc<HandledLog>,
     pub(crate) schedule: Schedule,
     pub(crate) messages: Messages,
     pub(crate) outages: Arc<Outages>,
     pub(crate) duration: Option<Duration>,
     /// Times of direct deliveries, without and with a concurrent replay to the same target.
-    pub(crate) calm: Stage,
-    pub(crate) busy: Stage,
+    pub(crate) without_replay: Stage,
+    pub(crate) during_replay: Stage,
 }
 
 /// Hints that are not delivered after this time are considered lost.
-const PATIENCE: Duration = Duration::from_secs(120);
-/// Pause before a refused request is sent again, at most [`TRIES`] times.
-const PAUSE: Duration = Duration::from_millis(20);
-const TRIES: usize = 1_000;
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
+/// Pause before a refused request is sent again, at most [`MAX_RETRIES`] times.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+const MAX_RETRIES: usize = 1_000;
+
+// The indices of the classes of outcomes.
+const DELIVERED: u8 = 0;
+const HINTED: u8 = 1;
+const FAILED: u8 = 2;
 
 impl RunState {
     async fn send(&self) -> Result<Sent, Error> {
-        let turn = self.schedule.next().await;
+        let reserved = self.schedule.next().await;
         self.outages.count();
-        let target = &self.targets[turn.key % self.targets.len()];
+        let target = &self.targets[reserved.key % self.targets.len()];
 
-        let mut tries = 0;
+        let mut retries = 0;
         loop {
-            let request = self.messages.write(turn.key, turn.number());
+            let request = self.messages.write(reserved.key, reserved.number());
             let live = if target.is_replaying() {
-                &self.busy
+                &self.during_replay
             } else {
-                &self.calm
+                &self.without_replay
             };
 
             let began = live.begin();
             match target.send(request).await {
                 Ok(sent) => {
                     live.end(began.filter(|_| sent == Sent::Delivered));
-                    turn.accept();
+                    reserved.accept();
                     return Ok(sent);
                 }
                 // The request may have been delivered already. The receiver recognizes its number.
-                Err(_) if tries < TRIES => {
-                    tries += 1;
-                    tokio::time::sleep(PAUSE).await;
+                Err(_) if retries < MAX_RETRIES => {
+                    retries += 1;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
                 Err(error) => return Err(error),
             }
@@ -71,9 +76,9 @@ impl RunState {
 
     /// Waits until all targets are available and have received everything.
     async fn end(&self) {
-        self.outages.over().await;
+        self.outages.wait_for_end().await;
         for target in &self.targets {
-            let _ = timeout(PATIENCE, target.drained()).await;
+            let _ = timeout(DRAIN_TIMEOUT, target.drained()).await;
         }
     }
 }
@@ -119,9 +124,9 @@ impl Workload for RequestWorkload {
 
     fn settle(&self, (): &mut (), (): (), sent: Result<Sent, Error>) -> Outcome {
         match sent {
-            Ok(Sent::Delivered) => Outcome::Class(0),
-            Ok(Sent::Hinted) => Outcome::Class(1),
-            Err(error) => Outcome::Error(2, error.to_string().into()),
+            Ok(Sent::Delivered) => Outcome::Class(DELIVERED),
+            Ok(Sent::Hinted) => Outcome::Class(HINTED),
+            Err(error) => Outcome::Error(FAILED, error.to_string().into()),
         }
     }
 
@@ -130,11 +135,11 @@ impl Workload for RequestWorkload {
         binkit::wait(shared.end());
         let mut accepted = 0;
         let mut handled = 0;
-
         let mut missing = 0;
-        for key in 0..shared.register.keys() {
+
+        for key in 0..shared.handled_log.keys() {
             let wanted = shared.schedule.accepted(key);
-            let found = shared.register.handled(key);
+            let found = shared.handled_log.handled(key);
             accepted += wanted;
             handled += found;
             missing += wanted.saturating_sub(found);
@@ -142,7 +147,7 @@ impl Workload for RequestWorkload {
 
         // After an interruption, a request may have been handled although its sender no longer waited for it.
         let is_exact = missing == 0 && (handled == accepted || run.interrupted);
-        let misplaced = shared.register.misplaced();
+        let out_of_order = shared.handled_log.out_of_order();
 
         vec![
             Invariant::new(
@@ -157,11 +162,11 @@ impl Workload for RequestWorkload {
             ),
             Invariant::new(
                 "each is handled once, and those of a key in their order",
-                misplaced == 0,
+                out_of_order == 0,
                 format!(
                     "{} were not; {} came again and were not handled",
-                    grouped(misplaced),
-                    grouped(shared.register.inbox.seen().repeated)
+                    grouped(out_of_order),
+                    grouped(shared.handled_log.inbox.seen().repeated)
                 ),
             ),
         ]
@@ -175,15 +180,15 @@ impl Workload for RequestWorkload {
             shared
                 .schedule
                 .accepted(key)
-                .saturating_sub(shared.register.handled(key))
+                .saturating_sub(shared.handled_log.handled(key))
         };
-        let lost = (0..shared.register.keys()).map(lost_of).sum();
+        let lost = (0..shared.handled_log.keys()).map(lost_of).sum();
 
         vec![
             Measurement::count(
                 "duplicates",
                 "duplicates suppressed",
-                shared.register.inbox.seen().repeated,
+                shared.handled_log.inbox.seen().repeated,
             ),
             Measurement::count("lost", "lost", lost),
             Measurement::count("hints", "hints written", hints),

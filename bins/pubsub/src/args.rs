@@ -67,8 +67,8 @@ pub(crate) struct FaultArgs {
 impl crate::Args {
     /// Fails if the flags contradict each other.
     pub(crate) fn check(&self) -> Result<(), String> {
-        /// Bytes.
-        const LONGEST: u64 = 1 << 26;
+        /// In bytes.
+        const MAX_PAYLOAD: u64 = 1 << 26;
 
         if self.backend == Backend::Scylla {
             let text =
@@ -81,10 +81,10 @@ impl crate::Args {
         self.run.check()?;
         self.run.require_real_time("subscribers read on a real clock")?;
 
-        if !(payload::LEAST as u64..=LONGEST).contains(&self.bus.payload) {
-            let least = payload::LEAST;
+        if !(payload::HEADER_LENGTH as u64..=MAX_PAYLOAD).contains(&self.bus.payload) {
+            let min = payload::HEADER_LENGTH;
             return Err(format!(
-                "--payload takes from {least} bytes, which the check needs, to 64 MiB"
+                "--payload takes from {min} bytes, which the check needs, to 64 MiB"
             ));
         }
 

@@ -1,4 +1,7 @@
-//! The events that a subscription got, compared with what was published.
+//! Compares the events that a subscription received with what was published.
+//!
+//! A *stream* is the messages of one publisher on one topic, numbered from 1. If a number is skipped, the bus
+//! must have reported a loss since the previous message of that stream; otherwise the loss is *silent*.
 
 use clock::Time;
 use pubsub::{Event, Message, Overflow};
@@ -6,8 +9,8 @@ use pubsub::{Event, Message, Overflow};
 use crate::{
     ledger::{Bounds, Ledger},
     payload::{Payloads, Stamp},
+    seen_numbers::SeenNumbers,
     topics::Topics,
-    window::Window,
 };
 
 /// The published messages, with which the received ones are compared.
@@ -18,7 +21,7 @@ pub(crate) struct Published {
     pub(crate) payloads: Payloads,
 }
 
-/// The account of a subscription, or of a group, whose members share their messages.
+/// The check of a subscription, or of a group, whose members share their messages.
 #[derive(Debug)]
 pub(crate) struct DeliveryCheck {
     pub(crate) pattern: usize,
@@ -30,15 +33,15 @@ pub(crate) struct DeliveryCheck {
     disconnects: bool,
     /// The number of messages that were certainly published before the last loss was read. If the
     /// subscription ends with that loss, at least these are expected.
-    least: u64,
-    /// The number of messages that were certainly published when the last event was entered, and so before
+    published_before_loss: u64,
+    /// The number of messages that were certainly published when the last event was recorded, and so before
     /// the next one was read.
-    before: u64,
+    published_before_event: u64,
     /// The messages to expect if the subscription ended before the run.
     end: Option<Bounds>,
 }
 
-/// The figures of an account, and the errors in them.
+/// The figures of a check, and the errors in them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tally {
     pub(crate) delivered: u64,
@@ -47,7 +50,7 @@ pub(crate) struct Tally {
     /// Missing messages for which no loss was reported.
     pub(crate) silent: u64,
     /// Messages that came twice, or after a later one.
-    pub(crate) again: u64,
+    pub(crate) duplicates: u64,
     /// Messages that are damaged, or whose topic does not match.
     pub(crate) wrong: u64,
     /// The number of messages to expect.
@@ -56,7 +59,7 @@ pub(crate) struct Tally {
     /// has not acknowledged.
     pub(crate) may_repeat: bool,
     /// Whether the subscription ended before the run.
-    pub(crate) is_cut: bool,
+    pub(crate) was_disconnected: bool,
 }
 
 /// The messages that were seen, by publisher and topic.
@@ -65,13 +68,13 @@ enum Seen {
     /// Messages of one publisher on one topic come in order.
     InOrder(Box<[LastMessage]>),
     /// Each member of a group gets some of the messages.
-    Shared(Box<[Window]>),
+    Shared(Box<[SeenNumbers]>),
 }
 
 /// The last message of a publisher on a topic.
 #[derive(Clone, Copy, Debug, Default)]
 struct LastMessage {
-    last: u64,
+    number: u64,
     /// The number of losses that were reported before it.
     losses: u64,
 }
@@ -80,7 +83,7 @@ impl DeliveryCheck {
     pub(crate) fn new(pattern: usize, is_shared: bool, overflow: Overflow, published: &Published) -> Self {
         let streams = published.ledger.publishers() * published.topics.names.len();
         let seen = if is_shared {
-            Seen::Shared((0..streams).map(|_| Window::default()).collect())
+            Seen::Shared((0..streams).map(|_| SeenNumbers::default()).collect())
         } else {
             Seen::InOrder(vec![LastMessage::default(); streams].into())
         };
@@ -92,33 +95,33 @@ impl DeliveryCheck {
             tally: Tally::default(),
             losses: 0,
             disconnects,
-            least: 0,
-            before: 0,
+            published_before_loss: 0,
+            published_before_event: 0,
             end: None,
         }
     }
 
-    /// Enters an event. For a timed message, returns when publishing was due and when it began.
-    pub(crate) fn enter(
+    /// Records an event. For a timed message, returns when publishing was due and when it began.
+    pub(crate) fn record(
         &mut self,
         event: &Event,
         published: &Published,
         is_over: bool,
     ) -> Option<(Time, Time)> {
-        let stamps = self.account_for(event, published, is_over);
+        let stamps = self.apply(event, published, is_over);
         if self.disconnects {
-            self.before = self.bounds(published).least;
+            self.published_before_event = self.bounds(published).min;
         }
         stamps
     }
 
-    fn account_for(&mut self, event: &Event, published: &Published, is_over: bool) -> Option<(Time, Time)> {
+    fn apply(&mut self, event: &Event, published: &Published, is_over: bool) -> Option<(Time, Time)> {
         match event {
             Event::Message(message) => return self.message(message, published),
             Event::Lagged(lost) => {
                 self.tally.lost += lost;
                 self.losses += 1;
-                self.least = self.before;
+                self.published_before_loss = self.published_before_event;
             }
             Event::Gap(_) => {
                 self.tally.gaps += 1;
@@ -127,8 +130,8 @@ impl DeliveryCheck {
             Event::Closed if is_over => {}
             Event::Closed => {
                 self.end = Some(Bounds {
-                    least: self.least,
-                    most: self.bounds(published).most,
+                    min: self.published_before_loss,
+                    max: self.bounds(published).max,
                 });
             }
         }
@@ -144,7 +147,7 @@ impl DeliveryCheck {
                 .get(stamp.topic)
                 .is_some_and(|topic| topic == message.topic())
                 && stamp.publisher < published.ledger.publishers()
-                && topics.fits(self.pattern, stamp.topic)
+                && topics.is_match(self.pattern, stamp.topic)
         });
 
         let Some(Stamp {
@@ -161,16 +164,16 @@ impl DeliveryCheck {
         let stream = publisher * topics.names.len() + topic;
         let is_new = match &mut self.seen {
             Seen::Shared(windows) => windows[stream].insert(number),
-            Seen::InOrder(places) => {
-                let place = &mut places[stream];
-                let is_new = number > place.last;
+            Seen::InOrder(last_messages) => {
+                let previous = &mut last_messages[stream];
+                let is_new = number > previous.number;
                 if is_new {
-                    if self.losses == place.losses {
-                        self.tally.silent += number - place.last - 1;
+                    if self.losses == previous.losses {
+                        self.tally.silent += number - previous.number - 1;
                     }
 
-                    *place = LastMessage {
-                        last: number,
+                    *previous = LastMessage {
+                        number,
                         losses: self.losses,
                     };
                 }
@@ -182,21 +185,21 @@ impl DeliveryCheck {
         if is_new {
             self.tally.delivered += 1;
         } else {
-            self.tally.again += 1;
+            self.tally.duplicates += 1;
         }
 
         times
     }
 
     /// The publishers and topics whose last message has not come.
-    pub(crate) fn open(&self, published: &Published) -> Vec<(usize, usize)> {
-        let is_open = |(publisher, topic): &(usize, usize)| {
-            let last = published.ledger.bounds(*publisher, *topic).most;
+    pub(crate) fn incomplete_streams(&self, published: &Published) -> Vec<(usize, usize)> {
+        let is_incomplete = |(publisher, topic): &(usize, usize)| {
+            let last = published.ledger.bounds(*publisher, *topic).max;
             let stream = publisher * published.topics.names.len() + topic;
 
             last > 0
                 && match &self.seen {
-                    Seen::InOrder(places) => places[stream].last < last,
+                    Seen::InOrder(last_messages) => last_messages[stream].number < last,
                     Seen::Shared(windows) => !windows[stream].has(last),
                 }
         };
@@ -204,7 +207,7 @@ impl DeliveryCheck {
         if self.end.is_some() {
             Vec::new()
         } else {
-            self.streams(published).filter(is_open).collect()
+            self.streams(published).filter(is_incomplete).collect()
         }
     }
 
@@ -212,14 +215,14 @@ impl DeliveryCheck {
     pub(crate) fn close(&self, published: &Published, acks: bool) -> Tally {
         let mut tally = self.tally;
         tally.may_repeat = acks && matches!(self.seen, Seen::Shared(_));
-        tally.is_cut = self.end.is_some();
+        tally.was_disconnected = self.end.is_some();
         tally.expected = self.end.unwrap_or_else(|| self.bounds(published));
 
-        if let Seen::InOrder(places) = &self.seen {
-            for (publisher, topic) in self.open(published) {
-                let place = places[publisher * published.topics.names.len() + topic];
-                if self.losses == place.losses {
-                    tally.silent += published.ledger.bounds(publisher, topic).most - place.last;
+        if let Seen::InOrder(last_messages) = &self.seen {
+            for (publisher, topic) in self.incomplete_streams(published) {
+                let previous = last_messages[publisher * published.topics.names.len() + topic];
+                if self.losses == previous.losses {
+                    tally.silent += published.ledger.bounds(publisher, topic).max - previous.number;
                 }
             }
         }
@@ -227,7 +230,7 @@ impl DeliveryCheck {
         tally
     }
 
-    /// The number of messages that were published for this account so far.
+    /// The number of messages that were published for this subscription so far.
     fn bounds(&self, published: &Published) -> Bounds {
         self.streams(published)
             .map(|(publisher, topic)| published.ledger.bounds(publisher, topic))
@@ -237,32 +240,32 @@ impl DeliveryCheck {
     /// The publishers and topics that match its pattern.
     fn streams(&self, published: &Published) -> impl Iterator<Item = (usize, usize)> {
         let topics =
-            (0..published.topics.names.len()).filter(|topic| published.topics.fits(self.pattern, *topic));
+            (0..published.topics.names.len()).filter(|topic| published.topics.is_match(self.pattern, *topic));
         topics.flat_map(|topic| (0..published.ledger.publishers()).map(move |publisher| (publisher, topic)))
     }
 }
 
 impl Tally {
     /// Messages that were delivered or reported as lost.
-    pub(crate) fn known(&self) -> u64 {
+    pub(crate) fn accounted(&self) -> u64 {
         self.delivered + self.lost
     }
 
     /// Whether each message was delivered or reported as lost.
     pub(crate) fn is_complete(&self) -> bool {
-        let Bounds { least, most } = self.expected;
-        self.known() <= most && (self.known() >= least || self.gaps > 0)
+        let Bounds { min, max } = self.expected;
+        self.accounted() <= max && (self.accounted() >= min || self.gaps > 0)
     }
 
     /// Whether each message came once, if that is promised.
     pub(crate) fn is_once(&self) -> bool {
-        self.again == 0 || self.may_repeat
+        self.duplicates == 0 || self.may_repeat
     }
 
     /// Whether a loss was reported wherever messages are missing, except for those that may not have been
     /// published.
     pub(crate) fn are_losses_reported(&self) -> bool {
-        self.silent <= self.expected.most - self.expected.least
+        self.silent <= self.expected.max - self.expected.min
     }
 }
 

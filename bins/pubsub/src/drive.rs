@@ -11,22 +11,22 @@ use tokio::sync::watch;
 #[cfg(feature = "kafka")]
 use crate::kafka::Brokers;
 use crate::{
-    Args,
+    Args, ceilings,
     delivery_check::{DeliveryCheck, Published},
-    facts, floor,
     ledger::Ledger,
     payload::Payloads,
-    servers,
+    report, servers,
+    state::RunState,
     subscriber::{ReaderState, Subscriber},
     topics::Topics,
-    workload::{PublishWorkload, RunState},
+    workload::PublishWorkload,
 };
 
 /// In memory, one message in this many is timed, since reading the clock costs as much as a delivery.
 const EVERY_IN_MEMORY: u64 = 16;
 
-/// The most combinations of publisher, topic and subscription, at 16 bytes each.
-const MOST_COUNTS: usize = 1 << 27;
+/// The maximum number of combinations of publisher, topic and subscription, at 16 bytes each.
+const MAX_COUNTERS: usize = 1 << 27;
 
 /// Publishes messages, and checks what became of them.
 pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
@@ -37,14 +37,14 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         .saturating_mul(topics.names.len())
         .saturating_mul(args.subscribers(&topics));
 
-    if counts > MOST_COUNTS {
+    if counts > MAX_COUNTERS {
         let text = "publishers x topics x subscribers is too large";
         return Err(Usage(format!("{text}: use fewer")).into());
     }
 
     // Connections outlive the run.
     let runtime = Runtime::with_threads(1)?;
-    let setting = RunSettings {
+    let settings = RunSettings {
         args,
         config,
         runtime,
@@ -52,21 +52,21 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
 
     match args.backend {
         Backend::Redis | Backend::RedisCluster => {
-            let server = setting.runtime.block_on(servers::redis(args))?;
-            let ceilings = server.ceilings(args, setting.config.concurrency);
-            setting.measure(topics, &server.bus, ceilings, || {
-                setting.runtime.block_on(server.memory())
+            let server = settings.runtime.block_on(servers::redis(args))?;
+            let ceilings = server.ceilings(args, settings.config.concurrency);
+            settings.measure(topics, &server.bus, ceilings, || {
+                settings.runtime.block_on(server.memory())
             })
         }
         #[cfg(feature = "kafka")]
         Backend::Kafka | Backend::KafkaCluster => {
-            let brokers = setting.runtime.block_on(Brokers::connect(args))?;
-            let ceiling = setting
+            let brokers = settings.runtime.block_on(Brokers::connect(args))?;
+            let ceiling = settings
                 .runtime
-                .block_on(brokers.ceiling(args, setting.config.concurrency));
+                .block_on(brokers.ceiling(args, settings.config.concurrency));
             let status =
-                ceiling.and_then(|ceiling| setting.measure(topics, &brokers.bus, vec![ceiling], Vec::new));
-            let removed = setting.runtime.block_on(brokers.remove_topics());
+                ceiling.and_then(|ceiling| settings.measure(topics, &brokers.bus, vec![ceiling], Vec::new));
+            let removed = settings.runtime.block_on(brokers.remove_topics());
 
             status.and_then(|status| removed.map(|()| status))
         }
@@ -74,15 +74,16 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
             let subscriptions = args.subscriptions(&topics);
             let receivers = (topics.matches(subscriptions).round() as usize).max(1);
 
-            let ceiling = floor::measure(
-                &setting.config,
+            let ceiling = ceilings::measure(
+                &settings.config,
                 receivers,
                 args.bus.capacity,
                 args.bus.payload as usize,
+                args.batch(),
             );
 
             let ceilings = vec![ceiling.map_err(anyhow::Error::from_boxed)?];
-            setting.measure(topics, &Memory::new(), ceilings, Vec::new)
+            settings.measure(topics, &Memory::new(), ceilings, Vec::new)
         }
     }
 }
@@ -101,7 +102,7 @@ impl RunSettings<'_> {
         topics: Topics,
         bus: &B,
         ceilings: Vec<Ceiling>,
-        more: impl FnOnce() -> Vec<Fact>,
+        server_facts: impl FnOnce() -> Vec<Fact>,
     ) -> anyhow::Result<ExitStatus> {
         let args = self.args;
         let buses = (0..self.config.concurrency).map(|_| bus.clone()).collect();
@@ -111,8 +112,8 @@ impl RunSettings<'_> {
         let complete = |report: &mut Report| {
             args.describe(subscribers, shared.published().topics.names.len(), report);
             report.ceilings.extend(ceilings);
-            facts::add(&shared, report);
-            report.facts.extend(more());
+            report::add(&shared, report);
+            report.facts.extend(server_facts());
         };
 
         let workload = PublishWorkload(Arc::clone(&shared));
@@ -132,11 +133,11 @@ async fn open<B: Bus>(args: &Args, topics: Topics, buses: Box<[B]>) -> anyhow::R
     };
 
     let mut subscribers = Vec::new();
-    let mut accounts = Vec::new();
-
+    let mut checks = Vec::new();
     let mut groups = BTreeMap::new();
-    for place in 0..count {
-        let pattern = place % published.topics.patterns.len();
+
+    for index in 0..count {
+        let pattern = index % published.topics.patterns.len();
         let subscription = buses[0]
             .subscribe(&published.topics.patterns[pattern], args.options())
             .await;
@@ -146,19 +147,20 @@ async fn open<B: Bus>(args: &Args, topics: Topics, buses: Box<[B]>) -> anyhow::R
         })?;
 
         let new = || {
-            let account = DeliveryCheck::new(pattern, args.bus.queue_group, args.overflow(), &published);
-            let account = Arc::new(Mutex::new(account));
-            accounts.push(Arc::clone(&account));
-            account
+            let check = DeliveryCheck::new(pattern, args.bus.queue_group, args.overflow(), &published);
+            let check = Arc::new(Mutex::new(check));
+            checks.push(Arc::clone(&check));
+            check
         };
 
-        let group = if args.bus.queue_group { pattern } else { place };
-        let account = Arc::clone(groups.entry(group).or_insert_with(new));
-        let is_first = place == 0;
+        // The members of a queue group share one check.
+        let group = if args.bus.queue_group { pattern } else { index };
+        let check = Arc::clone(groups.entry(group).or_insert_with(new));
+        let is_first = index == 0;
 
         subscribers.push(Subscriber {
             subscription,
-            account,
+            check,
             stall: args.faults.stall_subscriber.filter(|_| is_first),
             lose: args.faults.lose_message.filter(|_| is_first),
         });
@@ -177,7 +179,7 @@ async fn open<B: Bus>(args: &Args, topics: Topics, buses: Box<[B]>) -> anyhow::R
     Ok(RunState {
         buses,
         reading: Arc::new(reading),
-        accounts,
+        checks,
         subscribers: Mutex::new(subscribers),
         readers: Mutex::default(),
         batch: args.batch(),

@@ -18,15 +18,15 @@ pub(crate) struct Brokers {
     prefix: String,
 }
 
-/// Long, since brokers may share the processors with compilers and with each other.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Long, since brokers may share the CPUs with compilers and with each other.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the bare producer runs.
-const TIME: Duration = Duration::from_secs(1);
+const MEASURING_TIME: Duration = Duration::from_secs(1);
 
 impl Brokers {
     /// Connects to the brokers that the flags name.
     pub(crate) async fn connect(args: &Args) -> anyhow::Result<Self> {
-        let config = servers::config(args)?.request_timeout(PATIENCE);
+        let config = servers::config(args)?.request_timeout(REQUEST_TIMEOUT);
         let prefix = format!("{}.", servers::run_name().replace(':', "-"));
         let bus = KafkaBus::builder()
             .prefix(&prefix)
@@ -50,7 +50,7 @@ impl Brokers {
         let mut began = clock.now();
 
         let mut rounds = 0_u64;
-        while rounds == 0 || clock.now().since(began) < TIME {
+        while rounds == 0 || clock.now().since(began) < MEASURING_TIME {
             let record = || FutureRecord::<(), [u8]>::to(&topic).payload(&payload);
             let send = |_| producer.send_result(record()).map_err(|(error, _)| error);
 

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use pubsub::{Result, Retry};
 
+/// One row for each publisher, with a count for each topic.
 #[derive(Debug)]
 pub(crate) struct Ledger(Box<[Row]>);
 
@@ -12,16 +13,18 @@ type Row = Box<[Count]>;
 
 #[derive(Debug, Default)]
 struct Count {
+    /// Messages that may have been published.
     begun: AtomicU64,
+    /// Messages that certainly were.
     confirmed: AtomicU64,
 }
 
-/// The least and the most messages that a subscriber can have. The difference is the number of messages whose
-/// publishing had an unknown outcome.
+/// The minimum and the maximum number of messages that a subscriber can have. The difference is the number of
+/// messages whose publishing had an unknown outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Bounds {
-    pub(crate) least: u64,
-    pub(crate) most: u64,
+    pub(crate) min: u64,
+    pub(crate) max: u64,
 }
 
 impl Ledger {
@@ -56,11 +59,11 @@ impl Ledger {
     /// The messages of one publisher on one topic.
     pub(crate) fn bounds(&self, publisher: usize, topic: usize) -> Bounds {
         let count = &self.0[publisher][topic];
-        // In this order, so that `least` is not above `most`.
-        let least = count.confirmed.load(Ordering::Acquire);
+        // In this order, so that `min` is not above `max`.
+        let min = count.confirmed.load(Ordering::Acquire);
         Bounds {
-            least,
-            most: count.begun.load(Ordering::Acquire),
+            min,
+            max: count.begun.load(Ordering::Acquire),
         }
     }
 
@@ -82,8 +85,8 @@ impl Ledger {
 impl std::iter::Sum for Bounds {
     fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
         all.fold(Self::default(), |sum, one| Self {
-            least: sum.least + one.least,
-            most: sum.most + one.most,
+            min: sum.min + one.min,
+            max: sum.max + one.max,
         })
     }
 }

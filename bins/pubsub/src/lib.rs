@@ -5,19 +5,21 @@ use binkit::Backend;
 use clap::Parser;
 
 mod args;
+mod ceilings;
 mod delivery_check;
+mod drain;
 mod drive;
-mod facts;
 mod final_state;
-mod floor;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod ledger;
 mod payload;
+mod report;
+mod seen_numbers;
 mod servers;
+mod state;
 mod subscriber;
 mod topics;
-mod window;
 mod workload;
 
 use args::{BusArgs, FaultArgs};

@@ -1,4 +1,4 @@
-//! The program; all of it is in the library.
+//! The program `pubsub`. Its code is in the library, so that `patterns` can run it as a subcommand.
 
 use std::process::ExitCode;
 

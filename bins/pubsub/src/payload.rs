@@ -1,9 +1,12 @@
 //! The payload of a message. It has a number, which shows a subscriber what is missing before it.
+//!
+//! The header has five big-endian fields: publisher and topic (4 bytes each), then the number, the due time
+//! and the start of the call (8 bytes each). A fixed pattern of bytes follows, which shows damage.
 
 use bytes::Bytes;
 use clock::Time;
 
-/// The head of a payload.
+/// The header of a payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stamp {
     pub(crate) publisher: usize,
@@ -18,17 +21,17 @@ pub(crate) struct Stamp {
 #[derive(Debug)]
 pub(crate) struct Payloads(Box<[u8]>);
 
-/// The length of the head.
-pub(crate) const LEAST: usize = 32;
+/// The length of the header.
+pub(crate) const HEADER_LENGTH: usize = 32;
 
 impl Payloads {
     pub(crate) fn new(length: usize) -> Self {
-        Self((LEAST..length).map(|place| place as u8).collect())
+        Self((HEADER_LENGTH..length).map(|index| index as u8).collect())
     }
 
     pub(crate) fn write(&self, stamp: Stamp) -> Bytes {
         let (due, began) = stamp.times.unwrap_or_default();
-        let mut bytes = Vec::with_capacity(LEAST + self.0.len());
+        let mut bytes = Vec::with_capacity(HEADER_LENGTH + self.0.len());
         bytes.extend_from_slice(&(stamp.publisher as u32).to_be_bytes());
         bytes.extend_from_slice(&(stamp.topic as u32).to_be_bytes());
         bytes.extend_from_slice(&stamp.number.to_be_bytes());
@@ -40,14 +43,14 @@ impl Payloads {
 
     /// `None` if the payload is damaged.
     pub(crate) fn read(&self, bytes: &[u8]) -> Option<Stamp> {
-        let (head, rest) = bytes.split_first_chunk::<LEAST>()?;
+        let (head, rest) = bytes.split_first_chunk::<HEADER_LENGTH>()?;
         let word = |at: usize| head[at..at + 8].try_into().map_or(0, u64::from_be_bytes);
-        let who = word(0);
+        let publisher_and_topic = word(0);
         let times = (Time::from_nanos(word(16)), Time::from_nanos(word(24)));
 
         (rest == &*self.0).then_some(Stamp {
-            publisher: (who >> 32) as usize,
-            topic: (who & u64::from(u32::MAX)) as usize,
+            publisher: (publisher_and_topic >> 32) as usize,
+            topic: (publisher_and_topic & u64::from(u32::MAX)) as usize,
             number: word(8),
             times: (times.1 > Time::ZERO).then_some(times),
         })

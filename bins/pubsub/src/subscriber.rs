@@ -1,4 +1,4 @@
-//! Reads a subscription, and enters its events into an account.
+//! Reads a subscription, and records its events in a [`DeliveryCheck`].
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,7 +13,7 @@ use crate::delivery_check::{DeliveryCheck, Published};
 /// A subscription that is read.
 pub(crate) struct Subscriber {
     pub(crate) subscription: Subscription,
-    pub(crate) account: Arc<Mutex<DeliveryCheck>>,
+    pub(crate) check: Arc<Mutex<DeliveryCheck>>,
     /// How long nothing is read after the first message.
     pub(crate) stall: Option<Duration>,
     /// The number of messages until one is thrown away.
@@ -31,13 +31,13 @@ pub(crate) struct ReaderState {
     pub(crate) is_over: watch::Sender<bool>,
 }
 
-/// The most events that are entered before other tasks have their turn.
-const BURST: usize = 128;
+/// The maximum number of events that are recorded before other tasks have their turn.
+const MAX_EVENTS_PER_TURN: usize = 128;
 
 impl Subscriber {
     pub(crate) async fn run(mut self, reading: Arc<ReaderState>) {
         while let Some(event) = self.subscription.next().await {
-            if self.enter(event, &reading) {
+            if self.record(event, &reading) {
                 // The runtime does not notice that there is always another event.
                 tokio::task::yield_now().await;
             }
@@ -50,20 +50,20 @@ impl Subscriber {
         }
     }
 
-    /// Enters an event, and those that are there already; returns whether there may be more.
-    fn enter(&mut self, mut event: Event, reading: &ReaderState) -> bool {
-        let account = Arc::clone(&self.account);
-        let mut account = account.lock();
-        for left in (0..BURST).rev() {
+    /// Records an event, and those that are there already; returns whether there may be more.
+    fn record(&mut self, mut event: Event, reading: &ReaderState) -> bool {
+        let check = Arc::clone(&self.check);
+        let mut check = check.lock();
+        for remaining in (0..MAX_EVENTS_PER_TURN).rev() {
             if !self.loses(&event) {
                 let is_over = matches!(event, Event::Closed) && *reading.is_over.borrow();
-                if let Some((due, began)) = account.enter(&event, &reading.published, is_over) {
+                if let Some((due, began)) = check.record(&event, &reading.published, is_over) {
                     reading.delivery.end(Some(began));
                     reading.end_to_end.end((due > Time::ZERO).then_some(due));
                 }
             }
 
-            if left == 0 || self.stall.is_some() {
+            if remaining == 0 || self.stall.is_some() {
                 break;
             }
 
@@ -77,12 +77,12 @@ impl Subscriber {
     }
 
     fn loses(&mut self, event: &Event) -> bool {
-        let Some(left) = self.lose.as_mut().filter(|_| matches!(event, Event::Message(_))) else {
+        let Some(remaining) = self.lose.as_mut().filter(|_| matches!(event, Event::Message(_))) else {
             return false;
         };
 
-        *left -= 1;
-        let loses = *left == 0;
+        *remaining -= 1;
+        let loses = *remaining == 0;
         if loses {
             self.lose = None;
         }

@@ -14,19 +14,19 @@ pub(crate) enum Patterns {
 }
 
 /// More patterns, with a thousand topics, would be too many to count by.
-const MOST_PATTERNS: u64 = 10_000;
+const MAX_PATTERNS: u64 = 10_000;
 
 impl FromStr for Patterns {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         if let Ok(count) = bench::format::parse_count(text) {
-            let fits = usize::try_from(count)
+            let valid = usize::try_from(count)
                 .ok()
-                .filter(|_| (1..=MOST_PATTERNS).contains(&count));
-            return fits
+                .filter(|_| (1..=MAX_PATTERNS).contains(&count));
+            return valid
                 .map(Self::Count)
-                .ok_or_else(|| format!("{count} patterns: use 1 to {MOST_PATTERNS}"));
+                .ok_or_else(|| format!("{count} patterns: use 1 to {MAX_PATTERNS}"));
         }
 
         let mut patterns = Vec::new();
@@ -45,9 +45,9 @@ impl Patterns {
     /// The patterns. Generated ones are three for each service: its own events, everything below it, and one
     /// event.
     pub(crate) fn list(&self) -> Vec<Pattern> {
-        let pattern = |place: usize| {
-            let rest = ["*", ">", "created"][place % 3];
-            Pattern::parse(&format!("service-{}.{rest}", place / 3))
+        let pattern = |index: usize| {
+            let rest = ["*", ">", "created"][index % 3];
+            Pattern::parse(&format!("service-{}.{rest}", index / 3))
                 .unwrap_or_else(|error| unreachable!("{error}"))
         };
 
@@ -75,53 +75,53 @@ pub(crate) struct Topics {
     pub(crate) names: Vec<Topic>,
     pub(crate) patterns: Vec<Pattern>,
     /// Whether a pattern matches a topic: for each pattern, topic by topic.
-    fits: Vec<bool>,
+    is_match: Vec<bool>,
 }
 
 impl Topics {
     /// Generates at most `count` topics, for each pattern in turn.
     pub(crate) fn new(patterns: Vec<Pattern>, count: usize, seed: u64) -> Self {
         let mut names = Vec::new();
-        let mut known = HashSet::new();
-        for place in 0..count.max(patterns.len()) {
-            let mut rng = Rng::new(seed, place as u64);
-            let name = made_up(&patterns[place % patterns.len()], count, &mut rng);
+        let mut unique = HashSet::new();
+        for index in 0..count.max(patterns.len()) {
+            let mut rng = Rng::new(seed, index as u64);
+            let name = generate_topic(&patterns[index % patterns.len()], count, &mut rng);
 
             // A topic can be longer than its pattern, and then too long.
             if let Ok(topic) = Topic::parse(&name)
-                && known.insert(name)
+                && unique.insert(name)
             {
                 names.push(topic);
             }
         }
 
-        let fits = patterns.iter().flat_map(|pattern| {
+        let is_match = patterns.iter().flat_map(|pattern| {
             let pattern: Vec<&str> = pattern.as_str().split('.').collect();
             names
                 .iter()
-                .map(move |topic| fits(&pattern, &topic.as_str().split('.').collect::<Vec<_>>()))
+                .map(move |topic| is_match(&pattern, &topic.as_str().split('.').collect::<Vec<_>>()))
         });
 
-        let fits = fits.collect();
+        let is_match = is_match.collect();
         Self {
             names,
             patterns,
-            fits,
+            is_match,
         }
     }
 
     /// The number of subscriptions that match a message on average, if they take the patterns in turn.
     pub(crate) fn matches(&self, subscriptions: usize) -> f64 {
-        let fit = |place| {
+        let matching_topics = |index| {
             (0..self.names.len())
-                .filter(|topic| self.fits(place % self.patterns.len(), *topic))
+                .filter(|topic| self.is_match(index % self.patterns.len(), *topic))
                 .count()
         };
-        (0..subscriptions).map(fit).sum::<usize>() as f64 / self.names.len() as f64
+        (0..subscriptions).map(matching_topics).sum::<usize>() as f64 / self.names.len() as f64
     }
 
-    pub(crate) fn fits(&self, pattern: usize, topic: usize) -> bool {
-        self.fits[pattern * self.names.len() + topic]
+    pub(crate) fn is_match(&self, pattern: usize, topic: usize) -> bool {
+        self.is_match[pattern * self.names.len() + topic]
     }
 }
 
@@ -135,15 +135,15 @@ const WORDS: [&str; 8] = [
     "refunded",
     "closed",
 ];
-const PLACES: [&str; 4] = ["eu", "us", "asia", "africa"];
+const REGIONS: [&str; 4] = ["eu", "us", "asia", "africa"];
 
 /// Generates a topic that matches `pattern`, out of about `wanted` different ones.
-fn made_up(pattern: &Pattern, wanted: usize, rng: &mut Rng) -> String {
+fn generate_topic(pattern: &Pattern, wanted: usize, rng: &mut Rng) -> String {
     let mut word = || {
-        let place = rng.below(wanted.max(WORDS.len()) as u64) as usize;
+        let index = rng.below(wanted.max(WORDS.len()) as u64) as usize;
         WORDS
-            .get(place)
-            .map_or_else(|| format!("event-{place}"), ToString::to_string)
+            .get(index)
+            .map_or_else(|| format!("event-{index}"), ToString::to_string)
     };
 
     let mut tokens = Vec::new();
@@ -154,8 +154,8 @@ fn made_up(pattern: &Pattern, wanted: usize, rng: &mut Rng) -> String {
                 let last = word();
                 // Some topics have one token more.
                 tokens.extend(
-                    PLACES
-                        .get(last.len() % (2 * PLACES.len()))
+                    REGIONS
+                        .get(last.len() % (2 * REGIONS.len()))
                         .map(ToString::to_string),
                 );
 
@@ -168,11 +168,11 @@ fn made_up(pattern: &Pattern, wanted: usize, rng: &mut Rng) -> String {
     tokens.join(".")
 }
 
-fn fits(pattern: &[&str], topic: &[&str]) -> bool {
+fn is_match(pattern: &[&str], topic: &[&str]) -> bool {
     match (pattern, topic) {
         ([], []) | ([">"], [_, ..]) => true,
         ([wanted, pattern @ ..], [token, topic @ ..]) => {
-            (*wanted == "*" || wanted == token) && fits(pattern, topic)
+            (*wanted == "*" || wanted == token) && is_match(pattern, topic)
         }
         _ => false,
     }
@@ -184,8 +184,8 @@ mod tests {
 
     #[test]
     fn a_pattern_fits_what_it_says() {
-        let fits = |pattern: &str, topic: &str| {
-            fits(
+        let is_match = |pattern: &str, topic: &str| {
+            is_match(
                 &pattern.split('.').collect::<Vec<_>>(),
                 &topic.split('.').collect::<Vec<_>>(),
             )
@@ -199,8 +199,8 @@ mod tests {
             ("*.b", "a.b", "a.c"),
             (">", "a", "other.pattern"),
         ] {
-            assert!(fits(pattern, yes), "{pattern} {yes}");
-            assert!(pattern == ">" || !fits(pattern, no), "{pattern} {no}");
+            assert!(is_match(pattern, yes), "{pattern} {yes}");
+            assert!(pattern == ">" || !is_match(pattern, no), "{pattern} {no}");
         }
     }
 
@@ -209,7 +209,7 @@ mod tests {
         for text in ["a.*,a.>,a.b", "100", ">", "*.*.x,y"] {
             let patterns = text.parse::<Patterns>().unwrap().list();
             let topics = Topics::new(patterns, 32, 1);
-            let has_one = |pattern| (0..topics.names.len()).any(|topic| topics.fits(pattern, topic));
+            let has_one = |pattern| (0..topics.names.len()).any(|topic| topics.is_match(pattern, topic));
             assert!((0..topics.patterns.len()).all(has_one), "{text}: {topics:?}");
         }
     }

@@ -4,33 +4,12 @@ use std::sync::Arc;
 
 use bench::{BoxError, Class, ClassKind, Invariant, Measurement, Outcome, Rng, RunFacts, Unit, Workload};
 use clock::{Clock, PreciseClock, Time};
-use parking_lot::Mutex;
-use pubsub::{Bus, Message, Result};
-use tokio::task::JoinSet;
+use pubsub::{Bus, Result};
 
-use crate::{
-    delivery_check::{DeliveryCheck, Published},
-    final_state::FinalState,
-    payload::Stamp,
-    subscriber::{ReaderState, Subscriber},
-};
+use crate::state::RunState;
 
 /// The publishers. Each worker has a handle of its own.
 pub(crate) struct PublishWorkload<B>(pub(crate) Arc<RunState<B>>);
-
-/// The state of a run, which the report also uses.
-pub(crate) struct RunState<B> {
-    pub(crate) buses: Box<[B]>,
-    pub(crate) reading: Arc<ReaderState>,
-    pub(crate) accounts: Vec<Arc<Mutex<DeliveryCheck>>>,
-    pub(crate) subscribers: Mutex<Vec<Subscriber>>,
-    pub(crate) readers: Mutex<JoinSet<()>>,
-    /// Messages in an operation.
-    pub(crate) batch: usize,
-    /// One message in this many is timed.
-    pub(crate) every: u64,
-    pub(crate) end: Mutex<FinalState>,
-}
 
 pub(crate) struct Publisher {
     id: usize,
@@ -41,57 +20,6 @@ pub(crate) struct Publisher {
 
 const PUBLISHED: u8 = 0;
 const FAILED: u8 = 1;
-
-impl<B: Bus> RunState<B> {
-    pub(crate) fn published(&self) -> &Published {
-        &self.reading.published
-    }
-
-    /// The next message of a publisher on a topic, and its number.
-    fn next(&self, publisher: usize, topic: usize, times: Option<(Time, Time)>) -> (u64, Message) {
-        let published = self.published();
-        let number = published.ledger.begin(publisher, topic);
-
-        let payload = published.payloads.write(Stamp {
-            publisher,
-            topic,
-            number,
-            times,
-        });
-        (number, Message::new(&published.topics.names[topic], payload))
-    }
-
-    pub(crate) async fn publish(
-        &self,
-        publisher: usize,
-        topic: usize,
-        times: Option<(Time, Time)>,
-    ) -> Result<()> {
-        let (number, message) = self.next(publisher, topic, times);
-        let published = self.buses[publisher].publish(message).await;
-        self.published().ledger.end(publisher, topic, number, &published);
-        published
-    }
-
-    async fn publish_batch(
-        &self,
-        publisher: usize,
-        topics: &[usize],
-        times: Option<(Time, Time)>,
-    ) -> Result<()> {
-        let (numbers, messages): (Vec<_>, _) = topics
-            .iter()
-            .map(|topic| self.next(publisher, *topic, times))
-            .unzip();
-        let results = self.buses[publisher].publish_batch(messages).await;
-
-        // In reverse, since only the last number can be used again.
-        for ((topic, number), published) in topics.iter().zip(numbers).zip(&results).rev() {
-            self.published().ledger.end(publisher, *topic, number, published);
-        }
-        results.into_iter().collect()
-    }
-}
 
 impl<B: Bus + 'static> Workload for PublishWorkload<B> {
     type Worker = Publisher;
@@ -117,7 +45,7 @@ impl<B: Bus + 'static> Workload for PublishWorkload<B> {
     }
 
     async fn worker(&self, id: usize) -> Result<Publisher, BoxError> {
-        // Subscribers share the processors with publishers.
+        // Subscribers share the CPUs with publishers.
         for subscriber in self.0.subscribers.lock().drain(..) {
             self.0
                 .readers

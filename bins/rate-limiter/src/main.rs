@@ -1,4 +1,4 @@
-//! Drives the rate limiter at 10-million-request scale, and checks every admission against the quota.
+//! The program `rate-limiter`. Its code is in the library, so that `patterns` can run it as a subcommand.
 
 use std::process::ExitCode;
 

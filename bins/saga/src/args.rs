@@ -55,13 +55,13 @@ impl crate::Args {
     /// Fails if the flags contradict each other.
     pub(crate) fn check(&self) -> Result<(), String> {
         /// With fewer writes, hardly any saga would reach its end.
-        const LEAST: u64 = 100;
+        const MIN_WRITES: u64 = 100;
 
         self.run.check()?;
         self.run.require_real_time("attempts pause on a real clock")?;
 
-        if self.faults.crash_every.is_some_and(|writes| writes < LEAST) {
-            return Err(format!("--crash-every: use at least {LEAST}"));
+        if self.faults.crash_every.is_some_and(|writes| writes < MIN_WRITES) {
+            return Err(format!("--crash-every: use at least {MIN_WRITES}"));
         }
 
         self.backend.check(self.url.as_deref(), "saga", has)?;

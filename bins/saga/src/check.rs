@@ -3,32 +3,28 @@
 use std::sync::atomic::Ordering;
 
 use bench::Invariant;
-use saga::{Recovered, Result, SagaLog, Which};
+use saga::{Result, SagaLog, Which};
 
 use crate::{
-    shop::{PURSE, Sums},
-    workload::RunState,
+    shop::INITIAL_BALANCE,
+    state::{FinalState, RunState},
 };
 
 /// Later than the end of any lease.
-const FAR: u64 = 1 << 53;
+const FAR_FUTURE: u64 = 1 << 53;
 
-/// The state after the last saga.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct FinalState {
-    pub(crate) sums: Sums,
-    pub(crate) recovered: Recovered,
-    /// Sagas that still run.
-    pub(crate) unfinished: usize,
-}
-
+/// Finishes the sagas that are left, and reads the totals.
 pub(crate) async fn end<L: SagaLog + Clone>(shared: &RunState<L>) -> Result<FinalState> {
     let coordinator = &shared.coordinator;
     let recovered = coordinator.finish().await?;
-    let unfinished = coordinator.log().list(Which::Due(FAR), None, 1_000).await?.len();
+    let unfinished = coordinator
+        .log()
+        .list(Which::Due(FAR_FUTURE), None, 1_000)
+        .await?
+        .len();
 
     Ok(FinalState {
-        sums: coordinator.books().sums().await?,
+        totals: coordinator.ledger().totals().await?,
         recovered,
         unfinished,
     })
@@ -36,31 +32,31 @@ pub(crate) async fn end<L: SagaLog + Clone>(shared: &RunState<L>) -> Result<Fina
 
 pub(crate) fn invariants<L>(shared: &RunState<L>, end: &FinalState, was_interrupted: bool) -> Vec<Invariant> {
     let FinalState {
-        sums,
+        totals,
         recovered,
         unfinished,
     } = end;
 
-    let there = (shared.shop.customers * PURSE).cast_signed();
+    let initial_money = (shared.shop.customers * INITIAL_BALANCE).cast_signed();
     let mut invariants = vec![
         Invariant::new(
             "money adds up to the cent",
-            sums.purses + sums.till == there,
+            totals.balances + totals.revenue == initial_money,
             format!(
-                "{} with customers, {} in the till, of {}",
-                money(sums.purses),
-                money(sums.till),
-                money(there)
+                "{} with customers, {} with the shop, of {}",
+                money(totals.balances),
+                money(totals.revenue),
+                money(initial_money)
             ),
         ),
         Invariant::new(
             "what was paid is what was taken from the stock",
-            sums.till == sums.worth && !sums.is_overdrawn,
+            totals.revenue == totals.sold_value && !totals.is_overdrawn,
             format!(
                 "{} for {} pieces that cost {}",
-                money(sums.till),
-                sums.sold,
-                money(sums.worth)
+                money(totals.revenue),
+                totals.sold,
+                money(totals.sold_value)
             ),
         ),
         Invariant::new(
@@ -74,7 +70,7 @@ pub(crate) fn invariants<L>(shared: &RunState<L>, end: &FinalState, was_interrup
     if !was_interrupted {
         let completed = shared.completed.load(Ordering::Relaxed) + recovered.completed;
         let parked = shared.parked.load(Ordering::Relaxed) + recovered.parked;
-        let sold = sums.sold - shared.before.sold;
+        let sold = totals.sold - shared.before.sold;
 
         invariants.push(Invariant::new(
             "each completed saga has one piece, and no undone one has any",

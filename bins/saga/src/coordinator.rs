@@ -15,39 +15,39 @@ use tokio::task::JoinSet;
 
 use crate::{
     order::{Order, Shop, saga},
-    shop::Books,
+    shop::Ledger,
 };
 
-/// The most attempts to finish the sagas that are left at the end of a run.
-const LAST_ROUNDS: usize = 10;
+/// The maximum number of attempts to finish the sagas that are left at the end of a run.
+const MAX_FINAL_ROUNDS: usize = 10;
 
-type Process<L> = Engine<Order, Shop, LimitedLog<L>>;
+type ShopEngine<L> = Engine<Order, Shop, LimitedLog<L>>;
 
 pub(crate) struct Coordinator<L> {
-    books: Arc<Books>,
+    ledger: Arc<Ledger>,
     log: L,
     /// The number of writes after which a coordinator crashes.
-    life: Option<u64>,
-    now: Mutex<RunningCoordinator<L>>,
+    writes_until_crash: Option<u64>,
+    current: Mutex<RunningCoordinator<L>>,
     takeovers: Mutex<JoinSet<Result<Recovered>>>,
 }
 
 struct RunningCoordinator<L> {
-    engine: Process<L>,
+    engine: ShopEngine<L>,
     /// The number of coordinators before this one.
     number: u64,
 }
 
 impl<L: SagaLog + Clone> Coordinator<L> {
-    pub(crate) fn new(books: Arc<Books>, log: L, life: Option<u64>) -> Result<Self> {
-        let engine = process(&books, &log, life)?;
-        let now = Mutex::new(RunningCoordinator { engine, number: 0 });
+    pub(crate) fn new(ledger: Arc<Ledger>, log: L, writes_until_crash: Option<u64>) -> Result<Self> {
+        let engine = new_engine(&ledger, &log, writes_until_crash)?;
+        let current = Mutex::new(RunningCoordinator { engine, number: 0 });
 
         Ok(Self {
-            books,
+            ledger,
             log,
-            life,
-            now,
+            writes_until_crash,
+            current,
             takeovers: Mutex::default(),
         })
     }
@@ -55,12 +55,12 @@ impl<L: SagaLog + Clone> Coordinator<L> {
     /// Runs a saga. `None` if its coordinator has crashed, and the next one finishes it.
     pub(crate) async fn execute(&self, id: SagaId, order: Order) -> Result<Option<Ended<Order>>> {
         let (engine, number) = {
-            let now = self.now.lock();
-            (now.engine.clone(), now.number)
+            let current = self.current.lock();
+            (current.engine.clone(), current.number)
         };
 
         match engine.execute(id, order).await {
-            Err(error) if error.kind() == ErrorKind::Closed && engine.log().is_dead() => {
+            Err(error) if error.kind() == ErrorKind::Closed && engine.log().has_crashed() => {
                 self.replace(number)?;
                 Ok(None)
             }
@@ -70,12 +70,12 @@ impl<L: SagaLog + Clone> Coordinator<L> {
 
     /// Lets another coordinator take over, once for each crash.
     fn replace(&self, number: u64) -> Result<()> {
-        let mut now = self.now.lock();
-        if now.number == number {
-            let engine = process(&self.books, &self.log, self.life)?;
+        let mut current = self.current.lock();
+        if current.number == number {
+            let engine = new_engine(&self.ledger, &self.log, self.writes_until_crash)?;
             let next = engine.clone();
             self.takeovers.lock().spawn(async move { next.take_over().await });
-            *now = RunningCoordinator {
+            *current = RunningCoordinator {
                 engine,
                 number: number + 1,
             };
@@ -85,16 +85,16 @@ impl<L: SagaLog + Clone> Coordinator<L> {
     }
 
     /// The number of crashes.
-    pub(crate) fn deaths(&self) -> u64 {
-        self.now.lock().number
+    pub(crate) fn crashes(&self) -> u64 {
+        self.current.lock().number
     }
 
     pub(crate) const fn log(&self) -> &L {
         &self.log
     }
 
-    pub(crate) fn books(&self) -> &Books {
-        &self.books
+    pub(crate) fn ledger(&self) -> &Ledger {
+        &self.ledger
     }
 
     /// Finishes all sagas that are unfinished, with a coordinator that does not crash.
@@ -108,8 +108,8 @@ impl<L: SagaLog + Clone> Coordinator<L> {
 
         // A busy server answers some requests too late. A coordinator does not take over its own sagas, so
         // each round has a new one.
-        for _ in 0..LAST_ROUNDS {
-            let round = process(&self.books, &self.log, None)?.take_over().await?;
+        for _ in 0..MAX_FINAL_ROUNDS {
+            let round = new_engine(&self.ledger, &self.log, None)?.take_over().await?;
             total += round;
             if round.failed + round.taken == 0 {
                 break;
@@ -120,37 +120,46 @@ impl<L: SagaLog + Clone> Coordinator<L> {
     }
 }
 
-fn process<L: SagaLog + Clone>(books: &Arc<Books>, log: &L, life: Option<u64>) -> Result<Process<L>> {
+fn new_engine<L: SagaLog + Clone>(
+    ledger: &Arc<Ledger>,
+    log: &L,
+    writes_until_crash: Option<u64>,
+) -> Result<ShopEngine<L>> {
     let shop = Shop {
-        books: Arc::clone(books),
+        ledger: Arc::clone(ledger),
         log: Arc::new(log.clone()),
     };
-    let mortal = LimitedLog {
+    let limited_log = LimitedLog {
         log: log.clone(),
-        left: life.map(AtomicU64::new),
+        writes_left: writes_until_crash.map(AtomicU64::new),
     };
 
-    Engine::builder(saga(), shop, mortal).most(u64::MAX).build()
+    Engine::builder(saga(), shop, limited_log).most(u64::MAX).build()
 }
 
 /// A log that accepts a limited number of writes.
 #[derive(Debug)]
 pub(crate) struct LimitedLog<L> {
     log: L,
-    left: Option<AtomicU64>,
+    writes_left: Option<AtomicU64>,
 }
 
 impl<L> LimitedLog<L> {
-    fn is_dead(&self) -> bool {
-        self.left
+    fn has_crashed(&self) -> bool {
+        self.writes_left
             .as_ref()
-            .is_some_and(|left| left.load(Ordering::Relaxed) == 0)
+            .is_some_and(|writes_left| writes_left.load(Ordering::Relaxed) == 0)
     }
 
+    /// Counts a write, or refuses it if none is left.
     fn write(&self) -> Result<()> {
-        let Some(left) = &self.left else { return Ok(()) };
-        let lives = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
-        lives
+        let Some(writes_left) = &self.writes_left else {
+            return Ok(());
+        };
+        let counted = writes_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |writes_left| {
+            writes_left.checked_sub(1)
+        });
+        counted
             .map(|_| ())
             .map_err(|_| Error::new(ErrorKind::Closed, "saga", "write", "the coordinator has died"))
     }
@@ -180,16 +189,16 @@ impl<L: SagaLog> SagaLog for LimitedLog<L> {
         self.log.load(saga).await
     }
 
-    async fn list(&self, which: Which, after: Option<&SagaId>, most: usize) -> Result<Vec<Head>> {
-        self.log.list(which, after, most).await
+    async fn list(&self, filter: Which, after: Option<&SagaId>, limit: usize) -> Result<Vec<Head>> {
+        self.log.list(filter, after, limit).await
     }
 
     async fn cancel(&self, saga: &SagaId) -> Result<bool> {
         self.log.cancel(saga).await
     }
 
-    async fn forget(&self, before: u64, most: usize) -> Result<usize> {
-        self.log.forget(before, most).await
+    async fn forget(&self, before: u64, limit: usize) -> Result<usize> {
+        self.log.forget(before, limit).await
     }
 
     async fn health(&self) -> Result<()> {

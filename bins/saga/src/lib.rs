@@ -7,19 +7,21 @@ use binkit::Backend;
 use clap::Parser;
 
 mod args;
+mod ceilings;
 mod check;
 mod coordinator;
 mod drive;
-mod floor;
-mod operate;
+mod measure;
+mod operator_commands;
 mod order;
 mod server;
 mod shop;
+mod state;
 mod timeline;
 mod workload;
 
 use args::{FaultArgs, ShopArgs};
-use operate::Command;
+use operator_commands::Command;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -71,7 +73,7 @@ pub struct Args {
 /// If the flags contradict each other, the folder cannot be used, or the report cannot be written.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     if let Some(command) = &args.command {
-        return operate::run(command);
+        return operator_commands::run(command);
     }
     args.check().map_err(Usage)?;
     drive::drive(args)

@@ -1,4 +1,4 @@
-//! See the library of this package.
+//! The program `saga`. Its code is in the library, so that `patterns` can run it as a subcommand.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,5 @@
-//! An order and its steps.
+//! The saga of an order: reserve an item, charge the customer, confirm. Each order has a [`Scenario`], which
+//! decides the fault that it meets.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     args::{FaultArgs, ShopArgs},
-    shop::Books,
+    shop::Ledger,
 };
 
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
@@ -17,7 +18,9 @@ pub(crate) struct Order {
     pub(crate) item: u64,
     pub(crate) cents: u64,
     /// The fault of this order.
-    plot: Scenario,
+    // Sagas that are stored in a folder or on a server have this name.
+    #[serde(rename = "plot")]
+    scenario: Scenario,
     /// The number of the payment, as the bank returned it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     payment: Option<u64>,
@@ -43,9 +46,9 @@ pub(crate) const fn price(item: u64) -> u64 {
 impl Order {
     pub(crate) fn draw(rng: &mut Rng, shop: &ShopArgs, faults: &FaultArgs) -> Self {
         let item = rng.below(shop.items);
-        let mut left = rng.unit();
+        let mut draw = rng.unit();
 
-        let plots = [
+        let scenarios = [
             (Scenario::Refused, faults.refused),
             (Scenario::LostStock, faults.lost / 2.0),
             (Scenario::LostMoney, faults.lost / 2.0),
@@ -53,17 +56,18 @@ impl Order {
             (Scenario::Stuck, faults.stuck),
         ];
 
-        let plot = plots.into_iter().find(|(_, share)| {
-            left -= share;
-            left < 0.0
+        // Each scenario takes its share of the range from 0 to 1.
+        let scenario = scenarios.into_iter().find(|(_, share)| {
+            draw -= share;
+            draw < 0.0
         });
-        let plot = plot.map_or(Scenario::Nothing, |(plot, _)| plot);
+        let scenario = scenario.map_or(Scenario::Nothing, |(scenario, _)| scenario);
 
         Self {
             customer: rng.below(shop.customers),
             item,
             cents: price(item),
-            plot,
+            scenario,
             payment: None,
         }
     }
@@ -72,7 +76,7 @@ impl Order {
 /// The services that the steps call.
 #[derive(Debug)]
 pub(crate) struct Shop {
-    pub(crate) books: Arc<Books>,
+    pub(crate) ledger: Arc<Ledger>,
     /// The log through which customers cancel.
     pub(crate) log: Arc<dyn DynSagaLog>,
 }
@@ -89,33 +93,37 @@ pub(crate) fn saga() -> Saga<Order, Shop> {
 }
 
 async fn reserve(order: &mut Order, shop: &Call<Shop>) -> StepResult {
-    if order.plot == Scenario::Cancelled {
+    if order.scenario == Scenario::Cancelled {
         shop.log.as_ref().cancel(shop.saga()).await?;
     }
-    shop.books.reserve(shop.key(), order.item).await?;
-    answer(order, Scenario::LostStock, shop)
+    shop.ledger.reserve(shop.key(), order.item).await?;
+    lose_first_response(order, Scenario::LostStock, shop)
 }
 
 async fn release(order: &mut Order, shop: &Call<Shop>) -> StepResult {
-    shop.books.release(shop.key(), order.item).await
+    shop.ledger.release(shop.key(), order.item).await
 }
 
 async fn charge(order: &mut Order, shop: &Call<Shop>) -> StepResult {
-    order.payment = Some(shop.books.charge(shop.key(), order.customer, order.cents).await?);
-    answer(order, Scenario::LostMoney, shop)
+    order.payment = Some(
+        shop.ledger
+            .charge(shop.key(), order.customer, order.cents)
+            .await?,
+    );
+    lose_first_response(order, Scenario::LostMoney, shop)
 }
 
 async fn refund(order: &mut Order, shop: &Call<Shop>) -> StepResult {
-    if order.plot == Scenario::Stuck {
+    if order.scenario == Scenario::Stuck {
         return Err(Fail::Unknown("the bank does not answer".to_owned()));
     }
-    shop.books.refund(shop.key(), order.customer).await?;
+    shop.ledger.refund(shop.key(), order.customer).await?;
     order.payment = None;
     Ok(())
 }
 
 async fn confirm(order: &mut Order, _: &Call<Shop>) -> StepResult {
-    let is_refused = async { matches!(order.plot, Scenario::Refused | Scenario::Stuck) };
+    let is_refused = async { matches!(order.scenario, Scenario::Refused | Scenario::Stuck) };
     if is_refused.await {
         Err(Fail::refused("no courier"))
     } else {
@@ -124,8 +132,8 @@ async fn confirm(order: &mut Order, _: &Call<Shop>) -> StepResult {
 }
 
 /// Loses the first answer, after the effect, if that is the fault of the order.
-fn answer<S>(order: &Order, plot: Scenario, call: &Call<S>) -> StepResult {
-    if order.plot == plot && call.attempt() == 1 {
+fn lose_first_response<S>(order: &Order, scenario: Scenario, call: &Call<S>) -> StepResult {
+    if order.scenario == scenario && call.attempt() == 1 {
         return Err(Fail::Unknown("connection lost".to_owned()));
     }
     Ok(())

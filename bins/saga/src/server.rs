@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use backends::Redis;
-use bench::{ExitStatus, Usage};
+use bench::{ExitStatus, Fact, Usage};
 use binkit::{Backend, Runtime, defaults, servers};
 use clock::{Clock, WallClock};
 use saga::{BoxFuture, DynSagaLog, RedisLog, SagaLog, Which};
@@ -11,8 +11,8 @@ use tokio::time::interval;
 
 use crate::{
     Args,
-    drive::measure,
-    shop::{Books, InMemory},
+    measure::measure,
+    shop::{InMemory, Ledger},
 };
 
 #[cfg(feature = "scylla")]
@@ -32,7 +32,7 @@ pub(crate) const KINDS: [&str; 7] = [
 ];
 
 /// How long a saga can be shown after it has ended.
-const KEEP: Duration = Duration::from_secs(10);
+const RETENTION: Duration = Duration::from_secs(10);
 
 pub(crate) type Log = Arc<dyn DynSagaLog>;
 
@@ -47,53 +47,72 @@ enum Server {
     Postgres(Box<backends::Postgres>),
 }
 
+/// An open log.
 struct Opened {
     log: Log,
     /// Deletes the log, once this is awaited.
     remove: BoxFuture<'static, saga::Result<()>>,
 }
 
+/// Runs the orders on a new log of the server, and removes it afterwards.
 pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus> {
     let run = defaults::concurrency("saga", args.backend, &args.run);
     let args = Args { run, ..args.clone() };
 
     let server = runtime.block_on(Server::connect(args.backend, args.url.as_deref(), true))?;
+
     let name = server.new_name();
     let log = runtime.block_on(server.open(&name))?;
-    let floor = runtime.block_on(server.open(&format!("{name}.floor")))?;
-    let books = Arc::new(Books::Memory(InMemory::new(&args.shop)));
+    let ceiling_log = runtime.block_on(server.open(&format!("{name}.floor")))?;
+    let ledger = Arc::new(Ledger::Memory(InMemory::new(&args.shop)));
     let flags = format!("--backend {}{} --log {name}", args.backend, server.url(&args));
 
-    let logs = [Arc::clone(&log.log), floor.log];
+    let logs = [Arc::clone(&log.log), ceiling_log.log];
     let forgetting = runtime.spawn(forget(Arc::clone(&log.log)));
-    let status = measure(&args, runtime, books, logs, String::from("order-"), Some(flags));
+    let status = measure(
+        &args,
+        runtime,
+        ledger,
+        logs,
+        String::from("order-"),
+        Some(flags),
+        || runtime.block_on(redis_memory(&args)),
+    );
     forgetting.abort();
 
-    let tidied = runtime.block_on(async {
+    let cleaned_up = runtime.block_on(async {
         // The log stays if parked sagas wait for an operator.
         if SagaLog::list(&log.log, Which::Parked, None, 1).await?.is_empty() {
-            server.tidy([log.remove, floor.remove]).await
+            server.clean_up([log.remove, ceiling_log.remove]).await
         } else {
-            Ok(floor.remove.await?)
+            Ok(ceiling_log.remove.await?)
         }
     });
 
     let status = status?;
-    tidied?;
+    cleaned_up?;
     Ok(status)
 }
 
+/// The memory of each Redis node; nothing for other servers.
+async fn redis_memory(args: &Args) -> Vec<Fact> {
+    match (args.backend, args.backend.config(args.url.as_deref())) {
+        (Backend::Redis | Backend::RedisCluster, Ok(config)) => servers::memory(&config).await,
+        _ => Vec::new(),
+    }
+}
+
 impl Server {
-    /// `is_own` says that the connection is for a run, which needs no keyspace that others know.
+    /// `is_for_run` says that the connection is for a run, which needs no keyspace that others know.
     #[cfg_attr(not(feature = "scylla"), allow(unused_variables, reason = "for keyspaces"))]
-    async fn connect(backend: Backend, url: Option<&str>, is_own: bool) -> anyhow::Result<Self> {
+    async fn connect(backend: Backend, url: Option<&str>, is_for_run: bool) -> anyhow::Result<Self> {
         let url = url.unwrap_or_else(|| backend.url());
         match backend {
             #[cfg(feature = "kafka")]
             Backend::Kafka | Backend::KafkaCluster => Ok(Self::Kafka(kafka::connect(url).await?)),
             #[cfg(feature = "scylla")]
             Backend::Scylla | Backend::ScyllaCluster => Ok(Self::Cql(Box::new(
-                cql::Keyspace::connect(backend, url, is_own).await?,
+                cql::Keyspace::connect(backend, url, is_for_run).await?,
             ))),
             #[cfg(feature = "postgres")]
             Backend::Postgres => {
@@ -177,7 +196,7 @@ impl Server {
     }
 
     /// Removes everything that the run has left.
-    async fn tidy(self, logs: [BoxFuture<'static, saga::Result<()>>; 2]) -> anyhow::Result<()> {
+    async fn clean_up(self, logs: [BoxFuture<'static, saga::Result<()>>; 2]) -> anyhow::Result<()> {
         #[cfg(feature = "scylla")]
         if let Self::Cql(keyspace) = &self
             && keyspace.remove().await?
@@ -203,7 +222,7 @@ async fn forget(log: Log) {
         let before = WallClock
             .now()
             .as_micros()
-            .saturating_sub(KEEP.as_micros() as u64);
+            .saturating_sub(RETENTION.as_micros() as u64);
 
         // What fails now is tried again the next time.
         while let Ok(PAGE) = SagaLog::forget(&log, before, PAGE).await {}

@@ -1,4 +1,7 @@
-//! The accounts of customers, and the stock.
+//! The accounts of customers and the stock, which the steps of an order change.
+//!
+//! A step may be called twice, and its compensation may come first. A [`Barrier`] remembers the keys of
+//! calls, so that each has its effect once.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
@@ -10,27 +13,27 @@ use crate::{args::ShopArgs, order::price};
 pub(crate) mod disk;
 
 /// The balance of each customer at the start, in cents.
-pub(crate) const PURSE: u64 = 1_000_000;
+pub(crate) const INITIAL_BALANCE: u64 = 1_000_000;
 
 /// Accounts and stock. Calls with the same key take effect once.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "a run has one")]
-pub(crate) enum Books {
+pub(crate) enum Ledger {
     Memory(InMemory),
     Disk(OnDisk),
 }
 
 /// Calls a method of either kind. The futures of the disk are large, so they are boxed.
 macro_rules! either {
-    ($books:expr, $($call:tt)*) => {
-        match $books {
-            Books::Memory(books) => books.$($call)*,
-            Books::Disk(books) => Box::pin(books.$($call)*).await,
+    ($ledger:expr, $($call:tt)*) => {
+        match $ledger {
+            Ledger::Memory(ledger) => ledger.$($call)*,
+            Ledger::Disk(ledger) => Box::pin(ledger.$($call)*).await,
         }
     };
 }
 
-impl Books {
+impl Ledger {
     pub(crate) async fn reserve(&self, key: Key<'_>, item: u64) -> StepResult {
         either!(self, reserve(key, item))
     }
@@ -48,25 +51,25 @@ impl Books {
         either!(self, refund(key, customer))
     }
 
-    pub(crate) async fn sums(&self) -> saga::Result<Sums> {
+    pub(crate) async fn totals(&self) -> saga::Result<Totals> {
         match self {
-            Self::Memory(books) => Ok(books.sums()),
-            Self::Disk(books) => books.sums().await,
+            Self::Memory(ledger) => Ok(ledger.totals()),
+            Self::Disk(ledger) => ledger.totals().await,
         }
     }
 }
 
 /// Totals over all customers and items.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Sums {
+pub(crate) struct Totals {
     /// The money that customers have left.
-    pub(crate) purses: i64,
+    pub(crate) balances: i64,
     /// The money that the shop has.
-    pub(crate) till: i64,
+    pub(crate) revenue: i64,
     /// The number of pieces that were sold.
     pub(crate) sold: i64,
     /// The price of these pieces.
-    pub(crate) worth: i64,
+    pub(crate) sold_value: i64,
     /// Whether a balance or a stock is below zero.
     pub(crate) is_overdrawn: bool,
 }
@@ -75,25 +78,27 @@ pub(crate) struct Sums {
 #[derive(Debug)]
 pub(crate) struct InMemory {
     stock: Vec<AtomicI64>,
-    pieces: i64,
-    purses: Vec<AtomicI64>,
-    till: AtomicI64,
+    /// The stock of each item at the start.
+    initial_stock: i64,
+    balances: Vec<AtomicI64>,
+    revenue: AtomicI64,
     payments: AtomicU64,
     reserved: [Barrier; 16],
+    /// Remembers the number and the cents of each payment.
     paid: [Barrier<(u64, u64)>; 16],
 }
 
 impl InMemory {
     pub(crate) fn new(args: &ShopArgs) -> Self {
-        let pieces = i64::try_from(args.pieces).unwrap_or(i64::MAX);
-        let purse = i64::try_from(PURSE).unwrap_or(i64::MAX);
+        let initial_stock = i64::try_from(args.pieces).unwrap_or(i64::MAX);
+        let balance = i64::try_from(INITIAL_BALANCE).unwrap_or(i64::MAX);
 
         // Calls are in flight for moments, so each barrier remembers only a few.
         Self {
-            stock: (0..args.items).map(|_| AtomicI64::new(pieces)).collect(),
-            pieces,
-            purses: (0..args.customers).map(|_| AtomicI64::new(purse)).collect(),
-            till: AtomicI64::new(0),
+            stock: (0..args.items).map(|_| AtomicI64::new(initial_stock)).collect(),
+            initial_stock,
+            balances: (0..args.customers).map(|_| AtomicI64::new(balance)).collect(),
+            revenue: AtomicI64::new(0),
             payments: AtomicU64::new(0),
             reserved: std::array::from_fn(|_| Barrier::remembering(65_536)),
             paid: std::array::from_fn(|_| Barrier::remembering(65_536)),
@@ -129,8 +134,8 @@ impl InMemory {
     fn charge(&self, key: Key<'_>, customer: u64, cents: u64) -> Result<u64, Fail> {
         let paid = self.paid[shard(key)].act(key, || {
             let amount = cents.cast_signed();
-            take(&self.purses[customer as usize], amount, "not enough money")?;
-            self.till.fetch_add(amount, Ordering::Relaxed);
+            take(&self.balances[customer as usize], amount, "not enough money")?;
+            self.revenue.fetch_add(amount, Ordering::Relaxed);
             Ok((self.payments.fetch_add(1, Ordering::Relaxed), cents))
         });
         paid.map(|(payment, _)| payment)
@@ -138,31 +143,31 @@ impl InMemory {
 
     fn refund(&self, key: Key<'_>, customer: u64) -> StepResult {
         self.paid[shard(key)].undo(key, |(_, cents)| {
-            self.till.fetch_sub(cents.cast_signed(), Ordering::Relaxed);
-            self.purses[customer as usize].fetch_add(cents.cast_signed(), Ordering::Relaxed);
+            self.revenue.fetch_sub(cents.cast_signed(), Ordering::Relaxed);
+            self.balances[customer as usize].fetch_add(cents.cast_signed(), Ordering::Relaxed);
             Ok(())
         })
     }
 
-    fn sums(&self) -> Sums {
-        let mut sums = Sums {
-            till: self.till.load(Ordering::Relaxed),
-            ..Sums::default()
+    fn totals(&self) -> Totals {
+        let mut totals = Totals {
+            revenue: self.revenue.load(Ordering::Relaxed),
+            ..Totals::default()
         };
 
-        for purse in &self.purses {
-            let cents = purse.load(Ordering::Relaxed);
-            sums.purses += cents;
-            sums.is_overdrawn |= cents < 0;
+        for balance in &self.balances {
+            let cents = balance.load(Ordering::Relaxed);
+            totals.balances += cents;
+            totals.is_overdrawn |= cents < 0;
         }
 
         for (item, left) in (0..).zip(&self.stock) {
             let left = left.load(Ordering::Relaxed);
-            sums.sold += self.pieces - left;
-            sums.worth += (self.pieces - left) * price(item).cast_signed();
-            sums.is_overdrawn |= left < 0;
+            totals.sold += self.initial_stock - left;
+            totals.sold_value += (self.initial_stock - left) * price(item).cast_signed();
+            totals.is_overdrawn |= left < 0;
         }
 
-        sums
+        totals
     }
 }

@@ -10,7 +10,7 @@ pub(crate) fn text(history: &History) -> String {
     let mut text = format!("{} {}{}\n", history.head.saga, history.outcome(), cause(history));
     for (after, _, entry) in entries(history) {
         // Writing to a text cannot fail.
-        let _ = writeln!(text, "{:>12}  {}", format!("+{}", time(after)), said(entry));
+        let _ = writeln!(text, "{:>12}  {}", format!("+{}", time(after)), describe(entry));
     }
 
     let steps: Vec<_> = history
@@ -23,25 +23,25 @@ pub(crate) fn text(history: &History) -> String {
         text,
         "steps: {}\nvalue: {}",
         steps.join(", "),
-        shown(&history.value)
+        without_control_chars(&history.value)
     );
     text
 }
 
 /// The history as a section of the HTML report.
 pub(crate) fn html(history: &History) -> String {
-    let whole = entries(history).last().map_or(0, |(after, ..)| after).max(1) as f64;
+    let total_micros = entries(history).last().map_or(0, |(after, ..)| after).max(1) as f64;
     let mut rows = String::new();
     for (after, before, entry) in entries(history) {
-        let from = 100.0 * before as f64 / whole;
-        let to = 100.0 * after as f64 / whole;
+        let from = 100.0 * before as f64 / total_micros;
+        let to = 100.0 * after as f64 / total_micros;
 
         let _ = writeln!(
             rows,
             "<tr><th scope=\"row\">{}</th><td>{}</td><td class=\"bar\"><svg viewBox=\"0 0 100 8\" \
              preserveAspectRatio=\"none\" aria-hidden=\"true\"><path class=\"track\" d=\"M0 0H100V8H0z\"/>\
              <path class=\"own area\" d=\"M{from:.2} 0H{to:.2}V8H{from:.2}z\"/></svg></td></tr>",
-            escaped(&said(entry)),
+            escape_html(&describe(entry)),
             time(after)
         );
     }
@@ -51,13 +51,13 @@ pub(crate) fn html(history: &History) -> String {
          the one before.</p>\n<div class=\"scroll\" role=\"region\" aria-label=\"One saga\" tabindex=\"0\">\n\
          <table class=\"ceilings\">\n<thead><tr><th scope=\"col\">what</th><th scope=\"col\">after</th>\
          <td class=\"bar\"></td></tr></thead>\n<tbody>\n{rows}</tbody>\n</table>\n</div>\n</section>\n",
-        escaped(history.head.saga.as_str()),
+        escape_html(history.head.saga.as_str()),
         history.outcome(),
-        escaped(&cause(history))
+        escape_html(&cause(history))
     )
 }
 
-/// Each entry with its time since the first one, and the time of the one before.
+/// For each entry: its microseconds since the first entry, those of the entry before it, and the entry.
 fn entries(history: &History) -> impl Iterator<Item = (u64, u64, &Entry)> {
     let first = history.entries.first().map_or(0, |entry| entry.at);
     let mut before = 0;
@@ -67,26 +67,25 @@ fn entries(history: &History) -> impl Iterator<Item = (u64, u64, &Entry)> {
     })
 }
 
-fn said(entry: &Entry) -> String {
+fn describe(entry: &Entry) -> String {
     let step = entry
         .step
         .as_ref()
         .map_or_else(String::new, |step| format!("{step} "));
 
-    let why = if entry.why.is_empty() {
+    let reason = if entry.why.is_empty() {
         String::new()
     } else {
-        format!(": {}", shown(&entry.why))
+        format!(": {}", without_control_chars(&entry.why))
     };
 
-    format!("{step}{}{why}", entry.what.as_str())
+    format!("{step}{}{reason}", entry.what.as_str())
 }
 
 fn cause(history: &History) -> String {
-    history
-        .cause
-        .as_ref()
-        .map_or_else(String::new, |cause| format!(", as {}", shown(&cause.to_string())))
+    history.cause.as_ref().map_or_else(String::new, |cause| {
+        format!(", as {}", without_control_chars(&cause.to_string()))
+    })
 }
 
 fn time(micros: u64) -> String {
@@ -98,13 +97,13 @@ fn time(micros: u64) -> String {
 }
 
 /// Replaces control characters, so that text from outside cannot move the cursor of a terminal.
-pub(crate) fn shown(text: &str) -> String {
+pub(crate) fn without_control_chars(text: &str) -> String {
     text.chars()
         .map(|c| if c.is_control() { '\u{fffd}' } else { c })
         .collect()
 }
 
-fn escaped(text: &str) -> String {
+fn escape_html(text: &str) -> String {
     text.replace('&', "&amp;")
         .replace('<', "&lt;")
         .replace('>', "&gt;")

@@ -1,45 +1,18 @@
 //! Orders, each of which is a saga.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
-};
+use std::sync::{Arc, atomic::Ordering};
 
 use bench::{BoxError, Class, ClassKind, Invariant, Measurement, Outcome, Rng, RunFacts, Unit, Workload};
-use parking_lot::Mutex;
 use saga::{Cause, Ended, Result, SagaId, SagaLog};
 
-use crate::{
-    args::{FaultArgs, ShopArgs},
-    check::{self, FinalState},
-    coordinator::Coordinator,
-    order::Order,
-    shop::Sums,
-};
+use crate::{check, order::Order, state::RunState};
 
 pub(crate) struct OrderWorkload<L>(pub(crate) Arc<RunState<L>>);
-
-/// The state of a run, which the report also uses.
-pub(crate) struct RunState<L> {
-    pub(crate) coordinator: Coordinator<L>,
-    pub(crate) shop: ShopArgs,
-    pub(crate) faults: FaultArgs,
-    /// The start of each order's id, which differs from those of earlier runs in the same folder.
-    pub(crate) prefix: String,
-    /// The totals before the run.
-    pub(crate) before: Sums,
-    pub(crate) completed: AtomicU64,
-    pub(crate) undone: AtomicU64,
-    pub(crate) parked: AtomicU64,
-    /// A saga that its last step has refused, for the timeline.
-    pub(crate) sample: Mutex<Option<SagaId>>,
-    pub(crate) end: Mutex<FinalState>,
-}
 
 const COMPLETED: u8 = 0;
 const UNDONE: u8 = 1;
 const PARKED: u8 = 2;
-const LEFT: u8 = 3;
+const LEFT_TO_SUCCESSOR: u8 = 3;
 const FAILED: u8 = 4;
 
 impl<L: SagaLog + Clone> Workload for OrderWorkload<L> {
@@ -107,7 +80,7 @@ impl<L: SagaLog + Clone> Workload for OrderWorkload<L> {
                 self.0.parked.fetch_add(1, Ordering::Relaxed);
                 Outcome::Class(PARKED)
             }
-            Ok(None) => Outcome::Class(LEFT),
+            Ok(None) => Outcome::Class(LEFT_TO_SUCCESSOR),
             Err(error) => Outcome::Error(FAILED, error.to_string().into()),
         }
     }

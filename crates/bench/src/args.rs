@@ -1,3 +1,5 @@
+//! The flags that every load test has, and the way from these flags to a finished report.
+
 use std::{ffi::OsString, io::IsTerminal, time::Duration};
 
 use clap::{ArgMatches, Args, Command, Parser};
@@ -74,7 +76,7 @@ pub struct RunArgs {
 /// `--version`, and [`ExitStatus::Usage`] for invalid flags, after printing the reason in one line.
 pub(crate) fn parse<A: Parser>(arguments: impl IntoIterator<Item = OsString>) -> Result<A, ExitStatus> {
     let mut matches = matches(A::command(), arguments)?;
-    A::from_arg_matches_mut(&mut matches).map_err(|error| refuse(&error.format(&mut A::command())))
+    A::from_arg_matches_mut(&mut matches).map_err(|error| print_clap_error(&error.format(&mut A::command())))
 }
 
 /// Parses the flags of a `command` that is built at run time, in the same way as [`main`](crate::main) parses
@@ -97,7 +99,7 @@ pub fn matches(
 
     let matches = command
         .try_get_matches_from(arguments)
-        .map_err(|error| refuse(&error))?;
+        .map_err(|error| print_clap_error(&error))?;
     for note in &translated.notes {
         crate::print_error(note);
     }
@@ -115,23 +117,23 @@ fn in_any_case(command: Command) -> Command {
     command.mut_subcommands(in_any_case)
 }
 
-fn refuse(error: &clap::Error) -> ExitStatus {
+/// Prints the help or the version, or an error in one line; returns the exit status for it.
+fn print_clap_error(error: &clap::Error) -> ExitStatus {
     if !error.use_stderr() {
         // A closed pipe is a clean end.
         let _ = error.print();
         return ExitStatus::Ok;
     }
 
+    // Keep the reason, without the usage and the pointer to the help.
     let text = error.to_string();
-    let what = text
-        .split("\n\nUsage:")
-        .next()
-        .unwrap_or(&text)
-        .split("\n\nFor more")
-        .next()
-        .unwrap_or(&text);
+    let end = ["\n\nUsage:", "\n\nFor more"]
+        .iter()
+        .filter_map(|heading| text.find(heading))
+        .min();
+    let reason = &text[..end.unwrap_or(text.len())];
 
-    let line = what
+    let line = reason
         .split_whitespace()
         .collect::<Vec<_>>()
         .join(" ")
@@ -141,7 +143,7 @@ fn refuse(error: &clap::Error) -> ExitStatus {
     ExitStatus::Usage
 }
 
-/// In virtual time without a rate.
+/// The operations a second in virtual time, unless `--rate` is given.
 const VIRTUAL_RATE: f64 = 10_000_000.0;
 
 impl RunArgs {
@@ -330,17 +332,17 @@ fn positive_count(text: &str) -> Result<u64, String> {
 }
 
 fn concurrency(text: &str) -> Result<usize, String> {
-    const MOST: u64 = 1_000_000;
+    const MAX_WORKERS: u64 = 1_000_000;
     let count = positive_count(text)?;
-    let fits = usize::try_from(count).ok().filter(|_| count <= MOST);
-    fits.ok_or_else(|| format!("{count} workers are too many; the maximum is {MOST}"))
+    let fits = usize::try_from(count).ok().filter(|_| count <= MAX_WORKERS);
+    fits.ok_or_else(|| format!("{count} workers are too many; the maximum is {MAX_WORKERS}"))
 }
 
 fn positive_duration(text: &str) -> Result<Duration, String> {
-    const LONGEST: Duration = Duration::from_secs(30 * 24 * 3600);
+    const MAX_DURATION: Duration = Duration::from_secs(30 * 24 * 3600);
     match parse_duration(text)? {
         Duration::ZERO => Err("the value must be above zero".to_owned()),
-        duration if duration > LONGEST => Err("the maximum is 30 days".to_owned()),
+        duration if duration > MAX_DURATION => Err("the maximum is 30 days".to_owned()),
         duration => Ok(duration),
     }
 }

@@ -9,11 +9,11 @@ use clap::Command;
 /// Mentions the URL in the help of each command that has such a flag.
 pub(crate) fn explained(command: Command) -> Command {
     let command = command.mut_subcommands(explained);
-    if !has(&command, "backend") || !has(&command, "url") {
+    if !has_flag(&command, "backend") || !has_flag(&command, "url") {
         return command;
     }
 
-    let also = if has(&command, "folder") {
+    let also = if has_flag(&command, "folder") {
         "the URL of a server, or a folder"
     } else {
         "the URL of a server"
@@ -71,7 +71,7 @@ pub(crate) fn expanded(
 
 /// The flags for an address. `None` if `value` is something else, or if `command` has no such flags.
 fn flags(command: &Command, value: &str) -> Result<Option<Vec<OsString>>, String> {
-    if value.contains("://") && has(command, "url") {
+    if value.contains("://") && has_flag(command, "url") {
         let config = Config::parse(value).map_err(|error| format!("error: --backend: {error}"))?;
         let kind = config.scheme().as_str();
         return Ok(Some(
@@ -79,13 +79,13 @@ fn flags(command: &Command, value: &str) -> Result<Option<Vec<OsString>>, String
         ));
     }
 
-    if (value.starts_with('.') || value.contains('/')) && has(command, "folder") {
+    if (value.starts_with('.') || value.contains('/')) && has_flag(command, "folder") {
         return Ok(Some(["--folder", value].map(OsString::from).into()));
     }
     Ok((value == "memory:").then(|| ["--backend", "memory"].map(OsString::from).into()))
 }
 
-fn has(command: &Command, flag: &str) -> bool {
+fn has_flag(command: &Command, flag: &str) -> bool {
     command.get_arguments().any(|arg| arg.get_long() == Some(flag))
 }
 

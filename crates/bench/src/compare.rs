@@ -39,7 +39,8 @@ pub struct MeasureResult {
 pub enum Measure {
     /// Operations a second.
     Throughput,
-    /// Operations per second of processor time of this process.
+    /// Operations per second of CPU time of this process.
+    #[doc(alias = "ByCpuTime")]
     ByProcessorTime,
     /// Mean latency: response time in an open loop, otherwise service time.
     Latency,
@@ -167,7 +168,7 @@ impl Measure {
     const ALL: [Self; 3] = [Self::ByProcessorTime, Self::Throughput, Self::Latency];
 
     /// Whether a higher value is better.
-    const fn gains(self) -> bool {
+    const fn is_higher_better(self) -> bool {
         !matches!(self, Self::Latency)
     }
 
@@ -189,11 +190,15 @@ impl Measure {
 
     /// The finding if the levels are [`OBVIOUS_FACTOR`] apart, and beyond the noise band.
     fn obvious_finding(self, a: &[Report], b: &[Report], criterion: &Criterion) -> Option<Finding> {
-        let ratio = self.level(b)? / self.level(a)?;
+        let ratio = self.mean(b)? / self.mean(a)?;
         let is_beyond_noise = (ratio - 1.0).abs() > criterion.noise;
         let is_higher = ratio > 1.0;
 
-        let slower = if is_higher == self.gains() { a } else { b };
+        let slower = if is_higher == self.is_higher_better() {
+            a
+        } else {
+            b
+        };
         let seconds: f64 = slower.iter().map(|report| report.summary.elapsed_s).sum();
         let is_obvious = ratio.max(1.0 / ratio) >= OBVIOUS_FACTOR && seconds >= OBVIOUS_MIN_SECONDS;
 
@@ -208,18 +213,18 @@ impl Measure {
         if a.len().min(b.len()) < RUNS_AS_SAMPLES {
             return difference(&self.samples(a), &self.samples(b), criterion);
         }
-        let level = |report| self.level(std::slice::from_ref(report)).unwrap_or(0.0);
-        let pairs: Vec<(f64, f64)> = a.iter().zip(b).map(|(a, b)| (level(a), level(b))).collect();
+        let mean = |report| self.mean(std::slice::from_ref(report)).unwrap_or(0.0);
+        let pairs: Vec<(f64, f64)> = a.iter().zip(b).map(|(a, b)| (mean(a), mean(b))).collect();
         paired_difference(&pairs, criterion)
     }
 
     fn samples(self, reports: &[Report]) -> Samples {
-        let (value, weight) = reports.iter().flat_map(|report| self.within(report)).unzip();
+        let (value, weight) = reports.iter().flat_map(|report| self.intervals(report)).unzip();
         Samples { value, weight }
     }
 
     /// The value and the weight of each interval of a run.
-    fn within(self, report: &Report) -> Vec<(f64, f64)> {
+    fn intervals(self, report: &Report) -> Vec<(f64, f64)> {
         let series = &report.series;
         let ratio = |count: u64, by: f64| {
             if by > 0.0 {
@@ -248,8 +253,9 @@ impl Measure {
         }
     }
 
-    fn level(self, reports: &[Report]) -> Option<f64> {
-        let all: Vec<(f64, f64)> = reports.iter().flat_map(|report| self.within(report)).collect();
+    /// The weighted mean over all intervals of `reports`; `None` if nothing was measured.
+    fn mean(self, reports: &[Report]) -> Option<f64> {
+        let all: Vec<(f64, f64)> = reports.iter().flat_map(|report| self.intervals(report)).collect();
         let weight: f64 = all.iter().map(|(_, weight)| weight).sum();
         (weight > 0.0).then(|| all.iter().map(|(value, weight)| value * weight).sum::<f64>() / weight)
     }
@@ -272,7 +278,7 @@ impl MeasureResult {
     /// The meaning of the difference for a user.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
-        match (self.difference.finding, self.measure.gains()) {
+        match (self.difference.finding, self.measure.is_higher_better()) {
             (Finding::Higher, true) | (Finding::Lower, false) => Verdict::Better,
             (Finding::Higher, false) | (Finding::Lower, true) => Verdict::Worse,
             (Finding::Similar, _) => Verdict::Same,
@@ -314,28 +320,10 @@ fn caveats(a: &[Report], b: &[Report]) -> Vec<String> {
         differs("benchmark", &first.benchmark, &other.benchmark);
         differs("version", &first.version, &other.version);
 
-        let machine = |report: &Report| {
-            let machine = &report.machine;
-            format!(
-                "{} with {} x {}",
-                machine.os,
-                machine.cpus,
-                machine.cpu.as_deref().unwrap_or("unknown processor")
-            )
-        };
-
-        differs("machine", &machine(first), &machine(other));
+        differs("machine", &describe_machine(first), &describe_machine(other));
 
         for flag in first.config.keys().chain(other.config.keys()) {
-            let value = |report: &Report| {
-                report
-                    .config
-                    .get(flag)
-                    .map_or("not set", String::as_str)
-                    .to_owned()
-            };
-
-            differs(flag, &value(first), &value(other));
+            differs(flag, flag_value(first, flag), flag_value(other, flag));
         }
 
         if other.verdict.exit_code != 0 {
@@ -344,6 +332,16 @@ fn caveats(a: &[Report], b: &[Report]) -> Vec<String> {
     }
 
     caveats
+}
+
+fn describe_machine(report: &Report) -> String {
+    let machine = &report.machine;
+    let cpu = machine.cpu.as_deref().unwrap_or("unknown CPU");
+    format!("{} with {} x {cpu}", machine.os, machine.cpus)
+}
+
+fn flag_value<'a>(report: &'a Report, flag: &str) -> &'a str {
+    report.config.get(flag).map_or("not set", String::as_str)
 }
 
 /// Displays a comparison together with the reports that it came from.
@@ -424,25 +422,24 @@ impl Display for Shown<'_> {
 
 impl Shown<'_> {
     fn row(&self, f: &mut Formatter<'_>, result: &MeasureResult) -> fmt::Result {
-        let level = |reports| match (result.measure.level(reports), result.measure) {
+        let mean = |reports| match (result.measure.mean(reports), result.measure) {
             (None, _) => "-".to_owned(),
-            (Some(level), Measure::Latency) => nanos(level),
-            (Some(level), _) => format!("{}/s", quantity(level)),
+            (Some(mean), Measure::Latency) => nanos(mean),
+            (Some(mean), _) => format!("{}/s", quantity(mean)),
         };
 
         write!(
             f,
             "  {:<28}{:>12}{:>12}",
             result.measure.to_string(),
-            level(self.a),
-            level(self.b)
+            mean(self.a),
+            mean(self.b)
         )?;
 
         match result.difference.estimate {
             None if result.verdict() == Verdict::Unclear => writeln!(f, "{:>9}   cannot tell", "-"),
             None => {
-                let [a, b] =
-                    [self.a, self.b].map(|reports| result.measure.level(reports).unwrap_or(f64::NAN));
+                let [a, b] = [self.a, self.b].map(|reports| result.measure.mean(reports).unwrap_or(f64::NAN));
                 writeln!(f, "{:>9.3}   too far apart to need a test", b / a)
             }
             Some(Estimate {

@@ -1,3 +1,5 @@
+//! How to run a workload: what paces its operations, how long it runs, and with how many workers.
+
 use std::time::Duration;
 
 use clock::{ManualClock, PreciseClock};

@@ -1,3 +1,5 @@
+//! The `main` of a binary, and its exit codes.
+
 use std::{error::Error, fmt, iter::successors, process::ExitCode};
 
 use clap::Parser;
@@ -51,18 +53,18 @@ fn without_repetition(text: String, first: &(dyn Error + 'static)) -> String {
         return text;
     }
 
-    let mut told = String::new();
-    let mut lower = String::new();
+    let mut message = String::new();
+    let mut said_in_lower_case = String::new();
     for cause in causes {
-        let new = cause.to_lowercase();
-        if !lower.contains(&new) {
-            told.push_str(if told.is_empty() { "" } else { ": " });
-            told.push_str(&cause);
-            lower.push_str(&new);
+        let lower_case = cause.to_lowercase();
+        if !said_in_lower_case.contains(&lower_case) {
+            message.push_str(if message.is_empty() { "" } else { ": " });
+            message.push_str(&cause);
+            said_in_lower_case.push_str(&lower_case);
         }
     }
 
-    told
+    message
 }
 
 /// How a binary ended. The exit codes are part of its interface.
@@ -130,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cause_that_was_quoted_is_not_told_again() {
+    fn a_cause_that_was_quoted_is_not_repeated() {
         #[derive(Debug)]
         struct Failed(&'static str, Option<Box<Self>>);
 

@@ -5,18 +5,20 @@ use clap::{Arg, ArgAction, Command};
 /// Moves the first example of each command's help behind its first sentence, also for subcommands.
 pub(crate) fn with_example(command: Command) -> Command {
     let name = command.get_name().to_owned();
-    add(command, &name, "")
+    add_examples(command, &name, "")
 }
 
-fn add(command: Command, call: &str, outer: &str) -> Command {
+/// `call` is what a user types for `command`, such as `links serve`. A subcommand without examples of its own
+/// takes one of its parent.
+fn add_examples(command: Command, call: &str, parent_examples: &str) -> Command {
     let own = command
         .get_after_help()
         .map(ToString::to_string)
         .filter(|help| help.contains("Examples:\n"));
-    let examples = own.as_deref().unwrap_or(outer);
+    let examples = own.as_deref().unwrap_or(parent_examples);
     let command = command.mut_subcommands(|command| {
         let call = format!("{call} {}", command.get_name());
-        add(command, &call, examples)
+        add_examples(command, &call, examples)
     });
 
     // With clap's own flag, `--help` would use five lines for each flag as soon as one value has an
@@ -28,7 +30,7 @@ fn add(command: Command, call: &str, outer: &str) -> Command {
         .help("Print help");
 
     let command = command.disable_help_flag(true).arg(flag.help_heading(None));
-    match first(examples, call) {
+    match first_example(examples, call) {
         // Apart from the example, this is clap's template.
         Some(example) => command.help_template(format!(
             "{{before-help}}{{about-with-newline}}\n  {example}\n\n{{usage-heading}} {{usage}}\n\n{{all-args}}{{after-help}}"
@@ -39,7 +41,7 @@ fn add(command: Command, call: &str, outer: &str) -> Command {
 
 /// The first example of `call`, without its description. Examples with a brace are skipped, since a template
 /// would interpret it.
-fn first<'a>(examples: &'a str, call: &str) -> Option<&'a str> {
+fn first_example<'a>(examples: &'a str, call: &str) -> Option<&'a str> {
     let calls = examples
         .lines()
         .filter_map(|line| line.strip_prefix("  ")?.split("  ").next());

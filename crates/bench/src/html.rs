@@ -39,7 +39,7 @@ pub fn render_extended(report: &ExtendedReport) -> String {
         percentiles::section(report),
         timeline::section(report),
         outcomes::section(report),
-        ladder_and_checks(report),
+        latencies_and_checks(report),
         tables::ceilings(report),
         tables::facts(report),
         tables::setting(report),
@@ -50,7 +50,7 @@ pub fn render_extended(report: &ExtendedReport) -> String {
     format!(
         "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
-         <meta http-equiv=\"Content-Security-Policy\" content=\"{POLICY}\">\n\
+         <meta http-equiv=\"Content-Security-Policy\" content=\"{CONTENT_SECURITY_POLICY}\">\n\
          <meta name=\"color-scheme\" content=\"light dark\">\n<link rel=\"icon\" href=\"data:,\">\n\
          <title>{heading}: {verdict}</title>\n<style>\n{STYLE}</style>\n</head>\n\
          <body>\n<main>\n{body}</main>\n\
@@ -67,7 +67,7 @@ const STYLE: &str = include_str!("html/style.css");
 /// Shows the figures of a plot below it. Browsers show tooltips late, and not at all on touch screens.
 const READ_OUT: &str = include_str!("html/read_out.js");
 /// Text that a report quotes from servers must not be able to load anything.
-const POLICY: &str =
+const CONTENT_SECURITY_POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; img-src data:";
 
 /// The name of the benchmark with its algorithm and its backend, as HTML: `cache: lease, lru on redis`.
@@ -160,14 +160,14 @@ fn notes(report: &ExtendedReport) -> Vec<String> {
     notes
 }
 
-fn ladder_and_checks(report: &ExtendedReport) -> String {
-    let ladder = latency_table::section(report);
+fn latencies_and_checks(report: &ExtendedReport) -> String {
+    let latencies = latency_table::section(report);
     let checks = tables::checks(report) + &tables::harness(report);
 
-    if latency_table::is_narrow(report) && !ladder.is_empty() {
-        format!("<div class=\"columns\">\n{ladder}<div>\n{checks}</div>\n</div>\n")
+    if latency_table::is_narrow(report) && !latencies.is_empty() {
+        format!("<div class=\"columns\">\n{latencies}<div>\n{checks}</div>\n</div>\n")
     } else {
-        ladder + &checks
+        latencies + &checks
     }
 }
 

@@ -1,3 +1,5 @@
+//! Distributions of keys: which client, row or account the next request is for.
+
 use std::{error, fmt, str::FromStr};
 
 use crate::{Rng, format::name_and_numbers, zipf::Zipf};

@@ -47,8 +47,8 @@ impl Origin {
 /// it.
 fn command(arguments: impl Iterator<Item = String>) -> String {
     let mut words = Vec::new();
-    for (place, argument) in arguments.enumerate() {
-        let word = if place == 0 {
+    for (index, argument) in arguments.enumerate() {
+        let word = if index == 0 {
             argument.rsplit('/').next().unwrap_or_default().to_owned()
         } else {
             without_login(&argument)

@@ -1,3 +1,5 @@
+//! Writes a report to the terminal and to files.
+
 use std::{
     fs::{self, File},
     io::{self, BufWriter, Write},
@@ -37,14 +39,13 @@ impl Output {
             .flatten()
             .collect();
 
-        match paths
-            .iter()
-            .enumerate()
-            .find(|(place, path)| paths[..*place].contains(path))
-        {
-            Some((_, path)) => Err(format!("two reports cannot both go to {}", path.display())),
-            None => Ok(()),
+        for (index, path) in paths.iter().enumerate() {
+            if paths[..index].contains(path) {
+                return Err(format!("two reports cannot both go to {}", path.display()));
+            }
         }
+
+        Ok(())
     }
 
     /// Prints the report, and writes the requested files.
@@ -109,8 +110,11 @@ fn write_file(
     write: impl FnOnce(&mut BufWriter<File>) -> io::Result<()>,
 ) -> Result<(), BoxError> {
     let attempt = || {
-        if let Some(folder) = path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
-            fs::create_dir_all(folder)?;
+        if let Some(directory) = path
+            .parent()
+            .filter(|directory| !directory.as_os_str().is_empty())
+        {
+            fs::create_dir_all(directory)?;
         }
         let mut out = BufWriter::new(File::create(path)?);
         write(&mut out)?;

@@ -1,3 +1,5 @@
+//! The due times of operations in an open loop: a rate, the spacing of arrivals, and a profile over time.
+
 use std::{error, f64::consts::TAU, fmt, str::FromStr};
 
 use crate::{
@@ -58,7 +60,7 @@ pub struct Schedule {
     index: u64,
     /// The number of operations due so far in the ideal, continuous plan; with Poisson arrivals, the sum of
     /// exponential gaps.
-    mass: f64,
+    due_count: f64,
 }
 
 impl Plan {
@@ -69,35 +71,35 @@ impl Plan {
             plan: *self,
             rng: Rng::new(seed, u64::MAX),
             index: 0,
-            mass: 0.0,
+            due_count: 0.0,
         }
     }
 
-    /// The time in seconds at which `mass` operations are due: the inverse of the integral of the rate.
-    fn time_of(&self, mass: f64) -> f64 {
+    /// The time in seconds at which `due_count` operations are due: the inverse of the integral of the rate.
+    fn time_of(&self, due_count: f64) -> f64 {
         match self.shape {
-            Shape::Flat => mass / self.rate,
+            Shape::Flat => due_count / self.rate,
             Shape::Ramp { seconds } => {
                 let in_ramp = self.rate * seconds / 2.0;
-                if mass <= in_ramp {
-                    (2.0 * mass * seconds / self.rate).sqrt()
+                if due_count <= in_ramp {
+                    (2.0 * due_count * seconds / self.rate).sqrt()
                 } else {
-                    seconds + (mass - in_ramp) / self.rate
+                    seconds + (due_count - in_ramp) / self.rate
                 }
             }
             Shape::Sine { swing, period } => {
-                // mass(t) = rate * (t + swing * period / TAU * (1 - cos(TAU * t / period))) is strictly
+                // due_count(t) = rate * (t + swing * period / TAU * (1 - cos(TAU * t / period))) is strictly
                 // increasing and stays within one swing of its mean line, so use bisection there.
-                let mass_at =
+                let due_count_at =
                     |t: f64| self.rate * (t + swing * period / TAU * (1.0 - (TAU * t / period).cos()));
 
-                let mean = mass / self.rate;
+                let mean = due_count / self.rate;
                 let mut low = (mean - 2.0 * swing * period / TAU).max(0.0);
-
                 let mut high = mean;
+
                 for _ in 0..64 {
                     let middle = f64::midpoint(low, high);
-                    if mass_at(middle) < mass {
+                    if due_count_at(middle) < due_count {
                         low = middle;
                     } else {
                         high = middle;
@@ -114,16 +116,16 @@ impl Iterator for Schedule {
     type Item = u64;
 
     fn next(&mut self) -> Option<u64> {
-        let mass = match self.plan.arrivals {
+        let due_count = match self.plan.arrivals {
             Arrivals::Constant => self.index as f64,
             Arrivals::Poisson => {
-                self.mass -= (1.0 - self.rng.unit()).ln();
-                self.mass
+                self.due_count -= (1.0 - self.rng.unit()).ln();
+                self.due_count
             }
         };
 
         self.index += 1;
-        Some((self.plan.time_of(mass) * 1e9) as u64)
+        Some((self.plan.time_of(due_count) * 1e9) as u64)
     }
 }
 

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 pub struct Machine {
     /// The operating system and the architecture.
     pub os: String,
-    /// The name of the processor, if known.
+    /// The name of the CPU, if known.
     pub cpu: Option<String>,
-    /// The number of processors available to this process.
+    /// The number of CPUs available to this process.
     pub cpus: usize,
     /// The load average of the minute before the run.
     pub load: Option<f64>,
@@ -40,7 +40,7 @@ impl Machine {
     }
 }
 
-/// The number of processors available to this process; 1 if it is unknown.
+/// The number of CPUs available to this process; 1 if it is unknown.
 #[must_use]
 pub fn cpus() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
@@ -64,7 +64,7 @@ fn status(name: &str) -> Option<u64> {
     Some(kib * 1024)
 }
 
-/// The processor time of all threads of this process so far, in seconds.
+/// The CPU time of all threads of this process so far, in seconds.
 pub(crate) fn cpu_seconds() -> f64 {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9

@@ -1,3 +1,8 @@
+//! Collects the outcome and the latency of every operation, in constant memory.
+//!
+//! Workers add their [`Record`]s to the shards of a [`Recorder`]. The sampler's thread reads the cheap
+//! [`Totals`] often, and takes the histograms, the [`Records`], less often.
+
 use hdrhistogram::Histogram;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -42,6 +47,7 @@ struct Shard {
 /// Records by class of outcome.
 #[derive(Debug)]
 pub(crate) struct Records {
+    /// `None` until a class has occurred, since its histograms are large.
     pub(crate) classes: Vec<Option<Box<ClassRecord>>>,
 }
 
@@ -70,7 +76,7 @@ pub(crate) struct ClassRecord {
 }
 
 /// The number of messages kept for each class.
-const MESSAGES: usize = 3;
+const MAX_MESSAGES: usize = 3;
 
 impl Recorder {
     pub(crate) fn new(shards: usize, classes: usize) -> Self {
@@ -108,7 +114,7 @@ impl Recorder {
     pub(crate) fn add_message(&self, worker: usize, class: u8, message: Box<str>) {
         let mut shard = self.shard(worker);
         let messages = &mut shard.records.class(class).messages;
-        if messages.len() < MESSAGES && !messages.contains(&message) {
+        if messages.len() < MAX_MESSAGES && !messages.contains(&message) {
             messages.push(message);
         }
     }
@@ -250,8 +256,8 @@ impl ClassRecord {
         }
 
         self.count += other.count;
-        let room = MESSAGES - self.messages.len();
-        self.messages.extend(other.messages.iter().take(room).cloned());
+        let free = MAX_MESSAGES - self.messages.len();
+        self.messages.extend(other.messages.iter().take(free).cloned());
     }
 }
 

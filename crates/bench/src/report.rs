@@ -1,3 +1,5 @@
+//! The results of a run as data. Each struct is an object of the JSON format.
+
 use std::{collections::BTreeMap, fmt::Display};
 
 use hdrhistogram::Histogram;
@@ -5,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Class, ClassKind, Config, Invariant, Origin, Pacing, Run, Sample, Series, format::separated,
-    process::Machine,
+    process::Machine, recorder::ClassRecord,
 };
 
 mod text;
@@ -14,7 +16,8 @@ mod text;
 /// meaning.
 pub const SCHEMA_VERSION: u32 = 1;
 
-/// The complete results of a run.
+/// The results of a run, counted in operations. An [`ExtendedReport`](crate::ExtendedReport) adds what the
+/// user counts, and ids.
 ///
 /// The JSON format is versioned and described by `crates/bench/report.schema.json`. The names of times end
 /// with their unit: `_s` for seconds, `_ns` for nanoseconds.
@@ -87,7 +90,7 @@ pub struct Summary {
     pub dropped: u64,
     /// The share of operations whose class counts as an error.
     pub error_rate: f64,
-    /// The processor time of this process in the measured phase, user and system.
+    /// The CPU time of this process in the measured phase, user and system.
     pub cpu_s: f64,
     /// The peak memory of this process.
     pub peak_rss_bytes: Option<u64>,
@@ -177,7 +180,7 @@ pub struct ScriptPhase {
 pub struct Harness {
     /// The time of one clock reading. Every service time includes it.
     pub clock_ns: f64,
-    /// The time of one operation that does nothing, on one processor. It includes timing and recording, but
+    /// The time of one operation that does nothing, on one CPU. It includes timing and recording, but
     /// not the choice of an input.
     pub noop_ns: f64,
     /// The share of the workers' time that was spent outside of operations: creating inputs, recording and
@@ -246,21 +249,9 @@ impl Report {
         run: &Run,
         machine: Machine,
     ) -> Self {
-        let classes: Vec<ClassReport> = (classes.iter().zip(&run.records.classes))
-            .map(|(class, record)| ClassReport {
-                name: class.name.to_owned(),
-                kind: class.kind,
-                count: record.as_ref().map_or(0, |record| record.count),
-                service: record.as_ref().and_then(|record| Latency::of(&record.service)),
-                response: record
-                    .as_ref()
-                    .and_then(|record| Latency::of(record.response.as_ref()?)),
-                messages: record
-                    .iter()
-                    .flat_map(|record| &record.messages)
-                    .map(ToString::to_string)
-                    .collect(),
-            })
+        let records = classes.iter().zip(&run.records.classes);
+        let classes: Vec<_> = records
+            .map(|(class, record)| ClassReport::new(class, record.as_deref()))
             .collect();
 
         Self {
@@ -295,7 +286,7 @@ impl Report {
         self.config.insert(name.to_owned(), value.to_string());
     }
 
-    /// Like [`add_flag`](Self::add_flag), but does nothing if the flag has no value.
+    /// Adds a flag to the [`config`](Self::config) if it has a value.
     pub fn add_optional_flag(&mut self, name: &str, value: Option<impl Display>) {
         if let Some(value) = value {
             self.add_flag(name, value);
@@ -362,7 +353,7 @@ impl Report {
     }
 
     /// The name and the main figure of the first invariant.
-    pub(crate) fn chief_invariant(&self) -> Option<(&str, &str)> {
+    pub(crate) fn main_invariant(&self) -> Option<(&str, &str)> {
         let Invariant { name, detail, .. } = self.invariants.first()?;
         let end = [" (", "; "].iter().filter_map(|end| detail.find(end)).min();
         Some((name, &detail[..end.unwrap_or(detail.len())]))
@@ -372,6 +363,22 @@ impl Report {
     #[must_use]
     pub fn latency(&self) -> Option<&Latency> {
         self.response.as_ref().or(self.service.as_ref())
+    }
+}
+
+impl ClassReport {
+    /// `record` is `None` if no operation had this outcome.
+    fn new(class: &Class, record: Option<&ClassRecord>) -> Self {
+        let messages = record.iter().flat_map(|record| &record.messages);
+
+        Self {
+            name: class.name.to_owned(),
+            kind: class.kind,
+            count: record.map_or(0, |record| record.count),
+            service: record.and_then(|record| Latency::of(&record.service)),
+            response: record.and_then(|record| Latency::of(record.response.as_ref()?)),
+            messages: messages.map(ToString::to_string).collect(),
+        }
     }
 }
 
@@ -418,7 +425,7 @@ impl Harness {
         let busy = run.totals.service_nanos as f64 / 1e9 * run.totals.operations as f64
             / run.totals.timed.max(1) as f64;
 
-        // At most one worker runs on each processor, unless operations wait.
+        // At most one worker runs on each CPU, unless operations wait.
         let slots = config.concurrency.min(crate::cpus()) as f64;
         let share = 1.0 - busy / (run.elapsed.as_secs_f64() * slots).max(f64::MIN_POSITIVE);
         Self {
@@ -429,7 +436,7 @@ impl Harness {
 }
 
 /// The quantiles of the table.
-const LADDER: [f64; 10] = [0.0, 0.5, 0.75, 0.9, 0.95, 0.99, 0.999, 0.9999, 0.99999, 1.0];
+const TABLE_QUANTILES: [f64; 10] = [0.0, 0.5, 0.75, 0.9, 0.95, 0.99, 0.999, 0.9999, 0.99999, 1.0];
 
 impl Latency {
     /// The distribution in `histogram`; `None` if it is empty.
@@ -450,7 +457,7 @@ impl Latency {
             stdev_ns: histogram.stdev(),
             min_ns: histogram.min(),
             max_ns: histogram.max(),
-            percentiles: LADDER.iter().map(|quantile| at(*quantile)).collect(),
+            percentiles: TABLE_QUANTILES.iter().map(|quantile| at(*quantile)).collect(),
             spectrum: spectrum(histogram.len()).into_iter().map(at).collect(),
         })
     }
@@ -465,7 +472,8 @@ impl Latency {
     }
 }
 
-/// Quantiles with equal distances on an axis of nines, as far as `count` operations reach.
+/// Quantiles with equal distances on an axis of nines (0.9, 0.99, 0.999 and so on), as far as `count`
+/// operations reach.
 fn spectrum(count: u64) -> Vec<f64> {
     const PER_NINE: i32 = 10;
 

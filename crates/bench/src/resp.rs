@@ -1,5 +1,5 @@
-//! Measures the limit of a Redis server: one request, repeated and pipelined on a single connection without a
-//! driver.
+//! Measures the ceiling of a Redis server: one request, repeated and pipelined on a single connection without
+//! a driver. RESP is the protocol of Redis.
 
 use std::{
     io::{self, BufRead, BufReader, Read, Write},
@@ -12,8 +12,8 @@ use clock::{Clock, PreciseClock};
 use crate::Ceiling;
 
 /// How long the requests are repeated.
-const TIME: Duration = Duration::from_millis(500);
-const PATIENCE: Duration = Duration::from_secs(2);
+const DURATION: Duration = Duration::from_millis(500);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Measures `GET` with the same payload on the first server of `url` for half a second, with `in_flight`
 /// requests at once. An operation counts `batch` requests. Returns `None` if the server requires more than a
@@ -21,56 +21,63 @@ const PATIENCE: Duration = Duration::from_secs(2);
 #[must_use]
 pub fn gets(url: &str, payload: usize, in_flight: usize, batch: usize) -> Option<Ceiling> {
     let value = "x".repeat(payload);
-    let (server, which) = first(url)?;
+    let (server, node_note) = first_server(url)?;
     let mut server = Connection::open(server).ok()?;
     let key = server
-        .own("bench-bare", |key| command(&["SET", key, &value, "EX", "60"]))
+        .find_local_name("bench-bare", |key| command(&["SET", key, &value, "EX", "60"]))
         .ok()?;
-    let answer = format!("${payload}\r\n").len() + payload + 2;
+    let reply_length = format!("${payload}\r\n").len() + payload + 2;
     let rate = server
-        .repeat(&command(&["GET", &key]), answer, in_flight.clamp(1, 10_000))
+        .repeat(&command(&["GET", &key]), reply_length, in_flight.clamp(1, 10_000))
         .ok()?;
 
     Some(Ceiling {
-        name: format!("bare GETs{which}, {in_flight} in flight"),
+        name: format!("bare GETs{node_note}, {in_flight} in flight"),
         ops_per_s: rate / batch as f64,
     })
 }
 
-/// Like [`gets`], for messages without subscribers: `PUBLISH`, or `SPUBLISH` in a cluster.
+/// Measures `PUBLISH` without subscribers, or `SPUBLISH` in a cluster. The arguments and the result are those
+/// of [`gets`].
 #[must_use]
 pub fn publishes(url: &str, payload: usize, in_flight: usize, batch: usize) -> Option<Ceiling> {
     let value = "x".repeat(payload);
-    let (server, which) = first(url)?;
-    let name = if which.is_empty() { "PUBLISH" } else { "SPUBLISH" };
+    let (server, node_note) = first_server(url)?;
+    let name = if node_note.is_empty() {
+        "PUBLISH"
+    } else {
+        "SPUBLISH"
+    };
     let mut server = Connection::open(server).ok()?;
     let channel = server
-        .own("bench-bare", |channel| command(&[name, channel, &value]))
+        .find_local_name("bench-bare", |channel| command(&[name, channel, &value]))
         .ok()?;
     let request = command(&[name, &channel, &value]);
 
     let rate = server
         .repeat(&request, ":0\r\n".len(), in_flight.clamp(1, 10_000))
         .ok()?;
-    let name = format!("bare {name}{which}, without subscribers, {in_flight} in flight");
+    let name = format!("bare {name}{node_note}, without subscribers, {in_flight} in flight");
     Some(Ceiling {
         name,
         ops_per_s: rate / batch as f64,
     })
 }
 
-/// The first server, and a note on which one it is.
-fn first(url: &str) -> Option<(&str, &'static str)> {
+/// The address of the first server, and the words by which the name of a ceiling says that it is one node of
+/// a cluster.
+fn first_server(url: &str) -> Option<(&str, &'static str)> {
     let (scheme, rest) = url.split_once("://")?;
-    let first = rest.split([',', '/']).next()?;
+    let first_server = rest.split([',', '/']).next()?;
 
     match scheme {
-        "redis" => Some((first, "")),
-        "redis-cluster" => Some((first, " to one node")),
+        "redis" => Some((first_server, "")),
+        "redis-cluster" => Some((first_server, " to one node")),
         _ => None,
     }
 }
 
+/// Encodes a command in RESP.
 fn command(words: &[&str]) -> String {
     let head = format!("*{}\r\n", words.len());
     words.iter().fold(head, |command, word| {
@@ -87,7 +94,7 @@ impl Connection {
     fn open(addr: &str) -> io::Result<Self> {
         let stream = TcpStream::connect(addr)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(READ_TIMEOUT))?;
         Ok(Self {
             out: stream.try_clone()?,
             reader: BufReader::new(stream),
@@ -95,7 +102,7 @@ impl Connection {
     }
 
     /// Finds a name that this server is responsible for, if it belongs to a cluster.
-    fn own(&mut self, prefix: &str, command: impl Fn(&str) -> String) -> io::Result<String> {
+    fn find_local_name(&mut self, prefix: &str, command: impl Fn(&str) -> String) -> io::Result<String> {
         for attempt in 0..1_000 {
             let name = format!("{prefix}:{}:{attempt}", std::process::id());
             self.out.write_all(command(&name).as_bytes())?;
@@ -114,21 +121,21 @@ impl Connection {
         Err(io::Error::other("no name of this server was found"))
     }
 
-    /// Returns the requests per second. `answer` is the length of a response in bytes.
-    fn repeat(&mut self, request: &str, answer: usize, in_flight: usize) -> io::Result<f64> {
+    /// Returns the requests per second. `reply_length` is the length of a response in bytes.
+    fn repeat(&mut self, request: &str, reply_length: usize, in_flight: usize) -> io::Result<f64> {
         let requests = request.repeat(in_flight);
-        let mut answers = vec![0; answer * in_flight];
+        let mut replies = vec![0; reply_length * in_flight];
         let clock = PreciseClock::new();
         let began = clock.now();
 
         let mut rounds = 0_u64;
         loop {
             self.out.write_all(requests.as_bytes())?;
-            self.reader.read_exact(&mut answers)?;
+            self.reader.read_exact(&mut replies)?;
             rounds += 1;
 
             let took = clock.now().since(began);
-            if took >= TIME {
+            if took >= DURATION {
                 return Ok((rounds * in_flight as u64) as f64 / took.as_secs_f64());
             }
         }

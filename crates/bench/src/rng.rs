@@ -1,3 +1,5 @@
+//! A small random generator that is seeded once for each operation.
+
 /// The random numbers of one operation: `SplitMix64` (Steele, Lea, Flood, OOPSLA 2014), seeded from the seed
 /// of the run and the index of the operation.
 ///

@@ -1,3 +1,9 @@
+//! Runs a workload: prepares its workers, runs the warm-up and the measured phase, and checks the invariants.
+//!
+//! Each worker is a task that claims indexes of operations from the [`Phase`], runs them, and adds their
+//! records to the phase's recorder. The submodules pace the workers: in a closed loop, in an open loop, or in
+//! virtual time. Meanwhile, a thread samples the recorder and shows the progress.
+
 use std::{
     sync::{
         Arc,
@@ -88,8 +94,8 @@ async fn run_in_runtime(workload: Arc<dyn DynWorkload>, config: &Config) -> Resu
 
     let start = config.clock.now();
     let mut operations = 0;
-
     let mut interrupted = false;
+
     if let Some(amount) = config.warmup {
         let warmup = Phase::new(&*workload, config, amount, WARMUP_INDEX);
         let (outcome, done) = warmup.run(workers, config, None).await?;
@@ -141,8 +147,10 @@ struct Phase {
     /// One past the last operation.
     end: u64,
     duration: Option<Duration>,
+    /// Set on Ctrl-C; `stopped` wakes the workers that wait for a due time.
     stop: AtomicBool,
     stopped: Notify,
+    /// The sum of the hashes of all inputs, if it is requested.
     digest: Option<Mutex<u64>>,
     /// The number of operations that became due in an open loop.
     due: AtomicU64,
@@ -215,7 +223,7 @@ impl Phase {
 
         let run = Run {
             totals: sampler.totals,
-            records: sampler.total,
+            records: sampler.records,
             timeline: sampler.timeline,
             series: sampler.series,
             elapsed,
@@ -289,14 +297,14 @@ impl Sampling {
         let (done, stopped) = std::sync::mpsc::sync_channel(1);
         // Read this before a worker claims an operation.
         let operations = phase.end - phase.next.load(Ordering::Relaxed);
-        let goal = progress::RunLength {
+        let length = progress::RunLength {
             operations,
             duration: phase.duration,
         };
 
         let thread = thread::spawn(move || {
             let mut sampler = Sampler::new(phase.clock.clone(), phase.classes.len());
-            let mut display = progress.map(|progress| progress::Display::new(progress, goal, phase.unit));
+            let mut display = progress.map(|progress| progress::Display::new(progress, length, phase.unit));
             while stopped.recv_timeout(STEP).is_err() {
                 sampler.step(&phase.recorder);
                 if let Some(display) = &mut display {
@@ -331,20 +339,22 @@ struct Buffer {
 
 impl Buffer {
     /// The number of operations that share one lock and one claim.
-    const MOST: usize = 64;
+    const CAPACITY: usize = 64;
 
     fn new(now: Time) -> Self {
         Self {
-            records: Vec::with_capacity(Self::MOST),
+            records: Vec::with_capacity(Self::CAPACITY),
             flushed: now,
         }
     }
 
     #[inline]
     fn push(&mut self, phase: &Phase, id: usize, record: Record, now: Time) {
-        const LONGEST: Duration = Duration::from_millis(5);
+        /// Records must reach the sampler within one of its steps.
+        const MAX_DELAY: Duration = Duration::from_millis(5);
+
         self.records.push(record);
-        if self.records.len() == Self::MOST || now.since(self.flushed) > LONGEST {
+        if self.records.len() == Self::CAPACITY || now.since(self.flushed) > MAX_DELAY {
             self.flush(phase, id, now);
         }
     }

@@ -1,3 +1,9 @@
+//! Turns the records of a running phase into figures over time, at two resolutions.
+//!
+//! A *step* takes about 10 ms and adds a point to the [`Series`], which has sums only and serves comparisons.
+//! An *interval* takes 0.1 s or more and adds a [`Sample`] to the timeline, which has percentiles and serves
+//! plots.
+
 use clock::{Clock, PreciseClock, Time};
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
@@ -33,14 +39,15 @@ pub struct Series {
     pub operations: Vec<u64>,
     /// The mean latency of each interval in nanoseconds; zero if no operation was timed.
     pub mean_ns: Vec<f64>,
-    /// The processor time of this process in each interval, in seconds. On a shared machine, operations by
-    /// processor time vary far less than operations by time.
+    /// The CPU time of this process in each interval, in seconds. On a shared machine, operations by
+    /// CPU time vary far less than operations by time.
     pub cpu_s: Vec<f64>,
 }
 
 impl Series {
-    /// The most intervals, which bounds the size of a report. Beyond this, neighbouring intervals are merged.
-    const MOST: usize = 2_048;
+    /// The maximum number of points, which bounds the size of a report. Beyond this, neighbouring points are
+    /// merged.
+    const MAX_STEPS: usize = 2_048;
 
     fn push(&mut self, seconds: f64, operations: u64, mean_ns: f64, cpu_s: f64) {
         self.seconds.push(seconds);
@@ -48,7 +55,7 @@ impl Series {
         self.mean_ns.push(mean_ns);
         self.cpu_s.push(cpu_s);
 
-        if self.seconds.len() >= Self::MOST {
+        if self.seconds.len() >= Self::MAX_STEPS {
             self.merge_neighbours();
         }
     }
@@ -58,20 +65,26 @@ impl Series {
             seconds: self.seconds.chunks(2).map(|pair| pair.iter().sum()).collect(),
             cpu_s: self.cpu_s.chunks(2).map(|pair| pair.iter().sum()).collect(),
             operations: self.operations.chunks(2).map(|pair| pair.iter().sum()).collect(),
-            mean_ns: (self.mean_ns.chunks(2).zip(self.operations.chunks(2)))
-                .map(|(means, counts)| {
-                    let sum: f64 = means
-                        .iter()
-                        .zip(counts)
-                        .map(|(mean, count)| mean * *count as f64)
-                        .sum();
-                    sum / (counts.iter().sum::<u64>() as f64).max(1.0)
-                })
+            mean_ns: self
+                .mean_ns
+                .chunks(2)
+                .zip(self.operations.chunks(2))
+                .map(weighted_mean)
                 .collect(),
         };
 
         *self = merged;
     }
+}
+
+/// The mean of several means, each weighted by its number of operations.
+fn weighted_mean((means, counts): (&[f64], &[u64])) -> f64 {
+    let sum: f64 = means
+        .iter()
+        .zip(counts)
+        .map(|(mean, count)| mean * *count as f64)
+        .sum();
+    sum / (counts.iter().sum::<u64>() as f64).max(1.0)
 }
 
 /// Collects the records of a [`Recorder`] at intervals, and adds them up.
@@ -80,23 +93,25 @@ pub(crate) struct Sampler {
     clock: PreciseClock,
     start: Time,
     /// All records since the start.
-    pub(crate) total: Records,
+    pub(crate) records: Records,
     pub(crate) timeline: Vec<Sample>,
     pub(crate) series: Series,
+    /// The records of the current interval.
     interval: Records,
+    /// Empty records that are swapped with those of a shard, so that its lock is held briefly.
     spare: Records,
     interval_start: Time,
     step_start: Time,
     /// The totals at the end of the last step.
     pub(crate) totals: Totals,
-    second: Second,
-    /// The processor time at the end of the last step.
+    recent: Recent,
+    /// The CPU time at the end of the last step.
     cpu_seconds: f64,
 }
 
 /// The figures of about the last second, for the display.
 #[derive(Debug)]
-pub(crate) struct Second {
+pub(crate) struct Recent {
     pub(crate) operations: u64,
     pub(crate) start: Time,
     pub(crate) latency: Histogram<u64>,
@@ -108,7 +123,7 @@ impl Sampler {
         Self {
             clock,
             start,
-            total: Records::new(classes),
+            records: Records::new(classes),
             timeline: Vec::new(),
             series: Series::default(),
             interval: Records::new(classes),
@@ -116,7 +131,7 @@ impl Sampler {
             interval_start: start,
             step_start: start,
             totals: Totals::default(),
-            second: Second {
+            recent: Recent {
                 operations: 0,
                 start,
                 latency: histogram(),
@@ -144,14 +159,14 @@ impl Sampler {
         }
     }
 
-    /// The figures since the last call.
-    pub(crate) fn second(&mut self) -> Second {
-        let next = Second {
+    /// Returns the figures since the last call, and starts to collect new ones.
+    pub(crate) fn take_recent(&mut self) -> Recent {
+        let next = Recent {
             operations: 0,
             start: self.clock.now(),
             latency: histogram(),
         };
-        std::mem::replace(&mut self.second, next)
+        std::mem::replace(&mut self.recent, next)
     }
 
     /// The length of an interval: first 0.1 s, then a second, and then longer, to keep the timeline short.
@@ -170,6 +185,7 @@ impl Sampler {
         self.step_start = now;
 
         let timed = totals.timed - before.timed;
+        // Only an open loop has response times.
         let nanos = match totals.response_nanos - before.response_nanos {
             0 => totals.service_nanos - before.service_nanos,
             response => response,
@@ -214,16 +230,16 @@ impl Sampler {
                 .interval
                 .classes
                 .iter()
-                .map(|class| class.as_ref().map_or(0, |c| c.count))
+                .map(|class| class.as_ref().map_or(0, |class| class.count))
                 .collect(),
             p50_ns: latency.value_at_quantile(0.5),
             p99_ns: latency.value_at_quantile(0.99),
             max_ns: latency.max(),
         });
 
-        self.second.operations += operations;
-        add(&mut self.second.latency, &latency);
-        self.total.merge(&self.interval);
+        self.recent.operations += operations;
+        add(&mut self.recent.latency, &latency);
+        self.records.merge(&self.interval);
         self.interval.clear();
         self.interval_start = now;
     }

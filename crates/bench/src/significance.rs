@@ -27,7 +27,7 @@
 //! # Alternatives
 //!
 //! The methods were compared on 47 recordings of 20 or 60 s: five workloads on two cores shared with builds,
-//! each as throughput, as operations by processor time and as mean latency. Pairs of runs without a
+//! each as throughput, as operations by CPU time and as mean latency. Pairs of runs without a
 //! difference were drawn from each recording by moving-block bootstrap.
 //!
 //! * This method reports a difference for 0.38 % of the pairs at an `alpha` of 0.005 (0.74 % at 0.01) on
@@ -50,21 +50,21 @@
 //!
 //! | workload, two threads | measure | run | standard error | 5 % found |
 //! |---|---|---|---|---|
-//! | histogram loop | operations by processor time | 20 s | 0.006 | 99 % |
+//! | histogram loop | operations by CPU time | 20 s | 0.006 | 99 % |
 //! | histogram loop | throughput | 20 s | 0.013 | 70 % |
-//! | map of 64 shards | operations by processor time | 20 s | 0.009 | 96 % |
+//! | map of 64 shards | operations by CPU time | 20 s | 0.009 | 96 % |
 //! | map of 64 shards | throughput | 20 s | 0.011 | 87 % |
 //! | map of 64 shards | throughput | 60 s | 0.006 | 100 % |
 //! | Redis GET, one in flight | throughput | 20 s | 0.029 | 11 % |
 //! | map behind one mutex | throughput | 20 s | 0.13 | 1 % |
 //!
-//! So on a shared machine, longer runs and operations by processor time reveal differences that the
+//! So on a shared machine, longer runs and operations by CPU time reveal differences that the
 //! throughput hides. The throughput of a contended lock varies too much to detect small differences; the
 //! result is then [`Finding::Unclear`].
 //!
 //! A single run only contains the noise within it. Changes of the environment between runs are reported as
 //! differences. For example, nine runs of the histogram loop had between one and two cores available: 8 of
-//! the 36 pairs differed in throughput, by a factor of up to 2, and none in operations by processor time.
+//! the 36 pairs differed in throughput, by a factor of up to 2, and none in operations by CPU time.
 //! With Redis, 7 and 6 of 36 pairs differed. So alternate the runs, A B A B, under the same load.
 //!
 //! A disturbance that is caused by the program itself is trimmed as well if it is a single one and affects

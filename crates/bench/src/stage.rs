@@ -1,3 +1,5 @@
+//! Times a part of an operation, such as the call of a store, beside the operation itself.
+
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use clock::{Clock, PreciseClock, Time};
@@ -28,6 +30,7 @@ struct Shard {
 const SHARDS: usize = 4;
 
 thread_local! {
+    /// The shard of this thread; threads take them in turn.
     static SHARD: usize = {
         static THREADS: AtomicUsize = AtomicUsize::new(0);
         THREADS.fetch_add(1, Ordering::Relaxed) % SHARDS
@@ -81,12 +84,12 @@ impl Stage {
     ///
     /// # Cancel safety
     ///
-    /// Same as `call`; a dropped call is counted, but not timed.
+    /// Cancel safe if `call` is. A dropped call is counted, but not timed.
     pub async fn time<T>(&self, call: impl Future<Output = T>) -> T {
         let began = self.begin();
-        let answer = call.await;
+        let output = call.await;
         self.end(began);
-        answer
+        output
     }
 
     /// The number of calls so far.
@@ -102,16 +105,16 @@ impl Stage {
     /// `None` if no call was timed.
     #[must_use]
     pub fn typical_ns(&self) -> Option<f64> {
-        let all = self.all()?;
-        let slow = all.value_at_quantile(0.99);
-        let counted = all
+        let merged = self.merged()?;
+        let slow = merged.value_at_quantile(0.99);
+        let counted = merged
             .iter_recorded()
             .filter(|step| step.value_iterated_to() <= slow);
 
         let (sum, count) = counted.fold((0.0, 0.0), |(sum, count), step| {
             let calls = step.count_since_last_iteration() as f64;
             (
-                sum + all.median_equivalent(step.value_iterated_to()) as f64 * calls,
+                sum + merged.median_equivalent(step.value_iterated_to()) as f64 * calls,
                 count + calls,
             )
         });
@@ -121,8 +124,8 @@ impl Stage {
     /// A line for the report; `None` if no call was timed.
     #[must_use]
     pub fn fact(&self, name: &str) -> Option<Fact> {
-        let all = self.all()?;
-        let at = |quantile| nanos(all.value_at_quantile(quantile).min(all.max()) as f64);
+        let merged = self.merged()?;
+        let at = |quantile| nanos(merged.value_at_quantile(quantile).min(merged.max()) as f64);
 
         let timed = if self.every > 1 {
             format!(", every {}th timed", self.every)
@@ -135,7 +138,7 @@ impl Stage {
             at(0.5),
             at(0.99),
             at(0.999),
-            nanos(all.max() as f64),
+            nanos(merged.max() as f64),
             grouped(self.calls()),
         );
 
@@ -147,22 +150,23 @@ impl Stage {
     pub fn report(&self, name: &str) -> Option<StageReport> {
         Some(StageReport {
             name: name.to_owned(),
-            latency: Latency::of(&self.all()?)?,
+            latency: Latency::of(&self.merged()?)?,
         })
     }
 
-    fn all(&self) -> Option<Histogram<u64>> {
-        let mut all: Option<Histogram<u64>> = None;
+    /// The times of all shards; `None` if no call was timed.
+    fn merged(&self) -> Option<Histogram<u64>> {
+        let mut merged: Option<Histogram<u64>> = None;
         for shard in &self.shards {
             let histogram = shard.histogram.lock();
-            match &mut all {
-                None => all = Some(histogram.clone()),
+            match &mut merged {
+                None => merged = Some(histogram.clone()),
                 // All histograms have the same bounds, so this does not fail.
-                Some(all) => all.add(&*histogram).ok()?,
+                Some(merged) => merged.add(&*histogram).ok()?,
             }
         }
 
-        all.filter(|all| !all.is_empty())
+        merged.filter(|merged| !merged.is_empty())
     }
 
     #[inline]

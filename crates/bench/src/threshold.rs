@@ -1,3 +1,5 @@
+//! The bounds of `--fail-on`, and the verdict on a run.
+
 use std::{error, fmt, str::FromStr};
 
 use crate::{ExitStatus, Report, ThresholdResult, Verdict, format::parse_duration};
@@ -103,48 +105,48 @@ impl Report {
             .iter()
             .map(|threshold| threshold.judge(self, throughput))
             .collect();
-        let broken = self.invariants.iter().find(|invariant| !invariant.held);
 
-        let crossed = |rate: bool| {
-            let of_kind =
-                |(threshold, _): &(&Threshold, &ThresholdResult)| (threshold.metric == Metric::Rate) == rate;
-
-            let pairs = thresholds.iter().zip(&self.thresholds);
-            pairs
-                .filter(of_kind)
-                .find(|(_, result)| !result.kept)
-                .map(|(_, result)| result.text.clone())
-        };
-
-        let (status, text) = if let Some(invariant) = broken {
-            (
-                ExitStatus::Invariant,
-                format!("invariant broken: {}", invariant.name),
-            )
-        } else if self.summary.interrupted {
-            (
-                ExitStatus::Interrupted,
-                "interrupted: the figures cover a part of the run".to_owned(),
-            )
-        } else if let Some(text) = crossed(true) {
-            (
-                ExitStatus::Rate,
-                format!("the offered rate was not sustained: {text} does not hold"),
-            )
-        } else if let Some(text) = crossed(false) {
-            (
-                ExitStatus::Threshold,
-                format!("threshold crossed: {text} does not hold"),
-            )
-        } else {
-            (ExitStatus::Ok, "ok".to_owned())
-        };
-
+        let (status, text) = self
+            .first_failure(thresholds)
+            .unwrap_or((ExitStatus::Ok, "ok".to_owned()));
         self.verdict = Verdict {
             exit_code: status.code(),
             text,
         };
         status
+    }
+
+    /// The gravest reason why the run is not ok, given that `self.thresholds` has the results for
+    /// `thresholds`.
+    fn first_failure(&self, thresholds: &[Threshold]) -> Option<(ExitStatus, String)> {
+        if let Some(broken) = self.invariants.iter().find(|invariant| !invariant.held) {
+            return Some((
+                ExitStatus::Invariant,
+                format!("invariant broken: {}", broken.name),
+            ));
+        }
+
+        if self.summary.interrupted {
+            let text = "interrupted: the figures cover a part of the run";
+            return Some((ExitStatus::Interrupted, text.to_owned()));
+        }
+
+        let results = thresholds.iter().zip(&self.thresholds);
+        let mut crossed = results
+            .filter(|(_, result)| !result.kept)
+            .map(|(threshold, _)| threshold);
+        if let Some(Threshold { text, .. }) = crossed.clone().find(|threshold| threshold.is_rate()) {
+            return Some((
+                ExitStatus::Rate,
+                format!("the offered rate was not sustained: {text} does not hold"),
+            ));
+        }
+
+        let Threshold { text, .. } = crossed.next()?;
+        Some((
+            ExitStatus::Threshold,
+            format!("threshold crossed: {text} does not hold"),
+        ))
     }
 }
 
@@ -153,10 +155,10 @@ impl FromStr for Threshold {
 
     fn from_str(text: &str) -> Result<Self, ThresholdError> {
         let text = text.trim();
-        let wrong = |why: &str| ThresholdError(format!("{text:?}: {why}"));
+        let invalid = |reason: &str| ThresholdError(format!("{text:?}: {reason}"));
         let at = text
             .find(['<', '>'])
-            .ok_or_else(|| wrong("no < or > in it; write it like p99<5ms"))?;
+            .ok_or_else(|| invalid("no < or > in it; write it like p99<5ms"))?;
         let (name, rest) = text.split_at(at);
         let name = name.trim().to_lowercase();
 
@@ -168,7 +170,7 @@ impl FromStr for Threshold {
         };
 
         let Some(&(_, metric)) = METRICS.iter().find(|(known, _)| *known == name) else {
-            return Err(wrong(&format!(
+            return Err(invalid(&format!(
                 "unknown metric; known: {}",
                 METRICS.map(|(name, _)| name).join(", ")
             )));
@@ -177,16 +179,16 @@ impl FromStr for Threshold {
         let bound = match metric {
             Metric::Quantile(_) | Metric::Mean => parse_duration(bound)
                 .map(|duration| duration.as_secs_f64() * 1e9)
-                .map_err(|error| wrong(&error))?,
+                .map_err(|error| invalid(&error))?,
             Metric::ErrorRate | Metric::Rate => {
                 let share = bound
                     .trim()
                     .parse()
                     .ok()
                     .filter(|share| (0.0..=1.0).contains(share));
-                share.ok_or_else(|| wrong("the bound is not a share from 0 to 1"))?
+                share.ok_or_else(|| invalid("the bound is not a share from 0 to 1"))?
             }
-            Metric::Throughput => crate::format::parse_count(bound).map_err(|error| wrong(&error))? as f64,
+            Metric::Throughput => crate::format::parse_count(bound).map_err(|error| invalid(&error))? as f64,
         };
 
         Ok(Self {
@@ -230,7 +232,7 @@ mod tests {
 
     #[test]
     fn says_what_is_wrong() {
-        for (text, why) in [
+        for (text, reason) in [
             ("p99", "no < or >"),
             ("p98<5ms", "unknown metric; known: p50"),
             ("p99<5", "unit"),
@@ -239,7 +241,7 @@ mod tests {
             ("<5ms", "unknown metric"),
         ] {
             let error = text.parse::<Threshold>().unwrap_err().to_string();
-            assert!(error.contains(why), "{error}");
+            assert!(error.contains(reason), "{error}");
         }
     }
 }

@@ -1,3 +1,5 @@
+//! What a load test implements, and what it tells the runner about each operation.
+
 use std::{error, future::Future, hash::Hash, time::Duration};
 
 use clock::Time;

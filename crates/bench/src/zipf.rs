@@ -74,14 +74,16 @@ impl Zipf {
                 return group.first;
             }
 
-            let beyond = rng.below(group.size);
+            let offset = rng.below(group.size);
             // The weight is convex and thus above its tangent, so most ranks are accepted without computing a
             // power.
-            let keep = rng.unit();
+            let acceptance = rng.unit();
 
-            let fall = beyond as f64 / group.first as f64;
-            if keep <= 1.0 - self.exponent * fall || keep <= (1.0 + fall).powf(-self.exponent) {
-                return group.first + beyond;
+            let relative_offset = offset as f64 / group.first as f64;
+            if acceptance <= 1.0 - self.exponent * relative_offset
+                || acceptance <= (1.0 + relative_offset).powf(-self.exponent)
+            {
+                return group.first + offset;
             }
         }
     }
@@ -92,16 +94,16 @@ impl Zipf {
 fn alias_table(weights: Vec<f64>) -> Vec<(u64, u32)> {
     let mean = weights.iter().sum::<f64>() / weights.len() as f64;
     let mut shares: Vec<f64> = weights.into_iter().map(|weight| weight / mean).collect();
-    let mut table: Vec<(u64, u32)> = (0..).zip(&shares).map(|(place, _)| (u64::MAX, place)).collect();
+    let mut table: Vec<(u64, u32)> = (0..).zip(&shares).map(|(index, _)| (u64::MAX, index)).collect();
 
-    let (mut poor, mut rich): (Vec<usize>, Vec<usize>) =
-        (0..shares.len()).partition(|place| shares[*place] < 1.0);
-    while let (Some(small), Some(large)) = (poor.pop(), rich.last().copied()) {
+    let (mut underfull, mut overfull): (Vec<usize>, Vec<usize>) =
+        (0..shares.len()).partition(|index| shares[*index] < 1.0);
+    while let (Some(small), Some(large)) = (underfull.pop(), overfull.last().copied()) {
         table[small] = ((shares[small] * 2_f64.powi(64)) as u64, large as u32);
         shares[large] -= 1.0 - shares[small];
         if shares[large] < 1.0 {
-            rich.pop();
-            poor.push(large);
+            overfull.pop();
+            underfull.push(large);
         }
     }
 

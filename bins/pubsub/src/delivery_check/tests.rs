@@ -31,17 +31,17 @@ fn tally(is_shared: bool, steps: &[Step]) -> Tally {
         publish(&published, publisher);
     }
 
-    let mut account = DeliveryCheck::new(0, is_shared, Overflow::default(), &published);
+    let mut check = DeliveryCheck::new(0, is_shared, Overflow::default(), &published);
     for step in steps {
         let event = match *step {
             Got(publisher, number) => Event::Message(message(&published, publisher, 0, number)),
             Lagged(lost) => Event::Lagged(lost),
             Gap => Event::Gap(Cause::Disconnected),
         };
-        account.enter(&event, &published, true);
+        check.record(&event, &published, true);
     }
 
-    account.close(&published, false)
+    check.close(&published, false)
 }
 
 /// Publishes on the first topic.
@@ -158,16 +158,16 @@ fn what_was_perhaps_published_may_be_missing() {
     published.ledger.begin(0, 0);
 
     for last in [first, first + 1] {
-        let mut account = DeliveryCheck::new(0, false, Overflow::default(), &published);
+        let mut check = DeliveryCheck::new(0, false, Overflow::default(), &published);
         for number in first..=last {
-            account.enter(
+            check.record(
                 &Event::Message(message(&published, 0, 0, number)),
                 &published,
                 true,
             );
         }
 
-        assert_eq!(holds(&account.close(&published, false)), [true; 3]);
+        assert_eq!(holds(&check.close(&published, false)), [true; 3]);
     }
 
     let nothing = DeliveryCheck::new(0, false, Overflow::default(), &published).close(&published, false);
@@ -177,18 +177,18 @@ fn what_was_perhaps_published_may_be_missing() {
 #[test]
 fn what_is_of_another_topic_or_damaged_is_found() {
     let published = published();
-    let mut account = DeliveryCheck::new(0, false, Overflow::default(), &published);
+    let mut check = DeliveryCheck::new(0, false, Overflow::default(), &published);
     let right = message(&published, 0, 0, 1);
 
     for message in [
         message(&published, 0, 1, 1),
         Message::new(right.topic(), right.payload().slice(1..)),
     ] {
-        account.enter(&Event::Message(message), &published, false);
+        check.record(&Event::Message(message), &published, false);
     }
 
-    account.enter(&Event::Message(right), &published, false);
-    assert_eq!((account.tally.wrong, account.tally.delivered), (2, 1));
+    check.record(&Event::Message(right), &published, false);
+    assert_eq!((check.tally.wrong, check.tally.delivered), (2, 1));
 }
 
 #[test]
@@ -197,25 +197,25 @@ fn one_that_was_disconnected_is_held_to_what_there_was() {
     let publish = |count: u64| (0..count).map(|_| publish(&published, 0)).max();
 
     for (told, complete) in [(3, true), (2, false), (4, false)] {
-        let mut account = DeliveryCheck::new(0, false, Overflow::Disconnect, &published);
-        let before = published.ledger.bounds(0, 0).most;
+        let mut check = DeliveryCheck::new(0, false, Overflow::Disconnect, &published);
+        let before = published.ledger.bounds(0, 0).max;
         publish(5);
 
         let missed = Event::Lagged(before + told);
         for number in before + 1..=before + 2 {
-            account.enter(
+            check.record(
                 &Event::Message(message(&published, 0, 0, number)),
                 &published,
                 false,
             );
         }
 
-        account.enter(&missed, &published, false);
-        account.enter(&Event::Closed, &published, false);
+        check.record(&missed, &published, false);
+        check.record(&Event::Closed, &published, false);
         publish(5);
 
-        let tally = account.close(&published, false);
-        assert!(tally.is_cut);
+        let tally = check.close(&published, false);
+        assert!(tally.was_disconnected);
         assert_eq!(tally.is_complete(), complete, "{told}: {tally:?}");
     }
 }

@@ -17,17 +17,17 @@ pub(super) struct Keyspace {
 
 impl Keyspace {
     /// Opens the keyspace that the URL names. If it names none, a run creates its own.
-    pub(super) async fn connect(backend: Backend, url: &str, is_own: bool) -> anyhow::Result<Self> {
+    pub(super) async fn connect(backend: Backend, url: &str, is_for_run: bool) -> anyhow::Result<Self> {
         let connect = async |url: &str| anyhow::Ok(Cql::connect(&servers::config("--url", url)?).await?);
         if split(url).1.is_some() {
             let cql = connect(url).await?;
-            if !is_own && !has_sagas(&cql)? {
+            if !is_for_run && !has_sagas(&cql)? {
                 anyhow::bail!(Usage("--url: the keyspace has no table of sagas".to_owned()));
             }
             return Ok(Self { cql, own: None });
         }
 
-        if !is_own {
+        if !is_for_run {
             let text = format!("--url: the url names no keyspace, like {}/shop", backend.url());
             anyhow::bail!(Usage(text));
         }

@@ -1,5 +1,7 @@
-//! Accounts and stock in tables beside the log. A row has what was taken from an item or an account, so there
-//! are no rows at the start.
+//! Accounts and stock in SQLite tables beside the saga log.
+//!
+//! A row has what was taken from an item or an account, so there are no rows at the start. Each change runs
+//! in the transaction of a barrier, which rolls it back if the step refuses.
 
 use backends::{
     Disk,
@@ -7,10 +9,10 @@ use backends::{
 };
 use saga::{Fail, Key, StepResult, rusqlite_0_39::DiskBarrier};
 
-use super::{PURSE, Sums};
+use super::{INITIAL_BALANCE, Totals};
 use crate::{args::ShopArgs, order::price};
 
-const STEPS: &[&str] = &["
+const MIGRATIONS: &[&str] = &["
     CREATE TABLE shop_sold (item INTEGER PRIMARY KEY, pieces INTEGER NOT NULL) STRICT;
     CREATE TABLE shop_spent (customer INTEGER PRIMARY KEY, cents INTEGER NOT NULL) STRICT;
     CREATE TABLE shop_payments (payment INTEGER PRIMARY KEY, cents INTEGER NOT NULL) STRICT;
@@ -22,30 +24,36 @@ pub(crate) struct OnDisk {
     stock: DiskBarrier,
     bank: DiskBarrier,
     customers: i64,
-    pieces: i64,
+    initial_stock: i64,
 }
 
 impl OnDisk {
     pub(crate) async fn open(disk: &Disk, args: &ShopArgs) -> saga::Result<Self> {
-        disk.migrate("shop", STEPS).await?;
+        disk.migrate("shop", MIGRATIONS).await?;
 
         Ok(Self {
             disk: disk.clone(),
             stock: DiskBarrier::open(disk.clone(), "stock").await?,
             bank: DiskBarrier::open(disk.clone(), "bank").await?,
             customers: args.customers.cast_signed(),
-            pieces: args.pieces.cast_signed(),
+            initial_stock: args.pieces.cast_signed(),
         })
     }
 }
 
-/// Adds to a row; returns whether it is still at most `most`.
-fn add(connection: &Connection, sql: &str, id: u64, count: i64, most: i64) -> rusqlite::Result<bool> {
+/// Adds to a row; returns whether it is still at most `limit`.
+fn add_within_limit(
+    connection: &Connection,
+    sql: &str,
+    id: u64,
+    count: i64,
+    limit: i64,
+) -> rusqlite::Result<bool> {
     let values = params![id.cast_signed(), count];
-    let now: i64 = connection
+    let total: i64 = connection
         .prepare_cached(sql)?
         .query_row(values, |row| row.get(0))?;
-    Ok(now <= most)
+    Ok(total <= limit)
 }
 
 const SELL: &str = "INSERT INTO shop_sold VALUES (?1, ?2)
@@ -55,10 +63,10 @@ const SPEND: &str = "INSERT INTO shop_spent VALUES (?1, ?2)
 
 impl OnDisk {
     pub(super) async fn reserve(&self, key: Key<'_>, item: u64) -> StepResult {
-        let pieces = self.pieces;
+        let initial_stock = self.initial_stock;
         let reserve = move |connection: &Connection| {
-            let is_there = add(connection, SELL, item, 1, pieces)?;
-            Ok(if is_there {
+            let is_in_stock = add_within_limit(connection, SELL, item, 1, initial_stock)?;
+            Ok(if is_in_stock {
                 Ok(())
             } else {
                 Err(Fail::refused("sold out"))
@@ -71,19 +79,19 @@ impl OnDisk {
     pub(super) async fn release(&self, key: Key<'_>, item: u64) -> StepResult {
         self.stock
             .undo(key, move |connection, ()| {
-                add(connection, SELL, item, -1, i64::MAX).map(|_| Ok(()))
+                add_within_limit(connection, SELL, item, -1, i64::MAX).map(|_| Ok(()))
             })
             .await
     }
 
     pub(super) async fn charge(&self, key: Key<'_>, customer: u64, cents: u64) -> Result<u64, Fail> {
         let charge = move |connection: &Connection| {
-            if !add(
+            if !add_within_limit(
                 connection,
                 SPEND,
                 customer,
                 cents.cast_signed(),
-                PURSE.cast_signed(),
+                INITIAL_BALANCE.cast_signed(),
             )? {
                 return Ok(Err(Fail::refused("not enough money")));
             }
@@ -101,42 +109,55 @@ impl OnDisk {
             let sql = "DELETE FROM shop_payments WHERE payment = ?1 RETURNING cents";
             let mut delete = connection.prepare_cached(sql)?;
             let cents: i64 = delete.query_row([payment.cast_signed()], |row| row.get(0))?;
-            add(connection, SPEND, customer, -cents, i64::MAX).map(|_| Ok(()))
+            add_within_limit(connection, SPEND, customer, -cents, i64::MAX).map(|_| Ok(()))
         };
 
         self.bank.undo(key, refund).await
     }
 
-    pub(super) async fn sums(&self) -> saga::Result<Sums> {
+    pub(super) async fn totals(&self) -> saga::Result<Totals> {
         let customers = self.customers;
-        let pieces = self.pieces;
+        let initial_stock = self.initial_stock;
 
-        self.disk
-            .read("sums", move |connection| {
-                let sum = |sql| connection.query_row(sql, [], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)));
-                let (spent, least, most): (i64, i64, i64) =
-                    sum("SELECT coalesce(sum(cents), 0), coalesce(min(cents), 0), coalesce(max(cents), 0) FROM shop_spent")?;
-                let (till, _, _) = sum("SELECT coalesce(sum(cents), 0), 0, 0 FROM shop_payments")?;
-
-                let mut sums = Sums {
-                    purses: customers * PURSE.cast_signed() - spent,
-                    till,
-                    is_overdrawn: least < 0 || most > PURSE.cast_signed(),
-                    ..Sums::default()
-                };
-
-                let mut items = connection.prepare("SELECT item, pieces FROM shop_sold")?;
-                let mut rows = items.query([])?;
-                while let Some(row) = rows.next()? {
-                    let item: i64 = row.get(0)?;
-let sold: i64 = row.get(1)?;
-                    sums.sold += sold;
-                    sums.worth += sold * price(item.cast_unsigned()).cast_signed();
-                    sums.is_overdrawn |= sold < 0 || sold > pieces;
-                }
-
-                Ok(sums)
-            })
-            .await
+        let read = move |connection: &Connection| {
+            let mut totals = money_totals(connection, customers)?;
+            add_sales(connection, initial_stock, &mut totals)?;
+            Ok(totals)
+        };
+        self.disk.read("sums", read).await
     }
+}
+
+/// The totals of the customers' balances and of the payments.
+fn money_totals(connection: &Connection, customers: i64) -> rusqlite::Result<Totals> {
+    let initial_balance = INITIAL_BALANCE.cast_signed();
+    let number = |sql: &str| connection.query_row(sql, [], |row| row.get::<_, i64>(0));
+
+    let spent = number("SELECT coalesce(sum(cents), 0) FROM shop_spent")?;
+    let min_spent = number("SELECT coalesce(min(cents), 0) FROM shop_spent")?;
+    let max_spent = number("SELECT coalesce(max(cents), 0) FROM shop_spent")?;
+
+    Ok(Totals {
+        balances: customers * initial_balance - spent,
+        revenue: number("SELECT coalesce(sum(cents), 0) FROM shop_payments")?,
+        is_overdrawn: min_spent < 0 || max_spent > initial_balance,
+        ..Totals::default()
+    })
+}
+
+/// Adds the number and the value of the pieces that were sold to `totals`.
+fn add_sales(connection: &Connection, initial_stock: i64, totals: &mut Totals) -> rusqlite::Result<()> {
+    let mut items = connection.prepare("SELECT item, pieces FROM shop_sold")?;
+    let mut rows = items.query([])?;
+
+    while let Some(row) = rows.next()? {
+        let item: i64 = row.get(0)?;
+        let sold: i64 = row.get(1)?;
+
+        totals.sold += sold;
+        totals.sold_value += sold * price(item.cast_unsigned()).cast_signed();
+        totals.is_overdrawn |= sold < 0 || sold > initial_stock;
+    }
+
+    Ok(())
 }

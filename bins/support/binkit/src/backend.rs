@@ -1,3 +1,5 @@
+//! The flag `--backend`: the kinds of storage, and the default URL of each.
+
 use backends::Config;
 use bench::Usage;
 use clap::{
@@ -7,7 +9,7 @@ use clap::{
 
 use crate::servers;
 
-/// The place of a binary's state. Each binary supports some of these: see [`among`](Self::among).
+/// Where a binary stores its state. Each binary supports some of these: see [`among`](Self::among).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Backend {
     /// This process.
@@ -37,8 +39,8 @@ impl Backend {
         Self::among_or(names, [])
     }
 
-    /// The same, and also parses backends that the binary refuses: users who try one get the reason instead
-    /// of "invalid value".
+    /// Parses the supported backends, and also those that the binary refuses: users who try one get the
+    /// reason instead of "invalid value".
     pub fn among_or<const N: usize, const M: usize>(
         names: [&'static str; N],
         refused: [&'static str; M],

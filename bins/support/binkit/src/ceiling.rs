@@ -1,3 +1,5 @@
+//! Measures a ceiling: the throughput of one part of an operation alone, which the whole cannot exceed.
+
 use std::{hash::Hash, time::Duration};
 
 use bench::{
@@ -16,7 +18,7 @@ pub trait Part: Send + Sync + 'static {
     fn op(&self, input: &Self::Input) -> impl Future<Output = bool> + Send;
 }
 
-/// Measures the limit of `part` in a loop with the settings of the run. Takes 0.3 s.
+/// Measures the ceiling of `part` in a loop with the settings of the run. Takes 0.3 s.
 ///
 /// # Errors
 ///

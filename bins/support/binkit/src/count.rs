@@ -1,3 +1,5 @@
+//! Parsers for flags that take a count.
+
 use std::ops::RangeInclusive;
 
 use bench::format::parse_count;

@@ -9,9 +9,9 @@ use bench::Usage;
 use crate::servers;
 
 /// The most replicas in a datacentre for a new keyspace.
-const REPLICAS: usize = 3;
-/// The time-out for schema changes, which are slow on a busy server.
-const PATIENCE: Duration = Duration::from_secs(30);
+const MAX_REPLICAS: usize = 3;
+/// The timeout for schema changes, which are slow on a busy server.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Splits a URL into the URL without its keyspace, and the keyspace, if it has one.
 #[must_use]
@@ -32,7 +32,7 @@ pub fn split(url: &str) -> (String, Option<&str>) {
 ///
 /// The errors of the server.
 pub async fn create(server: &str, keyspace: &str) -> anyhow::Result<(Cql, usize)> {
-    let cql = Cql::connect(&Config::parse(server)?.request_timeout(PATIENCE)).await?;
+    let cql = Cql::connect(&Config::parse(server)?.request_timeout(REQUEST_TIMEOUT)).await?;
     let session = cql.session()?;
 
     let mut nodes: HashMap<_, usize> = HashMap::new();
@@ -40,7 +40,7 @@ pub async fn create(server: &str, keyspace: &str) -> anyhow::Result<(Cql, usize)
         *nodes.entry(node.datacenter.clone()).or_default() += 1;
     }
 
-    let replicas = nodes.into_values().min().unwrap_or(1).min(REPLICAS);
+    let replicas = nodes.into_values().min().unwrap_or(1).min(MAX_REPLICAS);
     let create = format!(
         "CREATE KEYSPACE IF NOT EXISTS \"{keyspace}\" WITH replication = \
          {{'class': 'NetworkTopologyStrategy', 'replication_factor': {replicas}}}"
@@ -49,23 +49,21 @@ pub async fn create(server: &str, keyspace: &str) -> anyhow::Result<(Cql, usize)
     // Some releases of ScyllaDB do not support transactions with tablets. Servers without tablets reject this
     // option.
     let without_tablets = format!("{create} AND tablets = {{'enabled': false}}");
-    let made = async {
-        match session
-            .query_unpaged(without_tablets, ())
+    let mut created = session
+        .query_unpaged(without_tablets, ())
+        .await
+        .map_err(|error| cql_error("create", error));
+    if created
+        .as_ref()
+        .is_err_and(|error| error.kind() == ErrorKind::Invalid)
+    {
+        created = session
+            .query_unpaged(create, ())
             .await
-            .map_err(|error| cql_error("create", error))
-        {
-            Err(error) if error.kind() == ErrorKind::Invalid => session
-                .query_unpaged(create, ())
-                .await
-                .map_err(|error| cql_error("create", error))
-                .map(drop),
-            made => made.map(drop),
-        }
-    };
+            .map_err(|error| cql_error("create", error));
+    }
 
-    made.await
-        .with_context(|| format!("cannot create the keyspace {keyspace}"))?;
+    created.with_context(|| format!("cannot create the keyspace {keyspace}"))?;
     Ok((cql, replicas))
 }
 

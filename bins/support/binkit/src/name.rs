@@ -1,3 +1,5 @@
+//! A macro for enums that are the values of flags.
+
 /// Displays the values of a [`clap::ValueEnum`] as they are written in a flag.
 #[macro_export]
 macro_rules! shown_as_flags {

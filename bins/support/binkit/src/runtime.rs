@@ -18,7 +18,7 @@ use tokio::{
 pub struct Runtime(runtime::Runtime);
 
 impl Runtime {
-    /// Starts a runtime with one thread for each processor.
+    /// Starts a runtime with one thread for each CPU.
     ///
     /// # Errors
     ///
@@ -71,7 +71,7 @@ pub fn wait<T>(future: impl Future<Output = T>) -> T {
     wait_on(&Handle::current(), future)
 }
 
-/// Like [`wait`], but the timers and tasks of the future belong to `runtime`.
+/// Waits in synchronous code for a future whose timers and tasks belong to `runtime`.
 pub fn wait_on<T>(runtime: &Handle, future: impl Future<Output = T>) -> T {
     let future = pin!(future);
     let mut output = None;

@@ -1,3 +1,5 @@
+//! The flags that `cache` and `cache-filter` share.
+
 use std::{str::FromStr, sync::Arc, time::Duration};
 
 use anyhow::Context;
@@ -14,7 +16,7 @@ use clap::Args;
 use crate::database::Db;
 
 /// Enough for the writes during a restart of a server.
-const MOST_PENDING: usize = 1 << 16;
+const MAX_PENDING_INVALIDATIONS: usize = 1 << 16;
 
 /// How long entries last, and how many there can be in memory.
 #[derive(Args, Clone, Debug)]
@@ -84,7 +86,7 @@ impl EntryArgs {
         Cache::builder(source, store)
             .ttl(self.ttl)
             .negative_ttl((!self.negative_ttl.is_zero()).then_some(self.negative_ttl))
-            .max_pending(MOST_PENDING)
+            .max_pending(MAX_PENDING_INVALIDATIONS)
             .seed(seed)
     }
 
@@ -106,15 +108,15 @@ impl EntryArgs {
 }
 
 impl SizeArgs {
-    /// Checks the sizes; a row has at least `least_payload` bytes.
+    /// Checks the sizes; a row has at least `min_payload` bytes.
     ///
     /// # Errors
     ///
     /// Returns one line for the user.
-    pub fn check(&self, least_payload: usize) -> Result<(), String> {
-        if !(least_payload..=1 << 20).contains(&self.payload) {
+    pub fn check(&self, min_payload: usize) -> Result<(), String> {
+        if !(min_payload..=1 << 20).contains(&self.payload) {
             return Err(format!(
-                "--payload: from {least_payload} bytes, for the key, to 1,048,576"
+                "--payload: from {min_payload} bytes, for the key, to 1,048,576"
             ));
         }
 

@@ -1,3 +1,5 @@
+//! A concurrent bit set.
+
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// One bit for each number below a bound, which threads may set at the same time.

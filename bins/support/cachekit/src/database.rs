@@ -13,16 +13,16 @@ pub use self::scylla::{CqlTable, IN_FLIGHT};
 pub enum Db {
     /// A table of this process.
     Memory,
-    /// One node.
+    /// One node of ScyllaDB or Cassandra.
     Scylla,
-    /// Several.
+    /// Several such nodes.
     ScyllaCluster,
-    /// One server.
+    /// PostgreSQL.
     Postgres,
-    /// None.
+    /// Refused with a reason.
     #[value(hide = true)]
     Redis,
-    /// None.
+    /// Refused with a reason.
     #[value(hide = true)]
     Kafka,
 }

@@ -1,3 +1,5 @@
+//! The ceiling of a store of cache entries: reads of one entry that is always there.
+
 use std::{marker::PhantomData, time::Duration};
 
 use bench::Rng;

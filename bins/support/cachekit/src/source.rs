@@ -1,3 +1,5 @@
+//! Times the calls of the database behind a cache, and waits for the end of its writes.
+
 use std::{
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
@@ -8,8 +10,8 @@ use cache::{Cache, Floor, Reads, Result, Row, Source, SourceError, Store};
 use clock::{Clock, PreciseClock};
 
 /// How long to wait for pending invalidations, and for the store to answer.
-const PATIENCE: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(5);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A database whose calls are timed.
 #[derive(Debug)]
@@ -93,10 +95,10 @@ where
 
         match cache.health().await {
             Ok(()) if waiting == 0 => return Ok(()),
-            _ if clock.now().since(began) < PATIENCE => tokio::time::sleep(PAUSE).await,
+            _ if clock.now().since(began) < SETTLE_TIMEOUT => tokio::time::sleep(POLL_INTERVAL).await,
             Ok(()) => {
                 return Err(format!(
-                    "{waiting} invalidations were not delivered within {PATIENCE:?}"
+                    "{waiting} invalidations were not delivered within {SETTLE_TIMEOUT:?}"
                 ));
             }
             Err(error) => return Err(format!("the store does not answer: {error}")),

@@ -1,3 +1,5 @@
+//! Times the calls of a store of cache entries, and injects the loss of invalidations.
+
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
     time::Duration,
@@ -25,9 +27,10 @@ pub struct TimedStore<T> {
 struct Loss {
     share: f64,
     seed: u64,
+    /// The number of random draws so far, which seeds the next one.
     drawn: AtomicU64,
     lost: AtomicU64,
-    over: AtomicBool,
+    has_ended: AtomicBool,
 }
 
 impl<T> TimedStore<T> {
@@ -70,7 +73,7 @@ impl<T> TimedStore<T> {
 
     /// Stops losing invalidations.
     pub fn recover(&self) {
-        self.loss.over.store(true, Ordering::Relaxed);
+        self.loss.has_ended.store(true, Ordering::Relaxed);
     }
 
     /// The time that the calls took.
@@ -85,8 +88,8 @@ impl<T> TimedStore<T> {
 }
 
 impl Loss {
-    fn strikes(&self) -> bool {
-        if self.share <= 0.0 || self.over.load(Ordering::Relaxed) {
+    fn loses_next(&self) -> bool {
+        if self.share <= 0.0 || self.has_ended.load(Ordering::Relaxed) {
             return false;
         }
 
@@ -131,7 +134,7 @@ impl<V: Send + Sync + 'static, T: Store<u64, V>> Store<u64, V> for TimedStore<T>
     }
 
     async fn invalidate(&self, key: &u64, floor: Floor, keep: Duration, ack: Ack) -> Result<Acks> {
-        if self.loss.strikes() {
+        if self.loss.loses_next() {
             return Ok(Acks::new(u32::MAX, true));
         }
         self.invalidations
@@ -144,7 +147,7 @@ impl<V: Send + Sync + 'static, T: Store<u64, V>> Store<u64, V> for TimedStore<T>
     }
 
     async fn remove(&self, key: &u64) -> Result<()> {
-        if self.loss.strikes() {
+        if self.loss.loses_next() {
             return Ok(());
         }
         self.invalidations.time(self.inner.remove(key)).await

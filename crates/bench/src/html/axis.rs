@@ -1,4 +1,6 @@
-//! Axes: they map figures to positions, and place the labels.
+//! Axes: they map figures to positions, and choose the labels.
+//!
+//! On an *axis of nines*, the percentiles 90, 99, 99.9 and so on have equal distances.
 
 use super::text::{NO_BREAK, latency, number, quantity};
 use crate::format;
@@ -14,26 +16,26 @@ pub(super) struct Tick {
 
 /// A logarithmic axis of latencies, from `height` at the bottom to 0 at the top.
 #[derive(Debug)]
-pub(super) struct Latencies {
+pub(super) struct LatencyAxis {
     low: f64,
     high: f64,
     height: f64,
 }
 
-impl Latencies {
+impl LatencyAxis {
     /// An axis that covers all of `values`. Zero is shown at the bottom, since it has no logarithm.
     pub(super) fn over(values: impl Iterator<Item = u64>, height: f64) -> Self {
-        let mut least = u64::MAX;
-        let mut most = 0;
+        let mut min = u64::MAX;
+        let mut max = 0;
         for value in values.filter(|value| *value > 0) {
-            least = least.min(value);
-            most = most.max(value);
+            min = min.min(value);
+            max = max.max(value);
         }
 
-        let (least, most) = if most == 0 { (1, 10) } else { (least, most) };
-        let below = steps().rfind(|step| *step <= number(least)).unwrap_or(1.0);
+        let (min, max) = if max == 0 { (1, 10) } else { (min, max) };
+        let below = steps().rfind(|step| *step <= number(min)).unwrap_or(1.0);
         let above = steps()
-            .find(|step| *step >= number(most) && *step >= 4.0 * below)
+            .find(|step| *step >= number(max) && *step >= 4.0 * below)
             .unwrap_or(f64::MAX);
 
         // Keep lines away from the edges.
@@ -78,10 +80,10 @@ fn is_decade(step: f64) -> bool {
 
 /// Formats `10 us` instead of `10.0 us`.
 fn whole_latency(nanos: f64) -> String {
-    whole(&latency(nanos))
+    without_trailing_zeros(&latency(nanos))
 }
 
-fn whole(figure: &str) -> String {
+fn without_trailing_zeros(figure: &str) -> String {
     let (digits, unit) = figure.split_once(NO_BREAK).unwrap_or((figure, ""));
     let digits = if digits.contains('.') {
         digits.trim_end_matches('0').trim_end_matches('.')
@@ -98,23 +100,23 @@ fn whole(figure: &str) -> String {
 
 /// A linear axis that starts at zero.
 #[derive(Debug)]
-pub(super) struct Rates {
+pub(super) struct RateAxis {
     top: f64,
     step: f64,
     height: f64,
 }
 
-impl Rates {
-    pub(super) fn up_to(most: f64, height: f64) -> Self {
-        let most = if most.is_finite() && most > 0.0 {
-            most.min(1e300)
+impl RateAxis {
+    pub(super) fn up_to(max: f64, height: f64) -> Self {
+        let max = if max.is_finite() && max > 0.0 {
+            max.min(1e300)
         } else {
             1.0
         };
 
         Self {
-            top: 1.05 * most,
-            step: nice(most / 4.0),
+            top: 1.05 * max,
+            step: round_step(max / 4.0),
             height,
         }
     }
@@ -131,7 +133,7 @@ impl Rates {
             .map(|step| f64::from(step) * self.step)
             .map(|rate| Tick {
                 at: self.y(rate),
-                label: whole(&quantity(rate)),
+                label: without_trailing_zeros(&quantity(rate)),
                 minor: false,
             })
             .collect()
@@ -139,7 +141,7 @@ impl Rates {
 }
 
 /// The next number of the series 1, 2, 5, 10, 20 .. that is not below `value`.
-fn nice(value: f64) -> f64 {
+fn round_step(value: f64) -> f64 {
     let decade = 10_f64.powf(value.log10().floor());
     [1.0, 2.0, 5.0]
         .map(|step| step * decade)
@@ -150,20 +152,21 @@ fn nice(value: f64) -> f64 {
 
 /// Labels of a time axis of `seconds`; `at` is the share of its length.
 pub(super) fn time_ticks(seconds: f64) -> Vec<Tick> {
-    const LONG: [f64; 13] = [
+    const LONG_STEPS: [f64; 13] = [
         60.0, 120.0, 300.0, 600.0, 1_800.0, 3_600.0, 7_200.0, 14_400.0, 43_200.0, 86_400.0, 172_800.0,
         432_000.0, 864_000.0,
     ];
 
-    let least = seconds / 10.0;
-    let step = if least <= 20.0 {
-        nice(least)
-    } else if least <= 30.0 {
+    let min = seconds / 10.0;
+    let step = if min <= 20.0 {
+        round_step(min)
+    } else if min <= 30.0 {
         30.0
     } else {
-        LONG.into_iter()
-            .find(|step| *step >= least)
-            .unwrap_or_else(|| 86_400.0 * nice(least / 86_400.0))
+        LONG_STEPS
+            .into_iter()
+            .find(|step| *step >= min)
+            .unwrap_or_else(|| 86_400.0 * round_step(min / 86_400.0))
     };
 
     let (scale, unit) = match step {
@@ -176,12 +179,12 @@ pub(super) fn time_ticks(seconds: f64) -> Vec<Tick> {
     };
 
     (0..=11_u32)
-        .map(|place| (place, f64::from(place) * step))
+        .map(|index| (index, f64::from(index) * step))
         .take_while(|(_, at)| *at <= seconds * 1.005)
-        .map(|(place, at)| Tick {
+        .map(|(index, at)| Tick {
             at: (at / seconds).min(1.0),
             label: format!("{}{NO_BREAK}{unit}", trimmed(at / scale)),
-            minor: place % 2 == 1,
+            minor: index % 2 == 1,
         })
         .collect()
 }
@@ -199,16 +202,16 @@ pub(super) fn nines_ticks(nines: f64) -> Vec<Tick> {
         minor: nines > 8.0,
     };
 
-    let nine = |place: u32| Tick {
-        at: f64::from(place) / nines,
-        label: super::text::quantile_name(1.0 - 10_f64.powi(-(place.cast_signed()))),
-        minor: nines > 3.5 && place % 2 == 1,
+    let nine = |index: u32| Tick {
+        at: f64::from(index) / nines,
+        label: super::text::quantile_name(1.0 - 10_f64.powi(-(index.cast_signed()))),
+        minor: nines > 3.5 && index % 2 == 1,
     };
 
     std::iter::once(median)
         .chain(
             (1..=9)
-                .take_while(|place| f64::from(*place) <= nines + 1e-6)
+                .take_while(|index| f64::from(*index) <= nines + 1e-6)
                 .map(nine),
         )
         .collect()
@@ -233,13 +236,13 @@ mod tests {
 
     #[test]
     fn latencies_are_labelled_in_decades_or_finer() {
-        let axis = Latencies::over([40, 900_000].into_iter(), 100.0);
+        let axis = LatencyAxis::over([40, 900_000].into_iter(), 100.0);
         assert_eq!(
             labels(&axis.ticks()),
             ["100|ns", "1|us", "10|us", "100|us", "1|ms"]
         );
 
-        let axis = Latencies::over([1_200_000, 1_300_000].into_iter(), 100.0);
+        let axis = LatencyAxis::over([1_200_000, 1_300_000].into_iter(), 100.0);
         assert_eq!(labels(&axis.ticks()), ["1|ms", "2|ms", "5|ms"]);
         assert!(axis.y(1_200_000) > axis.y(1_300_000));
     }
@@ -247,7 +250,7 @@ mod tests {
     #[test]
     fn every_latency_has_a_place() {
         for values in [vec![], vec![0], vec![1], vec![0, u64::MAX], vec![u64::MAX]] {
-            let axis = Latencies::over(values.iter().copied(), 100.0);
+            let axis = LatencyAxis::over(values.iter().copied(), 100.0);
             for value in values.into_iter().chain([0, 1, u64::MAX]) {
                 assert!((0.0..=100.0).contains(&axis.y(value)), "{axis:?} {value}");
             }
@@ -258,14 +261,14 @@ mod tests {
     #[test]
     fn rates_have_round_labels() {
         assert_eq!(
-            labels(&Rates::up_to(2_400_000.0, 90.0).ticks()),
+            labels(&RateAxis::up_to(2_400_000.0, 90.0).ticks()),
             ["0", "1|M", "2|M"]
         );
 
-        for most in [0.0, 1e-9, 0.7, 999.0, 1e300, f64::NAN, f64::INFINITY] {
-            let axis = Rates::up_to(most, 90.0);
+        for max in [0.0, 1e-9, 0.7, 999.0, 1e300, f64::NAN, f64::INFINITY] {
+            let axis = RateAxis::up_to(max, 90.0);
             assert!((2..=5).contains(&axis.ticks().len()), "{axis:?}");
-            assert!((0.0..=90.0).contains(&axis.y(most)), "{axis:?}");
+            assert!((0.0..=90.0).contains(&axis.y(max)), "{axis:?}");
         }
     }
 

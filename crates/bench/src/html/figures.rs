@@ -63,12 +63,12 @@ struct Figure {
 
 /// The key figures, as in a terminal, followed by the others.
 pub(super) fn section(report: &ExtendedReport) -> String {
-    let mut chief = vec![throughput(report)];
+    let mut main = vec![throughput(report)];
     let (p99, others): (Vec<_>, Vec<_>) = latencies(report)
         .into_iter()
         .partition(|figure| figure.name.starts_with("p99 "));
-    chief.extend(p99);
-    chief.extend(invariants(report));
+    main.extend(p99);
+    main.extend(invariants(report));
 
     let mut figures = others;
     figures.push(errors(report));
@@ -77,7 +77,7 @@ pub(super) fn section(report: &ExtendedReport) -> String {
 
     format!(
         "<section aria-label=\"Key figures\">\n{}{}</section>\n",
-        list("figures chief", &chief),
+        list("figures chief", &main),
         list("figures", &figures)
     )
 }
@@ -204,7 +204,7 @@ fn invariants(report: &Report) -> Option<Figure> {
     (all > 0).then(|| Figure {
         name: "Invariants".to_owned(),
         value: format!("{held} of {all}"),
-        detail: match report.chief_invariant().filter(|_| held == all) {
+        detail: match report.main_invariant().filter(|_| held == all) {
             Some((name, detail)) => {
                 format!(
                     "held; {}: {}",
@@ -223,15 +223,15 @@ fn client(report: &Report) -> Figure {
     let cpus = report.machine.cpus.max(1) as u64;
     let busy = summary.cpu_s / (summary.elapsed_s * number(cpus));
 
-    // The processor time of a short run is too coarse for a share.
+    // The CPU time of a short run is too coarse for a share.
     let detail = if summary.elapsed_s > 0.5 && busy.is_finite() {
         format!(
             "client used {} of {}",
             percent(busy.min(1.0)),
-            plural(cpus, "processor")
+            plural(cpus, "CPU")
         )
     } else {
-        format!("client used {} of processor time", duration(summary.cpu_s))
+        format!("client used {} of CPU time", duration(summary.cpu_s))
     };
 
     Figure {

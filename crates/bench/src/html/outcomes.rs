@@ -13,22 +13,22 @@ pub(super) fn section(report: &Report) -> String {
         return String::new();
     }
 
-    let open = report.response.is_some();
+    let is_open_loop = report.response.is_some();
     let styles = Style::of_classes(&report.classes);
-    let whole = report.summary.operations;
+    let operations = report.summary.operations;
 
     // Shorten the messages if there are many, to bound the size of the page.
     let messages: usize = report.classes.iter().map(|class| class.messages.len()).sum();
-    let most = (24_000 / messages.max(1)).clamp(80, 400);
+    let max_message_chars = (24_000 / messages.max(1)).clamp(80, 400);
 
     let rows: String = report
         .classes
         .iter()
         .zip(&styles)
-        .map(|(class, style)| row(class, style, whole, open, most))
+        .map(|(class, style)| row(class, style, operations, is_open_loop, max_message_chars))
         .collect();
 
-    let kind = if open { "response" } else { "service" };
+    let kind = if is_open_loop { "response" } else { "service" };
     let p50 = format!("p50 {kind}");
     let p99 = format!("p99 {kind}");
     let heads = heads(&["outcome", "counts as", "operations", "share"]) + BAR_HEAD + &heads(&[&p50, &p99]);
@@ -36,18 +36,28 @@ pub(super) fn section(report: &Report) -> String {
     markup::section("Outcomes", about, &table("Outcomes", "outcomes", &heads, &rows))
 }
 
-fn row(class: &ClassReport, style: &Style, whole: u64, open: bool, most: usize) -> String {
-    let timed = if open { &class.response } else { &class.service };
+fn row(
+    class: &ClassReport,
+    style: &Style,
+    operations: u64,
+    is_open_loop: bool,
+    max_message_chars: usize,
+) -> String {
+    let timed = if is_open_loop {
+        &class.response
+    } else {
+        &class.service
+    };
     let at = |quantile| {
         let ns = timed.as_ref().and_then(|timed| timed.at(quantile));
         ns.map_or_else(|| NONE.to_owned(), |ns| latency(number(ns)))
     };
 
-    let part = share(class.count, whole).min(1.0);
+    let part = share(class.count, operations).min(1.0);
     let messages: String = class
         .messages
         .iter()
-        .map(|message| format!("<li>{}</li>", shortened(message, most)))
+        .map(|message| format!("<li>{}</li>", shortened(message, max_message_chars)))
         .collect();
 
     let messages = if messages.is_empty() {
@@ -69,7 +79,7 @@ fn row(class: &ClassReport, style: &Style, whole: u64, open: bool, most: usize) 
             ClassKind::Error => "error",
         },
         count = grouped(class.count),
-        percent = percent(share(class.count, whole)),
+        percent = percent(share(class.count, operations)),
         bar = bar(&style.css, 100.0 * part),
         p50 = at(0.5),
         p99 = at(0.99),

@@ -1,7 +1,7 @@
-//! The plot of latency by percentile, on an axis of nines.
+//! The plot of latency by percentile, on an axis of nines: p90, p99, p99.9 and so on have equal distances.
 
 use super::{
-    axis::{Latencies, nines_ticks},
+    axis::{LatencyAxis, nines_ticks},
     plot::{HoverStrip, Plot, Point, Style, line, spread},
     text::{escape, latency, nines, number, quantile_name, shortened, shown_classes},
 };
@@ -9,7 +9,7 @@ use crate::{Latency, Report};
 
 const HEIGHT: f64 = 340.0;
 /// The longest label that fits into the right margin.
-const LABEL: usize = 16;
+const MAX_LABEL_CHARS: usize = 16;
 
 /// One line of the plot.
 pub(super) struct Curve<'a> {
@@ -20,7 +20,7 @@ pub(super) struct Curve<'a> {
 
 /// The curves to draw: the whole distribution first, then each class if there are several.
 pub(super) fn curves(report: &Report) -> Vec<Curve<'_>> {
-    let open = report.response.is_some();
+    let is_open_loop = report.response.is_some();
     let mut curves = Vec::new();
     if let Some(latency) = &report.response {
         curves.push(Curve {
@@ -31,7 +31,7 @@ pub(super) fn curves(report: &Report) -> Vec<Curve<'_>> {
     }
 
     if let Some(latency) = &report.service {
-        let (name, css) = if open {
+        let (name, css) = if is_open_loop {
             ("service, all", "service")
         } else {
             ("all", "all")
@@ -47,17 +47,21 @@ pub(super) fn curves(report: &Report) -> Vec<Curve<'_>> {
     let styles = Style::of_classes(&report.classes);
     let occurring = report.classes.iter().filter(|class| class.count > 0).count();
 
-    for place in shown_classes(&report.classes)
+    for index in shown_classes(&report.classes)
         .into_iter()
         .filter(|_| occurring > 1)
     {
-        let class = &report.classes[place];
-        let latency = if open { &class.response } else { &class.service };
+        let class = &report.classes[index];
+        let latency = if is_open_loop {
+            &class.response
+        } else {
+            &class.service
+        };
         if let Some(latency) = latency {
             curves.push(Curve {
                 name: class.name.clone(),
                 latency,
-                style: styles[place].clone(),
+                style: styles[index].clone(),
             });
         }
     }
@@ -81,8 +85,8 @@ pub(super) fn curves(report: &Report) -> Vec<Curve<'_>> {
 /// The plot with its legend, or a sentence if no operation was timed.
 pub(super) fn section(report: &Report) -> String {
     let curves = curves(report);
-    let open = report.response.is_some();
-    let title = if open {
+    let is_open_loop = report.response.is_some();
+    let title = if is_open_loop {
         "Response time by percentile"
     } else {
         "Service time by percentile"
@@ -92,16 +96,16 @@ pub(super) fn section(report: &Report) -> String {
         return format!("<section>\n<h2>{title}</h2>\n<p>No operation was timed.</p>\n</section>\n");
     }
 
-    let what = if open {
+    let explanation = if is_open_loop {
         "Open loop: response time counts from when an operation was due, service time from its start. The gap between \
          the two is waiting."
     } else {
         "Closed loop: service time only. It excludes the time that an operation would have waited for a free worker."
     };
 
-    let reach = curves
+    let nines_covered = curves
         .iter()
-        .map(|curve| reach(curve.latency))
+        .map(|curve| nines_covered(curve.latency))
         .fold(1.0, f64::max);
 
     let points = |curve: &Curve<'_>| {
@@ -113,19 +117,19 @@ pub(super) fn section(report: &Report) -> String {
             .collect::<Vec<_>>()
     };
 
-    let axis = Latencies::over(curves.iter().flat_map(points), HEIGHT);
+    let axis = LatencyAxis::over(curves.iter().flat_map(points), HEIGHT);
     let mut lines = String::new();
     let mut labels = String::new();
 
     let mut names = Vec::new();
     for curve in &curves {
-        let points = places(curve.latency, &axis, reach);
+        let points = line_points(curve.latency, &axis, nines_covered);
         lines += &line(&format!("{} line", curve.style.css), &points);
 
         if let [.., (_, before), (x, y)] = points.as_slice() {
             labels += &curve.style.mark(*x, *y);
             // Place the label next to the last percentile: the maximum is often the same for all curves.
-            names.push(((*x, *before), shortened(&curve.name, LABEL)));
+            names.push(((*x, *before), shortened(&curve.name, MAX_LABEL_CHARS)));
         }
     }
 
@@ -142,13 +146,18 @@ pub(super) fn section(report: &Report) -> String {
         label: format!("{title} of {}", report.benchmark),
         description: describe(&curves),
         height: HEIGHT,
-        across: nines_ticks(reach),
-        across_title: "percentile, each nine ten times rarer",
-        up: axis.ticks(),
-        up_title: if open { "response time" } else { "service time" }.to_owned(),
+        x_ticks: nines_ticks(nines_covered),
+        x_title: "percentile, each nine ten times rarer",
+        y_ticks: axis.ticks(),
+        y_title: if is_open_loop {
+            "response time"
+        } else {
+            "service time"
+        }
+        .to_owned(),
         lines,
         labels,
-        spots: spots(&curves, reach),
+        hover_strips: hover_strips(&curves, nines_covered),
     };
 
     let legend: String = curves
@@ -157,7 +166,7 @@ pub(super) fn section(report: &Report) -> String {
         .collect();
 
     format!(
-        "<section>\n<figure class=\"percentiles\">\n<figcaption>\n<h2>{title}</h2>\n<p>{what}</p>\n\
+        "<section>\n<figure class=\"percentiles\">\n<figcaption>\n<h2>{title}</h2>\n<p>{explanation}</p>\n\
          <p class=\"how\">How to read it: at p99, 99 of 100 operations took no longer than the height of the line. \
          The end of a line is its slowest operation.</p>\n</figcaption>\n<ul class=\"legend\">\n{legend}</ul>\n{}\
          <p class=\"read-out\"></p>\n</figure>\n</section>\n",
@@ -166,7 +175,7 @@ pub(super) fn section(report: &Report) -> String {
 }
 
 /// The number of nines that a distribution covers: three for a thousand operations.
-fn reach(latency: &Latency) -> f64 {
+fn nines_covered(latency: &Latency) -> f64 {
     let last = latency
         .spectrum
         .iter()
@@ -178,11 +187,12 @@ fn reach(latency: &Latency) -> f64 {
         .min(12.0)
 }
 
-fn places(latency: &Latency, axis: &Latencies, whole: f64) -> Vec<Point> {
-    let end = reach(latency);
+/// The points of the curve of `latency`, in a plot that is `axis_nines` wide.
+fn line_points(latency: &Latency, axis: &LatencyAxis, axis_nines: f64) -> Vec<Point> {
+    let end = nines_covered(latency);
     let points = latency.spectrum.iter().filter(|point| point.quantile.is_finite());
 
-    let across = |quantile: f64| {
+    let nines_of = |quantile: f64| {
         if quantile < 1.0 {
             nines(quantile.max(0.0)).min(end)
         } else {
@@ -191,44 +201,50 @@ fn places(latency: &Latency, axis: &Latencies, whole: f64) -> Vec<Point> {
     };
 
     points
-        .map(|point| (across(point.quantile) / whole, axis.y(point.ns)))
+        .map(|point| (nines_of(point.quantile) / axis_nines, axis.y(point.ns)))
         .collect()
 }
 
 /// The latency at a quantile; `None` if there are too few operations for it.
 fn at(latency: &Latency, quantile: f64) -> Option<u64> {
-    let known = quantile >= 1.0 || nines(quantile) <= reach(latency) + 1e-6;
+    let known = quantile >= 1.0 || nines(quantile) <= nines_covered(latency) + 1e-6;
     let mut points = latency.spectrum.iter().filter(|_| known);
     points
         .find(|point| point.quantile >= quantile - 1e-12)
         .map(|point| point.ns)
 }
 
-fn spots(curves: &[Curve<'_>], whole: f64) -> Vec<HoverStrip> {
+fn hover_strips(curves: &[Curve<'_>], axis_nines: f64) -> Vec<HoverStrip> {
     let Some(longest) = curves
         .iter()
-        .max_by(|a, b| reach(a.latency).total_cmp(&reach(b.latency)))
+        .max_by(|a, b| nines_covered(a.latency).total_cmp(&nines_covered(b.latency)))
     else {
         return Vec::new();
     };
 
     let quantiles = longest.latency.spectrum.iter().map(|point| point.quantile);
     let quantiles: Vec<f64> = quantiles.filter(|quantile| quantile.is_finite()).collect();
-    let place = |quantile: f64| {
+    let x_of = |quantile: f64| {
         if quantile < 1.0 {
-            nines(quantile.max(0.0)).min(whole) / whole
+            nines(quantile.max(0.0)).min(axis_nines) / axis_nines
         } else {
             1.0
         }
     };
 
-    let middle = |a: usize, b: usize| f64::midpoint(place(quantiles[a]), place(quantiles[b]));
+    let middle = |a: usize, b: usize| f64::midpoint(x_of(quantiles[a]), x_of(quantiles[b]));
     let last = quantiles.len().saturating_sub(1);
 
-    let spot = |(index, quantile): (usize, &f64)| {
+    let strip = |(index, quantile): (usize, &f64)| {
         let figures: String = (curves.iter())
             .filter_map(|curve| Some((curve, at(curve.latency, *quantile)?)))
-            .map(|(curve, ns)| format!("\n{} {}", shortened(&curve.name, LABEL), latency(number(ns))))
+            .map(|(curve, ns)| {
+                format!(
+                    "\n{} {}",
+                    shortened(&curve.name, MAX_LABEL_CHARS),
+                    latency(number(ns))
+                )
+            })
             .collect();
 
         HoverStrip {
@@ -242,7 +258,7 @@ fn spots(curves: &[Curve<'_>], whole: f64) -> Vec<HoverStrip> {
         }
     };
 
-    quantiles.iter().enumerate().map(spot).collect()
+    quantiles.iter().enumerate().map(strip).collect()
 }
 
 fn describe(curves: &[Curve<'_>]) -> String {

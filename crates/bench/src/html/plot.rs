@@ -17,16 +17,16 @@ pub(super) struct Plot {
     /// A description of the contents for screen readers, as HTML.
     pub(super) description: String,
     pub(super) height: f64,
-    pub(super) across: Vec<Tick>,
-    pub(super) across_title: &'static str,
-    pub(super) up: Vec<Tick>,
+    pub(super) x_ticks: Vec<Tick>,
+    pub(super) x_title: &'static str,
+    pub(super) y_ticks: Vec<Tick>,
     /// As HTML.
-    pub(super) up_title: String,
+    pub(super) y_title: String,
     /// Lines and areas, in the coordinates of the stretched SVG.
     pub(super) lines: String,
     /// Marks and labels above them, in the coordinates of the page.
     pub(super) labels: String,
-    pub(super) spots: Vec<HoverStrip>,
+    pub(super) hover_strips: Vec<HoverStrip>,
 }
 
 /// A vertical strip of the plot that shows its figures when selected.
@@ -47,7 +47,7 @@ impl Plot {
         } = self;
 
         let mut grid = String::new();
-        for tick in &self.up {
+        for tick in &self.y_ticks {
             grid += &format!(
                 "<line class=\"grid\" x1=\"0\" x2=\"100%\" y1=\"{y:.1}\" y2=\"{y:.1}\"/>\
                  <text class=\"tick\" x=\"0\" dx=\"-8\" y=\"{y:.1}\" dy=\".32em\" text-anchor=\"end\">{}</text>\n",
@@ -56,7 +56,7 @@ impl Plot {
             );
         }
 
-        for tick in &self.across {
+        for tick in &self.x_ticks {
             let minor = if tick.minor { " minor" } else { "" };
             grid += &format!(
                 "<line class=\"grid\" x1=\"{x:.2}%\" x2=\"{x:.2}%\" y1=\"0\" y2=\"{height}\"/>\
@@ -67,13 +67,13 @@ impl Plot {
             );
         }
 
-        let spots: String = (self.spots.iter())
-            .map(|spot| {
+        let hover_strips: String = (self.hover_strips.iter())
+            .map(|strip| {
                 format!(
                     "<rect x=\"{:.2}%\" width=\"{:.2}%\" height=\"{height}\"><title>{}</title></rect>\n",
-                    100.0 * spot.from,
-                    100.0 * (spot.to - spot.from).max(0.0),
-                    spot.text
+                    100.0 * strip.from,
+                    100.0 * (strip.to - strip.from).max(0.0),
+                    strip.text
                 )
             })
             .collect();
@@ -82,14 +82,14 @@ impl Plot {
             "<div class=\"chart\"><svg role=\"img\" aria-label=\"{label}\" height=\"{height}\">\n\
              <desc>{description}</desc>\n{grid}\
              <line class=\"axis\" x1=\"0\" x2=\"100%\" y1=\"{height}\" y2=\"{height}\"/>\n\
-             <text class=\"title\" x=\"0\" dx=\"-8\" y=\"-12\">{up}</text>\n\
-             <text class=\"title\" x=\"100%\" y=\"{below}\" text-anchor=\"end\">{across}</text>\n\
+             <text class=\"title\" x=\"0\" dx=\"-8\" y=\"-12\">{y_title}</text>\n\
+             <text class=\"title\" x=\"100%\" y=\"{below}\" text-anchor=\"end\">{x_title}</text>\n\
              <svg class=\"lines\" width=\"100%\" height=\"{height}\" viewBox=\"0 0 1000 {height}\" \
-             preserveAspectRatio=\"none\">\n{lines}</svg>\n{labels}<g class=\"spots\">\n{spots}</g>\n</svg></div>\n",
+             preserveAspectRatio=\"none\">\n{lines}</svg>\n{labels}<g class=\"spots\">\n{hover_strips}</g>\n</svg></div>\n",
             label = escape(&self.label),
             description = self.description,
-            up = self.up_title,
-            across = self.across_title,
+            y_title = self.y_title,
+            x_title = self.x_title,
             below = height + 36.0,
         )
     }
@@ -112,35 +112,41 @@ pub(super) fn levels(style: &str, spans: &[(f64, f64, f64)]) -> String {
         let join = if end == Some(*from) {
             format!("V{y:.1}")
         } else {
-            format!("M{} {y:.1}", across(*from))
+            format!("M{} {y:.1}", svg_x(*from))
         };
 
-        data += &format!("{join}H{}", across(*to));
+        data += &format!("{join}H{}", svg_x(*to));
         end = Some(*to);
     }
 
     path(style, &data)
 }
 
-/// Fills the area between the levels `top` and `bottom` of each span.
-pub(super) fn bands(style: &str, spans: &[(f64, f64, f64, f64)]) -> String {
-    let mut data = String::new();
-    let mut rest = spans;
-    while let Some(first) = rest.first() {
-        let length = 1 + rest.windows(2).take_while(|pair| pair[0].1 == pair[1].0).count();
-        let (run, behind) = rest.split_at(length);
-        rest = behind;
-        data += &format!("M{} {:.1}", across(first.0), first.2);
+/// A rectangle: its sides as shares of the width, and its top and bottom in pixels from the top.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Band {
+    pub(super) from: f64,
+    pub(super) to: f64,
+    pub(super) top: f64,
+    pub(super) bottom: f64,
+}
 
-        for (place, (_, to, top, _)) in run.iter().enumerate() {
-            if place > 0 {
-                data += &format!("V{top:.1}");
-            }
-            data += &format!("H{}", across(*to));
+/// Fills `bands`. Adjacent ones become one shape: along their tops to the right, and along their bottoms
+/// back.
+pub(super) fn bands(style: &str, bands: &[Band]) -> String {
+    let mut data = String::new();
+    for adjacent in bands.chunk_by(|left, right| left.to == right.from) {
+        for (index, Band { from, to, top, .. }) in adjacent.iter().enumerate() {
+            let start = if index == 0 {
+                format!("M{} ", svg_x(*from))
+            } else {
+                "V".to_owned()
+            };
+            data += &format!("{start}{top:.1}H{}", svg_x(*to));
         }
 
-        for (from, _, _, bottom) in run.iter().rev() {
-            data += &format!("V{bottom:.1}H{}", across(*from));
+        for Band { from, bottom, .. } in adjacent.iter().rev() {
+            data += &format!("V{bottom:.1}H{}", svg_x(*from));
         }
         data.push('z');
     }
@@ -150,8 +156,8 @@ pub(super) fn bands(style: &str, spans: &[(f64, f64, f64, f64)]) -> String {
 
 fn straight(points: &[Point]) -> String {
     let mut data = String::new();
-    for (place, (x, y)) in points.iter().enumerate() {
-        data += &format!("{}{} {y:.1}", if place == 0 { 'M' } else { 'L' }, across(*x));
+    for (index, (x, y)) in points.iter().enumerate() {
+        data += &format!("{}{} {y:.1}", if index == 0 { 'M' } else { 'L' }, svg_x(*x));
     }
     data
 }
@@ -164,7 +170,8 @@ fn path(style: &str, data: &str) -> String {
     }
 }
 
-fn across(share: f64) -> String {
+/// A share of the width in the units of the stretched SVG.
+fn svg_x(share: f64) -> String {
     let text = format!("{:.1}", 1000.0 * share);
     text.strip_suffix(".0").unwrap_or(&text).to_owned()
 }
@@ -253,24 +260,26 @@ impl Style {
 /// Moves overlapping labels apart. Each label has its position as a share of the width, and in pixels from
 /// the top.
 pub(super) fn spread<T>(labels: &mut [(Point, T)], height: f64) {
-    const APART: f64 = 15.0;
-    const NEAR: f64 = 0.25;
+    const MIN_DISTANCE: f64 = 15.0;
+    const OVERLAP_SHARE: f64 = 0.25;
 
     labels.sort_by(|a, b| a.0.1.total_cmp(&b.0.1));
 
-    for place in 1..labels.len() {
-        let (before, rest) = labels.split_at_mut(place);
+    for index in 1..labels.len() {
+        let (before, rest) = labels.split_at_mut(index);
         let ((x, y), _) = &mut rest[0];
 
         // Each step moves the label below another one, so there are at most as many steps as labels.
         let hidden = |y: f64| {
-            let near = before.iter().filter(|((other, _), _)| (*x - other).abs() < NEAR);
+            let near = before
+                .iter()
+                .filter(|((other, _), _)| (*x - other).abs() < OVERLAP_SHARE);
             near.map(|((_, other), _)| *other)
-                .find(|other| (y - other).abs() < APART - 1e-6)
+                .find(|other| (y - other).abs() < MIN_DISTANCE - 1e-6)
         };
 
         while let Some(other) = hidden(*y) {
-            *y = other + APART;
+            *y = other + MIN_DISTANCE;
         }
     }
 
@@ -279,7 +288,7 @@ pub(super) fn spread<T>(labels: &mut [(Point, T)], height: f64) {
     for ((_, y), _) in labels.iter_mut().rev() {
         if *y > bottom {
             *y = bottom;
-            bottom -= APART;
+            bottom -= MIN_DISTANCE;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Checks, ceilings, facts, the configuration and the machine.
+//! The sections of the page that are tables: checks, ceilings, facts, the configuration and the machine.
 
 use super::{
     markup::{BAR_HEAD, bar, heads, section, table},
@@ -7,7 +7,7 @@ use super::{
 use crate::{Ceiling, ExtendedReport, Harness, Invariant, Report, ThresholdResult, format::separated};
 
 /// The longest text of a report that is shown, in characters.
-const LONGEST: usize = 1_000;
+const MAX_CHARS: usize = 1_000;
 
 /// Invariants and thresholds.
 pub(super) fn checks(report: &Report) -> String {
@@ -49,8 +49,8 @@ fn invariant(invariant: &Invariant) -> String {
     check(
         tone,
         word,
-        &shortened(&invariant.name, LONGEST),
-        &shortened(&separated(&invariant.detail), LONGEST),
+        &shortened(&invariant.name, MAX_CHARS),
+        &shortened(&separated(&invariant.detail), MAX_CHARS),
     )
 }
 
@@ -76,7 +76,7 @@ fn threshold(threshold: &ThresholdResult) -> String {
     check(
         tone,
         word,
-        &format!("<code>{}</code>", shortened(&threshold.text, LONGEST)),
+        &format!("<code>{}</code>", shortened(&threshold.text, MAX_CHARS)),
         &found,
     )
 }
@@ -97,17 +97,17 @@ pub(super) fn ceilings(report: &ExtendedReport) -> String {
         return String::new();
     }
 
-    let own = report.work().per_s;
-    let most = report
+    let this_run = report.work().per_s;
+    let highest = report
         .ceilings
         .iter()
         .map(|ceiling| report.in_units(ceiling.ops_per_s))
         .filter(|rate| rate.is_finite())
-        .fold(own, f64::max);
+        .fold(this_run, f64::max);
 
     let row = |name: &str, rate: f64, reached: &str, css: &str| {
-        let width = if rate.is_finite() && most > 0.0 {
-            100.0 * (rate / most).clamp(0.0, 1.0)
+        let width = if rate.is_finite() && highest > 0.0 {
+            100.0 * (rate / highest).clamp(0.0, 1.0)
         } else {
             0.0
         };
@@ -117,10 +117,10 @@ pub(super) fn ceilings(report: &ExtendedReport) -> String {
         format!("<tr><th scope=\"row\">{name}</th><td>{rate}/s</td>{bar}<td>{reached}</td></tr>\n")
     };
 
-    let mut rows = row("this run", own, "", "own");
+    let mut rows = row("this run", this_run, "", "own");
     for Ceiling { name, ops_per_s } in &report.ceilings {
         let per_s = report.in_units(*ops_per_s);
-        rows += &row(&shortened(name, 200), per_s, &ratio(own, per_s), "rest");
+        rows += &row(&shortened(name, 200), per_s, &ratio(this_run, per_s), "rest");
     }
 
     let rate = format!("{} a second", shortened(&report.work().unit, 40));
@@ -129,8 +129,8 @@ pub(super) fn ceilings(report: &ExtendedReport) -> String {
     section("Ceilings", about, &table("Ceilings", "ceilings", &heads, &rows))
 }
 
-fn ratio(own: f64, ceiling: f64) -> String {
-    let ratio = own / ceiling;
+fn ratio(this_run: f64, ceiling: f64) -> String {
+    let ratio = this_run / ceiling;
     if ratio.is_finite() && ratio < 1e6 {
         format!("{ratio:.2} of it")
     } else {
@@ -202,9 +202,9 @@ pub(super) fn setting(report: &Report) -> String {
         .load
         .filter(|load| load.is_finite())
         .map(|load| format!("{load:.2}"));
-    let mut of_machine = vec![("system", machine.os.as_str()), ("processors", &cpus)];
+    let mut of_machine = vec![("system", machine.os.as_str()), ("CPUs", &cpus)];
 
-    of_machine.extend(machine.cpu.as_deref().map(|cpu| ("processor", cpu)));
+    of_machine.extend(machine.cpu.as_deref().map(|cpu| ("CPU", cpu)));
     of_machine.extend(load.as_deref().map(|load| ("load before the run", load)));
     let digest = summary
         .input_digest
@@ -231,10 +231,10 @@ fn origin(report: &Report) -> String {
         return String::new();
     };
 
-    let mut made = vec![("began", origin.began.as_str()), ("build", &origin.profile)];
-    made.extend(origin.commit.as_deref().map(|commit| ("commit", commit)));
-    let command = format!("<code>{}</code>", shortened(&origin.command, LONGEST));
-    section_of_pairs("Made by", &command, &pairs(made))
+    let mut build = vec![("began", origin.began.as_str()), ("build", &origin.profile)];
+    build.extend(origin.commit.as_deref().map(|commit| ("commit", commit)));
+    let command = format!("<code>{}</code>", shortened(&origin.command, MAX_CHARS));
+    section_of_pairs("Made by", &command, &pairs(build))
 }
 
 fn section_of_pairs(title: &str, about: &str, list: &str) -> String {
@@ -251,7 +251,7 @@ fn pairs<'a>(pairs: impl IntoIterator<Item = (&'a str, impl AsRef<str>)>) -> Str
             format!(
                 "<div><dt>{}</dt><dd>{}</dd></div>\n",
                 shortened(name, 200),
-                shortened(value.as_ref(), LONGEST)
+                shortened(value.as_ref(), MAX_CHARS)
             )
         })
         .collect()

@@ -30,9 +30,9 @@ fn is_direction(c: char) -> bool {
     matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// The first `most` characters of `text`, escaped. This bounds the size of the page.
-pub(super) fn shortened(text: &str, most: usize) -> String {
-    match text.char_indices().nth(most) {
+/// The first `max_chars` characters of `text`, escaped. This bounds the size of the page.
+pub(super) fn shortened(text: &str, max_chars: usize) -> String {
+    match text.char_indices().nth(max_chars) {
         Some((end, _)) => format!("{}\u{2026}", escape(&text[..end])),
         None => escape(text),
     }
@@ -47,7 +47,7 @@ pub(super) fn number(count: u64) -> f64 {
 /// Formats nanoseconds, such as `812 ns` or `1.25 us`.
 pub(super) fn latency(nanos: f64) -> String {
     if nanos.is_finite() && nanos >= 0.0 {
-        tame(nanos, format::nanos)
+        with_exponent_if_huge(nanos, format::nanos)
     } else {
         NONE.to_owned()
     }
@@ -56,14 +56,14 @@ pub(super) fn latency(nanos: f64) -> String {
 /// Formats a quantity, such as `2.38 M`.
 pub(super) fn quantity(value: f64) -> String {
     if value.is_finite() && value >= 0.0 {
-        tame(value, format::quantity)
+        with_exponent_if_huge(value, format::quantity)
     } else {
         NONE.to_owned()
     }
 }
 
 /// Uses exponential notation for huge numbers.
-fn tame(value: f64, show: fn(f64) -> String) -> String {
+fn with_exponent_if_huge(value: f64, show: fn(f64) -> String) -> String {
     let text = if value < 1e15 {
         show(value)
     } else {
@@ -156,18 +156,18 @@ pub(super) fn nines(quantile: f64) -> f64 {
     (-(1.0 - quantile).log10() * 1e6).round() / 1e6
 }
 
-/// The most classes with a curve and a column of their own.
-pub(super) const MOST_CLASSES: usize = 6;
+/// The maximum number of classes with a curve and a column of their own.
+pub(super) const MAX_CLASSES: usize = 6;
 
 /// The indices of the most frequent classes, in the order of the report.
 pub(super) fn shown_classes(classes: &[ClassReport]) -> Vec<usize> {
-    let mut places: Vec<usize> = (0..classes.len())
-        .filter(|place| classes[*place].count > 0)
+    let mut indices: Vec<usize> = (0..classes.len())
+        .filter(|index| classes[*index].count > 0)
         .collect();
-    places.sort_by_key(|place| std::cmp::Reverse(classes[*place].count));
-    places.truncate(MOST_CLASSES);
-    places.sort_unstable();
-    places
+    indices.sort_by_key(|index| std::cmp::Reverse(classes[*index].count));
+    indices.truncate(MAX_CLASSES);
+    indices.sort_unstable();
+    indices
 }
 
 #[cfg(test)]
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn text_cannot_leave_its_place() {
+    fn text_cannot_become_markup() {
         assert_eq!(
             escape("<a b='c' d=\"e\">&\u{202e}\n"),
             "&lt;a b=&#39;c&#39; d=&quot;e&quot;&gt;&amp;  "

@@ -1,8 +1,11 @@
 //! The plots of throughput and latency over time.
+//!
+//! Both draw [`Span`]s: stretches of time with their figures. A *pause* is a span in which no operation
+//! ended. Horizontal positions are shares of the run's `seconds`, and vertical ones pixels from the top.
 
 use super::{
-    axis::{Latencies, Rates, time_ticks},
-    plot::{HoverStrip, Plot, Style, bands, levels},
+    axis::{LatencyAxis, RateAxis, time_ticks},
+    plot::{Band, HoverStrip, Plot, Style, bands, levels},
     text::{duration, escape, latency, number, quantity, shortened, shown_classes},
 };
 use crate::{ExtendedReport, Report};
@@ -11,8 +14,8 @@ mod span;
 
 use span::{Span, spans};
 
-const RATES: f64 = 160.0;
-const LATENCIES: f64 = 200.0;
+const RATES_HEIGHT: f64 = 160.0;
+const LATENCIES_HEIGHT: f64 = 200.0;
 
 /// Both plots, one above the other, or a sentence if the run was too short.
 pub(super) fn section(report: &ExtendedReport) -> String {
@@ -80,50 +83,36 @@ fn rates(report: &ExtendedReport, spans: &[Span], pauses: &[Span], seconds: f64)
         .offered_per_s
         .map(|rate| report.in_units(rate))
         .filter(|rate| rate.is_finite());
-    let most = spans
+    let max_rate = spans
         .iter()
         .map(|span| span.ops_per_s)
         .fold(offered.unwrap_or(0.0), f64::max);
-    let axis = Rates::up_to(most, RATES);
+    let axis = RateAxis::up_to(max_rate, RATES_HEIGHT);
     let styles = Style::of_classes(&report.classes);
     let shown = shown_classes(&report.classes);
 
     let phases = phases(report, seconds);
-    let mut lines = shade_phases(&phases, RATES) + &shade(pauses, seconds, RATES);
+    let mut lines = shade_phases(&phases, RATES_HEIGHT) + &shade(pauses, seconds, RATES_HEIGHT);
 
     // Stack the classes from the bottom; those without a colour of their own are on top.
-    let mut floor = vec![0.0; spans.len()];
-    for place in &shown {
-        let areas: Vec<_> = (spans.iter().zip(&mut floor))
-            .map(|(span, floor)| {
-                let bottom = *floor;
-                *floor += span.share(*place) * span.ops_per_s;
+    let mut stacked = vec![0.0; spans.len()];
+    for &class in &shown {
+        let mut areas = Vec::new();
+        for (span, stacked) in spans.iter().zip(&mut stacked) {
+            let bottom = axis.y(*stacked);
+            *stacked += span.share(class) * span.ops_per_s;
+            areas.push(band(span, seconds, axis.y(*stacked), bottom));
+        }
 
-                (
-                    span.from / seconds,
-                    span.to / seconds,
-                    axis.y(*floor),
-                    axis.y(bottom),
-                )
-            })
-            .collect();
-
-        lines += &bands(&format!("{} area", styles[*place].css), &areas);
+        lines += &bands(&format!("{} area", styles[class].css), &areas);
     }
 
-    let rest: Vec<_> = (spans.iter().zip(&floor))
-        .map(|(span, floor)| {
-            (
-                span.from / seconds,
-                span.to / seconds,
-                axis.y(span.ops_per_s),
-                axis.y(*floor),
-            )
-        })
-        .filter(|(_, _, top, bottom)| bottom - top > 0.05)
+    let rest: Vec<Band> = (spans.iter().zip(&stacked))
+        .map(|(span, stacked)| band(span, seconds, axis.y(span.ops_per_s), axis.y(*stacked)))
+        .filter(|band| band.bottom - band.top > 0.05)
         .collect();
-
     lines += &bands("rest area", &rest);
+
     let outline: Vec<_> = spans
         .iter()
         .map(|span| (span.from / seconds, span.to / seconds, axis.y(span.ops_per_s)))
@@ -132,14 +121,14 @@ fn rates(report: &ExtendedReport, spans: &[Span], pauses: &[Span], seconds: f64)
     lines += &levels("outline", &outline);
     let mut legend: String = shown
         .iter()
-        .map(|place| styles[*place].entry(&report.classes[*place].name))
+        .map(|index| styles[*index].entry(&report.classes[*index].name))
         .collect();
 
     if !rest.is_empty() {
         legend += &Style::named("rest").entry("other outcomes");
     }
 
-    let mut labels = label_of_pause(pauses, seconds, RATES) + &labels_of_phases(&phases);
+    let mut labels = label_of_pause(pauses, seconds, RATES_HEIGHT) + &labels_of_phases(&phases);
     if let Some(offered) = offered {
         let y = axis.y(offered);
         lines += &levels("offered line", &[(0.0, 1.0, y)]);
@@ -151,14 +140,14 @@ fn rates(report: &ExtendedReport, spans: &[Span], pauses: &[Span], seconds: f64)
     let plot = Plot {
         label: format!("{} a second over time", super::sentence(&report.work().unit)),
         description: describe(report, spans, pauses),
-        height: RATES,
-        across: time_ticks(seconds),
-        across_title: "",
-        up: axis.ticks(),
-        up_title: format!("{} a second", unit(report)),
+        height: RATES_HEIGHT,
+        x_ticks: time_ticks(seconds),
+        x_title: "",
+        y_ticks: axis.ticks(),
+        y_title: format!("{} a second", unit(report)),
         lines,
         labels,
-        spots: spots(spans, seconds, &phases, |span| rates_of(span, report, &shown)),
+        hover_strips: hover_strips(spans, seconds, &phases, |span| rates_of(span, report, &shown)),
     };
 
     format!("<ul class=\"legend\">\n{legend}</ul>\n{}", plot.render())
@@ -167,27 +156,21 @@ fn rates(report: &ExtendedReport, spans: &[Span], pauses: &[Span], seconds: f64)
 fn latencies(report: &Report, spans: &[Span], pauses: &[Span], seconds: f64, kind: &str) -> String {
     let phases = phases(report, seconds);
     let timed: Vec<&Span> = spans.iter().filter(|span| span.is_timed()).collect();
-    let axis = Latencies::over(
+    let axis = LatencyAxis::over(
         timed.iter().flat_map(|span| [span.p50, span.p99, span.max]),
-        LATENCIES,
+        LATENCIES_HEIGHT,
     );
 
-    let lay = |figure: Figure| -> Vec<(f64, f64, f64)> {
+    let levels_of_figure = |figure: Figure| -> Vec<(f64, f64, f64)> {
         timed
             .iter()
             .map(|span| (span.from / seconds, span.to / seconds, axis.y(figure(span))))
             .collect()
     };
 
-    let band: Vec<_> = (timed.iter())
-        .map(|span| {
-            (
-                span.from / seconds,
-                span.to / seconds,
-                axis.y(span.p99),
-                axis.y(span.p50),
-            )
-        })
+    let p50_to_p99: Vec<Band> = timed
+        .iter()
+        .map(|span| band(span, seconds, axis.y(span.p99), axis.y(span.p50)))
         .collect();
 
     let series: [(&str, Figure); 3] = [
@@ -196,17 +179,18 @@ fn latencies(report: &Report, spans: &[Span], pauses: &[Span], seconds: f64, kin
         ("p50", |span| span.p50),
     ];
 
-    let mut lines =
-        shade_phases(&phases, LATENCIES) + &shade(pauses, seconds, LATENCIES) + &bands("spread area", &band);
+    let mut lines = shade_phases(&phases, LATENCIES_HEIGHT)
+        + &shade(pauses, seconds, LATENCIES_HEIGHT)
+        + &bands("spread area", &p50_to_p99);
 
     let mut names = Vec::new();
     for (name, figure) in series {
-        let levels_of = lay(figure);
+        let levels_of = levels_of_figure(figure);
         lines += &levels(&format!("{name} line"), &levels_of);
         names.extend(levels_of.last().map(|(_, _, y)| ((1.0, *y), name)));
     }
 
-    super::plot::spread(&mut names, LATENCIES);
+    super::plot::spread(&mut names, LATENCIES_HEIGHT);
 
     let labels: String = (names.iter())
         .map(|((_, y), name)| {
@@ -217,14 +201,14 @@ fn latencies(report: &Report, spans: &[Span], pauses: &[Span], seconds: f64, kin
     let plot = Plot {
         label: format!("{kind} over time: p50, p99 and maximum"),
         description: describe_latency(spans),
-        height: LATENCIES,
-        across: time_ticks(seconds),
-        across_title: "time since the start",
-        up: axis.ticks(),
-        up_title: escape(kind),
+        height: LATENCIES_HEIGHT,
+        x_ticks: time_ticks(seconds),
+        x_title: "time since the start",
+        y_ticks: axis.ticks(),
+        y_title: escape(kind),
         lines,
         labels,
-        spots: spots(spans, seconds, &phases, latencies_of),
+        hover_strips: hover_strips(spans, seconds, &phases, latencies_of),
     };
 
     let legend: String = series
@@ -238,10 +222,21 @@ fn latencies(report: &Report, spans: &[Span], pauses: &[Span], seconds: f64, kin
 /// Selects a figure of a span.
 type Figure = fn(&Span) -> u64;
 
+/// The rectangle over `span`, between two heights.
+fn band(span: &Span, seconds: f64, top: f64, bottom: f64) -> Band {
+    Band {
+        from: span.from / seconds,
+        to: span.to / seconds,
+        top,
+        bottom,
+    }
+}
+
+/// Shades the pauses.
 fn shade(pauses: &[Span], seconds: f64, height: f64) -> String {
     let spans: Vec<_> = pauses
         .iter()
-        .map(|pause| (pause.from / seconds, pause.to / seconds, 0.0, height))
+        .map(|pause| band(pause, seconds, 0.0, height))
         .collect();
     bands("pause", &spans)
 }
@@ -271,8 +266,8 @@ fn phases(report: &Report, seconds: f64) -> Vec<(&str, f64, f64)> {
     let phases = report.script.iter().flat_map(|script| &script.phases);
     phases
         .map(|phase| {
-            let place = |at: f64| (at / seconds).clamp(0.0, 1.0);
-            (phase.name.as_str(), place(phase.from_s), place(phase.to_s))
+            let x_of = |at: f64| (at / seconds).clamp(0.0, 1.0);
+            (phase.name.as_str(), x_of(phase.from_s), x_of(phase.to_s))
         })
         // This also removes phases whose times are not numbers.
         .filter(|(_, from, to)| from < to)
@@ -285,7 +280,12 @@ fn shade_phases(phases: &[(&str, f64, f64)], height: f64) -> String {
     bands(
         "phase",
         &every_other
-            .map(|(_, from, to)| (*from, *to, 0.0, height))
+            .map(|&(_, from, to)| Band {
+                from,
+                to,
+                top: 0.0,
+                bottom: height,
+            })
             .collect::<Vec<_>>(),
     )
 }
@@ -304,13 +304,13 @@ fn labels_of_phases(phases: &[(&str, f64, f64)]) -> String {
 }
 
 /// The text of each span: its time, its phase, and its `figures`.
-fn spots(
+fn hover_strips(
     spans: &[Span],
     seconds: f64,
     phases: &[(&str, f64, f64)],
     figures: impl Fn(&Span) -> String,
 ) -> Vec<HoverStrip> {
-    let spot = |span: &Span| {
+    let strip = |span: &Span| {
         let middle = f64::midpoint(span.from, span.to) / seconds;
         let phase = phases.iter().find(|(_, from, to)| (*from..*to).contains(&middle));
         let phase = phase.map_or(String::new(), |(name, ..)| format!(", {}", shortened(name, 60)));
@@ -329,16 +329,16 @@ fn spots(
         }
     };
 
-    spans.iter().map(spot).collect()
+    spans.iter().map(strip).collect()
 }
 
 fn rates_of(span: &Span, report: &ExtendedReport, shown: &[usize]) -> String {
     let mut text = format!("\n{} {}/s", quantity(span.ops_per_s), unit(report));
-    for place in shown.iter().filter(|_| shown.len() > 1 && span.ops_per_s > 0.0) {
+    for index in shown.iter().filter(|_| shown.len() > 1 && span.ops_per_s > 0.0) {
         text += &format!(
             "\n{} {}/s",
-            shortened(&report.classes[*place].name, 24),
-            quantity(span.share(*place) * span.ops_per_s)
+            shortened(&report.classes[*index].name, 24),
+            quantity(span.share(*index) * span.ops_per_s)
         );
     }
 
@@ -355,11 +355,11 @@ fn latencies_of(span: &Span) -> String {
 }
 
 fn describe(report: &ExtendedReport, spans: &[Span], pauses: &[Span]) -> String {
-    let least = spans
+    let min_rate = spans
         .iter()
         .map(|span| span.ops_per_s)
         .fold(f64::INFINITY, f64::min);
-    let most = spans.iter().map(|span| span.ops_per_s).fold(0.0, f64::max);
+    let max_rate = spans.iter().map(|span| span.ops_per_s).fold(0.0, f64::max);
 
     let pauses: String = (pauses.iter().take(5))
         .map(|pause| {
@@ -373,8 +373,8 @@ fn describe(report: &ExtendedReport, spans: &[Span], pauses: &[Span]) -> String 
 
     format!(
         "Between {} and {} {} a second, {} over the whole run of {}.{pauses}",
-        quantity(least),
-        quantity(most),
+        quantity(min_rate),
+        quantity(max_rate),
         unit(report),
         quantity(report.work().per_s),
         escape(&report.benchmark)

@@ -173,7 +173,7 @@ fn headline(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
         )?;
     }
 
-    if let Some((name, detail)) = report.chief_invariant() {
+    if let Some((name, detail)) = report.main_invariant() {
         writeln!(f, "  correctness  {name}: {}", separated(detail))?;
     }
 

@@ -17,8 +17,9 @@ use crate::{Late, Plan, plan::Schedule};
 /// missed rate.
 const ON_SCHEDULE: Duration = Duration::from_millis(10);
 /// How long an operation waits for a worker with `Late::Drop`.
-const PATIENCE: Duration = Duration::from_millis(1);
+const DROP_AFTER: Duration = Duration::from_millis(1);
 
+/// Starts a task for each worker, and the pacer: the thread that releases each operation when it is due.
 pub(super) fn spawn(
     phase: &Arc<Phase>,
     workers: Vec<Box<dyn DynWorker>>,
@@ -85,6 +86,7 @@ impl Arrivals {
     }
 }
 
+/// Runs due operations on one worker until the phase ends; returns the worker.
 async fn run(
     phase: &Phase,
     arrivals: &Arrivals,
@@ -126,7 +128,7 @@ async fn run(
         let due = start + Duration::from_nanos(due);
 
         let waited = phase.clock.now().since(due);
-        if late == Late::Drop && waited > PATIENCE {
+        if late == Late::Drop && waited > DROP_AFTER {
             phase.recorder.add_dropped(id);
             continue;
         }
@@ -147,20 +149,20 @@ async fn run(
 fn pace(phase: &Phase, arrivals: &Arrivals, plan: Plan, seed: u64, start: Time, first: u64, workers: usize) {
     let count = phase.end - first;
     let due_times = plan.schedule(seed).take_while(|due| *due < arrivals.limit);
-    for (due, place) in due_times.zip(1..=count) {
+    for (due, number) in due_times.zip(1..=count) {
         if !wait_until(phase, start + Duration::from_nanos(due), plan.rate) {
             break;
         }
 
-        phase.due.store(place, Ordering::Relaxed);
+        phase.due.store(number, Ordering::Relaxed);
         arrivals.due.add_permits(1);
 
         let behind =
-            place % 1_024 == 0 && phase.clock.now().since(start).as_nanos() >= u128::from(arrivals.limit);
+            number % 1_024 == 0 && phase.clock.now().since(start).as_nanos() >= u128::from(arrivals.limit);
         if behind {
             // The backlog exceeds what can be counted, so compute the total from the plan.
             let planned = plan.rate * Duration::from_nanos(arrivals.limit).as_secs_f64();
-            phase.due.store(place.max(planned as u64), Ordering::Relaxed);
+            phase.due.store(number.max(planned as u64), Ordering::Relaxed);
             break;
         }
     }
@@ -171,13 +173,15 @@ fn pace(phase: &Phase, arrivals: &Arrivals, plan: Plan, seed: u64, start: Time, 
 /// Waits until `due`; returns `false` if the run was stopped.
 ///
 /// At low rates, the thread yields for the last moments instead of sleeping, so that an operation is released
-/// within microseconds. At higher rates, this would take a whole processor from the measured code. There, an
+/// within microseconds. At higher rates, this would take a whole CPU from the measured code. There, an
 /// operation is released up to 0.1 ms late, which its response time includes.
 fn wait_until(phase: &Phase, due: Time, rate: f64) -> bool {
     /// A sleeping thread may wake up this much late.
     const SLACK: Duration = Duration::from_micros(100);
 
-    const LONGEST: Duration = Duration::from_millis(50);
+    /// The thread must notice a stop soon.
+    const MAX_SLEEP: Duration = Duration::from_millis(50);
+    /// Operations a second.
     const PRECISE_UP_TO: f64 = 2_000.0;
 
     loop {
@@ -185,15 +189,15 @@ fn wait_until(phase: &Phase, due: Time, rate: f64) -> bool {
             return false;
         }
 
-        let left = due.since(phase.clock.now());
-        if left.is_zero() {
+        let remaining = due.since(phase.clock.now());
+        if remaining.is_zero() {
             return true;
         }
 
-        if left > 2 * SLACK {
-            thread::sleep((left - SLACK).min(LONGEST));
+        if remaining > 2 * SLACK {
+            thread::sleep((remaining - SLACK).min(MAX_SLEEP));
         } else if rate > PRECISE_UP_TO {
-            thread::sleep(left.min(SLACK / 2));
+            thread::sleep(remaining.min(SLACK / 2));
         } else {
             thread::yield_now();
         }

@@ -13,7 +13,7 @@ use crate::{
     sampler::Sampler,
 };
 
-/// The amount of the run.
+/// How long the run is: until the duration is over if it has one, and otherwise this many operations.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RunLength {
     pub(super) operations: u64,
@@ -23,7 +23,7 @@ pub(super) struct RunLength {
 /// Shows progress once a second.
 pub(super) struct Display {
     progress: Progress,
-    goal: RunLength,
+    length: RunLength,
     unit: Unit,
     clock: PreciseClock,
     start: Time,
@@ -33,13 +33,13 @@ pub(super) struct Display {
 }
 
 impl Display {
-    pub(super) fn new(progress: Progress, goal: RunLength, unit: Unit) -> Self {
+    pub(super) fn new(progress: Progress, length: RunLength, unit: Unit) -> Self {
         let clock = PreciseClock::new();
         let start = clock.now();
 
         Self {
             progress,
-            goal,
+            length,
             unit,
             clock,
             start,
@@ -107,19 +107,19 @@ struct Snapshot {
 impl Display {
     fn snapshot(&self, sampler: &mut Sampler, classes: &[Class], elapsed: Duration) -> Snapshot {
         let operations = sampler.totals.operations;
-        let share = match self.goal.duration {
+        let share = match self.length.duration {
             Some(duration) => elapsed.as_secs_f64() / duration.as_secs_f64().max(f64::MIN_POSITIVE),
-            None => (operations + sampler.totals.dropped) as f64 / self.goal.operations.max(1) as f64,
+            None => (operations + sampler.totals.dropped) as f64 / self.length.operations.max(1) as f64,
         };
 
-        let records = sampler.total.classes.iter();
+        let records = sampler.records.classes.iter();
         let counts: Vec<u64> = records
             .map(|class| class.as_ref().map_or(0, |class| class.count))
             .collect();
         let done = self.unit.count(counts.iter().copied());
         let per_operation = done as f64 / counts.iter().sum::<u64>().max(1) as f64;
 
-        let recent = sampler.second();
+        let recent = sampler.take_recent();
         let recent_seconds = self.clock.now().since(recent.start).as_secs_f64();
         let latency = &recent.latency;
         let percentiles = [

@@ -8,6 +8,7 @@ use tokio::task::JoinSet;
 use super::{Buffer, Phase, worker::DynWorker};
 use crate::Plan;
 
+/// Starts the one task that runs all operations, on the workers in turn.
 pub(super) fn spawn(
     phase: &Arc<Phase>,
     mut workers: Vec<Box<dyn DynWorker>>,

@@ -1,3 +1,7 @@
+//! A table of numbered rows in ScyllaDB or Cassandra, which later runs reuse.
+//!
+//! Filling it takes minutes, so one more row records how far that has come.
+
 use std::{
     sync::{
         Arc,
@@ -23,13 +27,13 @@ use binkit::{Backend, keyspace, servers};
 /// The number of concurrent writes during the initial load.
 pub const IN_FLIGHT: usize = 128;
 /// The number of rows between two records of its progress.
-const STEP: u64 = 20_000;
+const ROWS_PER_STEP: u64 = 20_000;
 /// The key of the row that records the number of loaded rows.
-const NOTE: u64 = u64::MAX;
+const PROGRESS_KEY: u64 = u64::MAX;
 /// How long to warm up a server, whose selects are slow after a start and after the initial load.
 const WARMUP: Duration = Duration::from_secs(1);
 /// The length of the measurement.
-const TIME: Duration = Duration::from_millis(500);
+const MEASURING_TIME: Duration = Duration::from_millis(500);
 
 /// A table in ScyllaDB or Cassandra whose keys are numbers.
 #[derive(Debug)]
@@ -105,22 +109,22 @@ impl CqlTable {
         value: impl Fn(u64) -> Bytes + Copy + Send + 'static,
         binary: Option<&str>,
     ) -> anyhow::Result<()> {
-        let noted = source.load(&NOTE).await?.value;
-        let mut done = noted
-            .and_then(|note| Some(u64::from_be_bytes(*note.first_chunk()?)))
+        let progress = source.load(&PROGRESS_KEY).await?.value;
+        let mut done = progress
+            .and_then(|bytes| Some(u64::from_be_bytes(*bytes.first_chunk()?)))
             .unwrap_or(0);
 
         while done < self.rows {
-            let end = (done + STEP).min(self.rows);
+            let end = (done + ROWS_PER_STEP).min(self.rows);
             let values = (done..end).map(move |key| (key, value(key)));
             source
                 .store_many(values, IN_FLIGHT)
                 .await
                 .context("cannot write the rows")?;
 
-            let note = Bytes::copy_from_slice(&end.to_be_bytes());
+            let bytes = Bytes::copy_from_slice(&end.to_be_bytes());
             source
-                .store(&NOTE, Some(&note))
+                .store(&PROGRESS_KEY, Some(&bytes))
                 .await
                 .context("cannot write the rows")?;
             done = end;
@@ -146,7 +150,7 @@ impl CqlTable {
         let cql = Cql::connect(&self.config).await?;
         self.select(&cql, in_flight, WARMUP).await?;
 
-        let rate = self.select(&cql, in_flight, TIME).await?;
+        let rate = self.select(&cql, in_flight, MEASURING_TIME).await?;
         let name = format!("bare selects, {in_flight} in flight");
         Ok(Ceiling {
             name,

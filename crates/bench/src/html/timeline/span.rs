@@ -2,8 +2,8 @@
 
 use crate::{Sample, html::text::number};
 
-/// The most spans: more would be narrower than a pixel on most screens.
-const MOST: f64 = 200.0;
+/// The maximum number of spans: more would be narrower than a pixel on most screens.
+const MAX_SPANS: f64 = 200.0;
 
 /// The figures between two points in time.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -83,7 +83,7 @@ pub(super) fn spans(timeline: &[Sample]) -> (Vec<Span>, Vec<Span>) {
         })
         .collect();
 
-    (merged(&all, before / MOST), pauses(&all))
+    (merged(&all, before / MAX_SPANS), pauses(&all))
 }
 
 fn merged(all: &[Span], shortest: f64) -> Vec<Span> {

@@ -29,8 +29,8 @@ impl<W: Workload> ClosedLoop<W> {
             id,
             worker,
             deadline,
-            inputs: Vec::with_capacity(Buffer::MOST),
-            outputs: Vec::with_capacity(Buffer::MOST),
+            inputs: Vec::with_capacity(Buffer::CAPACITY),
+            outputs: Vec::with_capacity(Buffer::CAPACITY),
             buffer: Buffer::new(start),
             phase,
         }
@@ -38,7 +38,7 @@ impl<W: Workload> ClosedLoop<W> {
 
     pub(super) async fn run(mut self) -> Worker<W> {
         /// Longer batches would make samples coarse, and the end of the run uneven.
-        const LONG: Duration = Duration::from_millis(1);
+        const MAX_BATCH_TIME: Duration = Duration::from_millis(1);
 
         let mut size = 1;
         loop {
@@ -59,10 +59,11 @@ impl<W: Workload> ClosedLoop<W> {
                 break;
             }
 
-            size = if ended.since(started) > LONG {
+            // Grow the batch while operations are fast.
+            size = if ended.since(started) > MAX_BATCH_TIME {
                 (size / 2).max(1)
             } else {
-                (size * 2).min(Buffer::MOST as u64)
+                (size * 2).min(Buffer::CAPACITY as u64)
             };
 
             // Let the other workers of this thread run.
@@ -74,6 +75,8 @@ impl<W: Workload> ClosedLoop<W> {
         self.worker
     }
 
+    /// Runs the operations for `self.inputs`, the first of which has the index `first`; returns when they
+    /// ended.
     async fn run_batch(&mut self, first: u64, started: Time) -> Time {
         let Self {
             phase,

@@ -1,20 +1,20 @@
-//! The folder in which a run stores its state.
+//! The directory in which a run stores its state.
 
 use std::{
     env, fs, io,
     path::{Path, PathBuf},
 };
 
-/// A folder chosen by the user, or a temporary one that is removed at the end.
+/// A directory chosen by the user, or a temporary one that is removed at the end.
 #[derive(Debug)]
-pub(crate) struct Folder {
+pub(crate) struct StateDirectory {
     path: PathBuf,
-    is_ours: bool,
+    is_temporary: bool,
 }
 
-impl Folder {
+impl StateDirectory {
     pub(crate) fn new(named: Option<&Path>) -> io::Result<Self> {
-        let (path, is_ours) = match named {
+        let (path, is_temporary) = match named {
             Some(path) => (path.to_owned(), false),
             None => (
                 env::temp_dir().join(format!("hinted-handoff-{}", std::process::id())),
@@ -22,13 +22,13 @@ impl Folder {
             ),
         };
 
-        if is_ours && path.exists() {
+        if is_temporary && path.exists() {
             // It was left by a killed process with the same process id.
             fs::remove_dir_all(&path)?;
         }
 
         fs::create_dir_all(&path)?;
-        Ok(Self { path, is_ours })
+        Ok(Self { path, is_temporary })
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -36,9 +36,9 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for StateDirectory {
     fn drop(&mut self) {
-        if self.is_ours {
+        if self.is_temporary {
             let _ = fs::remove_dir_all(&self.path);
         }
     }

@@ -1,4 +1,4 @@
-//! The upper limit of a log: the writes of a saga with three steps, without a saga.
+//! The ceiling of a log: the writes of a saga with three steps, without a saga.
 
 use bench::Rng;
 use binkit::Part;

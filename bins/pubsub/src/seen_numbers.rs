@@ -2,26 +2,27 @@
 
 use std::collections::VecDeque;
 
-/// The most words that are kept. A number that is missing before them stays missing.
-const MOST_WORDS: usize = 1 << 14;
+/// The maximum number of words that are kept. A number that is missing before them stays missing.
+const MAX_WORDS: usize = 1 << 14;
 
+/// A bit set that slides forward as the lowest numbers become complete.
 #[derive(Debug, Default)]
-pub(crate) struct Window {
+pub(crate) struct SeenNumbers {
     /// Numbers up to this one are settled.
     low: u64,
     /// A bit for each number after `low`.
     words: VecDeque<u64>,
 }
 
-impl Window {
+impl SeenNumbers {
     /// Adds a number; returns whether it is new.
     pub(crate) fn insert(&mut self, number: u64) -> bool {
-        let Some(place) = number.checked_sub(self.low + 1) else {
+        let Some(offset) = number.checked_sub(self.low + 1) else {
             return false;
         };
 
-        let word = (place / 64) as usize;
-        let bit = 1 << (place % 64);
+        let word = (offset / 64) as usize;
+        let bit = 1 << (offset % 64);
 
         if word >= self.words.len() {
             self.words.resize(word + 1, 0);
@@ -30,7 +31,7 @@ impl Window {
         let is_new = self.words[word] & bit == 0;
         self.words[word] |= bit;
 
-        while self.words.front() == Some(&u64::MAX) || self.words.len() > MOST_WORDS {
+        while self.words.front() == Some(&u64::MAX) || self.words.len() > MAX_WORDS {
             self.words.pop_front();
             self.low += 64;
         }
@@ -39,12 +40,12 @@ impl Window {
 
     /// Whether a number was seen, or is too old to come.
     pub(crate) fn has(&self, number: u64) -> bool {
-        let Some(place) = number.checked_sub(self.low + 1) else {
+        let Some(offset) = number.checked_sub(self.low + 1) else {
             return true;
         };
         self.words
-            .get((place / 64) as usize)
-            .is_some_and(|word| word & (1 << (place % 64)) != 0)
+            .get((offset / 64) as usize)
+            .is_some_and(|word| word & (1 << (offset % 64)) != 0)
     }
 }
 
@@ -54,9 +55,9 @@ mod tests {
 
     #[test]
     fn each_number_is_new_once_in_any_order() {
-        let mut window = Window::default();
+        let mut window = SeenNumbers::default();
         // 7 and 1,000 have no common factor, so each number comes once.
-        let numbers = || (0..1_000).map(|place| place * 7 % 1_000 + 1);
+        let numbers = || (0..1_000).map(|offset| offset * 7 % 1_000 + 1);
         assert!(!window.has(1));
         assert!(numbers().all(|number| window.insert(number)));
         assert!(numbers().all(|number| window.has(number) && !window.insert(number)));
@@ -66,13 +67,13 @@ mod tests {
 
     #[test]
     fn what_is_missing_does_not_grow_without_end() {
-        let mut window = Window::default();
+        let mut window = SeenNumbers::default();
         assert!(
             (1..10_000_000)
                 .filter(|number| number % 3 == 0)
                 .all(|number| window.insert(number))
         );
 
-        assert!(window.words.len() <= MOST_WORDS);
+        assert!(window.words.len() <= MAX_WORDS);
     }
 }

@@ -6,17 +6,17 @@ use binkit::Part;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
-use crate::digits;
+use crate::decimal_key;
 
 /// The same number as in aggregates.
 const SHARDS: u64 = 64;
 
-pub(crate) struct Counters {
+pub(crate) struct BareBalances {
     shards: Vec<Mutex<HashMap<String, i64>>>,
     keys: Keys,
 }
 
-impl Counters {
+impl BareBalances {
     pub(crate) fn of(keys: &Keys) -> Self {
         Self {
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
@@ -25,7 +25,7 @@ impl Counters {
     }
 }
 
-impl Part for Counters {
+impl Part for BareBalances {
     type Input = u64;
 
     fn input(&self, rng: &mut Rng) -> u64 {
@@ -34,7 +34,7 @@ impl Part for Counters {
 
     async fn op(&self, account: &u64) -> bool {
         let mut key = String::new();
-        digits::write(&mut key, *account);
+        decimal_key::write(&mut key, *account);
         *self.shards[(account % SHARDS) as usize]
             .lock()
             .entry(key)

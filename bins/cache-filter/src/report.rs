@@ -5,7 +5,7 @@ use bench::{
     format::{bytes, grouped, nanos},
 };
 use bytes::Bytes;
-use cache::{Stats, Store};
+use cache::Store;
 use filters::{
     Kind, State,
     rate::{self, Observed},
@@ -16,7 +16,8 @@ use crate::{
     counters::Totals,
     filter::InitialFilter,
     filter_name::FilterName,
-    workload::{IN_VAIN_CLASS, RunState},
+    state::{RunState, Snapshot},
+    workload::NOT_DENIED_CLASS,
 };
 
 /// The properties of the filter.
@@ -53,46 +54,6 @@ pub(crate) fn theory(name: FilterName, bytes: u64, keys: u64, positions: u32) ->
     }
 }
 
-/// The measurements at the end of the run, before the checks.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Measurements {
-    pub(crate) stats: Stats,
-    stages: Vec<Fact>,
-    /// The time in nanoseconds of a query of the filter, and of the processing of a key that it does not
-    /// deny: a read of the store, a lease, a load and a fill.
-    query: Option<f64>,
-    miss: Option<f64>,
-    /// The number of rows in the database at the end, if they were counted.
-    pub(crate) rows: Option<u64>,
-}
-
-impl Measurements {
-    pub(crate) fn of<T: Store<u64, Bytes>>(shared: &RunState<T>) -> Self {
-        let store = shared.cache.store();
-        let database = shared.cache.source();
-        let mut stages: Vec<Fact> = shared.filter.iter().flat_map(|filter| filter.facts()).collect();
-        stages.extend(store.facts());
-        stages.extend(database.facts());
-
-        let miss = || {
-            Some(store.reads.typical_ns()? + 2.0 * store.fills.typical_ns()? + database.loads.typical_ns()?)
-        };
-
-        let query = shared
-            .filter
-            .as_ref()
-            .and_then(|filter| filter.queries.typical_ns());
-
-        Self {
-            stats: shared.cache.stats(),
-            stages,
-            query,
-            miss: miss(),
-            rows: None,
-        }
-    }
-}
-
 /// Adds the facts that only the filter and the cache know.
 pub(crate) fn add<T: Store<u64, Bytes>>(
     args: &Args,
@@ -122,14 +83,14 @@ pub(crate) fn add<T: Store<u64, Bytes>>(
         );
     }
 
-    let saved = total.absent.saturating_sub(database.absent_loads());
+    let avoided = total.absent.saturating_sub(database.absent_loads());
     report.add_fact(
         "database calls saved",
         format!(
-            "{} of {} that a cache without a filter makes for absent rows ({}); {} were wasted",
-            grouped(saved),
+            "{} of {} that a cache without a filter makes for absent rows ({}); {} were made",
+            grouped(avoided),
             grouped(total.absent),
-            percent(saved as f64 / total.absent.max(1) as f64),
+            percent(avoided as f64 / total.absent.max(1) as f64),
             grouped(database.absent_loads())
         ),
     );
@@ -244,20 +205,20 @@ fn keys(state: &State, initial: Option<&InitialFilter>) -> String {
 }
 
 /// The share of absent keys from which the filter is worth its query, based on the measurements of this run.
-fn break_even(batch: usize, measured: &Measurements, total: &Totals, report: &Report) -> Option<Fact> {
+fn break_even(batch: usize, measured: &Snapshot, total: &Totals, report: &Report) -> Option<Fact> {
     /// The fewest operations for a meaningful mean.
-    const ENOUGH: u64 = 30;
+    const MIN_SAMPLES: u64 = 30;
 
     if batch > 1 {
         return None;
     }
 
-    let class = report.classes.iter().find(|class| class.name == IN_VAIN_CLASS);
+    let class = report.classes.iter().find(|class| class.name == NOT_DENIED_CLASS);
     let timed = |class: &ClassReport| {
         class
             .service
             .as_ref()
-            .filter(|service| service.count >= ENOUGH)
+            .filter(|service| service.count >= MIN_SAMPLES)
             .map(typical)
     };
 
@@ -266,6 +227,7 @@ fn break_even(batch: usize, measured: &Measurements, total: &Totals, report: &Re
 
     let cost = match class.and_then(timed) {
         Some(mean) => (mean - clock - query.unwrap_or_default()).max(1.0),
+        // Each of the four stages of a miss includes a reading of the clock.
         None => (measured.miss? - 4.0 * clock).max(1.0),
     };
 

@@ -1,4 +1,4 @@
-//! Numbers as keys.
+//! Converts between the number of an account or an order, and its key in the event store: its decimal digits.
 
 use cqrs::EventError;
 

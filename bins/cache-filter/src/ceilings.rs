@@ -1,4 +1,4 @@
-//! Measures the limit of each part alone, in a loop with the settings of the run.
+//! Measures the ceiling of each part alone, in a loop with the settings of the run.
 
 use std::{hint::black_box, sync::Arc};
 

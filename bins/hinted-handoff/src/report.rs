@@ -25,7 +25,7 @@ pub(crate) fn add(args: &Args, plan: &Plan, shared: &RunState, report: &mut Repo
         format!("{hinted} written, {replayed} replayed, {expired} expired"),
     );
 
-    let seen = shared.register.inbox.seen();
+    let seen = shared.handled_log.inbox.seen();
     let (low, high) = seen.filter.interval();
 
     let observed = format!(
@@ -34,30 +34,32 @@ pub(crate) fn add(args: &Args, plan: &Plan, shared: &RunState, report: &mut Repo
         low * 100.0,
         high * 100.0,
         grouped(seen.fresh),
-        expected(plan, shared.register.handled_before(), seen.fresh) * 100.0,
+        expected(plan, shared.handled_log.handled_before(), seen.fresh) * 100.0,
     );
 
     report.add_fact("mistakes of the filter", observed);
-    let at_last = shared.register.inbox.expected_rate();
+    let final_rate = shared.handled_log.inbox.expected_rate();
 
     report.add_fact(
         "filter",
         format!(
             "{}, now at {:.4}% by theory",
             bytes(plan.total_bits().div_ceil(8)),
-            at_last * 100.0
+            final_rate * 100.0
         ),
     );
 
     let p99 = |stage: &Stage| stage.report("").and_then(|stage| stage.latency.at(0.99));
-    if let (Some(calm), Some(busy)) = (p99(&shared.calm), p99(&shared.busy)) {
-        let ratio = busy as f64 / calm.max(1) as f64;
+    if let (Some(without_replay), Some(during_replay)) =
+        (p99(&shared.without_replay), p99(&shared.during_replay))
+    {
+        let ratio = during_replay as f64 / without_replay.max(1) as f64;
         report.add_fact("live p99 during a replay, to that without", format!("{ratio:.2}"));
     }
 
     let stages = [
-        (&shared.calm, "live, without a replay"),
-        (&shared.busy, "live, beside a replay"),
+        (&shared.without_replay, "live, without a replay"),
+        (&shared.during_replay, "live, beside a replay"),
     ];
 
     for (stage, name) in stages {

@@ -1,4 +1,4 @@
-//! The facts about the circuit in the report, and its timeline.
+//! The facts about the circuit in the report, and its timeline. Times of the script are in microseconds.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use circuit_breaker::{Cause, CircuitBreaker, Event, State};
 use hdrhistogram::Histogram;
 
 use crate::{
-    call_stats::{CallOutcome, CallStats, Interval, PARTS, add_histogram},
-    script::{Health, LENGTH, PHASES, Phase, phase_at},
+    call_stats::{CallOutcome, CallStats, INTERVALS, Interval, add_histogram},
+    script::{Health, PHASES, Phase, SCRIPT_MICROS, phase_at},
     timeline::Timeline,
 };
 
@@ -23,15 +23,15 @@ struct Rejections {
 }
 
 impl Rejections {
-    fn of(parts: &[Interval]) -> Self {
+    fn of(intervals: &[Interval]) -> Self {
         let count = |outcome: CallOutcome| {
-            parts
+            intervals
                 .iter()
-                .map(|part| part.counts[outcome as usize])
+                .map(|interval| interval.counts[outcome as usize])
                 .sum::<u64>()
         };
-        let bad_rejected = count(CallOutcome::Saved);
-        let good_rejected = count(CallOutcome::InVain);
+        let bad_rejected = count(CallOutcome::RejectedBad);
+        let good_rejected = count(CallOutcome::RejectedGood);
 
         Self {
             bad: bad_rejected + count(CallOutcome::Late) + count(CallOutcome::Failed),
@@ -43,19 +43,19 @@ impl Rejections {
 }
 
 /// The numbers by which settings of the circuit are compared. The times are those of the failing phase.
-pub(crate) fn measures(account: &CallStats) -> Vec<Measurement> {
+pub(crate) fn measures(call_stats: &CallStats) -> Vec<Measurement> {
     let Rejections {
         bad,
         bad_rejected,
         good,
         good_rejected,
-    } = Rejections::of(&account.parts());
+    } = Rejections::of(&call_stats.intervals());
     let mut measures = vec![
         Measurement::share("bad_calls_prevented", "bad calls prevented", bad_rejected, bad),
         Measurement::share("good_calls_rejected", "good calls rejected", good_rejected, good),
     ];
 
-    let events = account.events();
+    let events = call_stats.events();
     for (outage, next) in outages().filter(|(outage, _)| outage.health == Health::Failing) {
         let opened = time_to_open(&events, outage);
         // A circuit that never opened has nothing to recover from.
@@ -69,11 +69,11 @@ pub(crate) fn measures(account: &CallStats) -> Vec<Measurement> {
 }
 
 /// Adds the facts, the waiting times and the timeline of the script to the report.
-pub(crate) fn add(account: &CallStats, breaker: &CircuitBreaker<Timeline>, report: &mut Report) {
-    let parts = account.parts();
+pub(crate) fn add(call_stats: &CallStats, breaker: &CircuitBreaker<Timeline>, report: &mut Report) {
+    let intervals = call_stats.intervals();
 
-    add_rejections(&Rejections::of(&parts), report);
-    add_reaction_times(&account.events(), report);
+    add_rejections(&Rejections::of(&intervals), report);
+    add_reaction_times(&call_stats.events(), report);
 
     let stats = breaker.stats();
     report.add_fact("opened", format!("{} times", stats.opened));
@@ -86,14 +86,14 @@ pub(crate) fn add(account: &CallStats, breaker: &CircuitBreaker<Timeline>, repor
         "each second, dependency",
         seconds(|at| letter(phase_at(at).health)),
     );
-    report.add_fact("each second, circuit", seconds(|at| mark(&parts, at)));
+    report.add_fact("each second, circuit", seconds(|at| mark(&intervals, at)));
     report.add_fact(
         "signs",
         ". well  ~ slow  x failing  / flapping  - recovering;  . closed  o some rejected  O most",
     );
 
-    add_waiting_times(account, &parts, report);
-    report.timeline = timeline(&parts);
+    add_waiting_times(call_stats, &intervals, report);
+    report.timeline = timeline(&intervals);
     report.script = Some(Script {
         latency: "waiting time of callers".to_owned(),
         phases: PHASES.iter().map(script_phase).collect(),
@@ -134,13 +134,16 @@ fn add_reaction_times(events: &[Event], report: &mut Report) {
 
 /// Adds how long callers waited, how long they would have without a circuit, and the time of the circuit
 /// itself.
-fn add_waiting_times(account: &CallStats, parts: &[Interval], report: &mut Report) {
+fn add_waiting_times(call_stats: &CallStats, intervals: &[Interval], report: &mut Report) {
     let mut with_circuit = None;
-    for part in parts {
-        add_histogram(&mut with_circuit, part.waits.as_ref());
+    for interval in intervals {
+        add_histogram(&mut with_circuit, interval.waits.as_ref());
     }
 
-    for (name, waits) in [("callers", with_circuit), ("no circuit", account.without())] {
+    for (name, waits) in [
+        ("callers", with_circuit),
+        ("no circuit", call_stats.waits_without_circuit()),
+    ] {
         if let Some(latency) = waits.as_ref().and_then(nanos).as_ref().and_then(Latency::of) {
             report.stages.push(StageReport {
                 name: name.to_owned(),
@@ -149,7 +152,7 @@ fn add_waiting_times(account: &CallStats, parts: &[Interval], report: &mut Repor
         }
     }
 
-    report.stages.extend(account.circuit.report("circuit"));
+    report.stages.extend(call_stats.circuit.report("circuit"));
 }
 
 fn script_phase(phase: &Phase) -> ScriptPhase {
@@ -167,11 +170,11 @@ fn outages() -> impl Iterator<Item = (Phase, Phase)> {
 }
 
 fn time_to_open(events: &[Event], outage: Phase) -> Option<Duration> {
-    first(events, outage.from, outage.to, |event| event.to == State::Open)
+    time_to_first(events, outage.from, outage.to, |event| event.to == State::Open)
 }
 
 /// The time from `from` until the first matching event before `to`.
-fn first(events: &[Event], from: u64, to: u64, is: impl Fn(&Event) -> bool) -> Option<Duration> {
+fn time_to_first(events: &[Event], from: u64, to: u64, is: impl Fn(&Event) -> bool) -> Option<Duration> {
     let at = events
         .iter()
         .filter(|event| is(event))
@@ -183,7 +186,7 @@ fn first(events: &[Event], from: u64, to: u64, is: impl Fn(&Event) -> bool) -> O
 
 /// The time from `from` until all calls went through again, without another opening.
 fn recovery(events: &[Event], from: u64, to: u64) -> Option<Duration> {
-    let is_whole = |event: &Event| match event.cause {
+    let admits_all = |event: &Event| match event.cause {
         Cause::RampedUp | Cause::ByHand => true,
         // Without a ramp-up, no event follows until the circuit opens again.
         Cause::ProbesPassed => {
@@ -194,16 +197,16 @@ fn recovery(events: &[Event], from: u64, to: u64) -> Option<Duration> {
     };
 
     let before = events.iter().rfind(|event| event.at.as_micros() < from);
-    let last_break = events
+    let last_opening = events
         .iter()
         .rfind(|event| event.to == State::Open && (from..to).contains(&event.at.as_micros()));
 
-    match (before, last_break) {
-        (before, None) if before.is_none_or(is_whole) => Some(Duration::ZERO),
+    match (before, last_opening) {
+        (before, None) if before.is_none_or(admits_all) => Some(Duration::ZERO),
         (_, last) => {
             let after = last.map_or(from, |event| event.at.as_micros());
-            let whole = first(events, after, to, is_whole)?;
-            Some(whole + Duration::from_micros(after - from))
+            let recovered = time_to_first(events, after, to, admits_all)?;
+            Some(recovered + Duration::from_micros(after - from))
         }
     }
 }
@@ -217,7 +220,7 @@ fn shown(time: Option<Duration>) -> String {
 
 /// One letter for each second of the script.
 fn seconds(letter: impl Fn(u64) -> char) -> String {
-    (0..LENGTH / 1_000_000)
+    (0..SCRIPT_MICROS / 1_000_000)
         .map(|second| letter(second * 1_000_000))
         .collect()
 }
@@ -233,50 +236,47 @@ const fn letter(health: Health) -> char {
 }
 
 /// A mark for the part of the calls that were rejected in this second.
-fn mark(parts: &[Interval], at: u64) -> char {
-    let place = |at: u64| (at * PARTS as u64 / LENGTH) as usize;
-    let counts = parts[place(at)..place(at + 1_000_000)]
-        .iter()
-        .map(|part| part.counts);
-    let (rejected, all) = counts.fold((0, 0), |(rejected, all), counts| {
-        let both = counts[CallOutcome::Saved as usize] + counts[CallOutcome::InVain as usize];
-        (rejected + both, all + counts.iter().sum::<u64>())
-    });
+fn mark(intervals: &[Interval], at: u64) -> char {
+    let index_of = |micros: u64| (micros * INTERVALS as u64 / SCRIPT_MICROS) as usize;
+    let second = &intervals[index_of(at)..index_of(at + 1_000_000)];
+    let rejected: u64 = second.iter().map(Interval::rejected).sum();
+    let calls: u64 = second.iter().map(Interval::calls).sum();
 
-    match rejected * 100 {
-        _ if all == 0 => ' ',
+    match rejected {
+        _ if calls == 0 => ' ',
         0 => '.',
-        share if share < 50 * all => 'o',
+        _ if 2 * rejected < calls => 'o',
         _ => 'O',
     }
 }
 
-/// Ends with the last part that has calls.
-fn timeline(parts: &[Interval]) -> Vec<Sample> {
-    let length = LENGTH as f64 / 1e6 / PARTS as f64;
-    let last = parts
+/// The samples for the plots, up to the last interval that has calls.
+fn timeline(intervals: &[Interval]) -> Vec<Sample> {
+    let length = SCRIPT_MICROS as f64 / 1e6 / INTERVALS as f64;
+    let last = intervals
         .iter()
-        .rposition(|part| part.counts != [0; 5])
-        .map_or(0, |place| place + 1);
+        .rposition(|interval| interval.calls() > 0)
+        .map_or(0, |index| index + 1);
 
-    let sample = |(place, part): (usize, &Interval)| {
+    let sample = |(index, interval): (usize, &Interval)| {
         let at = |quantile| {
-            part.waits
+            interval
+                .waits
                 .as_ref()
                 .map_or(0, |waits| waits.value_at_quantile(quantile) * 1_000)
         };
 
         Sample {
-            at_s: (place + 1) as f64 * length,
-            ops_per_s: part.counts.iter().sum::<u64>() as f64 / length,
-            counts: part.counts.to_vec(),
+            at_s: (index + 1) as f64 * length,
+            ops_per_s: interval.calls() as f64 / length,
+            counts: interval.counts.to_vec(),
             p50_ns: at(0.5),
             p99_ns: at(0.99),
             max_ns: at(1.0),
         }
     };
 
-    parts[..last].iter().enumerate().map(sample).collect()
+    intervals[..last].iter().enumerate().map(sample).collect()
 }
 
 /// Converts microseconds to nanoseconds.

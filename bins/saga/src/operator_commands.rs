@@ -16,7 +16,7 @@ use saga::{DiskLog, Operator, Phase, Which};
 use crate::{
     args::has,
     server::{self, Log},
-    timeline::{self, shown},
+    timeline::{self, without_control_chars},
 };
 
 /// The name of the log for orders.
@@ -32,8 +32,8 @@ pub(crate) enum Command {
         #[arg(long)]
         parked: bool,
         /// Number of sagas at most
-        #[arg(long, default_value = "100", value_name = "N", value_parser = parse_count)]
-        most: u64,
+        #[arg(long = "most", visible_alias = "limit", default_value = "100", value_name = "N", value_parser = parse_count)]
+        limit: u64,
     },
     /// Show the history of a saga
     Show {
@@ -133,15 +133,15 @@ impl LogArgs {
 
 pub(crate) fn run(command: &Command) -> anyhow::Result<ExitStatus> {
     let runtime = Runtime::with_threads(1)?;
-    let text = runtime.block_on(answer(command))?;
+    let text = runtime.block_on(execute(command))?;
     // It is not an error if the reader of the output closes it early.
     bench::print(&text)?;
     Ok(ExitStatus::Ok)
 }
 
-async fn answer(command: &Command) -> anyhow::Result<String> {
+async fn execute(command: &Command) -> anyhow::Result<String> {
     match command {
-        Command::List { log, parked, most } => list(&log.open().await?, *parked, *most).await,
+        Command::List { log, parked, limit } => list(&log.open().await?, *parked, *limit).await,
         Command::Show { id, log } => {
             let history = log.open().await?.show(&id.as_str().into()).await?;
             Ok(timeline::text(
@@ -163,11 +163,11 @@ async fn answer(command: &Command) -> anyhow::Result<String> {
     }
 }
 
-async fn list(operator: &Operator<Log>, parked: bool, most: u64) -> anyhow::Result<String> {
+async fn list(operator: &Operator<Log>, parked: bool, limit: u64) -> anyhow::Result<String> {
     let which = if parked { Which::Parked } else { Which::All };
     let now = WallClock.now().as_micros();
-    let most = usize::try_from(most).unwrap_or(usize::MAX);
-    let heads = operator.list(which, None, most).await?;
+    let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+    let heads = operator.list(which, None, limit).await?;
 
     let mut text = format!("{:<40} {:<9} {:>7}  last record\n", "saga", "", "records");
     for head in &heads {
@@ -179,11 +179,11 @@ async fn list(operator: &Operator<Log>, parked: bool, most: u64) -> anyhow::Resu
         };
 
         let age = nanos(now.saturating_sub(head.changed) as f64 * 1e3);
-        let id = shown(head.saga.as_str());
+        let id = without_control_chars(head.saga.as_str());
         text += &format!("{id:<40} {phase:<9} {:>7}  {age} ago\n", head.length);
     }
 
-    let more = if heads.len() == most {
+    let more = if heads.len() == limit {
         ", and perhaps more: see --most"
     } else {
         ""

@@ -3,23 +3,15 @@
 use bench::{Report, format::grouped};
 use cache::Store;
 
-use crate::{Args, database::Rows, optimum, row::Value, workload::RunState};
+use crate::{Args, best_hit_rate, database::Rows, row::Value, workload::RunState};
 
 /// Adds the facts that only the cache knows.
 pub(crate) fn add<T: Store<u64, Value>>(args: &Args, shared: &RunState<T>, report: &mut Report) {
     let stats = shared.cache.stats();
     let reads = stats.hits + stats.misses;
 
-    let share = |part: u64| {
-        format!(
-            "{} ({:.2} %)",
-            grouped(part),
-            100.0 * part as f64 / reads.max(1) as f64
-        )
-    };
-
     let best = if args.backend.is_memory() {
-        let best = optimum::hit_rate(args.rows.rows, args.capacity(), args.rows.distribution);
+        let best = best_hit_rate::hit_rate(args.rows.rows, args.capacity(), args.rows.distribution);
         format!(
             "; {:.2} % if it held the hottest keys from the start, without writes",
             100.0 * best
@@ -35,11 +27,19 @@ pub(crate) fn add<T: Store<u64, Value>>(args: &Args, shared: &RunState<T>, repor
     );
 
     report.add_fact("hit rate", hit_rate);
+
     let calls = shared.cache.source().loads.calls();
-    report.add_fact("database calls saved", share(reads.saturating_sub(calls)));
+    report.add_fact(
+        "database calls saved",
+        share_of(reads.saturating_sub(calls), reads),
+    );
     report.add_fact(
         "loads",
-        format!("{}, {} failed", share(stats.loads), grouped(stats.failed_loads)),
+        format!(
+            "{}, {} failed",
+            share_of(stats.loads, reads),
+            grouped(stats.failed_loads)
+        ),
     );
     report.add_fact(
         "coalesced",
@@ -56,8 +56,8 @@ pub(crate) fn add<T: Store<u64, Value>>(args: &Args, shared: &RunState<T>, repor
         ),
     );
 
-    report.add_fact("stale hits", share(stats.stale_hits));
-    report.add_fact("negative hits", share(stats.negative_hits));
+    report.add_fact("stale hits", share_of(stats.stale_hits, reads));
+    report.add_fact("negative hits", share_of(stats.negative_hits, reads));
 
     let refreshes = format!(
         "{}, {} skipped",
@@ -82,6 +82,23 @@ pub(crate) fn add<T: Store<u64, Value>>(args: &Args, shared: &RunState<T>, repor
     report.add_fact("store errors", grouped(stats.store_errors));
     report.facts.extend(args.rows.size.keys_per_second(report));
 
+    add_faults(shared, report);
+    report.facts.extend(shared.cache.store().facts());
+    report.facts.extend(shared.cache.source().facts());
+    add_stale_keys(shared, report);
+    add_missing_guarantees(shared, report);
+}
+
+/// Formats a count, and its share of all `reads`.
+fn share_of(count: u64, reads: u64) -> String {
+    format!(
+        "{} ({:.2} %)",
+        grouped(count),
+        100.0 * count as f64 / reads.max(1) as f64
+    )
+}
+
+fn add_faults<T: Store<u64, Value>>(shared: &RunState<T>, report: &mut Report) {
     let lost = shared.cache.store().lost();
     if lost > 0 {
         report.add_fact("fault: invalidations lost", grouped(lost));
@@ -94,16 +111,14 @@ pub(crate) fn add<T: Store<u64, Value>>(args: &Args, shared: &RunState<T>, repor
     }
 
     report.facts.extend(shared.faults.facts());
-    report.facts.extend(shared.cache.store().facts());
-    report.facts.extend(shared.cache.source().facts());
+}
 
+/// Lists the stale keys that failovers have left.
+fn add_stale_keys<T: Store<u64, Value>>(shared: &RunState<T>, report: &mut Report) {
     let checked = shared.checked.lock();
     if shared.fails_over && checked.stale > 0 {
         report.add_fact("stale keys, each", checked.list_stale());
     }
-
-    drop(checked);
-    add_missing_guarantees(shared, report);
 }
 
 /// Reports stale entries as a fact if the run gives no guarantee against them.

@@ -1,4 +1,4 @@
-//! An upper limit for the bus in memory: a broadcast channel of tokio, which sends everything to all
+//! The ceiling for the bus in memory: a broadcast channel of tokio, which sends everything to all
 //! receivers, without topics.
 
 use std::time::Duration;
@@ -9,31 +9,32 @@ use bench::{
 use bytes::Bytes;
 use tokio::sync::broadcast::{self, error::RecvError};
 
-struct Floor {
+struct Broadcast {
     sender: broadcast::Sender<Bytes>,
     receivers: usize,
     payload: usize,
 }
 
-/// Measures for a third of a second.
+/// Measures single messages for a third of a second, for a run whose operations are `batch` messages each.
 pub(crate) fn measure(
     config: &Config,
     receivers: usize,
     capacity: usize,
     payload: usize,
+    batch: usize,
 ) -> Result<Ceiling, BoxError> {
     let config = config.alone(Amount::Duration(Duration::from_millis(300)));
-    let floor = Floor {
+    let broadcast = Broadcast {
         sender: broadcast::Sender::new(capacity),
         receivers,
         payload,
     };
 
-    let run = bench::run(floor, &config)?;
+    let run = bench::run(broadcast, &config)?;
     let name = format!("tokio::sync::broadcast to {receivers}, which may lose any");
     Ok(Ceiling {
         name,
-        ops_per_s: run.ops_per_s(),
+        ops_per_s: run.ops_per_s() / batch as f64,
     })
 }
 
@@ -41,7 +42,7 @@ async fn receive(mut receiver: broadcast::Receiver<Bytes>) {
     while !matches!(receiver.recv().await, Err(RecvError::Closed)) {}
 }
 
-impl Workload for Floor {
+impl Workload for Broadcast {
     type Worker = ();
     type Input = ();
     type Output = ();

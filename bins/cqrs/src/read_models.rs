@@ -5,8 +5,8 @@ use hashbrown::HashMap;
 
 use crate::{
     account::AccountEvent,
-    args::MOST_ACCOUNTS,
-    digits,
+    args::MAX_ACCOUNTS,
+    decimal_key,
     order::{OrderEvent, PRODUCTS, Step},
 };
 
@@ -15,7 +15,7 @@ use crate::{
 pub(crate) struct Balances {
     pub(crate) accounts: Vec<Balance>,
     /// An injected fault, which the checks must find: the read model skips this event.
-    pub(crate) skips: Option<u64>,
+    pub(crate) skipped_event: Option<u64>,
     events: u64,
 }
 
@@ -27,9 +27,9 @@ pub(crate) struct Balance {
 }
 
 impl Balances {
-    pub(crate) fn skipping(skips: Option<u64>) -> Self {
+    pub(crate) fn skipping(skipped_event: Option<u64>) -> Self {
         Self {
-            skips,
+            skipped_event,
             ..Self::default()
         }
     }
@@ -41,10 +41,10 @@ impl Projection for Balances {
             return Ok(());
         }
 
-        let account = digits::read(event.key())?;
+        let account = decimal_key::read(event.key())?;
         let change = event.decode::<AccountEvent>()?.change();
 
-        if account >= MOST_ACCOUNTS {
+        if account >= MAX_ACCOUNTS {
             return Err(EventError::new("there is no such account"));
         }
 
@@ -55,7 +55,7 @@ impl Projection for Balances {
 
         self.events += 1;
 
-        if self.skips != Some(self.events) {
+        if self.skipped_event != Some(self.events) {
             let balance = &mut self.accounts[account];
             balance.cents += change;
             balance.version = event.version();
@@ -100,7 +100,7 @@ impl Projection for Sales {
             return Ok(());
         }
 
-        let order = digits::read(event.key())?;
+        let order = decimal_key::read(event.key())?;
         let OrderEvent { step, item } = event.decode()?;
         let product = self.products.get_mut(usize::from(item.product));
         let product = product.ok_or_else(|| EventError::new("there is no such product"))?;

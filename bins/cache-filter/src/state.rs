@@ -1,0 +1,110 @@
+//! The state that the workload, the rebuilds, the final check and the report share.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
+
+use bench::{Fact, Keys};
+use bytes::Bytes;
+use cache::{Cache, Stats, Store};
+use cachekit::{Bits, TimedStore};
+use tokio::runtime::Handle;
+
+use crate::{
+    args::RowArgs, counters::Counters, database::Database, filter, hasher::AnyHasher, rebuild::Rebuilds,
+};
+
+/// The state of a run, which the report also uses.
+pub(crate) struct RunState<T: Store<u64, Bytes>> {
+    pub(crate) cache: Cache<u64, Bytes, Database, TimedStore<T>>,
+    pub(crate) filter: Option<Arc<filter::TimedFilter>>,
+    pub(crate) hasher: AnyHasher,
+    pub(crate) keys: Keys,
+    /// The composition of the operations.
+    pub(crate) rows: RowArgs,
+    pub(crate) counters: Counters,
+    pub(crate) inserts: Inserts,
+    pub(crate) rebuilds: Arc<Rebuilds>,
+    /// Whether the run uses no server that a check would have to query.
+    pub(crate) in_memory: bool,
+    /// The handle of the runtime that runs the connections.
+    pub(crate) handle: Handle,
+    pub(crate) measured: parking_lot::Mutex<Snapshot>,
+}
+
+/// The inserted rows by number.
+pub(crate) struct Inserts {
+    begun: AtomicU64,
+    /// The rows whose write has completed.
+    done: Bits,
+}
+
+impl Inserts {
+    /// Creates the state for `capacity` rows; further inserts start again with the first.
+    pub(crate) fn new(capacity: u64) -> Self {
+        Self {
+            begun: AtomicU64::new(0),
+            done: Bits::new(capacity),
+        }
+    }
+
+    /// Returns the number of the next row to insert.
+    pub(crate) fn begin(&self) -> u64 {
+        self.begun.fetch_add(1, Ordering::AcqRel) % self.done.end()
+    }
+
+    /// Records that the database has the row.
+    pub(crate) fn complete(&self, number: u64) {
+        self.done.set(number);
+    }
+
+    /// The number of rows whose insert has begun.
+    pub(crate) fn begun(&self) -> u64 {
+        self.begun.load(Ordering::Acquire).min(self.done.end())
+    }
+
+    pub(crate) fn is_done(&self, number: u64) -> bool {
+        self.done.has(number)
+    }
+}
+
+/// The statistics at the end of the run, before the final check adds its own reads to them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Snapshot {
+    pub(crate) stats: Stats,
+    /// The times of the calls to filter, store and database.
+    pub(crate) stages: Vec<Fact>,
+    /// The typical time of a query of the filter, in nanoseconds.
+    pub(crate) query: Option<f64>,
+    /// The typical time of a miss, in nanoseconds.
+    pub(crate) miss: Option<f64>,
+    /// The number of rows in the database at the end, if they were counted.
+    pub(crate) rows: Option<u64>,
+}
+
+impl<T: Store<u64, Bytes>> RunState<T> {
+    pub(crate) fn snapshot(&self) -> Snapshot {
+        let mut stages: Vec<Fact> = self.filter.iter().flat_map(|filter| filter.facts()).collect();
+        stages.extend(self.cache.store().facts());
+        stages.extend(self.cache.source().facts());
+
+        Snapshot {
+            stats: self.cache.stats(),
+            stages,
+            query: self
+                .filter
+                .as_ref()
+                .and_then(|filter| filter.queries.typical_ns()),
+            miss: self.typical_miss_ns(),
+            rows: None,
+        }
+    }
+
+    /// A miss reads the store, takes a lease, loads the row, and fills the entry. Leases are timed as fills.
+    fn typical_miss_ns(&self) -> Option<f64> {
+        let store = self.cache.store();
+        let load = self.cache.source().loads.typical_ns()?;
+        Some(store.reads.typical_ns()? + 2.0 * store.fills.typical_ns()? + load)
+    }
+}

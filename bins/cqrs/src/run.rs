@@ -1,0 +1,128 @@
+//! Runs the benchmark on any event store: sets up aggregates, read models and clients, and writes the report.
+
+use std::sync::{Arc, atomic::AtomicU64};
+
+use bench::{Ceiling, Config, ExitStatus, Fact, Keys, Report, RunArgs, Stage};
+use binkit::Runtime;
+use cqrs::{Aggregates, DynStore, EventStore, Feed, View};
+use parking_lot::Mutex;
+
+use crate::{
+    Args,
+    oracle::{Logs, Oracle},
+    read_models::{Balances, Sales},
+    rebuilds::Rebuilds,
+    report,
+    workload::{RunState, ShopWorkload},
+};
+
+/// The settings of a run.
+pub(crate) struct RunSettings<'a> {
+    pub(crate) args: &'a Args,
+    /// The flags of the runner, with the default concurrency of the store.
+    pub(crate) run: RunArgs,
+    pub(crate) config: Config,
+    pub(crate) keys: Keys,
+    pub(crate) runtime: Runtime,
+}
+
+impl RunSettings<'_> {
+    /// Runs the benchmark on a disk or a server. `memory` returns the memory of the server after the run.
+    pub(crate) fn measure_stored(
+        &self,
+        store: impl EventStore + 'static,
+        ceiling: Ceiling,
+        memory: &dyn Fn() -> Vec<Fact>,
+    ) -> anyhow::Result<ExitStatus> {
+        self.measure(&(Arc::new(store) as Arc<dyn DynStore>), ceiling, memory)
+    }
+
+    /// Runs the benchmark on `store`, with read models that follow it directly or over Kafka.
+    pub(crate) fn measure<S: EventStore + Clone + 'static>(
+        &self,
+        store: &S,
+        ceiling: Ceiling,
+        memory: &dyn Fn() -> Vec<Fact>,
+    ) -> anyhow::Result<ExitStatus> {
+        #[cfg(feature = "kafka")]
+        if let Some(url) = &self.args.shop.feed {
+            let relayed = self
+                .runtime
+                .block_on(crate::kafka::RelayedFeed::begin(url, store))?;
+            let status = self.measure_with_feed(store, &relayed.feed, ceiling, memory);
+            self.runtime.block_on(relayed.end())?;
+            return status;
+        }
+
+        self.measure_with_feed(store, store, ceiling, memory)
+    }
+
+    /// Runs the benchmark with read models that follow `feed`.
+    fn measure_with_feed<S: EventStore + Clone + 'static>(
+        &self,
+        store: &S,
+        feed: &(impl Feed + Clone + 'static),
+        ceiling: Ceiling,
+        memory: &dyn Fn() -> Vec<Fact>,
+    ) -> anyhow::Result<ExitStatus> {
+        let shop = Arc::new(self.runtime.block_on(self.open(store, feed))?);
+        let rebuilds = Arc::new(Rebuilds::default());
+
+        let rebuilding = self.args.shop.rebuild_every.map(|every| {
+            let shop = Arc::clone(&shop);
+            let rebuilds = Arc::clone(&rebuilds);
+            let skipped_event = self.args.shop.skip_event;
+
+            self.runtime.spawn(async move {
+                loop {
+                    tokio::time::sleep(every).await;
+                    rebuilds
+                        .rebuild(&shop.balances, Balances::skipping(skipped_event))
+                        .await;
+                    rebuilds.rebuild(&shop.sales, Sales::default()).await;
+                }
+            })
+        });
+
+        let complete = |report: &mut Report| {
+            self.args.describe(report);
+            report.ceilings.push(ceiling);
+            report::add(&shop, &rebuilds, report);
+            report.facts.extend(memory());
+        };
+
+        let workload = ShopWorkload(Arc::clone(&shop));
+        let status = binkit::drive("cqrs", &self.run, &self.config, workload, complete);
+
+        if let Some(rebuilding) = rebuilding {
+            rebuilding.abort();
+        }
+        status
+    }
+
+    async fn open<S: EventStore + Clone + 'static>(
+        &self,
+        store: &S,
+        feed: &(impl Feed + Clone + 'static),
+    ) -> anyhow::Result<RunState<S>> {
+        let shop = &self.args.shop;
+        // The run continues from the events of earlier runs.
+        let before = Logs::read(store).await?;
+
+        Ok(RunState {
+            store: store.clone(),
+            accounts: Aggregates::new(store),
+            orders: Aggregates::new(store),
+            balances: View::follow(feed, Balances::skipping(shop.skip_event)),
+            sales: View::follow(feed, Sales::default()),
+            keys: self.keys.clone(),
+            // This exceeds the number of earlier orders, since each of them has an event.
+            first_order: before.tally.events,
+            oracle: Oracle::new(&before.tally, shop.accounts),
+            read_back: shop.read_back,
+            reads: Stage::new(1).map_err(anyhow::Error::from_boxed)?,
+            stale: AtomicU64::new(0),
+            end: Mutex::default(),
+        })
+    }
+}

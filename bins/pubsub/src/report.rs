@@ -1,0 +1,73 @@
+//! The facts of the report: how many messages were published, delivered and lost, and how long delivery took.
+
+use bench::{
+    Report,
+    format::{grouped, quantity},
+};
+
+use crate::{final_state::FinalState, state::RunState};
+
+/// The maximum number of subscriptions that are listed one by one.
+const MAX_LISTED: usize = 8;
+
+/// Adds the figures of subscribers, once the run has ended.
+pub(crate) fn add<B>(state: &RunState<B>, report: &mut Report) {
+    let subscribers = &state.reading;
+    let end = state.end.lock();
+    let confirmed = subscribers.published.ledger.sum().min;
+
+    add_totals(confirmed, &end, report);
+    add_subscriptions(&end, report);
+
+    report.stages.extend(subscribers.delivery.report("delivery"));
+    report.stages.extend(subscribers.end_to_end.report("end to end"));
+}
+
+fn add_totals(published: u64, end: &FinalState, report: &mut Report) {
+    let delivered = end.sum(|tally| tally.delivered);
+    let lost = end.sum(|tally| tally.lost);
+
+    // Subscribers go on reading after the last message is published.
+    let publishing_seconds = report.summary.elapsed_s;
+    let drain_seconds = end.took.as_secs_f64();
+    report.add_fact("published", count_and_rate(published, publishing_seconds));
+    report.add_fact(
+        "delivered",
+        count_and_rate(delivered, publishing_seconds + drain_seconds),
+    );
+
+    let lost_percent = 100.0 * lost as f64 / (delivered + lost).max(1) as f64;
+    report.add_fact(
+        "reported as lost",
+        format!("{} ({lost_percent:.2} %)", grouped(lost)),
+    );
+    report.add_fact("gaps of unknown size", grouped(end.sum(|tally| tally.gaps)));
+
+    let matches = end.sum(|tally| tally.expected.max) as f64 / published.max(1) as f64;
+    report.add_fact("matches per message", format!("{matches:.2}"));
+    report.add_fact(
+        "time to read the rest",
+        format!("for {:.1} ms", 1e3 * drain_seconds),
+    );
+}
+
+fn add_subscriptions(end: &FinalState, report: &mut Report) {
+    for (index, (pattern, tally)) in end.tallies.iter().enumerate().take(MAX_LISTED) {
+        let ended = if tally.was_disconnected {
+            ", disconnected"
+        } else {
+            ""
+        };
+        let value = format!(
+            "{} delivered, {} lost{ended}",
+            grouped(tally.delivered),
+            grouped(tally.lost)
+        );
+        report.add_fact(&format!("{index}: {pattern}"), value);
+    }
+}
+
+fn count_and_rate(count: u64, seconds: f64) -> String {
+    let per_s = count as f64 / seconds.max(f64::MIN_POSITIVE);
+    format!("{}, {}/s", grouped(count), quantity(per_s))
+}
