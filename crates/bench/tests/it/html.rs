@@ -145,7 +145,7 @@ fn an_open_loop_shows_response_and_service_time_and_the_stall() {
         "0.25 of it",
         "900 ms",
         "5.50 %",
-        "client used 12.50 % of 2 processors",
+        "client used 12.50 % of 2 CPUs",
         "Reading the clock takes 12.0 ns",
     ] {
         assert!(
