@@ -2,10 +2,10 @@
 //!
 //! ## How a request travels
 //!
-//! [`Shortener::create`] checks a URL with [`Target`] and passes it to the [`Store`](backend::Store), which
+//! [`Shortener::create`] checks a URL with [`Target`] and passes it to the [`backend::Store`], which
 //! takes the next number; [`Numbering`] turns the number into a code. A redirect looks the code up with
 //! [`Shortener::find`], and reports the visit to [`Shortener::clicked`], which puts it into a bounded queue.
-//! [`Shortener::flush`] moves the queue to the [`ClickStore`](backend::ClickStore) in batches, each of which
+//! [`Shortener::flush`] moves the queue to the [`backend::ClickStore`] in batches, each of which
 //! counts once.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
