@@ -1,4 +1,4 @@
-//! The channels of a service.
+//! The flags that configure the channels of the service, and the providers that are made from them.
 
 use std::{fs, path::Path, sync::Arc, time::Duration};
 
@@ -7,8 +7,8 @@ use bench::Usage;
 use circuit_breaker::CircuitBreaker;
 use clap::Args;
 use notification::{
-    Builder, Channel, Email, Faults, Guard, Links, People, Provider, Push, Recording, Sms, Staff, Templates,
-    VapidKey,
+    Builder, Channel, Email, Faults, Guard, Links, Provider, Push, Recipients, Recording, Sms, Templates,
+    VapidKey, WorkerConfig,
 };
 use rate_limiter::{Direct, Limit};
 
@@ -22,7 +22,8 @@ use crate::demo;
 #[command(next_help_heading = "Channels; if no server is named, messages are recorded instead of sent")]
 pub(crate) struct ChannelArgs {
     /// Mail server, like smtps://user:password@mail.example.com or smtp://127.0.0.1:25; @FILE reads the URL
-    /// from a file
+    /// from a file. With smtp://, a password is sent only after STARTTLS; ?tls=required, ?tls=opportunistic
+    /// or ?tls=none overrides that
     #[arg(long, value_name = "URL")]
     smtp: Option<String>,
     /// Sender address of e-mails
@@ -32,7 +33,7 @@ pub(crate) struct ChannelArgs {
         default_value = "Notifications <notifications@localhost>"
     )]
     from: String,
-    /// URL of an SMS gateway, which gets each message as JSON by POST
+    /// URL of an SMS gateway, which gets each message as JSON by POST; @FILE reads it from a file
     #[arg(long, value_name = "URL")]
     sms: Option<String>,
     /// Authorization header for the SMS gateway; @FILE reads it from a file
@@ -56,7 +57,8 @@ pub(crate) struct ChannelArgs {
 }
 
 impl ChannelArgs {
-    /// The same for a demonstration: lanes that fill up, and channels that fail now and then.
+    /// These flags with the defaults of a demonstration: rate limits that let the queue fill up, and channels
+    /// that fail now and then.
     pub(crate) fn for_demo(&self) -> Self {
         let limit = Channel::ALL.map(|channel| format!("{channel} 400/s")).to_vec();
         let limit = if self.limit.is_empty() {
@@ -87,84 +89,88 @@ impl ChannelArgs {
     pub(crate) fn build(
         &self,
         mut builder: Builder,
-        people: &Arc<People>,
+        recipients: &Arc<Recipients>,
         templates: &Arc<Templates>,
         links: &Links,
         key: Option<VapidKey>,
     ) -> anyhow::Result<Builder> {
         /// After this many failures in a row, a server is not called for a while.
-        const FAILURES: u32 = 10;
+        const BREAKER_FAILURES: u32 = 10;
 
-        const REST: Duration = Duration::from_secs(10);
+        const BREAKER_OPEN_TIME: Duration = Duration::from_secs(10);
 
-        let people = || Arc::clone(people);
-        let templates = || Arc::clone(templates);
-        let mut push = self.push.as_ref().zip(key);
-        let sends = self.smtp.is_some() || self.sms.is_some() || push.is_some();
+        let mut senders: [Option<Arc<dyn Provider>>; 3] = Default::default();
 
-        for channel in Channel::ALL {
+        if let Some(url) = &self.smtp {
+            let email = Email::new(
+                &read_secret(url)?,
+                &self.from,
+                recipients.clone(),
+                templates.clone(),
+                links.clone(),
+            )?;
+            senders[Channel::Email as usize] = Some(Arc::new(email));
+        }
+        if let Some(url) = &self.sms {
+            let authorization = self.sms_authorization.as_deref().map(read_secret).transpose()?;
+            let sms = Sms::new(
+                &read_secret(url)?,
+                authorization.as_deref(),
+                recipients.clone(),
+                templates.clone(),
+            )?;
+            senders[Channel::Sms as usize] = Some(Arc::new(sms));
+        }
+        if let Some((contact, key)) = self.push.as_ref().zip(key) {
+            let services = Push::SERVICES
+                .iter()
+                .copied()
+                .chain(self.push_service.iter().map(String::as_str));
+            let push = Push::new(key, contact, services, recipients.clone(), templates.clone())?;
+            senders[Channel::Push as usize] = Some(Arc::new(push));
+        }
+
+        // Beside a channel that sends, the others get no provider, so that notifications fall back to it.
+        let others_record = self.is_demo || senders.iter().all(Option::is_none);
+
+        for (channel, sender) in Channel::ALL.into_iter().zip(senders) {
             let mut guards = self.guards(channel)?;
-            let push = if channel == Channel::Push {
-                push.take()
-            } else {
-                None
-            };
-
-            let provider: Arc<dyn Provider> = match (channel, &self.smtp, &self.sms, push) {
-                (Channel::Email, Some(url), _, _) => Arc::new(Email::new(
-                    &secret(url)?,
-                    &self.from,
-                    people(),
-                    templates(),
-                    links.clone(),
-                )?),
-                (Channel::Sms, _, Some(url), _) => {
-                    let authorization = self.sms_authorization.as_deref().map(secret).transpose()?;
-                    Arc::new(Sms::new(url, authorization.as_deref(), people(), templates())?)
-                }
-                (Channel::Push, _, _, Some((contact, key))) => {
-                    let services = Push::SERVICES
-                        .iter()
-                        .copied()
-                        .chain(self.push_service.iter().map(String::as_str));
-                    Arc::new(Push::new(key, contact, services, people(), templates())?)
-                }
-                // Without a provider, recipients are unreachable on this channel, so that others are tried.
-                _ if sends && !self.is_demo => continue,
-                _ => {
-                    let recording = Recording::new().failing(self.faults.unwrap_or_default());
-                    if !guards.is_empty() {
-                        // Batches are small, since a worker that waits for the limit should not hold more
-                        // urgent messages.
-                        builder = builder.staff(
-                            channel,
-                            Staff {
-                                general: 2,
-                                reserved: 1,
-                                lot: 2,
-                            },
-                        );
-                    }
-
-                    builder = builder.provider(channel, Arc::new(recording), guards);
-                    continue;
-                }
-            };
-
-            guards.push(Arc::new(CircuitBreaker::new(FAILURES, REST)));
-            builder = builder.provider(channel, provider, guards);
+            if let Some(sender) = sender {
+                guards.push(Arc::new(CircuitBreaker::new(BREAKER_FAILURES, BREAKER_OPEN_TIME)));
+                builder = builder.provider(channel, sender, guards);
+            } else if others_record {
+                builder = self.add_recording(builder, channel, guards);
+            }
         }
 
         Ok(builder)
     }
 
+    fn add_recording(&self, mut builder: Builder, channel: Channel, guards: Vec<Arc<dyn Guard>>) -> Builder {
+        // A worker that waits for a rate limit must not hold up a large batch.
+        if !guards.is_empty() {
+            builder = builder.workers(
+                channel,
+                WorkerConfig {
+                    general: 2,
+                    reserved: 1,
+                    lot: 2,
+                },
+            );
+        }
+
+        let recording = Recording::new().failing(self.faults.unwrap_or_default());
+        builder.provider(channel, Arc::new(recording), guards)
+    }
+
+    /// The rate limiters that `--limit` sets for a channel.
     fn guards(&self, channel: Channel) -> anyhow::Result<Vec<Arc<dyn Guard>>> {
         let mut guards: Vec<Arc<dyn Guard>> = Vec::new();
         for limit in &self.limit {
-            let wrong = || Usage(format!("--limit: {limit:?} is not written like 'email 100/s'"));
-            let (name, quota) = limit.trim().split_once(' ').ok_or_else(wrong)?;
+            let usage = || Usage(format!("--limit: {limit:?} is not written like 'email 100/s'"));
+            let (name, quota) = limit.trim().split_once(' ').ok_or_else(usage)?;
             let name = name.parse::<Channel>()?;
-            let quota = quota.trim().parse().map_err(|_| wrong())?;
+            let quota = quota.trim().parse().map_err(|_| usage())?;
 
             if name == channel {
                 guards.push(Arc::new(Direct::new(Limit::token_bucket(quota)?)));
@@ -176,7 +182,7 @@ impl ChannelArgs {
 }
 
 /// Reads a secret. From a file, it does not appear in the list of processes, which other users can read.
-fn secret(value: &str) -> anyhow::Result<String> {
+pub(crate) fn read_secret(value: &str) -> anyhow::Result<String> {
     match value.strip_prefix('@') {
         Some(file) => Ok(fs::read_to_string(file)
             .with_context(|| file.to_owned())?

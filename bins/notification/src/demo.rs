@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use backends::ErrorKind;
 use bench::Rng;
-use notification::{Center, Channels, Content, Faults, Notice, Priority};
+use notification::{Center, Channels, Content, Faults, Notification, Priority};
 use tokio::time::sleep;
 
 /// Failures now and then, so that there are retries and dead letters.
@@ -17,7 +17,7 @@ pub(crate) const FAULTS: Faults = Faults {
     gone: 0,
 };
 
-const PEOPLE: [&str; 16] = [
+const NAMES: [&str; 16] = [
     "ada",
     "barbara",
     "claude",
@@ -36,7 +36,7 @@ const PEOPLE: [&str; 16] = [
     "tony",
 ];
 
-const WORDS: [(&str, &str, Priority); 6] = [
+const MESSAGES: [(&str, &str, Priority); 6] = [
     ("A new login", "Was it you?", Priority::Critical),
     ("Your code", "It is 314159.", Priority::Critical),
     ("It is on its way", "Your order has been shipped.", Priority::High),
@@ -57,35 +57,35 @@ const WORDS: [(&str, &str, Priority); 6] = [
 pub(crate) async fn run(center: Center) {
     const PAUSE: Duration = Duration::from_millis(60);
 
-    let categories = center.people().categories().len() as u64;
+    let categories = center.recipients().categories().len() as u64;
     let mut rng = Rng::new(1, 0);
     loop {
         let count = if rng.below(100) == 0 { 1_500 } else { rng.below(6) };
-        let mut notices = Vec::new();
+        let mut notifications = Vec::new();
         for _ in 0..count {
-            let name = PEOPLE[rng.below(PEOPLE.len() as u64) as usize];
-            let Ok(to) = center.people().find_or_add(name).await else {
+            let name = NAMES[rng.below(NAMES.len() as u64) as usize];
+            let Ok(to) = center.recipients().find_or_add(name).await else {
                 return;
             };
 
-            let (subject, text, priority) = WORDS[rng.below(WORDS.len() as u64) as usize];
-            let notice = Notice::new(to)
+            let (subject, text, priority) = MESSAGES[rng.below(MESSAGES.len() as u64) as usize];
+            let notification = Notification::new(to)
                 .priority(priority)
                 .category(rng.below(categories) as u8);
-            notices.push(notice.content(Content::message(subject, text)));
+            notifications.push(notification.content(Content::message(subject, text)));
         }
 
         if rng.below(50) == 0 {
-            let name = PEOPLE[rng.below(PEOPLE.len() as u64) as usize];
-            if let Some(who) = center.people().find(name) {
+            let name = NAMES[rng.below(NAMES.len() as u64) as usize];
+            if let Some(recipient) = center.recipients().find(name) {
                 // The first category may have no opt-out.
-                let _ = center.people().opt_out(who, 0, Channels::ALL).await;
+                let _ = center.recipients().opt_out(recipient, 0, Channels::ALL).await;
             }
         }
 
         // These notifications may be lost: if the queue is full, there is enough to see.
         if center
-            .send_all(&notices)
+            .send_all(&notifications)
             .await
             .is_err_and(|error| error.kind() == ErrorKind::Closed)
         {

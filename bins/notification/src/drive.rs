@@ -1,4 +1,5 @@
-//! The load test.
+//! The command `bench`: its flags, the queue that it runs on, and the figures of its report. `workload` has
+//! the load itself.
 
 use std::{
     path::PathBuf,
@@ -13,10 +14,10 @@ use bench::{
 use binkit::{Runtime, count_in, servers};
 use clap::Args;
 use clock::{Clock, PreciseClock};
-use notification::{Category, Disk, Faults, Memory, People, Queue, ServerQueue, Settings};
+use notification::{Category, Disk, Faults, Memory, Queue, Recipients, ServerQueue, Settings};
 
 use crate::{
-    ledger::{Ledger, RESTLESS},
+    ledger::{Ledger, TOGGLING_RECIPIENTS},
     remote_queue::RemoteQueue,
     workload::{Load, NotifyWorkload, RunState},
 };
@@ -60,8 +61,8 @@ pub(crate) fn drive(args: &BenchArgs) -> anyhow::Result<ExitStatus> {
         .require_real_time("messages are sent on a real clock")
         .map_err(Usage)?;
 
-    if args.people <= RESTLESS as u64 {
-        return Err(Usage(format!("--people takes more than {RESTLESS}")).into());
+    if args.people <= TOGGLING_RECIPIENTS as u64 {
+        return Err(Usage(format!("--people takes more than {TOGGLING_RECIPIENTS}")).into());
     }
 
     if args.reminders && (args.run.duration.is_some() || args.run.requests > 50_000_000) {
@@ -108,19 +109,19 @@ impl BenchArgs {
         runtime: &Runtime,
     ) -> anyhow::Result<(RunState, Option<(RemoteQueue, ServerQueue)>)> {
         /// The ids of a run that ends by time: enough for an hour at the highest rate.
-        const MANY: u64 = 1 << 30;
+        const MAX_IDS: u64 = 1 << 30;
 
         let requests = if self.run.duration.is_some() {
-            MANY
+            MAX_IDS
         } else {
-            self.run.requests.saturating_add(MANY >> 7)
+            self.run.requests.saturating_add(MAX_IDS >> 7)
         };
 
         // The notifications of a backlog are sent beside those that were asked for.
         let ids = if load.backlog.is_some() {
-            MANY
+            MAX_IDS
         } else {
-            requests.min(MANY)
+            requests.min(MAX_IDS)
         };
 
         let ledger = Ledger::new(ids, self.faults.unwrap_or_default()).map_err(anyhow::Error::from_boxed)?;
@@ -152,7 +153,7 @@ impl BenchArgs {
                 )
                 .await?;
 
-                let queue = server.opening()?.settings(settings).clock(clock).open().await?;
+                let queue = server.options()?.settings(settings).clock(clock).open().await?;
                 remote = Some((server, queue.clone()));
                 anyhow::Ok(Arc::new(queue))
             })?,
@@ -161,13 +162,13 @@ impl BenchArgs {
         let shared = RunState {
             ledger: Arc::new(ledger),
             queue,
-            people: Arc::new(People::new([Category::new("news")])?),
+            people: Arc::new(Recipients::new([Category::new("news")])?),
             load,
             center: OnceLock::new(),
             is_over: false.into(),
             filling: tokio::sync::Mutex::default(),
-            flips: 0.into(),
-            began: OnceLock::new(),
+            opt_outs: 0.into(),
+            started_at: OnceLock::new(),
             end: OnceLock::new(),
         };
 
@@ -216,7 +217,7 @@ impl BenchArgs {
         report.add_fact("failed attempts", grouped(sum(&counts.failed)));
         report.add_fact(
             "repeated, and marked",
-            grouped(shared.ledger.marked.load(Ordering::Relaxed)),
+            grouped(shared.ledger.marked_repeats.load(Ordering::Relaxed)),
         );
         report.add_fact("dead letters", grouped(counts.dead + counts.forgotten));
 

@@ -1,12 +1,16 @@
-//! A provider that records what arrives, and finds what should not have.
+//! The provider of the load test. It keeps a bit for each message that arrives, and counts those that should
+//! not have: after an opt-out, or twice without being marked as a repeat. It also measures how long messages
+//! wait.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bench::{BoxError, Stage};
-use notification::{BoxFuture, Channel, Faults, Letter, Outcome, Priority, Provider, Recording, Staff};
+use notification::{
+    BoxFuture, Channel, Faults, Outcome, OutgoingMessage, Priority, Provider, Recording, WorkerConfig,
+};
 
-/// Recipients who opt out and in again all the time.
-pub(crate) const RESTLESS: usize = 64;
+/// The first so many recipients opt out and in again all the time.
+pub(crate) const TOGGLING_RECIPIENTS: usize = 64;
 
 /// The provider of all three channels.
 #[derive(Debug)]
@@ -14,24 +18,24 @@ pub(crate) struct Ledger {
     recording: Recording,
     /// A bit for each notification, by channel.
     arrived: [Box<[AtomicU64]>; Channel::ALL.len()],
-    /// Whether the opt-out of each of them has been confirmed.
-    pub(crate) has_left: [AtomicBool; RESTLESS],
+    /// Whether the opt-out of each toggling recipient has been confirmed.
+    pub(crate) is_opted_out: [AtomicBool; TOGGLING_RECIPIENTS],
     /// Messages that arrived after an opt-out.
-    pub(crate) unwanted: AtomicU64,
+    pub(crate) after_opt_out: AtomicU64,
     /// Messages that arrived twice without being marked as repeats.
-    pub(crate) unmarked: AtomicU64,
+    pub(crate) unmarked_repeats: AtomicU64,
     /// Messages that arrived twice, and were marked.
-    pub(crate) marked: AtomicU64,
+    pub(crate) marked_repeats: AtomicU64,
     /// The time from when a CRITICAL message was due until it was sent.
     pub(crate) critical: Stage,
-    /// The same for all messages.
+    /// The wait of a sample of all messages.
     pub(crate) all: Stage,
 }
 
 impl Ledger {
-    /// Keeps `count` consecutive ids apart.
+    /// Creates a ledger with bits for at least `count` consecutive ids; further ids wrap around.
     pub(crate) fn new(count: u64, faults: Faults) -> Result<Self, BoxError> {
-        const EVERY: u64 = 64;
+        const SAMPLE_EVERY: u64 = 64;
 
         let words = (count / 64 + 1).next_power_of_two() as usize;
         let table = || bytemuck::allocation::zeroed_slice_box(words);
@@ -39,12 +43,12 @@ impl Ledger {
         Ok(Self {
             recording: Recording::new().failing(faults),
             arrived: [table(), table(), table()],
-            has_left: [const { AtomicBool::new(false) }; RESTLESS],
-            unwanted: AtomicU64::new(0),
-            unmarked: AtomicU64::new(0),
-            marked: AtomicU64::new(0),
+            is_opted_out: [const { AtomicBool::new(false) }; TOGGLING_RECIPIENTS],
+            after_opt_out: AtomicU64::new(0),
+            unmarked_repeats: AtomicU64::new(0),
+            marked_repeats: AtomicU64::new(0),
             critical: Stage::new(1)?,
-            all: Stage::new(EVERY)?,
+            all: Stage::new(SAMPLE_EVERY)?,
         })
     }
 
@@ -56,34 +60,36 @@ impl Ledger {
             .sum()
     }
 
-    fn write_down(&self, letter: &Letter) {
-        let words = &self.arrived[letter.channel as usize];
-        let word = &words[(letter.id / 64) as usize & (words.len() - 1)];
+    fn record_arrival(&self, message: &OutgoingMessage) {
+        let words = &self.arrived[message.channel as usize];
+        // The length is a power of two.
+        let word = &words[(message.id / 64) as usize & (words.len() - 1)];
+        let bit = 1 << (message.id % 64);
 
-        let bit = 1 << (letter.id % 64);
         if word.fetch_or(bit, Ordering::Relaxed) & bit != 0 {
-            let count = if letter.repeat {
-                &self.marked
+            let count = if message.repeat {
+                &self.marked_repeats
             } else {
-                &self.unmarked
+                &self.unmarked_repeats
             };
             count.fetch_add(1, Ordering::Relaxed);
         }
 
         if self
-            .has_left
-            .get(letter.to.0 as usize)
+            .is_opted_out
+            .get(message.to.0 as usize)
             .is_some_and(|left| left.load(Ordering::SeqCst))
         {
-            self.unwanted.fetch_add(1, Ordering::Relaxed);
+            self.after_opt_out.fetch_add(1, Ordering::Relaxed);
         }
 
-        if letter.attempt == 1 {
-            if letter.priority == Priority::Critical && self.critical.begin().is_some() {
-                self.critical.end(Some(letter.queued));
+        // `begin` decides whether a message is in the sample. Its wait counts from when it was due.
+        if message.attempt == 1 {
+            if message.priority == Priority::Critical && self.critical.begin().is_some() {
+                self.critical.end(Some(message.queued));
             }
             if self.all.begin().is_some() {
-                self.all.end(Some(letter.queued));
+                self.all.end(Some(message.queued));
             }
         }
     }
@@ -94,19 +100,19 @@ impl Provider for Ledger {
         "ledger"
     }
 
-    fn staff(&self) -> Staff {
+    fn staff(&self) -> WorkerConfig {
         self.recording.staff()
     }
 
-    fn try_send(&self, letter: &Letter) -> Option<Outcome> {
-        let outcome = self.recording.try_send(letter);
+    fn try_send(&self, message: &OutgoingMessage) -> Option<Outcome> {
+        let outcome = self.recording.try_send(message);
         if matches!(outcome, Some(Outcome::Sent | Outcome::Unknown { .. })) {
-            self.write_down(letter);
+            self.record_arrival(message);
         }
         outcome
     }
 
-    fn send<'a>(&'a self, letter: &'a Letter) -> BoxFuture<'a, Outcome> {
-        self.recording.send(letter)
+    fn send<'a>(&'a self, message: &'a OutgoingMessage) -> BoxFuture<'a, Outcome> {
+        self.recording.send(message)
     }
 }

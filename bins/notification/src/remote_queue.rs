@@ -1,11 +1,11 @@
-//! The places where notifications and recipients are stored.
+//! Opens a queue or a store of recipients on a server, for the service and for the load test.
 
 use std::{sync::Arc, time::Duration};
 
 use backends::{Config, Redis, Scheme, Storage};
 use bench::{Fact, Usage};
 use binkit::servers;
-use notification::{Opening, Register, ServerQueue};
+use notification::{ServerQueue, ServerQueueOptions, backend::RecipientStore};
 
 /// The queue of a run on a server.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ impl RemoteQueue {
         })
     }
 
-    /// The memory that the server uses, if it tells.
+    /// The memory that the server uses, if it reports that.
     pub(crate) async fn memory(&self) -> Vec<Fact> {
         match &self.server {
             Storage::Redis(_) => servers::memory(&self.config).await,
@@ -58,14 +58,14 @@ impl RemoteQueue {
         }
     }
 
-    pub(crate) fn opening(&self) -> anyhow::Result<Opening> {
-        opening(&self.server, &self.name, self.lease)
+    pub(crate) fn options(&self) -> anyhow::Result<ServerQueueOptions> {
+        options(&self.server, &self.name, self.lease)
     }
 }
 
 /// Prepares to open the queue called `name` on a server.
-pub(crate) fn opening(server: &Storage, name: &str, lease: Duration) -> anyhow::Result<Opening> {
-    let opening = match server {
+pub(crate) fn options(server: &Storage, name: &str, lease: Duration) -> anyhow::Result<ServerQueueOptions> {
+    let options = match server {
         Storage::Redis(redis) => ServerQueue::redis(redis.clone(), name),
         #[cfg(feature = "kafka")]
         Storage::Kafka(kafka) => ServerQueue::kafka(kafka.clone(), name),
@@ -74,20 +74,20 @@ pub(crate) fn opening(server: &Storage, name: &str, lease: Duration) -> anyhow::
         other => return Err(other.not_compiled("notification-bin").into()),
     };
 
-    Ok(opening
+    Ok(options
         .map_err(|error| Usage(format!("--name: {error}")))?
         .lease(lease))
 }
 
 /// The recipients in the database that `--people-url` names.
 #[cfg(feature = "scylla")]
-pub(crate) async fn people(url: &str, name: &str) -> anyhow::Result<Arc<dyn Register>> {
+pub(crate) async fn recipients(url: &str, name: &str) -> anyhow::Result<Arc<dyn RecipientStore>> {
     let config = servers::config("--people-url", url)?;
     if config.scheme() != Scheme::Scylla {
         return Err(Usage("--people-url takes scylla://..".to_owned()).into());
     }
-    let register = notification::CqlRegister::open(backends::Cql::connect(&config).await?, name);
-    Ok(Arc::new(register.await?))
+    let store = notification::CqlRecipientStore::open(backends::Cql::connect(&config).await?, name);
+    Ok(Arc::new(store.await?))
 }
 
 #[cfg(not(feature = "scylla"))]
@@ -95,7 +95,7 @@ pub(crate) async fn people(url: &str, name: &str) -> anyhow::Result<Arc<dyn Regi
     clippy::unused_async,
     reason = "the signature is the same with and without the feature"
 )]
-pub(crate) async fn people(_: &str, _: &str) -> anyhow::Result<Arc<dyn Register>> {
+pub(crate) async fn recipients(_: &str, _: &str) -> anyhow::Result<Arc<dyn RecipientStore>> {
     let command = "cargo run --release --bin notification --features scylla";
     Err(Usage(format!("scylla is not built in; run: {command}")).into())
 }

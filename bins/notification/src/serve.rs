@@ -1,4 +1,5 @@
-//! The service.
+//! The command `serve`: opens the queue, starts a center on it, and serves its HTTP interface. While another
+//! process owns the queue, this one stands by.
 
 use std::{fs, future::pending, path::PathBuf, sync::Arc, time::Duration};
 
@@ -9,14 +10,14 @@ use binkit::Runtime;
 use clap::Args;
 use clock::{Clock, WallClock};
 use notification::{
-    Category, Center, Channel, Disk, Links, Memory, People, Queue, Register, ServerQueue, Settings,
-    Templates, VapidKey, web::Site,
+    Category, Center, Channel, Disk, Links, Memory, Queue, Recipients, ServerQueue, Settings, Templates,
+    VapidKey, backend::RecipientStore, web::Site,
 };
 use service::PublicUrl;
 use servicekit::{Server, Service, ServiceArgs};
 
 use crate::{
-    channels::{ChannelArgs, vapid},
+    channels::{ChannelArgs, read_secret, vapid},
     demo, remote_queue,
 };
 
@@ -30,7 +31,7 @@ const SERVICE: Service = Service {
 };
 
 /// The time for messages that are being sent when the service ends.
-const LAST: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[expect(clippy::doc_markdown, reason = "shown as help, where brackets would be noise")]
 #[derive(Debug, Args)]
@@ -42,7 +43,8 @@ pub(crate) struct ServeArgs {
     /// which another takes over
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration, requires = "backend")]
     lease: Duration,
-    /// Store recipients in this database, like scylla://127.0.0.1/shop, under the same name
+    /// Store recipients in this database, like scylla://127.0.0.1/shop, under the same name; @FILE reads the
+    /// URL from a file
     #[arg(long, value_name = "URL", conflicts_with = "memory")]
     people_url: Option<String>,
     /// Categories of notifications; those with an exclamation mark have no opt-out
@@ -91,6 +93,8 @@ async fn run(args: &ServeArgs) -> anyhow::Result<()> {
         return server.close().await;
     };
 
+    // Each pass stands by until this process owns the queue, and serves until it loses the queue or is asked
+    // to end. `unless_asked` returns `None` once a signal has asked for that.
     loop {
         let Some(queue) = server
             .unless_asked(args.queue(&backend, &server))
@@ -114,7 +118,7 @@ async fn run(args: &ServeArgs) -> anyhow::Result<()> {
             );
 
             if let Ok(center) = started {
-                center.close(LAST).await;
+                center.close(DRAIN_TIMEOUT).await;
             }
             continue;
         }
@@ -122,7 +126,7 @@ async fn run(args: &ServeArgs) -> anyhow::Result<()> {
         let closed = match started {
             Ok(center) => {
                 let closed = server.close().await;
-                center.close(LAST).await;
+                center.close(DRAIN_TIMEOUT).await;
                 closed
             }
             Err(error) => Err(error),
@@ -155,7 +159,9 @@ impl OpenQueue {
         let key = match self {
             Self::Memory => vapid(None)?,
             Self::Disk(_, folder) => vapid(Some(folder.folder()))?,
-            Self::Server(queue) => VapidKey::from_pkcs8(&queue.keep("vapid", &VapidKey::generate()?).await?)?,
+            Self::Server(queue) => {
+                VapidKey::from_pkcs8(&queue.get_or_insert("vapid", &VapidKey::generate()?).await?)?
+            }
         };
 
         let public = key.public();
@@ -189,11 +195,11 @@ impl ServeArgs {
                 OpenQueue::Disk(server.stand_by(open).await?, folder.clone())
             }
             storage => {
-                let opening = || remote_queue::opening(storage, self.service.name(&SERVICE), self.lease);
-                OpenQueue::Server(match opening()?.open().await {
+                let options = || remote_queue::options(storage, self.service.name(&SERVICE), self.lease);
+                OpenQueue::Server(match options()?.open().await {
                     Err(error) if error.retry() != backends::Retry::Never => {
                         server.wait_for(format!("standing by: {error}"));
-                        opening()?.stand_by().await?
+                        options()?.stand_by().await?
                     }
                     opened => opened?,
                 })
@@ -201,22 +207,22 @@ impl ServeArgs {
         })
     }
 
-    /// Opens the recipients and the secret for links.
-    async fn people(
+    /// Returns the queue for the center, the recipients, and the secret with which links are signed.
+    async fn recipients(
         &self,
         queue: &OpenQueue,
         clock: &Arc<dyn Clock>,
-    ) -> anyhow::Result<(Arc<dyn Queue>, Arc<People>, [u8; 32])> {
+    ) -> anyhow::Result<(Arc<dyn Queue>, Arc<Recipients>, [u8; 32])> {
         let categories = self.categories.iter().map(|name| match name.strip_suffix('!') {
-            Some(name) => Category::binding(name),
+            Some(name) => Category::mandatory(name),
             None => Category::new(name),
         });
         let new = Links::new_secret()?;
 
-        let (queue, register, secret): (Arc<dyn Queue>, Arc<dyn Register>, _) = match queue {
+        let (queue, store, secret): (Arc<dyn Queue>, Arc<dyn RecipientStore>, _) = match queue {
             OpenQueue::Memory => {
                 let memory = Memory::with(Settings::default(), Arc::clone(clock));
-                return Ok((Arc::new(memory), Arc::new(People::new(categories)?), new));
+                return Ok((Arc::new(memory), Arc::new(Recipients::new(categories)?), new));
             }
             OpenQueue::Disk(disk, _) => (
                 Arc::new(disk.clone()),
@@ -230,12 +236,16 @@ impl ServeArgs {
             ),
         };
 
-        // This comes last, since it prevents the process that opened the register before from writing to it.
-        let register = match &self.people_url {
-            Some(url) => remote_queue::people(url, self.service.name(&SERVICE)).await?,
-            None => register,
+        // This comes last, since it prevents the process that opened the store before from writing to it.
+        let store = match &self.people_url {
+            Some(url) => remote_queue::recipients(&read_secret(url)?, self.service.name(&SERVICE)).await?,
+            None => store,
         };
-        Ok((queue, Arc::new(People::open(categories, register).await?), secret))
+        Ok((
+            queue,
+            Arc::new(Recipients::open(categories, store).await?),
+            secret,
+        ))
     }
 
     /// Starts to send, and to answer requests.
@@ -243,14 +253,14 @@ impl ServeArgs {
         &self,
         server: &Server,
         templates: &Arc<Templates>,
-        place: &OpenQueue,
+        open_queue: &OpenQueue,
         backend: &Backend,
     ) -> anyhow::Result<Center> {
         let clock: Arc<dyn Clock> = Arc::new(WallClock);
-        let (queue, people, secret) = self.people(place, &clock).await?;
+        let (queue, recipients, secret) = self.recipients(open_queue, &clock).await?;
         let public = server.access().public_url();
         let links = Links::new(public.as_str(), secret);
-        let builder = Center::builder(Arc::clone(&people)).queue(queue).clock(clock);
+        let builder = Center::builder(Arc::clone(&recipients)).queue(queue).clock(clock);
 
         let channels = if self.demo {
             self.channels.for_demo()
@@ -259,15 +269,15 @@ impl ServeArgs {
         };
 
         let key = if channels.has_push() {
-            Some(place.push_key().await?)
+            Some(open_queue.push_key().await?)
         } else {
             None
         };
 
         let center = channels
-            .build(builder, &people, templates, &links, key)?
+            .build(builder, &recipients, templates, &links, key)?
             .start()?;
-        self.report(&center, public);
+        self.log_undelivered(&center, public);
 
         let site = Site {
             center: center.clone(),
@@ -275,19 +285,19 @@ impl ServeArgs {
             links,
         };
 
-        let asked = (center.clone(), backend.clone());
+        let checked = (center.clone(), backend.clone());
         server.serve(site.guarded(server.access()), move || {
-            let (center, backend) = asked.clone();
+            let (center, backend) = checked.clone();
             async move {
                 // The queue answers from memory, and learns only after a while that its server is gone.
                 backend.health().await?;
                 center.queue().counts().await?;
 
-                let silent = || {
+                let unconfirmed = || {
                     let text = "the server has not confirmed that this process may send";
                     Error::new(ErrorKind::Unavailable, "queue", "health", text)
                 };
-                center.queue().may_send().then_some(()).ok_or_else(silent)
+                center.queue().may_send().then_some(()).ok_or_else(unconfirmed)
             }
         });
 
@@ -299,7 +309,7 @@ impl ServeArgs {
     }
 
     /// Tells operators which messages do not reach their recipients.
-    fn report(&self, center: &Center, public: &PublicUrl) {
+    fn log_undelivered(&self, center: &Center, public: &PublicUrl) {
         let recorded = Channel::ALL
             .into_iter()
             .filter(|channel| center.is_recording(*channel));

@@ -1,4 +1,9 @@
-//! Sends notifications to random recipients, and waits until all have ended.
+//! The load test: sends notifications to random recipients, waits until all have ended, and checks the
+//! counts.
+//!
+//! Two tasks run beside the measured operations. One lets some recipients opt out and in again. With
+//! `--backlog`, another keeps the queue filled with normal notifications, which the critical ones have to
+//! pass.
 
 use std::{
     sync::{
@@ -12,26 +17,27 @@ use backends::ErrorKind;
 use bench::{BoxError, Class, ClassKind, Invariant, Outcome, Rng, RunFacts, Workload, format::grouped};
 use clock::{Clock, PreciseClock, Time};
 use notification::{
-    Backoff, Center, Channel, Channels, Counts, Moment, Notice, People, Person, Priority, Provider, Queue,
+    Backoff, Center, Channel, Channels, Counts, Notification, Priority, Provider, Queue, RecipientId,
+    Recipients, Schedule,
 };
 use tokio::{task::yield_now, time::sleep};
 
-use crate::ledger::{Ledger, RESTLESS};
+use crate::ledger::{Ledger, TOGGLING_RECIPIENTS};
 
 pub(crate) struct NotifyWorkload(pub(crate) Arc<RunState>);
 
 pub(crate) struct RunState {
     pub(crate) ledger: Arc<Ledger>,
     pub(crate) queue: Arc<dyn Queue>,
-    pub(crate) people: Arc<People>,
+    pub(crate) people: Arc<Recipients>,
     pub(crate) load: Load,
     pub(crate) center: OnceLock<Center>,
     /// Ends the tasks that make load beside the operations.
     pub(crate) is_over: AtomicBool,
     /// Held while the backlog is filled.
     pub(crate) filling: tokio::sync::Mutex<()>,
-    pub(crate) flips: AtomicU64,
-    pub(crate) began: OnceLock<Time>,
+    pub(crate) opt_outs: AtomicU64,
+    pub(crate) started_at: OnceLock<Time>,
     pub(crate) end: OnceLock<FinalState>,
 }
 
@@ -54,11 +60,11 @@ pub(crate) struct FinalState {
 }
 
 impl Load {
-    fn notice(&self, rng: &mut Rng, due: Option<Time>) -> Notice {
+    fn notification(&self, rng: &mut Rng, due: Option<Time>) -> Notification {
         // One in a hundred goes to a recipient who may be opting out right now.
-        let restless = rng.below(100) == 0;
-        let to = if restless {
-            rng.below(RESTLESS as u64)
+        let is_toggling = rng.below(100) == 0;
+        let to = if is_toggling {
+            rng.below(TOGGLING_RECIPIENTS as u64)
         } else {
             rng.below(self.people)
         };
@@ -71,10 +77,10 @@ impl Load {
             _ => Priority::Low,
         };
 
-        let notice = Notice::new(Person(to as u32)).priority(priority);
+        let notification = Notification::new(RecipientId(to as u32)).priority(priority);
         match due {
-            Some(due) => notice.at(Moment::at(due + Duration::from_nanos(rng.below(1_000_000_000)))),
-            None => notice,
+            Some(due) => notification.at(Schedule::at(due + Duration::from_nanos(rng.below(1_000_000_000)))),
+            None => notification,
         }
     }
 }
@@ -85,7 +91,7 @@ impl RunState {
         let mut builder = Center::builder(Arc::clone(&self.people))
             .queue(Arc::clone(&self.queue))
             .clock(Arc::new(PreciseClock::new()))
-            .patience(Duration::from_millis(200))
+            .timeout(Duration::from_millis(200))
             .backoff(Backoff {
                 unit: Duration::from_millis(10),
                 most: Duration::from_secs(10),
@@ -100,7 +106,7 @@ impl RunState {
             return Ok(());
         }
 
-        binkit::spawn(Arc::clone(self).flip());
+        binkit::spawn(Arc::clone(self).toggle_opt_outs());
 
         if let Some(backlog) = self.load.backlog {
             self.fill(backlog).await?;
@@ -132,19 +138,21 @@ impl RunState {
                 return Ok(());
             }
 
-            let person = |place| Person((RESTLESS as u64 + (open + place) % self.load.people) as u32);
-            let notices: Vec<Notice> = (0..BATCH).map(|place| Notice::new(person(place))).collect();
-            center.send_all(&notices).await?;
+            let person =
+                |index| RecipientId((TOGGLING_RECIPIENTS as u64 + (open + index) % self.load.people) as u32);
+            let notifications: Vec<Notification> =
+                (0..BATCH).map(|index| Notification::new(person(index))).collect();
+            center.send_all(&notifications).await?;
             yield_now().await;
         }
     }
 
     /// Lets some people opt out and in again.
-    async fn flip(self: Arc<Self>) {
-        for who in (0..RESTLESS).cycle() {
-            let person = Person(who as u32);
-            let has_left = &self.ledger.has_left[who];
-            let choices = self.people.choices();
+    async fn toggle_opt_outs(self: Arc<Self>) {
+        for recipient in (0..TOGGLING_RECIPIENTS).cycle() {
+            let person = RecipientId(recipient as u32);
+            let is_opted_out = &self.ledger.is_opted_out[recipient];
+            let choices = self.people.preferences();
 
             if self.is_over.load(Ordering::Relaxed)
                 || choices.opt_out(person, 0, Channels::ALL).await.is_err()
@@ -152,22 +160,22 @@ impl RunState {
                 return;
             }
 
-            has_left.store(true, Ordering::SeqCst);
+            is_opted_out.store(true, Ordering::SeqCst);
             yield_now().await;
-            has_left.store(false, Ordering::SeqCst);
+            is_opted_out.store(false, Ordering::SeqCst);
 
             if choices.opt_in(person, 0, Channels::ALL).is_err() {
                 return;
             }
 
-            self.flips.fetch_add(1, Ordering::Relaxed);
+            self.opt_outs.fetch_add(1, Ordering::Relaxed);
             yield_now().await;
         }
     }
 
     /// Waits until nothing is in progress.
     async fn end(&self, interrupted: bool) -> FinalState {
-        const STEP: Duration = Duration::from_millis(1);
+        const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
         self.is_over.store(true, Ordering::Relaxed);
         // The task that fills the backlog has ended once this lock is free.
@@ -175,14 +183,14 @@ impl RunState {
 
         let mut counts = self.queue.counts().await.unwrap_or_default();
         while counts.open > 0 && !interrupted {
-            sleep(STEP).await;
+            sleep(POLL_INTERVAL).await;
             counts = self.queue.counts().await.unwrap_or_default();
         }
 
         let now = PreciseClock::new().now();
         FinalState {
             counts,
-            took: now.since(self.began.get().copied().unwrap_or(now)),
+            took: now.since(self.started_at.get().copied().unwrap_or(now)),
         }
     }
 }
@@ -216,22 +224,22 @@ impl Workload for NotifyWorkload {
 
     async fn op(&self, (): &mut (), seed: &u64) -> Result<(), backends::Error> {
         /// The first reminder is due after this time, when all have been accepted.
-        const LEAD: Duration = Duration::from_secs(2);
+        const LEAD_TIME: Duration = Duration::from_secs(2);
 
         let shared = &*self.0;
         let Some(center) = shared.center.get() else {
             return Ok(());
         };
 
-        let began = *shared.began.get_or_init(|| center.clock().now());
-        let due = shared.load.reminders.then(|| began + LEAD);
+        let started_at = *shared.started_at.get_or_init(|| center.clock().now());
+        let due = shared.load.reminders.then(|| started_at + LEAD_TIME);
         let mut rng = Rng::new(*seed, 0);
-        let notices: Vec<Notice> = (0..shared.load.batch)
-            .map(|_| shared.load.notice(&mut rng, due))
+        let notifications: Vec<Notification> = (0..shared.load.batch)
+            .map(|_| shared.load.notification(&mut rng, due))
             .collect();
 
         loop {
-            match center.send_all(&notices).await {
+            match center.send_all(&notifications).await {
                 Err(error) if error.kind() == ErrorKind::Overloaded => center.queue().room().await,
                 sent => return sent.map(|_| ()),
             }
@@ -251,8 +259,8 @@ impl Workload for NotifyWorkload {
         let end = shared.end.get_or_init(|| end);
         let counts = &end.counts;
         let ledger = &shared.ledger;
-        let [unwanted, unmarked] =
-            [&ledger.unwanted, &ledger.unmarked].map(|count| count.load(Ordering::Relaxed));
+        let [after_opt_out, unmarked_repeats] =
+            [&ledger.after_opt_out, &ledger.unmarked_repeats].map(|count| count.load(Ordering::Relaxed));
         let sent = counts.sent.iter().sum::<u64>();
 
         let dropped = counts.dropped.iter().flatten().sum::<u64>();
@@ -262,29 +270,29 @@ impl Workload for NotifyWorkload {
         let mut invariants = vec![
             Invariant {
                 name: "no message was sent after an opt-out".to_owned(),
-                held: unwanted == 0,
+                held: after_opt_out == 0,
                 detail: format!(
                     "{} messages after {} opt-outs",
-                    grouped(unwanted),
-                    grouped(shared.flips.load(Ordering::Relaxed))
+                    grouped(after_opt_out),
+                    grouped(shared.opt_outs.load(Ordering::Relaxed))
                 ),
             },
             Invariant {
                 name: "each repeated message was marked as such".to_owned(),
-                held: unmarked == 0,
-                detail: format!("{} were not", grouped(unmarked)),
+                held: unmarked_repeats == 0,
+                detail: format!("{} were not", grouped(unmarked_repeats)),
             },
         ];
 
         if !run.interrupted {
-            let asked = counts.accepted * Channel::ALL.len() as u64;
+            let expected = counts.accepted * Channel::ALL.len() as u64;
             invariants.push(Invariant {
                 name: "accepted x channels = sent + not wanted + dead letters".to_owned(),
                 // A message may have arrived with an unknown outcome, and become a dead letter later.
-                held: asked == sent + dropped + dead && (sent..=sent + dead + dropped).contains(&arrived),
+                held: expected == sent + dropped + dead && (sent..=sent + dead + dropped).contains(&arrived),
                 detail: format!(
                     "{} = {} + {} + {}, and {} arrived",
-                    grouped(asked),
+                    grouped(expected),
                     grouped(sent),
                     grouped(dropped),
                     grouped(dead),

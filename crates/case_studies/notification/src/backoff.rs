@@ -4,11 +4,18 @@ use std::time::Duration;
 
 /// Exponential backoff with full jitter: the pause after the nth failure is random, up to `2^n` units. So
 /// messages that failed together are not tried again together.
+///
+/// ```
+/// use std::time::Duration;
+///
+/// let quick = notification::Backoff { unit: Duration::from_millis(100), most: Duration::from_secs(60) };
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
-    /// One second by default; tests use less.
+    /// The base of the pauses: one second by default.
     pub unit: Duration,
     /// The longest pause.
+    #[doc(alias = "max")]
     pub most: Duration,
 }
 
@@ -24,24 +31,28 @@ impl Default for Backoff {
 impl Backoff {
     /// The pause after `failures` failures of the message that `seed` stands for.
     ///
-    /// It is at least as long as the provider asked for, up to an hour or [`most`](Self::most), whichever is
-    /// longer.
+    /// It is at least as long as the provider asked for by `retry_after`, up to an hour or
+    /// [`most`](Self::most), whichever is longer.
     #[must_use]
-    pub fn pause(&self, failures: u8, asked: Option<Duration>, seed: u64) -> Duration {
+    pub fn pause(&self, failures: u8, retry_after: Option<Duration>, seed: u64) -> Duration {
         /// The limit for what providers ask for, as some ask for centuries.
         const HOUR: Duration = Duration::from_secs(3_600);
 
-        let whole = self.unit.saturating_mul(1 << failures.min(30)).min(self.most);
-        let nanos = u64::try_from(whole.as_nanos()).unwrap_or(u64::MAX);
-        let part = (u128::from(mix(seed ^ u64::from(failures) << 56)) * u128::from(nanos)) >> 64;
-        let pause = Duration::from_nanos(u64::try_from(part).unwrap_or(u64::MAX));
+        let ceiling = self.unit.saturating_mul(1 << failures.min(30)).min(self.most);
+        let ceiling_nanos = u64::try_from(ceiling.as_nanos()).unwrap_or(u64::MAX);
+
+        // The random number is a fraction of 2^64.
+        let random = mix(seed ^ u64::from(failures) << 56);
+        let jittered = Duration::from_nanos(((u128::from(random) * u128::from(ceiling_nanos)) >> 64) as u64);
+
+        let Some(retry_after) = retry_after else {
+            return jittered;
+        };
 
         // Messages that had to wait are spread over one more unit, so that they do not all return at once.
-        asked.map_or(pause, |asked| {
-            asked
-                .min(self.most.max(HOUR))
-                .saturating_add(pause.min(self.unit))
-        })
+        retry_after
+            .min(self.most.max(HOUR))
+            .saturating_add(jittered.min(self.unit))
     }
 }
 

@@ -1,48 +1,58 @@
-//! Accepts notices, and runs the workers that send them.
+//! Accepts notifications, and runs the workers that send them.
 
-use std::{
-    collections::VecDeque,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use backends::{Error, ErrorKind, Result};
-use clock::{Clock, Time};
+use clock::Clock;
 use parking_lot::Mutex;
 use tokio::{sync::watch, task::JoinSet, time::timeout};
 
-use super::{
-    backoff::Backoff,
-    choices::GATES,
+use crate::{
     content::Content,
     invalid,
-    notice::{Channel, Notice, Person, Priority},
-    people::People,
-    provider::{Guard, Letter, Outcome, Provider},
-    queue::{Queue, Receipt, Unsent, Verdict},
+    notification::{Channel, Notification, Priority, RecipientId},
+    preferences::MAX_WORKERS,
+    provider::{Outcome, OutgoingMessage},
+    queue::{DropReason, Queue, Receipt, Verdict},
+    recipients::Recipients,
 };
 
 mod builder;
+mod dispatcher;
+mod recent;
 mod worker;
 
 pub use builder::Builder;
-use worker::Attempt;
+use dispatcher::{Attempt, Dispatcher, ReservedGate};
+pub use recent::Event;
 
-/// A notification center: accepts notices and sends each over its channels.
+/// A notification center: accepts notifications and sends each over its channels.
 ///
 /// Clones share one center. Its workers run on the runtime on which it was started, until it is
 /// [closed](Self::close) or the last clone is dropped. They then finish the messages that they are sending
 /// and release the queue, where the others stay.
+///
+/// ```
+/// use std::sync::Arc;
+/// use notification::{Category, Center, Content, Notification, Recipients};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> backends::Result<()> {
+/// let center = Center::builder(Arc::new(Recipients::new([Category::new("news")])?)).start()?;
+/// let ada = center.recipients().find_or_add("ada").await?;
+///
+/// let id = center.send(Notification::new(ada).content(Content::message("Hello", "Welcome!"))).await?;
+/// assert!(center.queue().status(id).await?.is_some());
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Center(Arc<Running>);
 
 /// Owned by the clones of a center, but not by its workers, which end when this is dropped.
 #[derive(Debug)]
 struct Running {
-    inner: Arc<Inner>,
+    dispatcher: Arc<Dispatcher>,
     workers: Mutex<JoinSet<()>>,
     /// Carries no value: its receivers see when it is dropped.
     _running: watch::Sender<()>,
@@ -55,98 +65,79 @@ impl Drop for Running {
     }
 }
 
-#[derive(Debug)]
-struct Inner {
-    people: Arc<People>,
-    queue: Arc<dyn Queue>,
-    clock: Arc<dyn Clock>,
-    providers: [Box<[GuardedProvider]>; 3],
-    backoff: Backoff,
-    patience: Duration,
-    is_watched: AtomicBool,
-    recent: Mutex<VecDeque<Event>>,
-}
-
-/// A provider and its guards.
-#[derive(Debug)]
-struct GuardedProvider {
-    provider: Arc<dyn Provider>,
-    guards: Vec<Arc<dyn Guard>>,
-}
-
-/// The result of sending a message, as [`Center::recent`] returns it.
-#[derive(Clone, Debug)]
-pub struct Event {
-    /// The id of the notice.
-    pub id: u64,
-    /// The channel.
-    pub channel: Channel,
-    /// How urgent it was.
-    pub priority: Priority,
-    /// The recipient.
-    pub to: Person,
-    /// The number of the attempt.
-    pub attempt: u8,
-    /// When it ended.
-    pub at: Time,
-    /// What became of the message.
-    pub verdict: Verdict,
-}
-
 impl Center {
-    /// Configures a center for `people`.
+    /// Configures a center for `recipients`.
     #[must_use]
-    pub fn builder(people: Arc<People>) -> Builder {
-        Builder::new(people)
+    pub fn builder(recipients: Arc<Recipients>) -> Builder {
+        Builder::new(recipients)
     }
 
-    /// Accepts a notice, and returns its id.
+    /// Accepts a notification, and returns its id.
     ///
     /// # Errors
     ///
-    /// Errors of [`send_all`](Self::send_all).
+    /// [`Invalid`](ErrorKind::Invalid) for what [`send_all`](Self::send_all) refuses;
+    /// [`Overloaded`](ErrorKind::Overloaded) if the queue is full; errors of the backend.
     ///
     /// # Cancel safety
     ///
-    /// As [`Queue::put`].
-    pub async fn send(&self, notice: Notice) -> Result<u64> {
-        let receipts = self.send_all(&[notice]).await?;
-        // There is one receipt for each notice.
+    /// A dropped call has accepted everything or nothing. It is safe to repeat with a
+    /// [key](Notification::key).
+    pub async fn send(&self, notification: Notification) -> Result<u64> {
+        let receipts = self.send_all(&[notification]).await?;
+        // There is one receipt for each notification.
         Ok(receipts.first().map_or(0, |receipt| receipt.id))
     }
 
-    /// Accepts all of `notices` or none of them.
+    /// Accepts all of `notifications` or none of them.
     ///
     /// # Errors
     ///
-    /// `Invalid` for an unknown category, and for a notice of a [digest](super::Moment::digest) that is not
-    /// made by [`Content::message`]; errors of [`Queue::put`].
+    /// [`Invalid`](ErrorKind::Invalid) for an unknown category, and for a notification of a
+    /// [digest](crate::Schedule::digest) that is not made by [`Content::message`];
+    /// [`Overloaded`](ErrorKind::Overloaded) if the queue is full; errors of the backend.
     ///
     /// # Cancel safety
     ///
-    /// As [`Queue::put`].
-    pub async fn send_all(&self, notices: &[Notice]) -> Result<Vec<Receipt>> {
-        let categories = self.people().categories().len();
-        if let Some(notice) = notices
-            .iter()
-            .find(|notice| usize::from(notice.category) >= categories)
-        {
-            return Err(invalid(
-                "send",
-                format!("there is no category {}", notice.category),
-            ));
+    /// A dropped call has accepted everything or nothing. It is safe to repeat with a
+    /// [key](Notification::key).
+    pub async fn send_all(&self, notifications: &[Notification]) -> Result<Vec<Receipt>> {
+        // Only items of digests are changed, so other batches are not copied.
+        let mut adjusted = Cow::Borrowed(notifications);
+
+        for (index, notification) in notifications.iter().enumerate() {
+            self.check_category("send", notification.category)?;
+            if let Some(period) = notification.digest_period() {
+                self.prepare_digest_item(&mut adjusted.to_mut()[index], period)?;
+            }
         }
 
-        let is_message = |notice: &Notice| {
-            notice
-                .content
-                .as_ref()
-                .is_some_and(|content| *content.template == *Content::MESSAGE)
-        };
+        self.queue().put(&adjusted).await
+    }
 
-        if notices
-            .iter()
-            .any(|notice| notice.is_of_digest() && !is_message(notice))
+    /// Replaces a notification as [`Queue::replace`] does, after the same preparation as for a new one.
+    #[cfg(feature = "http")]
+    pub(crate) async fn replace(&self, id: u64, mut notification: Notification) -> Result<bool> {
+        if let Some(period) = notification.digest_period() {
+            self.prepare_digest_item(&mut notification, period)?;
+        }
+        self.queue().replace(id, &notification).await
+    }
+
+    fn check_category(&self, op: &'static str, category: u8) -> Result<()> {
+        if usize::from(category) < self.recipients().categories().len() {
+            return Ok(());
+        }
+        Err(invalid(op, format!("there is no category {category}")))
+    }
+
+    /// Checks an item of a digest. If the digest would be due within quiet hours, it is collected until their
+    /// end: otherwise several digests would wait for that, and leave together.
+    fn prepare_digest_item(&self, item: &mut Notification, period: Duration) -> Result<()> {
+        if item
+            .content
+            .as_ref()
+            .is_none_or(|content| *content.template != *Content::MESSAGE)
         {
             return Err(invalid(
                 "send",
@@ -154,7 +145,14 @@ impl Center {
             ));
         }
 
-        self.queue().put(notices).await
+        let due = self.clock().now() + period;
+        if item.priority != Priority::Critical
+            && let Some(end) = self.recipients().preferences().quiet_until(item.to, due)
+            && let Some(schedule) = &mut item.at
+        {
+            schedule.at = end;
+        }
+        Ok(())
     }
 
     /// Sends a message over `channel` at once, past the queue, and returns the outcome: whether the mail
@@ -162,8 +160,9 @@ impl Center {
     ///
     /// # Errors
     ///
-    /// `Invalid` for an unknown category; `Closed` if another process may own the queue; `Overloaded` if all
-    /// places for workers are taken.
+    /// [`Invalid`](ErrorKind::Invalid) for an unknown category; [`Closed`](ErrorKind::Closed) if another
+    /// process may own the queue; [`Overloaded`](ErrorKind::Overloaded) if the maximum number of workers is
+    /// running.
     ///
     /// # Cancel safety
     ///
@@ -171,39 +170,28 @@ impl Center {
     pub async fn send_test(
         &self,
         channel: Channel,
-        to: Person,
+        to: RecipientId,
         category: u8,
         content: Content,
     ) -> Result<Outcome> {
-        let center = &*self.0.inner;
-        if usize::from(category) >= center.people.categories().len() {
-            return Err(invalid("test", format!("there is no category {category}")));
-        }
+        let dispatcher = &self.0.dispatcher;
+        self.check_category("test", category)?;
 
-        if !center.queue.may_send() {
+        if !dispatcher.queue.may_send() {
             let text = "another process may have the notifications";
             return Err(Error::new(ErrorKind::Closed, "notification", "test", text));
         }
 
-        let gates = center
-            .people
-            .choices()
-            .take_gates(1)
-            .and_then(|gates| gates.first().copied());
+        // The test acts as one more worker, so that an opt-out waits for it, too.
+        let Some(gate) = ReservedGate::reserve(&dispatcher.recipients, 1).and_then(|mut gates| gates.pop())
+        else {
+            let text = format!("the maximum is {MAX_WORKERS} workers");
+            return Err(Error::new(ErrorKind::Overloaded, "notification", "test", text));
+        };
 
-        let gate = gates.ok_or_else(|| {
-            Error::new(
-                ErrorKind::Overloaded,
-                "notification",
-                "test",
-                format!("the maximum is {GATES} workers"),
-            )
-        })?;
-
-        let gate = TakenGate(&center.people, gate);
-        let mut now = center.clock.now();
-        let letter = Letter {
-            // Ids of notices are microseconds, so no other message has this name.
+        let mut now = dispatcher.clock.now();
+        let message = OutgoingMessage {
+            // Ids of notifications are microseconds, so no other message has this name.
             id: now.as_nanos(),
             channel,
             to,
@@ -214,75 +202,58 @@ impl Center {
             round: 0,
             repeat: false,
             queued: now,
-            expires: now + 2 * center.patience,
+            expires: now + 2 * dispatcher.timeout,
             content: Some(content.into()),
             handle: 0,
         };
 
-        let mut last = Outcome::NoAddress;
-        for guarded in &center.providers[channel as usize] {
-            let choices = center.people.choices();
-            last = match center
-                .attempt(guarded, &letter, &mut now, choices.gate(gate.1))
-                .await
-            {
-                Attempt::Finished(outcome @ Outcome::Later { .. }) => outcome,
-                Attempt::Finished(outcome) => return Ok(outcome),
-                Attempt::Deferred(after) => {
-                    let why = "a rate limit or a circuit breaker does not admit it now".into();
-                    Outcome::Later {
-                        after: Some(after),
-                        why,
-                    }
-                }
-                Attempt::Rejected(Verdict::Dropped(Unsent::OptedOut)) => {
-                    return Ok(Outcome::Refused {
-                        why: "the recipient has opted out".into(),
-                    });
-                }
-                Attempt::Rejected(_) => {
-                    return Ok(Outcome::Refused {
-                        why: "the address is gone until it is saved again".into(),
-                    });
-                }
-            };
+        let mut outcome = Outcome::NoAddress;
+        for provider in &dispatcher.providers[channel as usize] {
+            outcome = test_outcome(dispatcher.attempt(provider, &message, &mut now, gate.get()).await);
+            if !matches!(outcome, Outcome::Later { .. }) {
+                break;
+            }
         }
-
-        Ok(last)
+        Ok(outcome)
     }
 
-    /// The queue, for everything that is done with a notice after it was accepted.
+    /// The queue, for everything that is done with a notification after it was accepted.
     #[must_use]
     pub fn queue(&self) -> &dyn Queue {
-        &*self.0.inner.queue
+        &*self.0.dispatcher.queue
     }
 
     /// The recipients.
     #[must_use]
-    pub fn people(&self) -> &Arc<People> {
-        &self.0.inner.people
+    pub fn recipients(&self) -> &Arc<Recipients> {
+        &self.0.dispatcher.recipients
     }
 
     /// The clock, which counts from 1970.
     #[must_use]
     pub fn clock(&self) -> &dyn Clock {
-        &*self.0.inner.clock
+        &*self.0.dispatcher.clock
     }
 
-    /// The last events, the newest first. The center records them from the first call on. Of a large batch,
-    /// it records only the last few.
+    /// The last events, the newest first. Of a large batch, only the last few are there.
     #[must_use]
     pub fn recent(&self) -> Vec<Event> {
-        self.0.inner.is_watched.store(true, Ordering::Relaxed);
-        self.0.inner.recent.lock().iter().rev().cloned().collect()
+        self.0.dispatcher.recent.newest_first()
     }
 
     /// Whether messages over `channel` are only recorded, and reach no recipient.
     #[must_use]
     pub fn is_recording(&self, channel: Channel) -> bool {
-        self.0.inner.providers[channel as usize]
+        self.0.dispatcher.is_recording(channel)
+    }
+
+    /// Whether any provider of `channel` can reach a recipient with this profile.
+    #[cfg(feature = "http")]
+    pub(crate) fn can_reach(&self, channel: Channel, profile: &crate::Profile) -> bool {
+        let providers = &self.0.dispatcher.providers[channel as usize];
+        providers
             .iter()
-            .all(|guarded| guarded.provider.is_recording())
+            .any(|guarded| guarded.provider.can_reach(profile))
     }
 
     /// Closes the queue, and waits at most `within` for workers to finish what they are sending. What is left
@@ -293,17 +264,25 @@ impl Center {
     /// Workers that are still sending are aborted, as they are after `within`. A queue that outlives the
     /// process sends their messages again.
     pub async fn close(&self, within: Duration) {
-        self.0.inner.queue.close();
+        self.0.dispatcher.queue.close();
         let mut workers = std::mem::take(&mut *self.0.workers.lock());
         let _ = timeout(within, async { while workers.join_next().await.is_some() {} }).await;
     }
 }
 
-/// The gate of a single message.
-struct TakenGate<'a>(&'a People, usize);
-
-impl Drop for TakenGate<'_> {
-    fn drop(&mut self) {
-        self.0.choices().give_back(self.1);
+/// Describes an attempt to the operator who has asked for a test.
+fn test_outcome(attempt: Attempt) -> Outcome {
+    match attempt {
+        Attempt::Finished(outcome) => outcome,
+        Attempt::Deferred(after) => Outcome::Later {
+            after: Some(after),
+            why: "a rate limit or a circuit breaker does not admit it now".into(),
+        },
+        Attempt::Skipped(Verdict::Dropped(DropReason::OptedOut)) => Outcome::Refused {
+            why: "the recipient has opted out".into(),
+        },
+        Attempt::Skipped(_) => Outcome::Refused {
+            why: "the address is gone until it is saved again".into(),
+        },
     }
 }

@@ -1,8 +1,15 @@
-//! The content of a notice, from which each channel makes its message.
+//! The content of a notification, from which each channel makes its message.
 
 use std::sync::Arc;
 
 /// The name of a template, and the values of its fields. Neither is checked before the message is sent.
+///
+/// ```
+/// use notification::Content;
+///
+/// let plain = Content::message("Hello", "Your order is on its way.");
+/// let from_template = Content { template: "shipped".into(), fields: vec![("name".into(), "Ada".into())] };
+/// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Content {
     /// The name of the template.
@@ -25,31 +32,67 @@ impl Content {
         }
     }
 
-    /// One message with the subjects and texts of several contents. It names the first subject, and the
-    /// number of the others.
-    pub(super) fn digest(contents: &[Arc<Self>]) -> Self {
-        let field = |content: &Self, name| content.field(name).unwrap_or_default().trim().to_owned();
-        let texts = contents.iter().map(|content| {
-            let parts = [field(content, "subject"), field(content, "text")];
-            parts
-                .into_iter()
-                .filter(|part| !part.is_empty())
-                .collect::<Vec<_>>()
-                .join("\n\n")
-        });
+    /// The field in which an item of a digest has its finished HTML. Templates cannot refer to this name, and
+    /// the HTTP service refuses it.
+    pub(crate) const RENDERED_HTML: &'static str = "{{html}}";
 
-        let texts = texts.collect::<Vec<_>>().join("\n\n* * *\n\n");
-        let first = contents
-            .first()
-            .map(|content| field(content, "subject"))
-            .unwrap_or_default();
-        let subject = format!("{first} (+{})", contents.len().saturating_sub(1));
-        Self::message(subject.trim(), &texts)
+    /// Merges the items of a digest into one message. Its subject is the first one, with the number of the
+    /// others.
+    pub(crate) fn digest(items: &[Arc<Self>]) -> Self {
+        let first_subject = items.first().map_or("", |item| item.trimmed_field("subject"));
+        let subject = format!("{first_subject} (+{})", items.len().saturating_sub(1));
+
+        let texts: Vec<String> = items.iter().map(|item| item.subject_and_text()).collect();
+        let mut digest = Self::message(subject.trim(), &texts.join("\n\n* * *\n\n"));
+
+        // If an item has no HTML, that of the whole digest is made from its text.
+        let htmls: Option<Vec<String>> = items.iter().map(|item| item.subject_and_html()).collect();
+        if let Some(htmls) = htmls {
+            digest
+                .fields
+                .push((Self::RENDERED_HTML.into(), htmls.join("\n<hr>\n").into()));
+        }
+        digest
     }
 
-    /// The number of bytes of all values.
-    pub(super) fn size(&self) -> usize {
+    fn subject_and_text(&self) -> String {
+        let text = format!(
+            "{}\n\n{}",
+            self.trimmed_field("subject"),
+            self.trimmed_field("text")
+        );
+        text.trim().to_owned()
+    }
+
+    fn subject_and_html(&self) -> Option<String> {
+        let html = self.field(Self::RENDERED_HTML)?;
+        Some(match self.trimmed_field("subject") {
+            "" => html.to_owned(),
+            subject => format!(
+                "<p><b>{}</b></p>\n{html}",
+                subject.replace('&', "&amp;").replace('<', "&lt;")
+            ),
+        })
+    }
+
+    fn trimmed_field(&self, name: &str) -> &str {
+        self.field(name).unwrap_or_default().trim()
+    }
+
+    /// The length of all values.
+    pub(crate) fn text_bytes(&self) -> usize {
         self.fields.iter().map(|(_, value)| value.len()).sum()
+    }
+
+    /// About how much memory it takes.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        /// Two pointers with lengths, and the headers of two allocations.
+        const FIELD_OVERHEAD: usize = 64;
+
+        self.fields
+            .iter()
+            .map(|(name, value)| name.len() + value.len() + FIELD_OVERHEAD)
+            .sum()
     }
 
     /// The value of a field.
@@ -62,7 +105,8 @@ impl Content {
     }
 }
 
-/// The stored form: the length and the bytes of each text, the template first.
+/// The stored form: the name of the template, then the name and the value of each field. Each of these texts
+/// has its length before it, in four bytes, little-endian.
 #[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
 impl Content {
     pub(super) fn to_bytes(&self) -> Vec<u8> {
@@ -78,21 +122,23 @@ impl Content {
 
     /// `None` if `bytes` are not the stored form of a content.
     pub(super) fn from_bytes(mut bytes: &[u8]) -> Option<Self> {
-        let mut next = || -> Option<Box<str>> {
-            let (length, rest) = bytes.split_first_chunk::<4>()?;
-            let (text, rest) = rest.split_at_checked(usize::try_from(u32::from_le_bytes(*length)).ok()?)?;
-            bytes = rest;
-            Some(std::str::from_utf8(text).ok()?.into())
-        };
+        let template = read_text(&mut bytes)?;
 
-        let template = next()?;
         let mut fields = Vec::new();
-        while let Some(name) = next() {
-            fields.push((name, next()?));
+        while !bytes.is_empty() {
+            fields.push((read_text(&mut bytes)?, read_text(&mut bytes)?));
         }
-
-        bytes.is_empty().then_some(Self { template, fields })
+        Some(Self { template, fields })
     }
+}
+
+/// Reads a text from the start of `bytes`, and advances them.
+#[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
+fn read_text(bytes: &mut &[u8]) -> Option<Box<str>> {
+    let (length, rest) = bytes.split_first_chunk()?;
+    let (text, rest) = rest.split_at_checked(usize::try_from(u32::from_le_bytes(*length)).ok()?)?;
+    *bytes = rest;
+    Some(str::from_utf8(text).ok()?.into())
 }
 
 #[cfg(all(

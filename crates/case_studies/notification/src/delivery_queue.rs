@@ -1,7 +1,16 @@
-//! The state of a queue: all notices in progress, and the rules by which they change.
+//! The state machine behind every queue: all notifications in progress, and the rules by which they change.
 //!
-//! It does no I/O: its callers say what happened, and when. The queue in memory keeps it behind a lock.
-//! Queues that outlive their process also store its changes.
+//! It does no I/O: callers say what happened, and when. Durable queues also store its [`Change`]s.
+//!
+//! - An [`Entry`] is one notification. It lives in a *slot*, an index into `entries` that is reused later.
+//! - A [`Delivery`] is the state of an entry on one channel, also called a *message*.
+//! - A message that is due waits in a *lane*: each channel has one for each priority.
+//!
+//! The usual life of a message is `Held` (not due), `Queued` (in its lane), `Sending` (with a worker) and
+//! `Sent`. After a failure it is `Waiting` for a timer, which queues it again.
+//!
+//! This file admits notifications and hands out messages. `completion` ends them, `plans` handles recurring
+//! notifications and digests, and `dead_letters` keeps what could not be sent.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -11,133 +20,178 @@ use std::{
 use clock::Time;
 use hashbrown::HashMap;
 
-use super::{
-    moment::Plan,
-    notice::{Channel, Channels, Notice, Priority},
+use crate::{
+    notification::{Channel, Channels, Notification, Priority, RecipientId},
     priority_queue::{PriorityQueue, QueuedMessage},
-    provider::Letter,
-    queue::{Counts, Recurring, Settings, State, Status},
+    provider::OutgoingMessage,
+    queue::{Counts, Settings, State},
 };
 
 mod changes;
+mod completion;
 mod dead_letters;
-mod endings;
 mod entry;
 mod plans;
 mod timers;
 
-pub(super) use changes::Change;
-use dead_letters::DeadEntry;
-pub(super) use entry::{Delivery, Entry};
+pub(crate) use changes::Change;
+use dead_letters::{DeadEntry, EvictedLetter};
+use entry::Handle;
+pub(crate) use entry::{Delivery, Entry, Progress, Report};
 use plans::DigestKey;
-use timers::{Due, Timers};
+use timers::{Timer, Timers};
 
 /// The tasks to wake after a change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Wakeups {
-    /// Channels whose lanes were empty, and have work for general workers.
-    pub(super) general: Channels,
-    /// Channels without a CRITICAL message until now, which have work for reserved workers.
-    pub(super) reserved: Channels,
-    /// A timer ends before all others.
-    pub(super) alarm: bool,
-    /// There is room for callers that wait for it.
-    pub(super) room: bool,
+pub(crate) struct Wakeups {
+    /// Channels whose lanes were empty, and now have work for general workers.
+    pub(crate) general: Channels,
+    /// Channels that had no critical message, and now have work for reserved workers.
+    pub(crate) reserved: Channels,
+    /// A new timer expires before all others.
+    pub(crate) timer: bool,
+    /// Capacity is free for callers that wait for it.
+    pub(crate) capacity: bool,
 }
 
 #[derive(Debug)]
-pub(super) struct DeliveryQueue {
-    pub(super) settings: Settings,
+pub(crate) struct DeliveryQueue {
+    pub(crate) settings: Settings,
     entries: Vec<Entry>,
-    free: Vec<u32>,
-    places: HashMap<u64, u32>,
+    free_slots: Vec<u32>,
+    /// The slot of each notification, by id.
+    slots: HashMap<u64, u32>,
+    /// By channel.
     lanes: [PriorityQueue; 3],
     timers: Timers,
-    dead: BTreeMap<(u64, Channel), DeadEntry>,
-    over: VecDeque<Status>,
-    /// The recurring notices.
+    dead_letters: BTreeMap<(u64, Channel), DeadEntry>,
+    /// Dead letters that were dropped for newer ones, and have not been logged yet.
+    evicted: Vec<EvictedLetter>,
+    /// The last notifications that have ended, the oldest first.
+    history: VecDeque<Report>,
+    /// The ids of recurring notifications.
     recurring: BTreeSet<u64>,
-    /// When the digests end that are being collected. It may have some that are over.
-    digests: HashMap<DigestKey, Time>,
-    /// Notices that were sent as a part of a digest, and the notice that has their text.
-    collected: HashMap<u64, u64>,
+    /// The ids of notifications that go by the time zone of their recipient.
+    in_recipient_zone: BTreeSet<(RecipientId, u64)>,
+    /// When each digest that is being collected is due. Past ones are removed lazily.
+    digest_ends: HashMap<DigestKey, Time>,
+    /// For a notification that was merged into a digest, the id of that digest.
+    merged_into: HashMap<u64, u64>,
     counts: Counts,
+    /// The size of the contents of notifications in progress.
+    content_bytes: usize,
+    /// The size of the contents of dead letters.
+    dead_letter_bytes: usize,
     wakeups: Wakeups,
-    /// Dead letters that were dropped to make room for others, with their attempts.
-    lost: Vec<(u64, Channel, u8)>,
-    wants_room: bool,
+    is_capacity_awaited: bool,
+    /// Changes that have not been collected yet; `None` if nobody stores them.
     journal: Option<Vec<Change>>,
     next_id: u64,
-    next_tag: u32,
+    next_generation: u32,
 }
 
 impl DeliveryQueue {
-    /// Ids begin with `first`; with `journaled`, changes are kept for [`changes`](Self::changes).
-    pub(super) fn new(settings: Settings, first: u64, journaled: bool) -> Self {
+    /// Creates an empty queue. With `is_journaled`, changes are kept for
+    /// [`take_changes`](Self::take_changes).
+    pub(crate) fn new(settings: Settings, first_id: u64, is_journaled: bool) -> Self {
         Self {
             settings,
             entries: Vec::new(),
-            free: Vec::new(),
-            places: HashMap::new(),
+            free_slots: Vec::new(),
+            slots: HashMap::new(),
             lanes: Default::default(),
             timers: Timers::default(),
-            dead: BTreeMap::new(),
-            over: VecDeque::new(),
+            dead_letters: BTreeMap::new(),
+            evicted: Vec::new(),
+            history: VecDeque::new(),
             recurring: BTreeSet::new(),
-            digests: HashMap::new(),
-            collected: HashMap::new(),
+            in_recipient_zone: BTreeSet::new(),
+            digest_ends: HashMap::new(),
+            merged_into: HashMap::new(),
             counts: Counts::default(),
+            content_bytes: 0,
+            dead_letter_bytes: 0,
             wakeups: Wakeups::default(),
-            lost: Vec::new(),
-            wants_room: false,
-            journal: journaled.then(Vec::new),
-            next_id: first,
-            next_tag: 0,
+            is_capacity_awaited: false,
+            journal: is_journaled.then(Vec::new),
+            next_id: first_id,
+            next_generation: 0,
         }
     }
 
-    pub(super) const fn counts(&self) -> Counts {
+    pub(crate) const fn counts(&self) -> Counts {
         self.counts
     }
 
+    pub(crate) const fn content_bytes(&self) -> usize {
+        self.content_bytes
+    }
+
     /// Returns the tasks to wake for the changes since the last call.
-    pub(super) fn wakeups(&mut self) -> Wakeups {
-        self.wakeups.alarm = self.timers.is_early();
+    pub(crate) fn take_wakeups(&mut self) -> Wakeups {
+        self.wakeups.timer = self.timers.take_wakeup();
         mem::take(&mut self.wakeups)
     }
 
-    /// Whether `more` notices fit.
-    pub(super) const fn has_room(&self, more: usize) -> bool {
-        self.counts.open + more as u64 <= self.settings.capacity as u64
+    /// Whether `count` more notifications fit.
+    pub(crate) const fn has_capacity_for(&self, count: usize) -> bool {
+        self.counts.open + count as u64 <= self.settings.capacity as u64
     }
 
-    /// Whether a caller that was refused may try again. If not, `Wakeups::room` tells when it may.
-    pub(super) fn is_roomy(&mut self) -> bool {
-        let roomy = self.counts.open <= self.settings.capacity as u64 / 4 * 3;
-        self.wants_room = !roomy;
-        roomy
+    /// Whether a caller that was refused may try again. If not, [`Wakeups::capacity`] is set once it may.
+    pub(crate) fn poll_capacity(&mut self) -> bool {
+        self.is_capacity_awaited = !self.is_a_quarter_free();
+        !self.is_capacity_awaited
     }
 
-    pub(super) fn reserve_ids(&mut self, count: usize) -> u64 {
+    const fn is_a_quarter_free(&self) -> bool {
+        self.counts.open <= self.settings.capacity as u64 / 4 * 3
+    }
+
+    /// Reserves `count` consecutive ids, and returns the first.
+    pub(crate) fn reserve_ids(&mut self, count: usize) -> u64 {
+        let first = self.next_id;
         self.next_id += count as u64;
-        self.next_id - count as u64
+        first
     }
 
-    /// Takes in a notice, new or read back after a restart. A message that a worker had before the restart
-    /// may have arrived.
-    pub(super) fn admit(&mut self, now: Time, mut entry: Entry) {
-        entry.tag = self.next_tag;
-        self.next_tag = self.next_tag.wrapping_add(1);
-        let id = entry.id;
-        let at = entry.at;
+    /// Adds a notification that is new, or was loaded after a restart.
+    pub(crate) fn admit(&mut self, now: Time, entry: Entry) {
+        let due = entry.at;
         let deliveries = entry.deliveries;
+        let starts_by_timer = entry.starts_by_timer();
 
-        let version = entry.version;
-        if version == 0 {
+        // Later versions were counted when they were new.
+        if entry.version == 0 {
             self.counts.accepted += 1;
         }
+        self.counts.open += 1;
+        self.content_bytes += entry.content_bytes();
 
-        let slot = if let Some(slot) = self.free.pop() {
+        let slot = self.allocate_slot(entry);
+        self.index_plan(now, slot);
+
+        let has_started = due == Time::ZERO;
+        if !has_started {
+            if due > now || starts_by_timer {
+                self.timers.add(Timer::start(due, slot));
+            } else {
+                self.start(now, due, slot);
+            }
+        }
+
+        for channel in Channel::ALL {
+            self.resume(now, slot, channel, deliveries[channel as usize]);
+        }
+        self.finish_if_done(slot);
+    }
+
+    fn allocate_slot(&mut self, mut entry: Entry) -> u32 {
+        entry.generation = self.next_generation;
+        self.next_generation = self.next_generation.wrapping_add(1);
+
+        let id = entry.id;
+        let slot = if let Some(slot) = self.free_slots.pop() {
             self.entries[slot as usize] = entry;
             slot
         } else {
@@ -145,252 +199,194 @@ impl DeliveryQueue {
             (self.entries.len() - 1) as u32
         };
 
-        self.places.insert(id, slot);
-        self.counts.open += 1;
+        self.slots.insert(id, slot);
+        slot
+    }
 
-        let is_planned = self.plan(slot, now);
-        if at > now || (is_planned && at > Time::ZERO) {
-            self.timers.add(Due {
-                at,
-                slot,
-                channel: None,
-            });
-        } else if at > Time::ZERO {
-            self.start(now, at, slot);
-        }
+    fn release_slot(&mut self, slot: u32) {
+        self.remove_plan(slot);
 
-        for channel in Channel::ALL {
-            match deliveries[channel as usize].state {
-                State::Sending => {
-                    self.entries[slot as usize].deliveries[channel as usize].doubt = true;
-                    self.enqueue(now, slot, channel);
-                }
-                State::Queued => self.enqueue(now, slot, channel),
-                State::Waiting => {
-                    self.counts.waiting[channel as usize] += 1;
-                    self.timers.add(Due {
-                        at: deliveries[channel as usize].due,
-                        slot,
-                        channel: Some(channel),
-                    });
-                }
-                _ => {}
+        let entry = &mut self.entries[slot as usize];
+        entry.content = None;
+        self.slots.remove(&entry.id);
+        self.free_slots.push(slot);
+    }
+
+    /// Continues a message from the state in which it was stored.
+    fn resume(&mut self, now: Time, slot: u32, channel: Channel, stored: Delivery) {
+        match stored.state {
+            State::Sending => {
+                // A worker had it when the process ended.
+                self.entries[slot as usize].deliveries[channel as usize].may_have_arrived = true;
+                self.enqueue(now, slot, channel);
             }
+            State::Queued => self.enqueue(now, slot, channel),
+            State::Waiting => {
+                self.counts.waiting[channel as usize] += 1;
+                self.timers.add(Timer::retry(stored.retry_at, slot, channel));
+            }
+            _ => {}
         }
-
-        self.finish(slot);
     }
 
-    /// Takes in the status of a notice that had ended before a restart.
-    #[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
-    pub(super) fn admit_ended(&mut self, id: u64, deliveries: [Delivery; 3]) {
-        let status = entry::status(id, &deliveries);
-        if let Some(digest) = plans::digest_of(&deliveries) {
-            self.collected.insert(id, digest);
-        }
-        self.remember(status);
-    }
-
-    /// Takes up to `most` messages for a worker; returns whether there are more for others.
-    pub(super) fn take(
+    /// Moves up to `max` messages into `batch`, only critical ones for a `reserved` worker. Returns whether
+    /// more are left for other workers.
+    pub(crate) fn take(
         &mut self,
         now: Time,
         channel: Channel,
         reserved: bool,
-        most: usize,
-        letters: &mut Vec<Letter>,
+        max: usize,
+        batch: &mut Vec<OutgoingMessage>,
     ) -> bool {
-        let place = channel as usize;
         let Self { entries, counts, .. } = self;
-        let queued = &mut counts.queued[place];
+        let queued_by_priority = &mut counts.queued[channel as usize];
 
-        let waiting = if reserved {
-            queued[0]
+        let available = if reserved {
+            queued_by_priority[Priority::Critical as usize]
         } else {
-            queued.iter().sum::<u64>()
+            queued_by_priority.iter().sum()
         };
+        batch.reserve(max.min(available as usize));
 
-        letters.reserve(most.min(waiting as usize));
+        let lanes = &mut self.lanes[channel as usize];
+        let taken = lanes.take(now, self.settings.aging, reserved, max, |queued| {
+            let entry = &mut entries[queued.slot as usize];
+            let delivery = &mut entry.deliveries[channel as usize];
 
-        let taken = self.lanes[place].take(now, self.settings.aging, reserved, most, |ticket| {
-            let entry = &mut entries[ticket.slot as usize];
-            let delivery = &mut entry.deliveries[place];
-
-            // The notice was cancelled, and its slot may have another one.
-            if entry.tag != ticket.tag || delivery.state != State::Queued {
+            // Cancelled messages stay in their lane, and their slot may belong to another entry by now.
+            if entry.generation != queued.generation || delivery.state != State::Queued {
                 return false;
             }
 
             delivery.state = State::Sending;
-            queued[entry.priority as usize] -= 1;
-
-            letters.push(Letter {
-                id: entry.id,
-                channel,
-                to: entry.to,
-                tenant: entry.tenant,
-                category: entry.category,
-                priority: entry.priority,
-                attempt: delivery.attempts + 1,
-                round: delivery.round,
-                repeat: delivery.doubt,
-                queued: ticket.since,
-                expires: entry.expires,
-                content: entry.content.clone(),
-                handle: u64::from(entry.tag) << 32 | u64::from(ticket.slot),
-            });
-
+            queued_by_priority[entry.priority as usize] -= 1;
+            batch.push(entry.to_message(channel, queued));
             true
         });
-
-        counts.sending[place] += taken as u64;
+        counts.sending[channel as usize] += taken as u64;
 
         if self.journal.is_some() {
-            for letter in &letters[letters.len() - taken..] {
-                self.note(letter.handle as u32);
+            for message in &batch[batch.len() - taken..] {
+                self.journal_progress(Handle::from_bits(message.handle).slot);
             }
         }
 
-        waiting > taken as u64
+        available > taken as u64
     }
 
-    /// Replaces a notice that no channel has begun to send, and returns the new one.
-    pub(super) fn replace(&mut self, now: Time, id: u64, notice: &Notice) -> Option<Entry> {
-        let slot = self.places.get(&id).copied()?;
-        let entry = &self.entries[slot as usize];
-        let untouched = entry.deliveries.iter().all(|delivery| {
-            matches!(delivery.state, State::Unasked | State::Held | State::Queued)
-                && delivery.attempts == 0
-                && !delivery.doubt
-        });
-
-        if !untouched {
+    /// Replaces a notification that no channel has begun to send, and returns the new entry.
+    pub(crate) fn replace(&mut self, now: Time, id: u64, notification: &Notification) -> Option<Entry> {
+        let slot = *self.slots.get(&id)?;
+        let old = &self.entries[slot as usize];
+        if !old.deliveries.iter().all(Delivery::is_replaceable) {
             return None;
         }
 
-        let version = entry.version + 1;
-        self.stop(slot, State::Unasked);
-        self.places.remove(&id);
-        self.free.push(slot);
+        let version = old.version + 1;
+        self.content_bytes -= old.content_bytes();
         self.counts.open -= 1;
-        self.recurring.remove(&id);
+        self.stop(slot, State::Unasked);
+        self.release_slot(slot);
 
         let new = Entry {
             version,
-            ..self.prepare(now, id, notice)
+            ..self.prepare(now, id, notification)
         };
         self.admit(now, new.clone());
         Some(new)
     }
 
-    pub(super) fn status(&self, id: u64) -> Option<Status> {
-        let of = |id| match self.places.get(&id) {
-            Some(slot) => Some(self.entries[*slot as usize].status()),
-            None => self.over.iter().rev().find(|status| status.id == id).copied(),
-        };
-        let digest = self.collected.get(&id).and_then(|digest| of(*digest));
-        digest.map(|status| Status { id, ..status }).or_else(|| of(id))
+    /// What became of a notification so far. One that was merged into a digest shares the fate of the digest.
+    pub(crate) fn report(&self, id: u64) -> Option<Report> {
+        let digest = self.merged_into.get(&id);
+        let mut report = digest
+            .and_then(|digest| self.own_report(*digest))
+            .or_else(|| self.own_report(id))?;
+
+        report.status.id = id;
+        Some(report)
     }
 
-    /// The recurring notices, the oldest first.
-    pub(super) fn recurring(&self, most: usize) -> Vec<Recurring> {
-        let recurring = self.recurring.iter().take(most);
-        let notice = |id: &u64| {
-            let entry = &self.entries[*self.places.get(id)? as usize];
-            let Some(Plan::Recurring(recurrence, zone)) = entry.plan.as_deref().copied() else {
-                return None;
-            };
-
-            let content = entry.content.clone();
-            Some(Recurring {
-                id: *id,
-                to: entry.to,
-                next: entry.at,
-                recurrence,
-                zone,
-                content,
-            })
-        };
-
-        recurring.filter_map(notice).collect()
+    fn own_report(&self, id: u64) -> Option<Report> {
+        match self.slots.get(&id) {
+            Some(slot) => Some(Report::new(id, &self.entries[*slot as usize].deliveries)),
+            None => self
+                .history
+                .iter()
+                .rfind(|report| report.status.id == id)
+                .copied(),
+        }
     }
 
-    /// Moves up to `most` due messages into their lanes; returns when the next one is due, which may be now.
-    pub(super) fn advance(&mut self, now: Time, most: usize) -> Option<Time> {
-        for _ in 0..most {
-            let Due { at, slot, channel } = match self.timers.next(now) {
-                Ok(due) => due,
-                Err(next) => return next,
+    /// Handles up to `max` expired timers. Returns when the next one expires, which may be now.
+    pub(crate) fn advance(&mut self, now: Time, max: usize) -> Option<Time> {
+        for _ in 0..max {
+            let Some(timer) = self.timers.pop_expired(now) else {
+                return self.timers.arm();
             };
 
-            if let Some(channel) = channel {
+            if let Some(channel) = timer.retry_on {
                 self.counts.waiting[channel as usize] -= 1;
-                self.enqueue(at, slot, channel);
+                self.enqueue(timer.at, timer.slot, channel);
             } else {
-                self.start(now, at, slot);
+                self.start(now, timer.at, timer.slot);
             }
         }
 
         Some(now)
     }
 
-    /// Starts a notice that has been due since `since`, or tries its next channel.
-    fn start(&mut self, now: Time, since: Time, slot: u32) {
-        match self.entries[slot as usize].plan.as_deref().copied() {
-            Some(Plan::Recurring(recurrence, zone)) => {
-                return self.repeat(now, since, slot, recurrence, zone);
-            }
-            Some(Plan::Digest(_)) => self.collect(now, since, slot),
-            None => {}
+    /// Queues the messages of a notification that became `due`. If its route tries one channel after the
+    /// other, this is called for each of them.
+    fn start(&mut self, now: Time, due: Time, slot: u32) {
+        if self.entries[slot as usize].plan.is_some() && !self.carry_out_plan(now, due, slot) {
+            return;
         }
 
         let entry = &mut self.entries[slot as usize];
         entry.at = Time::ZERO;
-        let held = entry.having(State::Held);
         let route = entry.route;
+        let held = entry.channels_in(State::Held);
+        let mut untried = route.order().filter(|channel| held.contains(*channel));
 
-        let mut turns = route.order().filter(|channel| held.contains(*channel));
-        let Some(patience) = route.patience() else {
-            turns.for_each(|channel| self.enqueue(since, slot, channel));
+        let Some(fallback_after) = route.fallback_after() else {
+            for channel in untried {
+                self.enqueue(due, slot, channel);
+            }
             return;
         };
 
-        if let Some(channel) = turns.next() {
-            self.enqueue(since, slot, channel);
+        if let Some(channel) = untried.next() {
+            self.enqueue(due, slot, channel);
         }
 
-        if turns.next().is_some() {
-            let at = now + patience;
-            self.entries[slot as usize].at = at;
-
-            self.timers.add(Due {
-                at,
-                slot,
-                channel: None,
-            });
+        if untried.next().is_some() {
+            let fallback_at = now + fallback_after;
+            self.entries[slot as usize].at = fallback_at;
+            self.timers.add(Timer::start(fallback_at, slot));
         }
     }
 
+    /// Puts a message that has been due `since` then into its lane.
     fn enqueue(&mut self, since: Time, slot: u32, channel: Channel) {
         let entry = &mut self.entries[slot as usize];
         entry.deliveries[channel as usize].state = State::Queued;
 
-        let queued = &mut self.counts.queued[channel as usize];
-        if queued.iter().all(|count| *count == 0) {
+        let queued_by_priority = &mut self.counts.queued[channel as usize];
+        if queued_by_priority.iter().all(|count| *count == 0) {
             self.wakeups.general = self.wakeups.general.with(channel);
         }
-
-        if entry.priority == Priority::Critical && queued[0] == 0 {
+        if entry.priority == Priority::Critical && queued_by_priority[Priority::Critical as usize] == 0 {
             self.wakeups.reserved = self.wakeups.reserved.with(channel);
         }
+        queued_by_priority[entry.priority as usize] += 1;
 
-        queued[entry.priority as usize] += 1;
-
-        let ticket = QueuedMessage {
+        let queued = QueuedMessage {
             slot,
-            tag: entry.tag,
+            generation: entry.generation,
             since,
         };
-        self.lanes[channel as usize].push(entry.priority, entry.tenant, ticket);
+        self.lanes[channel as usize].push(entry.priority, entry.tenant, queued);
     }
 }

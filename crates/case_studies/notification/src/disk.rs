@@ -1,4 +1,4 @@
-//! A queue in a folder of this machine. Feature `disk`.
+//! A queue in a directory of this machine. It is stored in SQLite; `rows` has the tables.
 
 use std::{fs::File, sync::Arc};
 
@@ -6,14 +6,13 @@ use backends::{Error, ErrorKind, Result, Retry};
 use clock::{Clock, Time};
 use service::ownership;
 
-use super::{
+use crate::{
     delivery_queue::{Change, Entry},
-    journaled_queue::{Inserted, Journal, JournaledQueue, Written},
-    memory::pause,
-    notice::{Notice, Person},
-    people::{Record, Register},
+    journaled_queue::{Inserted, Journal, JournaledQueue, NewEntry, RETRY_DELAY, Written},
+    notification::RecipientId,
     provider::BoxFuture,
     queue::Settings,
+    recipient_store::{RecipientRecord, RecipientStore},
 };
 
 mod rows;
@@ -22,64 +21,82 @@ const BACKEND: &str = "disk";
 /// The file whose lock the owner of the queue holds.
 pub(super) const LOCK: &str = "notification.lock";
 
-/// A queue that survives `kill -9` and a power cut, and a [`Register`] of its recipients.
+/// A queue that survives `kill -9` and a power cut, and a [`RecipientStore`] of its recipients.
 ///
-/// A notice is acknowledged once it is on disk, and a message is recorded there before it is sent. So nothing
-/// is lost in a crash, and what may have been sent is sent again as a [`repeat`](super::Letter::repeat).
+/// A notification is acknowledged once it is on disk, and a message is recorded there before it is sent. So
+/// nothing is lost in a crash, and what may have been sent is sent again as a
+/// [`repeat`](crate::OutgoingMessage::repeat).
 ///
-/// The notices in progress are in memory, too, so one process at a time can open the queue of a folder.
+/// The notifications in progress are in memory, too, so one process at a time can open the queue of a
+/// directory.
+///
+/// ```no_run
+/// # async fn example() -> backends::Result<()> {
+/// use std::sync::Arc;
+/// use notification::{Category, Center, Disk, Recipients, Settings};
+///
+/// let directory = backends::Disk::open("./data").await?;
+/// let disk = Arc::new(Disk::open(directory, Settings::default(), Arc::new(clock::WallClock)).await?);
+/// let recipients = Recipients::open([Category::new("news")], disk.clone()).await?;
+/// let center = Center::builder(Arc::new(recipients)).queue(disk).start()?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Disk(pub(super) JournaledQueue<DiskJournal>);
 
 #[derive(Debug)]
 pub(super) struct DiskJournal {
-    folder: backends::Disk,
+    directory: backends::Disk,
     /// Holds the lock until it is closed, which the system does when the process dies.
     _lock: File,
 }
 
 impl Disk {
-    /// Opens the queue in `folder`, with all notices that were in progress.
+    /// Opens the queue in `directory`, with all notifications that were in progress.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// `Unavailable` if another queue is open in the folder, since both would send the same messages; errors
-    /// of the folder.
-    pub async fn open(folder: backends::Disk, settings: Settings, clock: Arc<dyn Clock>) -> Result<Self> {
-        let lock = ownership::lock(folder.folder(), LOCK, "the notifications")?;
-        folder.migrate("notification", rows::STEPS).await?;
-        let stored = folder.read("open", rows::load).await?;
+    /// [`Unavailable`](backends::ErrorKind::Unavailable) if another queue is open in the directory, since
+    /// both would send the same messages; errors of the directory.
+    pub async fn open(directory: backends::Disk, settings: Settings, clock: Arc<dyn Clock>) -> Result<Self> {
+        let lock = ownership::lock(directory.folder(), LOCK, "the notifications")?;
+        directory.migrate("notification", rows::STEPS).await?;
+        let stored = directory.read("open", rows::load).await?;
 
         Ok(Self(JournaledQueue::new(
-            DiskJournal { folder, _lock: lock },
+            DiskJournal {
+                directory,
+                _lock: lock,
+            },
             settings,
             clock,
             stored,
         )))
     }
 
-    /// The secret of this folder, which is `new` if it has none yet. Links that are signed with it stay valid
-    /// after a restart.
+    /// The secret of this directory, which is `new` if it has none yet. Links that are signed with it stay
+    /// valid after a restart.
     ///
     /// # Errors
     ///
-    /// Errors of the folder.
+    /// Errors of the directory.
     ///
     /// # Cancel safety
     ///
     /// The next call returns the same secret.
     pub async fn secret(&self, new: [u8; 32]) -> Result<[u8; 32]> {
         let secret = self
-            .folder()
+            .directory()
             .write("secret", move |connection| rows::secret(connection, new))
             .await?;
         secret.ok_or_else(|| Error::new(ErrorKind::Corrupt, BACKEND, "secret", "the secret is damaged"))
     }
 
-    fn folder(&self) -> &backends::Disk {
-        &self.0.journal.folder
+    fn directory(&self) -> &backends::Disk {
+        &self.0.journal.directory
     }
 }
 
@@ -88,37 +105,35 @@ impl Journal for DiskJournal {
         BACKEND
     }
 
-    fn insert(&self, new: Vec<(Entry, Notice)>, now: Time, settings: &Settings) -> Written<Inserted> {
-        let folder = self.folder.clone();
+    fn insert(&self, new: Vec<NewEntry>, now: Time, settings: &Settings) -> Written<Inserted> {
+        let directory = self.directory.clone();
         let keys_for = settings.keys_for;
 
         let write = move |connection: &_| {
             let receipts = rows::insert(connection, &new, now, keys_for)?;
             Ok((receipts, new))
         };
-        Box::pin(async move { folder.write("put", write).await })
+        Box::pin(async move { directory.write("put", write).await })
     }
 
     fn record(&self, op: &'static str, changes: Vec<Change>) -> Written<()> {
-        let folder = self.folder.clone();
-        Box::pin(record(folder, op, changes))
+        let directory = self.directory.clone();
+        Box::pin(record(directory, op, changes))
     }
 
-    fn replace(&self, changes: Vec<Change>, entry: Entry, notice: Notice) -> Written<()> {
-        let folder = self.folder.clone();
+    fn replace(&self, changes: Vec<Change>, entry: Entry) -> Written<()> {
+        let directory = self.directory.clone();
         Box::pin(async move {
-            record(folder.clone(), "replace", changes).await?;
-            folder
-                .write("replace", move |connection| {
-                    rows::replace(connection, &entry, &notice)
-                })
+            record(directory.clone(), "replace", changes).await?;
+            directory
+                .write("replace", move |connection| rows::replace(connection, &entry))
                 .await
         })
     }
 }
 
 /// Stores `changes`. Waits while the disk is full or the database is locked.
-async fn record(folder: backends::Disk, op: &'static str, changes: Vec<Change>) -> Result<()> {
+async fn record(directory: backends::Disk, op: &'static str, changes: Vec<Change>) -> Result<()> {
     if changes.is_empty() {
         return Ok(());
     }
@@ -126,29 +141,33 @@ async fn record(folder: backends::Disk, op: &'static str, changes: Vec<Change>) 
     let changes = Arc::new(changes);
     loop {
         let changes = Arc::clone(&changes);
-        match folder
+        match directory
             .write(op, move |connection| rows::record(connection, &changes))
             .await
         {
-            Err(error) if error.retry() != Retry::Never => pause().await,
+            Err(error) if error.retry() != Retry::Never => tokio::time::sleep(RETRY_DELAY).await,
             written => return written,
         }
     }
 }
 
-impl Register for Disk {
-    fn load(&self, from: Person, most: usize) -> BoxFuture<'_, Result<Vec<Record>>> {
+impl RecipientStore for Disk {
+    fn load(&self, from: RecipientId, max: usize) -> BoxFuture<'_, Result<Vec<RecipientRecord>>> {
         Box::pin(async move {
-            self.folder()
-                .read("load", move |connection| rows::people(connection, from, most))
+            self.directory()
+                .read("load", move |connection| {
+                    rows::load_recipients(connection, from, max)
+                })
                 .await
         })
     }
 
-    fn save(&self, record: Record) -> BoxFuture<'_, Result<()>> {
+    fn save(&self, record: RecipientRecord) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            self.folder()
-                .write("save", move |connection| rows::save(connection, &record))
+            self.directory()
+                .write("save", move |connection| {
+                    rows::save_recipient(connection, &record)
+                })
                 .await
         })
     }

@@ -1,8 +1,10 @@
-//! E-mail over SMTP. Feature `channels`.
+//! E-mail over SMTP. This file composes mails and interprets the server's replies; `smtp` has the
+//! connections.
 
 use std::sync::Arc;
 
 use backends::Result;
+use base64::{Engine, prelude::BASE64_STANDARD};
 use lettre::{
     Address, Message,
     message::{
@@ -12,11 +14,13 @@ use lettre::{
 };
 use service::page::Text;
 
-use super::{
-    idn, invalid,
+use crate::{
+    address, idn, invalid,
     link::Links,
-    people::People,
-    provider::{BoxFuture, Letter, Outcome, Provider},
+    notification::Channel,
+    profile::Profile,
+    provider::{BoxFuture, Outcome, OutgoingMessage, Provider},
+    recipients::Recipients,
     template::Templates,
 };
 
@@ -29,10 +33,26 @@ use smtp::{Failure, Server, Stage};
 /// Each mail has plain text and HTML, and a `Message-ID` that stays the same when it is sent again. If
 /// recipients can opt out of the category, the mail has a link for that, also for the button of mail programs
 /// (RFC 8058).
+///
+/// ```
+/// use std::sync::Arc;
+/// use notification::{Category, Center, Channel, Email, Links, Recipients, Templates};
+///
+/// let recipients = Arc::new(Recipients::new([Category::new("news")])?);
+/// let email = Email::new(
+///     "smtp://shop:password@mail.example.com:587",
+///     "Shop <shop@example.com>",
+///     Arc::clone(&recipients),
+///     Arc::new(Templates::new([])?),
+///     Links::new("https://example.com", Links::new_secret()?),
+/// )?;
+/// let builder = Center::builder(recipients).provider(Channel::Email, Arc::new(email), vec![]);
+/// # Ok::<(), backends::Error>(())
+/// ```
 pub struct Email {
     server: Server,
     from: Mailbox,
-    people: Arc<People>,
+    recipients: Arc<Recipients>,
     templates: Arc<Templates>,
     links: Links,
 }
@@ -41,19 +61,26 @@ impl Email {
     /// Sends over the server at `url`, like `smtps://user:password@mail.example.com` or
     /// `smtp://127.0.0.1:25`, from an address like `Shop <shop@example.com>`.
     ///
+    /// | URL | encryption | default port |
+    /// |---|---|---|
+    /// | `smtps://..` | TLS from the start | 465 |
+    /// | `smtp://user:password@host` | STARTTLS before the password; to this machine, only if the server offers it | 25 |
+    /// | `smtp://host` | none | 25 |
+    /// | `smtp://..?tls=required` | STARTTLS | 587 |
+    /// | `smtp://..?tls=opportunistic` | STARTTLS if the server offers it | 587 |
+    /// | `smtp://..?tls=none` | none, even for a password | 25 |
+    ///
     /// # Errors
     ///
-    /// `Invalid` if one of the two is written differently.
+    /// [`Invalid`](backends::ErrorKind::Invalid) if one of the two is written differently.
     pub fn new(
         url: &str,
         from: &str,
-        people: Arc<People>,
+        recipients: Arc<Recipients>,
         templates: Arc<Templates>,
         links: Links,
     ) -> Result<Self> {
-        // The error does not repeat the address, which may have a password.
-        let server = Server::parse(url)
-            .ok_or_else(|| invalid("configure", "this is not a URL like smtp://127.0.0.1:25"))?;
+        let server = Server::parse(url).map_err(|reason| invalid("configure", reason))?;
 
         let mut from: Mailbox = from.parse().map_err(|error| {
             invalid(
@@ -62,30 +89,38 @@ impl Email {
             )
         })?;
 
-        from.email = in_ascii(&from.email)
-            .ok_or_else(|| invalid("configure", format!("{:?} has no domain", from.email.to_string())))?;
+        from.email = to_smtp_address(from.email.as_ref()).ok_or_else(|| {
+            invalid(
+                "configure",
+                format!("{:?} has no valid domain", from.email.to_string()),
+            )
+        })?;
 
         Ok(Self {
             server,
             from,
-            people,
+            recipients,
             templates,
             links,
         })
     }
 
-    async fn mail(&self, letter: &Letter) -> Outcome {
-        let Some(address) = self.people.profile(letter.to).and_then(|profile| profile.email) else {
+    async fn deliver(&self, message: &OutgoingMessage) -> Outcome {
+        let Some(address) = self
+            .recipients
+            .profile(message.to)
+            .and_then(|profile| profile.email)
+        else {
             return Outcome::NoAddress;
         };
 
-        let Some(address) = address.parse().ok().and_then(|address| in_ascii(&address)) else {
+        let Some(address) = to_smtp_address(&address) else {
             return Outcome::Gone {
                 why: "this is not a valid address".into(),
             };
         };
 
-        let mail = match self.write(letter, address.clone()) {
+        let mail = match self.compose(message, address.clone()) {
             Ok(mail) => mail,
             Err(refused) => return refused,
         };
@@ -96,31 +131,33 @@ impl Email {
             .await
         {
             Ok(()) => Outcome::Sent,
-            Err(failure) => judge(failure),
+            Err(failure) => outcome_of(failure),
         }
     }
 
-    fn write(&self, letter: &Letter, address: Address) -> Result<Message, Outcome> {
+    fn compose(&self, message: &OutgoingMessage, address: Address) -> Result<Message, Outcome> {
         let super::Message {
             subject,
             mut text,
             mut html,
-        } = self.templates.of(letter)?;
+        } = self.templates.render_outgoing(message)?;
 
-        let name = format!("<{}@{}>", letter.name(), self.from.email.domain());
+        let message_id = format!("<{}@{}>", message.name(), self.from.email.domain());
         let mut mail = Message::builder()
             .from(self.from.clone())
             .to(Mailbox::new(None, address))
-            .subject(subject)
-            .message_id(Some(name));
+            .raw_header(subject_header(subject))
+            .message_id(Some(message_id));
 
-        if letter.repeat {
-            mail = mail.raw_header(header("X-Possible-Repeat", "yes"));
+        if message.repeat {
+            mail = mail.raw_header(unfolded_header("X-Possible-Repeat", "yes"));
         }
 
-        let category = self.people.categories().get(usize::from(letter.category));
+        let category = self.recipients.categories().get(usize::from(message.category));
         if let Some(category) = category.filter(|category| !category.binding) {
-            let link = self.links.unsubscribe(letter.to, letter.category, letter.channel);
+            let link = self
+                .links
+                .unsubscribe(message.to, message.category, message.channel);
             text.push_str(&format!(
                 "\n\n-- \nNo more mail about {}: {link}\n",
                 category.name
@@ -133,8 +170,11 @@ impl Email {
             ));
 
             mail = mail
-                .raw_header(header("List-Unsubscribe", &format!("<{link}>")))
-                .raw_header(header("List-Unsubscribe-Post", "List-Unsubscribe=One-Click"));
+                .raw_header(unfolded_header("List-Unsubscribe", &format!("<{link}>")))
+                .raw_header(unfolded_header(
+                    "List-Unsubscribe-Post",
+                    "List-Unsubscribe=One-Click",
+                ));
         }
 
         let mail = mail.multipart(MultiPart::alternative_plain_html(text, html));
@@ -144,47 +184,78 @@ impl Email {
     }
 }
 
-/// The address with its domain in ASCII, as mail servers expect it.
-fn in_ascii(address: &Address) -> Option<Address> {
-    Address::new(address.user(), idn::domain(address.domain())?).ok()
+/// The address in its normal form, whose domain is in ASCII, as mail servers expect it.
+fn to_smtp_address(text: &str) -> Option<Address> {
+    address::Address::parse(Channel::Email, text)
+        .ok()?
+        .text
+        .parse()
+        .ok()
+}
+
+/// Makes the header `Subject`, whose lines must not be longer than 998 characters (RFC 5322).
+///
+/// `lettre` folds lines at spaces only, and leaves text alone that looks like an encoded word, which the
+/// recipient's program would decode. Such subjects are written as encoded words throughout (RFC 2047).
+fn subject_header(subject: String) -> HeaderValue {
+    /// What fits on a line of 78 characters after `Subject: `.
+    const MAX_WORD_LEN: usize = 69;
+    /// The bytes of one encoded word, with which a line stays within 76 characters.
+    const CHUNK_LEN: usize = 39;
+
+    let name = HeaderName::new_from_ascii_str("Subject");
+    let has_long_word = subject.split(' ').any(|word| word.len() > MAX_WORD_LEN);
+    if !has_long_word && !subject.contains("  ") && !subject.contains("=?") {
+        return HeaderValue::new(name, subject);
+    }
+
+    let mut words = Vec::new();
+    let mut rest = &*subject;
+    while !rest.is_empty() {
+        let chunk = crate::truncate(rest, CHUNK_LEN);
+        words.push(format!("=?utf-8?b?{}?=", BASE64_STANDARD.encode(chunk)));
+        rest = &rest[chunk.len()..];
+    }
+    HeaderValue::dangerous_new_pre_encoded(name, subject, words.join("\r\n "))
 }
 
 /// Makes a header that is not folded, since that would break a link. So its value must not have white space.
-fn header(name: &'static str, value: &str) -> HeaderValue {
+fn unfolded_header(name: &'static str, value: &str) -> HeaderValue {
     let value = idn::escaped(value);
     HeaderValue::dangerous_new_pre_encoded(HeaderName::new_from_ascii_str(name), value.clone(), value)
 }
 
 /// The outcome for a mail that could not be sent.
-fn judge(
-    Failure {
+fn outcome_of(failure: Failure) -> Outcome {
+    let Failure {
         stage,
         code,
         text,
         why,
-    }: Failure,
-) -> Outcome {
-    let is_refused = code.is_some_and(|code| code >= 500);
-    if stage == Stage::Connection || !is_refused {
+    } = failure;
+
+    let is_permanent = code.is_some_and(|code| code >= 500);
+    if stage == Stage::Connection || !is_permanent {
         // The fault is with the server or this account, not with the mail.
-        let has_it = stage == Stage::Mail && code.is_none();
-        return if has_it {
+        let may_have_arrived = stage == Stage::Mail && code.is_none();
+        return if may_have_arrived {
             Outcome::Unknown { why }
         } else {
             Outcome::Later { after: None, why }
         };
     }
 
-    let detail = text
+    // Most servers begin their text with a code like `5.1.1`, some with `#5.1.1`.
+    let enhanced_code = text
         .split_whitespace()
         .next()
         .unwrap_or_default()
         .trim_start_matches('#');
 
-    let speaks_of_login = || stage != Stage::Mail && text.to_lowercase().contains("authenticat");
-    if stage == Stage::Recipient && is_gone(detail) {
+    let mentions_login = stage != Stage::Mail && text.to_lowercase().contains("authenticat");
+    if stage == Stage::Recipient && is_gone(enhanced_code) {
         Outcome::Gone { why }
-    } else if wants_login(code, detail) || speaks_of_login() {
+    } else if wants_login(code, enhanced_code) || mentions_login {
         Outcome::Later { after: None, why }
     } else {
         Outcome::Refused { why }
@@ -193,13 +264,13 @@ fn judge(
 
 /// Whether an enhanced status code (RFC 3463) says that the recipient's address does not exist. Three codes
 /// are about the sender instead, which many servers check only once they know the recipient.
-fn is_gone(detail: &str) -> bool {
-    detail.starts_with("5.1.") && !matches!(detail, "5.1.0" | "5.1.7" | "5.1.8")
+fn is_gone(enhanced_code: &str) -> bool {
+    enhanced_code.starts_with("5.1.") && !matches!(enhanced_code, "5.1.0" | "5.1.7" | "5.1.8")
 }
 
 /// Whether the server demands a login, or refuses the one that it got (RFC 4954).
-fn wants_login(code: Option<u16>, detail: &str) -> bool {
-    matches!(code, Some(530 | 534 | 535 | 538)) || matches!(detail, "5.7.8" | "5.7.9" | "5.7.11")
+fn wants_login(code: Option<u16>, enhanced_code: &str) -> bool {
+    matches!(code, Some(530 | 534 | 535 | 538)) || matches!(enhanced_code, "5.7.8" | "5.7.9" | "5.7.11")
 }
 
 impl Provider for Email {
@@ -207,8 +278,12 @@ impl Provider for Email {
         "smtp"
     }
 
-    fn send<'a>(&'a self, letter: &'a Letter) -> BoxFuture<'a, Outcome> {
-        Box::pin(self.mail(letter))
+    fn can_reach(&self, profile: &Profile) -> bool {
+        profile.email.is_some()
+    }
+
+    fn send<'a>(&'a self, message: &'a OutgoingMessage) -> BoxFuture<'a, Outcome> {
+        Box::pin(self.deliver(message))
     }
 }
 

@@ -24,6 +24,7 @@ pub(super) fn url(text: &str) -> Option<String> {
         return Some(text.to_owned());
     }
 
+    // `Url` converts the domains of web addresses only, not those of `smtp://`.
     let (scheme, rest) = text.split_once("://")?;
     let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
     let (user, host) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
@@ -36,17 +37,16 @@ pub(super) fn url(text: &str) -> Option<String> {
 /// Percent-encodes everything but visible ASCII. Nothing is left out, since a link without some of its
 /// letters leads elsewhere.
 pub(super) fn escaped(text: &str) -> String {
-    text.bytes()
-        .fold(String::with_capacity(text.len()), |mut escaped, byte| {
-            if byte.is_ascii_graphic() {
-                escaped.push(char::from(byte));
-            } else {
-                // Writing to a string does not fail.
-                let _ = write!(escaped, "%{byte:02X}");
-            }
-
-            escaped
-        })
+    let mut escaped = String::with_capacity(text.len());
+    for byte in text.bytes() {
+        if byte.is_ascii_graphic() {
+            escaped.push(char::from(byte));
+        } else {
+            // Writing to a string does not fail.
+            let _ = write!(escaped, "%{byte:02X}");
+        }
+    }
+    escaped
 }
 
 #[cfg(test)]

@@ -1,26 +1,32 @@
-//! A queue whose changes are stored, on disk or on a server.
+//! A durable queue: the state machine in memory, and a *journal* that stores its changes on disk or on a
+//! server.
+//!
+//! A new notification is stored first, and then enters the state machine. Everything else happens in memory
+//! first, and the call returns once the change is stored. So a worker gets a message only after the journal
+//! says that it is being sent.
 
 use std::{
     fmt,
     future::{Future, pending},
     panic::resume_unwind,
     sync::Arc,
+    time::Duration,
 };
 
 use backends::{Error, ErrorKind, Result};
 use clock::{Clock, Time};
 
-#[cfg(feature = "disk")]
-use super::Disk;
-#[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
-use super::ServerQueue;
-use super::{
+use crate::{
     delivery_queue::{Change, Delivery, DeliveryQueue, Entry},
-    memory::SharedQueue,
-    notice::{Channel, Channels, Notice},
-    provider::{BoxFuture, Letter},
+    notification::{Channel, Channels, Notification, RecipientId},
+    provider::{BoxFuture, OutgoingMessage},
     queue::{Counts, DeadLetter, Queue, Receipt, Recurring, Settings, Settled, Status, Verdict, full},
+    shared_queue::SharedQueue,
+    zone::Zone,
 };
+
+/// The pause before a failed write is tried again.
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Stores the changes of a queue.
 ///
@@ -29,14 +35,14 @@ use super::{
 pub(super) trait Journal: fmt::Debug + Send + Sync + 'static {
     fn backend(&self) -> &'static str;
 
-    /// Stores new notices, except those whose keys are known. Returns all of them with their receipts.
-    fn insert(&self, new: Vec<(Entry, Notice)>, now: Time, settings: &Settings) -> Written<Inserted>;
+    /// Stores new notifications, except those whose keys are known. Returns all of them with their receipts.
+    fn insert(&self, new: Vec<NewEntry>, now: Time, settings: &Settings) -> Written<Inserted>;
 
     /// Stores changes. The future does not complete as long as another attempt may succeed.
     fn record(&self, op: &'static str, changes: Vec<Change>) -> Written<()>;
 
-    /// Stores `changes`, and then `entry`, which was made of `notice`, in place of the one with its id.
-    fn replace(&self, changes: Vec<Change>, entry: Entry, notice: Notice) -> Written<()>;
+    /// Stores `changes`, and then `entry` instead of the one with its id.
+    fn replace(&self, changes: Vec<Change>, entry: Entry) -> Written<()>;
 
     /// Fails if another process owns the queue.
     fn check_held(&self, _op: &'static str) -> Result<()> {
@@ -59,23 +65,40 @@ pub(super) trait Journal: fmt::Debug + Send + Sync + 'static {
     }
 }
 
-pub(super) type Written<T> = BoxFuture<'static, Result<T>>;
-pub(super) type Inserted = (Vec<Receipt>, Vec<(Entry, Notice)>);
-pub(super) type Dead = (u64, Channel, Time, Box<str>);
+/// Completes when something is stored.
+pub(crate) type Written<T> = BoxFuture<'static, Result<T>>;
+
+/// New entries, and the receipt of each.
+pub(crate) type Inserted = (Vec<Receipt>, Vec<NewEntry>);
+
+/// A notification that is about to be stored.
+#[derive(Debug)]
+pub(crate) struct NewEntry {
+    pub(crate) entry: Entry,
+    pub(crate) idempotency_key: Option<Box<str>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct StoredDeadLetter {
+    pub(crate) id: u64,
+    pub(crate) channel: Channel,
+    pub(crate) at: Time,
+    pub(crate) reason: Box<str>,
+}
 
 /// What earlier processes have stored.
 #[derive(Debug, Default)]
 pub(super) struct StoredQueue {
     /// The last id that was assigned.
-    pub(super) last: u64,
-    /// The notices that were in progress, ordered by when they are due.
+    pub(super) last_id: u64,
+    /// The notifications that were in progress, ordered by when they are due.
     pub(super) entries: Vec<Entry>,
-    pub(super) dead: Vec<Dead>,
-    /// The last states of notices that have ended, the oldest first.
+    pub(super) dead_letters: Vec<StoredDeadLetter>,
+    /// The last states of notifications that have ended, the oldest first.
     pub(super) ended: Vec<(u64, [Delivery; 3])>,
 }
 
-/// A queue that has its notices in memory and in a journal. Clones share one queue.
+/// A queue that has its notifications in memory and in a journal. Clones share one queue.
 #[derive(Debug)]
 pub(super) struct JournaledQueue<J>(Arc<Inner<J>>);
 
@@ -101,24 +124,22 @@ impl<J> std::ops::Deref for JournaledQueue<J> {
 
 impl<J: Journal> JournaledQueue<J> {
     pub(super) fn new(journal: J, settings: Settings, clock: Arc<dyn Clock>, stored: StoredQueue) -> Self {
-        let queue = SharedQueue::new(settings, clock, journal.backend(), stored.last, true);
+        let queue = SharedQueue::new(settings, clock, journal.backend(), stored.last_id, true);
         queue.with(|queue, now| {
-            stored
-                .entries
-                .into_iter()
-                .for_each(|entry| queue.admit(now, entry));
-            stored
-                .dead
-                .into_iter()
-                .for_each(|(id, channel, at, why)| queue.admit_dead(id, channel, at, why));
+            for entry in stored.entries {
+                queue.admit(now, entry);
+            }
+            for dead in stored.dead_letters {
+                queue.insert_dead_letter(dead.id, dead.channel, dead.at, dead.reason);
+            }
 
             // All of this is stored already.
-            queue.changes();
-            // Statuses for which there is no room any more are removed with the next change.
-            stored
-                .ended
-                .into_iter()
-                .for_each(|(id, deliveries)| queue.admit_ended(id, deliveries));
+            queue.take_changes();
+
+            // Statuses beyond the limit are removed from the journal with the next change.
+            for (id, deliveries) in &stored.ended {
+                queue.restore_ended(*id, deliveries);
+            }
         });
 
         Self(Arc::new(Inner { queue, journal }))
@@ -126,7 +147,7 @@ impl<J: Journal> JournaledQueue<J> {
 
     /// Returns a function that closes the queue if it still exists.
     #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
-    pub(super) fn closing(&self) -> impl FnOnce() + Send + 'static {
+    pub(super) fn closer(&self) -> impl FnOnce() + Send + 'static {
         let inner = Arc::downgrade(&self.0);
         move || {
             if let Some(inner) = inner.upgrade() {
@@ -143,15 +164,15 @@ impl<J: Journal> JournaledQueue<J> {
     ) -> BoxFuture<'a, Result<T>> {
         Box::pin(async move {
             self.journal.check_ready(op)?;
-            let work = tokio::spawn(Box::pin(work) as BoxFuture<'static, Result<T>>);
+            let task = tokio::spawn(Box::pin(work) as BoxFuture<'static, Result<T>>);
 
-            let ended = tokio::select! {
+            let joined = tokio::select! {
                 biased;
-                ended = work => ended,
+                joined = task => joined,
                 error = self.journal.failure(op) => return Err(error),
             };
 
-            ended.unwrap_or_else(|error| match error.try_into_panic() {
+            joined.unwrap_or_else(|error| match error.try_into_panic() {
                 Ok(panic) => resume_unwind(panic),
                 Err(_) => Err(Error::new(
                     ErrorKind::Closed,
@@ -171,7 +192,7 @@ impl<J: Journal> JournaledQueue<J> {
     ) -> Result<T> {
         let (result, written) = self.queue.with(|queue, now| {
             let result = work(queue, now);
-            (result, self.journal.record(op, queue.changes()))
+            (result, self.journal.record(op, queue.take_changes()))
         });
         written.await?;
         Ok(result)
@@ -182,109 +203,109 @@ impl<J: Journal> JournaledQueue<J> {
         Ok(self.queue.with(|queue, _| work(queue)))
     }
 
-    async fn accept(&self, notices: Vec<Notice>) -> Result<Vec<Receipt>> {
+    async fn accept(&self, notifications: Vec<Notification>) -> Result<Vec<Receipt>> {
         let Inner { queue, journal } = &**self;
         queue.check_open("put")?;
 
         // Calls that are writing now may be admitted, too, so the capacity can be exceeded for a moment.
         let (settings, now, new) = queue.with(|queue, now| {
-            if !queue.has_room(notices.len()) {
+            if !queue.has_capacity_for(notifications.len()) {
                 return Err(full(journal.backend(), queue.settings.capacity));
             }
 
-            let first = queue.reserve_ids(notices.len());
-            let entry = |(id, notice): (u64, Notice)| (queue.prepare(now, id, &notice), notice);
-            let new = (first..).zip(notices).map(entry).collect();
+            let first_id = queue.reserve_ids(notifications.len());
+            let new = (first_id..)
+                .zip(notifications)
+                .map(|(id, notification)| NewEntry {
+                    entry: queue.prepare(now, id, &notification),
+                    idempotency_key: notification.key,
+                });
+            let new = new.collect();
             Ok((queue.settings, now, new))
         })?;
 
         let (receipts, new) = journal.insert(new, now, &settings).await?;
+
         queue.with(|queue, now| {
-            for ((entry, _), receipt) in new.into_iter().zip(&receipts) {
+            for (new, receipt) in new.into_iter().zip(&receipts) {
                 if !receipt.known {
-                    queue.admit_new(now, entry);
+                    queue.admit_prepared(now, new.entry);
                 }
             }
         });
-
         Ok(receipts)
     }
 
-    async fn take_batch(&self, channel: Channel, reserved: bool, most: usize) -> Result<Vec<Letter>> {
+    async fn take_batch(&self, channel: Channel, reserved: bool, max: usize) -> Result<Vec<OutgoingMessage>> {
         let record = |changes| self.journal.record("take", changes);
-        let (batch, written) = self.queue.take(channel, reserved, most, record).await?;
-        let mut taken = TakenLetters {
+        let (batch, written) = self.queue.take(channel, reserved, max, record).await?;
+        let mut taken = TakenMessages {
             queue: &self.queue,
-            letters: batch,
+            messages: batch,
         };
 
         written.await?;
-        Ok(std::mem::take(&mut taken.letters))
+        Ok(std::mem::take(&mut taken.messages))
     }
 
-    async fn replace_notice(&self, id: u64, notice: Notice) -> Result<bool> {
-        let written = self.queue.with(|queue, now| {
-            let entry = queue.replace(now, id, &notice);
-            let changes = queue.changes();
-            let is_there = entry.is_some();
-
-            let written = match entry {
-                Some(entry) => self.journal.replace(changes, entry, notice),
-                None => self.journal.record("replace", changes),
-            };
-            async move { written.await.map(|()| is_there) }
+    async fn replace_notification(&self, id: u64, notification: Notification) -> Result<bool> {
+        let (is_replaced, written) = self.queue.with(|queue, now| {
+            let entry = queue.replace(now, id, &notification);
+            let changes = queue.take_changes();
+            match entry {
+                Some(entry) => (true, self.journal.replace(changes, entry)),
+                None => (false, self.journal.record("replace", changes)),
+            }
         });
 
-        written.await
+        written.await?;
+        Ok(is_replaced)
     }
 }
 
 /// A batch that no worker has yet. It goes back into its lane if it cannot be stored, or if the call is
 /// dropped.
-struct TakenLetters<'a> {
+struct TakenMessages<'a> {
     queue: &'a SharedQueue,
-    letters: Vec<Letter>,
+    messages: Vec<OutgoingMessage>,
 }
 
-impl Drop for TakenLetters<'_> {
+impl Drop for TakenMessages<'_> {
     fn drop(&mut self) {
-        if self.letters.is_empty() {
+        if self.messages.is_empty() {
             return;
         }
 
-        let back = |letter: &Letter| {
-            let verdict = Verdict::Again {
-                at: Time::ZERO,
-                failed: false,
-                doubt: false,
-            };
-
-            Settled {
-                handle: letter.handle,
-                channel: letter.channel,
-                verdict,
-            }
-        };
+        let returned = self.messages.iter().map(|message| Settled {
+            handle: message.handle,
+            channel: message.channel,
+            verdict: Verdict::postponed(Time::ZERO),
+        });
 
         // This is stored with the next change.
         self.queue
-            .with(|queue, now| queue.settle(now, self.letters.iter().map(back).collect()));
+            .with(|queue, now| queue.settle(now, returned.collect(), false));
     }
 }
 
 impl<J: Journal> Queue for JournaledQueue<J> {
-    fn put<'a>(&'a self, notices: &'a [Notice]) -> BoxFuture<'a, Result<Vec<Receipt>>> {
+    fn put<'a>(&'a self, notifications: &'a [Notification]) -> BoxFuture<'a, Result<Vec<Receipt>>> {
         let queue = self.clone();
-        let notices = notices.to_vec();
-        self.run_detached("put", async move { queue.accept(notices).await })
+        let notifications = notifications.to_vec();
+        self.run_detached("put", async move { queue.accept(notifications).await })
     }
 
     fn room(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.queue.room())
+        Box::pin(self.queue.wait_for_capacity())
     }
 
-    fn take(&self, channel: Channel, reserved: bool, most: usize) -> BoxFuture<'_, Result<Vec<Letter>>> {
-        Box::pin(self.take_batch(channel, reserved, most))
+    fn take(
+        &self,
+        channel: Channel,
+        reserved: bool,
+        max: usize,
+    ) -> BoxFuture<'_, Result<Vec<OutgoingMessage>>> {
+        Box::pin(self.take_batch(channel, reserved, max))
     }
 
     fn may_send(&self) -> bool {
@@ -292,7 +313,34 @@ impl<J: Journal> Queue for JournaledQueue<J> {
     }
 
     fn settle(&self, batch: Vec<Settled>) -> BoxFuture<'_, Result<()>> {
-        Box::pin(self.change("settle", |queue, now| queue.settle(now, batch)))
+        Box::pin(self.change("settle", |queue, now| queue.settle(now, batch, false)))
+    }
+
+    fn settle_recorded(&self, batch: Vec<Settled>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(self.change("settle", |queue, now| queue.settle(now, batch, true)))
+    }
+
+    fn was_recorded(&self, id: u64) -> BoxFuture<'_, Result<[Option<bool>; 3]>> {
+        Box::pin(async move {
+            let report = self.read("status", |queue| queue.report(id))?;
+            Ok(report.map_or([None; 3], |report| report.was_recorded))
+        })
+    }
+
+    fn change_zone(&self, recipient: RecipientId, old: Zone, new: Zone) -> BoxFuture<'_, Result<()>> {
+        const OP: &str = "change zone";
+
+        let queue = self.clone();
+        let work = async move {
+            queue
+                .change(OP, |queue, _| queue.change_zone(recipient, old, new))
+                .await
+        };
+        self.run_detached(OP, work)
+    }
+
+    fn content_bytes(&self) -> usize {
+        self.queue.with(|queue, _| queue.content_bytes())
     }
 
     fn cancel(&self, id: u64) -> BoxFuture<'_, Result<Channels>> {
@@ -301,22 +349,24 @@ impl<J: Journal> Queue for JournaledQueue<J> {
         self.run_detached("cancel", work)
     }
 
-    fn replace<'a>(&'a self, id: u64, notice: &'a Notice) -> BoxFuture<'a, Result<bool>> {
+    fn replace<'a>(&'a self, id: u64, notification: &'a Notification) -> BoxFuture<'a, Result<bool>> {
         let queue = self.clone();
-        let notice = notice.clone();
-        self.run_detached("replace", async move { queue.replace_notice(id, notice).await })
+        let notification = notification.clone();
+        self.run_detached("replace", async move {
+            queue.replace_notification(id, notification).await
+        })
     }
 
     fn status(&self, id: u64) -> BoxFuture<'_, Result<Option<Status>>> {
-        Box::pin(async move { self.read("status", |queue| queue.status(id)) })
+        Box::pin(async move { self.read("status", |queue| Some(queue.report(id)?.status)) })
     }
 
-    fn dead_letters(&self, most: usize) -> BoxFuture<'_, Result<Vec<DeadLetter>>> {
-        Box::pin(async move { self.read("dead letters", |queue| queue.dead_letters(most)) })
+    fn dead_letters(&self, max: usize) -> BoxFuture<'_, Result<Vec<DeadLetter>>> {
+        Box::pin(async move { self.read("dead letters", |queue| queue.dead_letters(max)) })
     }
 
-    fn recurring(&self, most: usize) -> BoxFuture<'_, Result<Vec<Recurring>>> {
-        Box::pin(async move { self.read("recurring", |queue| queue.recurring(most)) })
+    fn recurring(&self, max: usize) -> BoxFuture<'_, Result<Vec<Recurring>>> {
+        Box::pin(async move { self.read("recurring", |queue| queue.recurring(max)) })
     }
 
     fn send_again(&self, id: u64, channel: Channel) -> BoxFuture<'_, Result<bool>> {
@@ -335,7 +385,7 @@ impl<J: Journal> Queue for JournaledQueue<J> {
     }
 
     fn tend(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.queue.tend())
+        Box::pin(self.queue.run_timers())
     }
 
     fn close(&self) {
@@ -343,20 +393,25 @@ impl<J: Journal> Queue for JournaledQueue<J> {
     }
 }
 
-/// Implements [`Queue`] for types whose only field is a [`JournaledQueue`].
-macro_rules! kept {
-    ($($name:ident)+) => {$(
+/// Implements [`Queue`] for a public type whose only field is a [`JournaledQueue`].
+macro_rules! delegate_queue {
+    ($name:ty) => {
         impl Queue for $name {
-            fn put<'a>(&'a self, notices: &'a [Notice]) -> BoxFuture<'a, Result<Vec<Receipt>>> {
-                self.0.put(notices)
+            fn put<'a>(&'a self, notifications: &'a [Notification]) -> BoxFuture<'a, Result<Vec<Receipt>>> {
+                self.0.put(notifications)
             }
 
             fn room(&self) -> BoxFuture<'_, ()> {
                 self.0.room()
             }
 
-            fn take(&self, channel: Channel, reserved: bool, most: usize) -> BoxFuture<'_, Result<Vec<Letter>>> {
-                self.0.take(channel, reserved, most)
+            fn take(
+                &self,
+                channel: Channel,
+                reserved: bool,
+                max: usize,
+            ) -> BoxFuture<'_, Result<Vec<OutgoingMessage>>> {
+                self.0.take(channel, reserved, max)
             }
 
             fn may_send(&self) -> bool {
@@ -367,24 +422,40 @@ macro_rules! kept {
                 self.0.settle(batch)
             }
 
+            fn settle_recorded(&self, batch: Vec<Settled>) -> BoxFuture<'_, Result<()>> {
+                self.0.settle_recorded(batch)
+            }
+
+            fn was_recorded(&self, id: u64) -> BoxFuture<'_, Result<[Option<bool>; 3]>> {
+                self.0.was_recorded(id)
+            }
+
+            fn change_zone(&self, recipient: RecipientId, old: Zone, new: Zone) -> BoxFuture<'_, Result<()>> {
+                self.0.change_zone(recipient, old, new)
+            }
+
+            fn content_bytes(&self) -> usize {
+                self.0.content_bytes()
+            }
+
             fn cancel(&self, id: u64) -> BoxFuture<'_, Result<Channels>> {
                 self.0.cancel(id)
             }
 
-            fn replace<'a>(&'a self, id: u64, notice: &'a Notice) -> BoxFuture<'a, Result<bool>> {
-                self.0.replace(id, notice)
+            fn replace<'a>(&'a self, id: u64, notification: &'a Notification) -> BoxFuture<'a, Result<bool>> {
+                self.0.replace(id, notification)
             }
 
             fn status(&self, id: u64) -> BoxFuture<'_, Result<Option<Status>>> {
                 self.0.status(id)
             }
 
-            fn dead_letters(&self, most: usize) -> BoxFuture<'_, Result<Vec<DeadLetter>>> {
-                self.0.dead_letters(most)
+            fn dead_letters(&self, max: usize) -> BoxFuture<'_, Result<Vec<DeadLetter>>> {
+                self.0.dead_letters(max)
             }
 
-            fn recurring(&self, most: usize) -> BoxFuture<'_, Result<Vec<Recurring>>> {
-                self.0.recurring(most)
+            fn recurring(&self, max: usize) -> BoxFuture<'_, Result<Vec<Recurring>>> {
+                self.0.recurring(max)
             }
 
             fn send_again(&self, id: u64, channel: Channel) -> BoxFuture<'_, Result<bool>> {
@@ -403,10 +474,10 @@ macro_rules! kept {
                 self.0.close();
             }
         }
-    )+};
+    };
 }
 
 #[cfg(feature = "disk")]
-kept!(Disk);
+delegate_queue!(crate::Disk);
 #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
-kept!(ServerQueue);
+delegate_queue!(crate::ServerQueue);

@@ -1,15 +1,26 @@
 //! Links by which recipients opt out without logging in.
+//!
+//! The last part of a link is a token in base64url: a version byte, the recipient's number in four bytes, the
+//! category, the channel, and an HMAC-SHA256 of these seven bytes.
 
 use backends::Result;
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use ring::{hmac, rand::SystemRandom};
 
-use super::{
+use crate::{
     idn, invalid,
-    notice::{Channel, Person},
+    notification::{Channel, RecipientId},
 };
 
 /// Makes and reads links to unsubscribe. They are signed, so a link for another recipient cannot be forged.
+///
+/// ```
+/// use notification::{Channel, Links, RecipientId};
+///
+/// let links = Links::new("https://example.com", Links::new_secret()?);
+/// assert!(links.unsubscribe(RecipientId(7), 0, Channel::Email).starts_with("https://example.com/unsubscribe/"));
+/// # Ok::<(), backends::Error>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct Links {
     base: Box<str>,
@@ -18,7 +29,7 @@ pub struct Links {
 
 /// The version of the signed format.
 const VERSION: u8 = 1;
-const LENGTH: usize = 7;
+const SIGNED_LEN: usize = 7;
 
 impl Links {
     /// Makes links that begin with `base`, the address at which the service is reached from outside, like
@@ -36,18 +47,21 @@ impl Links {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the system cannot provide random numbers.
+    /// [`Invalid`](backends::ErrorKind::Invalid) if the system cannot provide random numbers.
     pub fn new_secret() -> Result<[u8; 32]> {
-        let secret = ring::rand::generate(&SystemRandom::new());
-        Ok(secret
-            .map_err(|_| invalid("make a secret", "the system cannot provide random numbers"))?
-            .expose())
+        match ring::rand::generate(&SystemRandom::new()) {
+            Ok(secret) => Ok(secret.expose()),
+            Err(_) => Err(invalid(
+                "make a secret",
+                "the system cannot provide random numbers",
+            )),
+        }
     }
 
-    /// The link by which `who` opts out of `category` on `channel`.
+    /// The link by which `recipient` opts out of `category` on `channel`.
     #[must_use]
-    pub fn unsubscribe(&self, who: Person, category: u8, channel: Channel) -> String {
-        let [a, b, c, d] = who.0.to_be_bytes();
+    pub fn unsubscribe(&self, recipient: RecipientId, category: u8, channel: Channel) -> String {
+        let [a, b, c, d] = recipient.0.to_be_bytes();
         let mut token = vec![VERSION, a, b, c, d, category, channel as u8];
         let tag = hmac::sign(&self.key, &token);
         token.extend_from_slice(tag.as_ref());
@@ -62,15 +76,15 @@ impl Links {
     /// Reads the last part of a link: the recipient, the category and the channel. `None` if it was not
     /// signed with this secret.
     #[must_use]
-    pub fn read(&self, token: &str) -> Option<(Person, u8, Channel)> {
+    pub fn read(&self, token: &str) -> Option<(RecipientId, u8, Channel)> {
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(token).ok()?;
-        let (signed, tag) = bytes.split_first_chunk::<LENGTH>()?;
+        let (signed, tag) = bytes.split_first_chunk::<SIGNED_LEN>()?;
         hmac::verify(&self.key, signed, tag).ok()?;
 
         match *signed {
             [VERSION, a, b, c, d, category, channel] => {
                 let channel = *Channel::ALL.get(usize::from(channel))?;
-                Some((Person(u32::from_be_bytes([a, b, c, d])), category, channel))
+                Some((RecipientId(u32::from_be_bytes([a, b, c, d])), category, channel))
             }
             _ => None,
         }
@@ -83,7 +97,8 @@ mod tests {
 
     #[test]
     fn a_link_leads_to_the_domain_that_was_named() {
-        let link = Links::new("https://grüße.example", [7; 32]).unsubscribe(Person(1), 0, Channel::Email);
+        let link =
+            Links::new("https://grüße.example", [7; 32]).unsubscribe(RecipientId(1), 0, Channel::Email);
         assert!(
             link.starts_with("https://xn--gre-6ka8l.example/unsubscribe/"),
             "{link}"
@@ -93,15 +108,15 @@ mod tests {
     #[test]
     fn a_link_is_good_for_one_person_and_one_purpose() {
         let links = Links::new("https://example.com/", [7; 32]);
-        let link = links.unsubscribe(Person(70_000), 3, Channel::Email);
+        let link = links.unsubscribe(RecipientId(70_000), 3, Channel::Email);
         let token = link.strip_prefix("https://example.com/unsubscribe/").unwrap();
-        assert_eq!(links.read(token), Some((Person(70_000), 3, Channel::Email)));
+        assert_eq!(links.read(token), Some((RecipientId(70_000), 3, Channel::Email)));
         assert_eq!(Links::new("", [8; 32]).read(token), None);
 
-        for place in 0..token.len() {
+        for index in 0..token.len() {
             let mut other = token.to_owned();
-            let letter = if &token[place..=place] == "A" { "B" } else { "A" };
-            other.replace_range(place..=place, letter);
+            let replacement = if &token[index..=index] == "A" { "B" } else { "A" };
+            other.replace_range(index..=index, replacement);
             assert_eq!(links.read(&other), None, "{other}");
         }
 

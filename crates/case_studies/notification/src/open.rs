@@ -1,86 +1,104 @@
+//! Opens a queue and its recipients on whichever storage a [`Backend`] names.
+
 use std::{collections::BTreeMap, sync::Arc};
 
 use backends::{Backend, Result, Storage};
 use parking_lot::Mutex;
 
 #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
-use super::ServerQueue;
-use super::{BoxFuture, Memory, Person, Queue, Record, Register};
+use crate::ServerQueue;
+use crate::{
+    BoxFuture, Memory, Queue, RecipientId,
+    backend::{RecipientRecord, RecipientStore},
+};
 
-/// Opens the queue `name` and its recipients where `backend` says: in memory, in a folder, on Redis, Kafka or
-/// PostgreSQL.
+/// Opens the queue `name` and its recipients where `backend` says: in memory, in a directory, on Redis, Kafka
+/// or PostgreSQL.
 ///
-/// The queue is the one that `ServerQueue` opens under this name. A folder has one queue, whatever the name
-/// is.
+/// The queue is the one that `ServerQueue` opens under this name. A directory has one queue, whatever the
+/// name is.
 ///
 /// One process owns the queue at a time. This call waits until no other process does, so a service that also
 /// has other tasks calls it in a task of its own. Call it once in a process.
 ///
 /// ```
 /// use std::sync::Arc;
-/// use notification::{Category, Center, Channel, People, Recording};
+/// use notification::{Category, Center, Channel, Recipients, Recording};
 ///
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> backends::Result<()> {
 /// // Or "./data", "redis://10.0.0.1", ..
 /// let backend = backends::Backend::open("memory:").await?;
-/// let (queue, register) = notification::open(&backend, "main").await?;
-/// let people = Arc::new(People::open([Category::new("news")], register).await?);
+/// let (queue, store) = notification::open(&backend, "main").await?;
+/// let recipients = Arc::new(Recipients::open([Category::new("news")], store).await?);
 /// let mail = Arc::new(Recording::new());
-/// let center = Center::builder(people).queue(queue).provider(Channel::Email, mail, vec![]).start()?;
+/// let center = Center::builder(recipients).queue(queue).provider(Channel::Email, mail, vec![]).start()?;
 /// # Ok(())
 /// # }
 /// ```
 ///
 /// # Errors
 ///
-/// `Unsupported` if no storage can hold notifications, or its feature of this crate is not enabled; `Invalid`
-/// for a name that the storage refuses; `Corrupt` if a stored value is damaged; permanent errors of the
-/// storage.
+/// [`Unsupported`](backends::ErrorKind::Unsupported) if no storage can hold notifications, or its feature of
+/// this crate is not enabled; [`Invalid`](backends::ErrorKind::Invalid) for a name that the storage refuses;
+/// [`Corrupt`](backends::ErrorKind::Corrupt) if a stored value is damaged; permanent errors of the storage.
 ///
 /// # Cancel safety
 ///
 /// After a dropped call, other processes may have to wait for the end of the lease.
-pub async fn open(backend: &Backend, name: &str) -> Result<(Arc<dyn Queue>, Arc<dyn Register>)> {
-    Ok(
-        match backend.choose("notifications", &["memory", "disk", "redis", "kafka", "postgres"])? {
-            Storage::Memory => {
-                let health = async |queue: Arc<dyn Queue>| queue.put(&[]).await.map(drop);
-                let queue = backend
-                    .in_memory(name, health, || Ok(Arc::new(Memory::new()) as Arc<dyn Queue>))
-                    .await?;
-                let health = async |_: Arc<Recipients>| Ok(());
+pub async fn open(backend: &Backend, name: &str) -> Result<(Arc<dyn Queue>, Arc<dyn RecipientStore>)> {
+    let storage = backend.choose("notifications", &["memory", "disk", "redis", "kafka", "postgres"])?;
 
-                (
-                    queue,
-                    backend
-                        .in_memory(name, health, || Ok(Arc::<Recipients>::default()))
-                        .await?,
-                )
-            }
-            #[cfg(feature = "disk")]
-            Storage::Disk(disk) => both(stand_by(disk, name).await?),
-            #[cfg(feature = "redis")]
-            Storage::Redis(redis) => both(ServerQueue::redis(redis.clone(), name)?.stand_by().await?),
-            #[cfg(feature = "kafka")]
-            Storage::Kafka(kafka) => both(ServerQueue::kafka(kafka.clone(), name)?.stand_by().await?),
-            #[cfg(feature = "postgres")]
-            Storage::Postgres(postgres) => {
-                both(ServerQueue::postgres(postgres.clone(), name)?.stand_by().await?)
-            }
-            other => return Err(other.not_compiled("case_studies")),
-        },
-    )
+    match storage {
+        Storage::Memory => open_in_memory(backend, name).await,
+        #[cfg(feature = "disk")]
+        Storage::Disk(disk) => stand_by(disk, name).await.map(as_queue_and_store),
+        #[cfg(feature = "redis")]
+        Storage::Redis(redis) => ServerQueue::redis(redis.clone(), name)?
+            .stand_by()
+            .await
+            .map(as_queue_and_store),
+        #[cfg(feature = "kafka")]
+        Storage::Kafka(kafka) => ServerQueue::kafka(kafka.clone(), name)?
+            .stand_by()
+            .await
+            .map(as_queue_and_store),
+        #[cfg(feature = "postgres")]
+        Storage::Postgres(postgres) => ServerQueue::postgres(postgres.clone(), name)?
+            .stand_by()
+            .await
+            .map(as_queue_and_store),
+        other => Err(other.not_compiled("notification")),
+    }
+}
+
+/// The backend keeps both under `name`. It replaces the queue if that was closed, which an empty `put` shows.
+async fn open_in_memory(backend: &Backend, name: &str) -> Result<(Arc<dyn Queue>, Arc<dyn RecipientStore>)> {
+    let check_queue = async |queue: Arc<dyn Queue>| queue.put(&[]).await.map(drop);
+    let queue = backend
+        .in_memory(
+            name,
+            check_queue,
+            || Ok(Arc::new(Memory::new()) as Arc<dyn Queue>),
+        )
+        .await?;
+
+    let check_store = async |_: Arc<MemoryRecipientStore>| Ok(());
+    let store = backend
+        .in_memory(name, check_store, || Ok(Arc::<MemoryRecipientStore>::default()))
+        .await?;
+
+    Ok((queue, store))
 }
 
 /// The queue also stores its recipients.
 #[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
-fn both(queue: impl Queue + Register) -> (Arc<dyn Queue>, Arc<dyn Register>) {
+fn as_queue_and_store(queue: impl Queue + RecipientStore) -> (Arc<dyn Queue>, Arc<dyn RecipientStore>) {
     let queue = Arc::new(queue);
     (queue.clone(), queue)
 }
 
-/// Waits until no other queue is open in the folder.
+/// Waits until no other queue is open in the directory.
 #[cfg(feature = "disk")]
 async fn stand_by(disk: &backends::Disk, name: &str) -> Result<super::Disk> {
     use service::ownership;
@@ -94,22 +112,18 @@ async fn stand_by(disk: &backends::Disk, name: &str) -> Result<super::Disk> {
 
 /// Recipients in memory.
 #[derive(Debug, Default)]
-struct Recipients(Mutex<BTreeMap<u32, Record>>);
+struct MemoryRecipientStore(Mutex<BTreeMap<u32, RecipientRecord>>);
 
-impl Register for Recipients {
-    fn load(&self, from: Person, most: usize) -> BoxFuture<'_, Result<Vec<Record>>> {
+impl RecipientStore for MemoryRecipientStore {
+    fn load(&self, from: RecipientId, max: usize) -> BoxFuture<'_, Result<Vec<RecipientRecord>>> {
         Box::pin(async move {
-            Ok(self
-                .0
-                .lock()
-                .range(from.0..)
-                .take(most)
-                .map(|(_, record)| record.clone())
-                .collect())
+            let records = self.0.lock();
+            let page = records.range(from.0..).take(max);
+            Ok(page.map(|(_, record)| record.clone()).collect())
         })
     }
 
-    fn save(&self, record: Record) -> BoxFuture<'_, Result<()>> {
+    fn save(&self, record: RecipientRecord) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             self.0.lock().insert(record.person.0, record);
             Ok(())

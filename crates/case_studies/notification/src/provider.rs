@@ -6,9 +6,10 @@ use circuit_breaker::CircuitBreaker;
 use clock::{Clock, Time};
 use rate_limiter::Direct;
 
-use super::{
+use crate::{
     content::Content,
-    notice::{Channel, Person, Priority},
+    notification::{Channel, Priority, RecipientId},
+    profile::Profile,
 };
 
 /// A boxed future, as the methods of object-safe traits return it.
@@ -16,13 +17,13 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A message to one recipient over one channel, for one attempt.
 #[derive(Clone, Debug)]
-pub struct Letter {
-    /// The id of the notice.
+pub struct OutgoingMessage {
+    /// The id of the notification.
     pub id: u64,
     /// The channel.
     pub channel: Channel,
     /// The recipient.
-    pub to: Person,
+    pub to: RecipientId,
     /// The tenant that sends it.
     pub tenant: u32,
     /// The index of its category.
@@ -41,11 +42,11 @@ pub struct Letter {
     pub expires: Time,
     /// What it says.
     pub content: Option<Arc<Content>>,
-    /// Identifies the message in [`Settled`](super::Settled).
+    /// Identifies the message in [`Settled`](crate::backend::Settled).
     pub handle: u64,
 }
 
-impl Letter {
+impl OutgoingMessage {
     /// The name of the message, by which the receiving side recognizes repetitions.
     ///
     /// All attempts have the same name. A message that is sent again from the dead letters has a new one, so
@@ -89,8 +90,28 @@ pub enum Outcome {
 
 /// Sends the messages of one channel.
 ///
-/// A provider must not block. It neither retries nor checks preferences, as the [`Center`](super::Center)
+/// A provider must not block. It neither retries nor checks preferences, as the [`Center`](crate::Center)
 /// does both.
+///
+/// ```
+/// use notification::{BoxFuture, Outcome, OutgoingMessage, Provider};
+///
+/// #[derive(Debug)]
+/// struct Console;
+///
+/// impl Provider for Console {
+///     fn name(&self) -> &str {
+///         "console"
+///     }
+///
+///     fn send<'a>(&'a self, message: &'a OutgoingMessage) -> BoxFuture<'a, Outcome> {
+///         Box::pin(async move {
+///             println!("to {:?}: {:?}", message.to, message.content);
+///             Outcome::Sent
+///         })
+///     }
+/// }
+/// ```
 pub trait Provider: fmt::Debug + Send + Sync + 'static {
     /// The name that operators see.
     fn name(&self) -> &str;
@@ -100,14 +121,21 @@ pub trait Provider: fmt::Debug + Send + Sync + 'static {
         false
     }
 
+    /// Whether a message to a recipient with this profile can arrive. The HTTP service refuses a notification
+    /// that no provider can deliver. The default suits a provider that has addresses of its own.
+    fn can_reach(&self, _profile: &Profile) -> bool {
+        true
+    }
+
     /// The workers that the provider needs.
-    fn staff(&self) -> Staff {
-        Staff::default()
+    #[doc(alias = "workers")]
+    fn staff(&self) -> WorkerConfig {
+        WorkerConfig::default()
     }
 
     /// Sends a message at once if that needs no waiting; else returns `None`, and [`send`](Self::send) is
     /// called.
-    fn try_send(&self, _letter: &Letter) -> Option<Outcome> {
+    fn try_send(&self, _message: &OutgoingMessage) -> Option<Outcome> {
         None
     }
 
@@ -116,22 +144,23 @@ pub trait Provider: fmt::Debug + Send + Sync + 'static {
     /// # Cancel safety
     ///
     /// A dropped call may or may not have sent the message.
-    fn send<'a>(&'a self, letter: &'a Letter) -> BoxFuture<'a, Outcome>;
+    fn send<'a>(&'a self, message: &'a OutgoingMessage) -> BoxFuture<'a, Outcome>;
 }
 
 /// The workers of a channel, and the size of their batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Staff {
-    /// Workers for all priorities: this is the most messages in flight at once.
+pub struct WorkerConfig {
+    /// Workers for all priorities: so many messages can be in flight at once.
     pub general: usize,
     /// Workers for CRITICAL messages alone, which would otherwise wait while all other workers are in slow
     /// calls.
     pub reserved: usize,
     /// The largest batch that a worker takes. It should be 1 for a provider that waits for a network.
+    #[doc(alias = "batch_size")]
     pub lot: usize,
 }
 
-impl Default for Staff {
+impl Default for WorkerConfig {
     /// The default suits a provider behind a network.
     fn default() -> Self {
         Self {
@@ -146,7 +175,7 @@ impl Default for Staff {
 /// message.
 ///
 /// It is dropped without a call if the provider was not asked after all.
-pub type Told = Box<dyn FnOnce(bool) + Send>;
+pub type AttemptCallback = Box<dyn FnOnce(bool) + Send>;
 
 /// Decides whether a provider may be called now, like a rate limiter or a circuit breaker.
 pub trait Guard: fmt::Debug + Send + Sync + 'static {
@@ -156,18 +185,15 @@ pub trait Guard: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     ///
     /// The time to wait before asking again.
-    fn admit(&self) -> Result<Option<Told>, Duration>;
+    fn admit(&self) -> Result<Option<AttemptCallback>, Duration>;
 }
 
 impl<C: Clock> Guard for Direct<C> {
-    fn admit(&self) -> Result<Option<Told>, Duration> {
+    fn admit(&self) -> Result<Option<AttemptCallback>, Duration> {
         // A cost of 1 is valid for every limit.
-        match self
-            .try_acquire(1)
-            .ok()
-            .and_then(|decision| decision.retry_after())
-        {
-            Some(pause) => Err(pause),
+        let decision = self.try_acquire(1).ok();
+        match decision.and_then(|decision| decision.retry_after()) {
+            Some(delay) => Err(delay),
             None => Ok(None),
         }
     }
@@ -176,7 +202,7 @@ impl<C: Clock> Guard for Direct<C> {
 /// A circuit breaker should be the last guard: if one after it refuses the message, the breaker counts a
 /// dropped call.
 impl<C: Clock> Guard for CircuitBreaker<C> {
-    fn admit(&self) -> Result<Option<Told>, Duration> {
+    fn admit(&self) -> Result<Option<AttemptCallback>, Duration> {
         let permit = self
             .try_acquire_owned()
             .map_err(|rejection| rejection.retry_after)?;

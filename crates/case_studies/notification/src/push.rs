@@ -1,5 +1,4 @@
-//! Web push (RFC 8030), encrypted for the browser (RFC 8291) and signed by the sender (RFC 8292). Feature
-//! `channels`.
+//! Web push (RFC 8030), encrypted for the browser (RFC 8291) and signed by the sender (RFC 8292).
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,14 +19,16 @@ use ring::{
 };
 use serde_json::json;
 
-use super::{
-    fetch::{Client, Reply, address, outcome},
+use crate::{
+    http_client::{Client, Reply, outcome_of, parse_url},
     invalid,
-    moment::second,
-    notice::Priority,
-    people::{People, Subscription},
-    provider::{BoxFuture, Letter, Outcome, Provider},
+    notification::Priority,
+    profile::{Profile, Subscription},
+    provider::{BoxFuture, Outcome, OutgoingMessage, Provider},
+    recipients::Recipients,
     template::{Message, Templates},
+    truncate,
+    zone::unix_seconds,
 };
 
 /// The key by which push services identify the sender. Browsers subscribe to its public half.
@@ -41,7 +42,7 @@ impl VapidKey {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the system cannot provide random numbers.
+    /// [`Invalid`](backends::ErrorKind::Invalid) if the system cannot provide random numbers.
     pub fn generate() -> Result<Vec<u8>> {
         let key = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &SystemRandom::new());
         Ok(key
@@ -54,7 +55,7 @@ impl VapidKey {
     ///
     /// # Errors
     ///
-    /// `Invalid` if it is not such a key.
+    /// [`Invalid`](backends::ErrorKind::Invalid) if it is not such a key.
     pub fn from_pkcs8(bytes: &[u8]) -> Result<Self> {
         let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, bytes, &SystemRandom::new());
         Ok(Self {
@@ -89,7 +90,7 @@ pub struct Push {
     key: VapidKey,
     contact: Box<str>,
     services: Vec<Box<str>>,
-    people: Arc<People>,
+    recipients: Arc<Recipients>,
     templates: Arc<Templates>,
 }
 
@@ -110,12 +111,12 @@ impl Push {
     ///
     /// # Errors
     ///
-    /// `Invalid` if encrypted connections cannot be set up.
+    /// [`Invalid`](backends::ErrorKind::Invalid) if encrypted connections cannot be set up.
     pub fn new(
         key: VapidKey,
         contact: &str,
         services: impl IntoIterator<Item = impl Into<Box<str>>>,
-        people: Arc<People>,
+        recipients: Arc<Recipients>,
         templates: Arc<Templates>,
     ) -> Result<Self> {
         let services = services.into_iter().map(Into::into).collect();
@@ -124,34 +125,40 @@ impl Push {
             key,
             contact: contact.into(),
             services,
-            people,
+            recipients,
             templates,
         })
     }
 
-    async fn push(&self, letter: &Letter) -> Outcome {
+    async fn push(&self, message: &OutgoingMessage) -> Outcome {
         const HALF_A_DAY: Duration = Duration::from_secs(12 * 3_600);
         /// The longest lifetime that push services accept: four weeks.
-        const LONGEST: Duration = Duration::from_secs(2_419_200);
+        const MAX_TTL: Duration = Duration::from_secs(2_419_200);
 
-        let Some(subscription) = self.people.profile(letter.to).and_then(|profile| profile.push) else {
+        let Some(subscription) = self
+            .recipients
+            .profile(message.to)
+            .and_then(|profile| profile.push)
+        else {
             return Outcome::NoAddress;
         };
 
-        let Some((uri, origin)) = allowed(&subscription.endpoint, &self.services) else {
+        let Some((uri, origin)) = allowed_origin(&subscription.endpoint, &self.services) else {
             return Outcome::Refused {
                 why: "this push service is not allowed".into(),
             };
         };
 
-        let message = match self.templates.of(letter) {
-            Ok(message) => message,
+        let rendered = match self.templates.render_outgoing(message) {
+            Ok(rendered) => rendered,
             Err(refused) => return refused,
         };
 
-        let body = write(letter, &message);
+        let body = payload(message, &rendered);
         let now = WallClock.now();
-        let token = self.key.sign(&origin, &self.contact, second(now + HALF_A_DAY));
+        let token = self
+            .key
+            .sign(&origin, &self.contact, unix_seconds(now + HALF_A_DAY));
 
         let Ok(body) = encrypt(&subscription, body.as_bytes()) else {
             return Outcome::Gone {
@@ -169,10 +176,10 @@ impl Push {
         let request = Request::builder()
             .header(CONTENT_TYPE, "application/octet-stream")
             .header(CONTENT_ENCODING, "aes128gcm")
-            .header("ttl", letter.expires.since(now).min(LONGEST).as_secs())
-            .header("urgency", urgency(letter.priority))
+            .header("ttl", message.expires.since(now).min(MAX_TTL).as_secs())
+            .header("urgency", urgency(message.priority))
             // Replaces an earlier attempt that the browser has not fetched yet.
-            .header("topic", format!("{:x}-{}", letter.id, letter.round))
+            .header("topic", format!("{:x}-{}", message.id, message.round))
             .header(AUTHORIZATION, token);
 
         match self.client.post(&uri, request, body).await {
@@ -188,7 +195,7 @@ impl Push {
                 after,
                 why,
             }) => Outcome::Later { after, why },
-            answer => outcome(answer),
+            response => outcome_of(response),
         }
     }
 }
@@ -203,84 +210,83 @@ const fn urgency(priority: Priority) -> &'static str {
 
 /// Writes the JSON that the browser gets, and cuts the text to what push services accept: 4,096 bytes,
 /// encryption included.
-fn write(letter: &Letter, message: &Message) -> String {
-    const MOST: usize = 3_900;
+fn payload(message: &OutgoingMessage, rendered: &Message) -> String {
+    const MAX_BYTES: usize = 3_900;
 
-    let title = cut(&message.subject, 200);
-    let mut length = MOST;
+    let title = truncate(&rendered.subject, 200);
+
+    // JSON may need several bytes for a character, so the text is shortened until the result fits.
+    let mut length = MAX_BYTES;
     loop {
-        let text = cut(&message.text, length);
-        let body = json!({ "id": letter.name(), "title": title, "text": text, "repeat": letter.repeat });
+        let text = truncate(&rendered.text, length);
+        let body = json!({ "id": message.name(), "title": title, "text": text, "repeat": message.repeat });
 
         let body = body.to_string();
-        if body.len() <= MOST || length == 0 {
+        if body.len() <= MAX_BYTES || length == 0 {
             return body;
         }
         length = length / 4 * 3;
     }
 }
 
-/// The longest start of `text` that has at most `most` bytes.
-fn cut(text: &str, most: usize) -> &str {
-    let end = (0..=most.min(text.len()))
-        .rev()
-        .find(|end| text.is_char_boundary(*end));
-    &text[..end.unwrap_or_default()]
-}
-
 /// The URI and the origin of `endpoint`, if it belongs to one of `services`.
-fn allowed(endpoint: &str, services: &[Box<str>]) -> Option<(Uri, String)> {
-    let uri = address(endpoint).ok()?;
+fn allowed_origin(endpoint: &str, services: &[Box<str>]) -> Option<(Uri, String)> {
+    let uri = parse_url(endpoint).ok()?;
     let origin = format!("{}://{}", uri.scheme_str()?, uri.authority()?).to_lowercase();
 
-    let has_it = |service: &str| match service.split_once("*.") {
-        Some((scheme, domain)) => {
-            let host = origin.strip_prefix(scheme);
-            host.and_then(|host| host.strip_suffix(domain))
-                .is_some_and(|name| name.len() > 1 && name.ends_with('.'))
-        }
-        None => origin == service,
-    };
-
-    services
-        .iter()
-        .any(|service| has_it(service))
-        .then_some((uri, origin))
+    let is_allowed = services.iter().any(|service| matches_origin(service, &origin));
+    is_allowed.then_some((uri, origin))
 }
 
-fn encrypt(to: &Subscription, text: &[u8]) -> Result<Vec<u8>, Unspecified> {
-    let decode = |key: &str| {
-        BASE64_URL_SAFE_NO_PAD
-            .decode(key.trim_end_matches('='))
-            .map_err(|_| Unspecified)
+/// Whether `origin` is `service`, in which `*.` stands for any subdomain.
+fn matches_origin(service: &str, origin: &str) -> bool {
+    let Some((scheme, domain)) = service.split_once("*.") else {
+        return origin == service;
     };
 
-    let browser = decode(&to.p256dh)?;
-    let auth = decode(&to.auth)?;
+    let subdomain = origin
+        .strip_prefix(scheme)
+        .and_then(|host| host.strip_suffix(domain));
+    subdomain.is_some_and(|subdomain| subdomain.len() > 1 && subdomain.ends_with('.'))
+}
+
+/// Encrypts `text` for a browser, with a new key pair and a new salt.
+fn encrypt(to: &Subscription, text: &[u8]) -> Result<Vec<u8>, Unspecified> {
+    let browser_key = decode_key(&to.p256dh)?;
+    let auth = decode_key(&to.auth)?;
     let random = SystemRandom::new();
     let mut salt = [0; 16];
     random.fill(&mut salt)?;
 
-    let own = EphemeralPrivateKey::generate(&ECDH_P256, &random)?;
-    let public = own.compute_public_key()?;
-    agree_ephemeral(own, &UnparsedPublicKey::new(&ECDH_P256, &browser), |secret| {
-        seal(secret, &browser, public.as_ref(), &auth, salt, text)
-    })?
+    let sender_key = EphemeralPrivateKey::generate(&ECDH_P256, &random)?;
+    let public = sender_key.compute_public_key()?;
+    agree_ephemeral(
+        sender_key,
+        &UnparsedPublicKey::new(&ECDH_P256, &browser_key),
+        |secret| seal(secret, &browser_key, public.as_ref(), &auth, salt, text),
+    )?
 }
 
-struct Length(usize);
+fn decode_key(key: &str) -> Result<Vec<u8>, Unspecified> {
+    BASE64_URL_SAFE_NO_PAD
+        .decode(key.trim_end_matches('='))
+        .map_err(|_| Unspecified)
+}
 
-impl KeyType for Length {
+struct KeyLength(usize);
+
+impl KeyType for KeyLength {
     fn len(&self) -> usize {
         self.0
     }
 }
 
+/// Derives a key of `N` bytes by HKDF.
 fn derive<const N: usize>(salt: &[u8], secret: &[u8], info: &[&[u8]]) -> Result<[u8; N], Unspecified> {
     let mut key = [0; N];
     Salt::new(HKDF_SHA256, salt)
         .extract(secret)
-        .expand(info, Length(N))?
+        .expand(info, KeyLength(N))?
         .fill(&mut key)?;
     Ok(key)
 }
@@ -288,25 +294,32 @@ fn derive<const N: usize>(salt: &[u8], secret: &[u8], info: &[&[u8]]) -> Result<
 /// Encrypts one record of RFC 8188 with the keys of RFC 8291.
 fn seal(
     secret: &[u8],
-    browser: &[u8],
-    own: &[u8],
+    browser_key: &[u8],
+    sender_key: &[u8],
     auth: &[u8],
     salt: [u8; 16],
     text: &[u8],
 ) -> Result<Vec<u8>, Unspecified> {
-    const RECORD: u32 = 4_096;
+    const RECORD_SIZE: u32 = 4_096;
     /// Marks the last record.
-    const END: u8 = 2;
+    const LAST_RECORD: u8 = 2;
 
-    let shared: [u8; 32] = derive(auth, secret, &[b"WebPush: info\0", browser, own])?;
+    let shared: [u8; 32] = derive(auth, secret, &[b"WebPush: info\0", browser_key, sender_key])?;
     let key: [u8; 16] = derive(&salt, &shared, &[b"Content-Encoding: aes128gcm\0"])?;
     let nonce: [u8; 12] = derive(&salt, &shared, &[b"Content-Encoding: nonce\0"])?;
-    let mut sealed = [text, &[END]].concat();
+    let mut sealed = [text, &[LAST_RECORD]].concat();
     let key = LessSafeKey::new(UnboundKey::new(&AES_128_GCM, &key)?);
     key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut sealed)?;
 
-    let length = u8::try_from(own.len()).map_err(|_| Unspecified)?;
-    Ok([&salt, &RECORD.to_be_bytes()[..], &[length], own, &sealed].concat())
+    let length = u8::try_from(sender_key.len()).map_err(|_| Unspecified)?;
+    Ok([
+        &salt,
+        &RECORD_SIZE.to_be_bytes()[..],
+        &[length],
+        sender_key,
+        &sealed,
+    ]
+    .concat())
 }
 
 impl Provider for Push {
@@ -314,8 +327,12 @@ impl Provider for Push {
         "web push"
     }
 
-    fn send<'a>(&'a self, letter: &'a Letter) -> BoxFuture<'a, Outcome> {
-        Box::pin(self.push(letter))
+    fn can_reach(&self, profile: &Profile) -> bool {
+        profile.push.is_some()
+    }
+
+    fn send<'a>(&'a self, message: &'a OutgoingMessage) -> BoxFuture<'a, Outcome> {
+        Box::pin(self.push(message))
     }
 }
 
@@ -346,7 +363,7 @@ mod tests {
     #[test]
     fn only_push_services_are_written_to() {
         let services: Vec<Box<str>> = Push::SERVICES.iter().map(|service| (*service).into()).collect();
-        let check = |endpoint| allowed(endpoint, &services).is_some();
+        let check = |endpoint| allowed_origin(endpoint, &services).is_some();
         assert!(
             check("https://fcm.googleapis.com/fcm/send/x")
                 && check("https://updates.push.services.mozilla.com/x")

@@ -1,51 +1,63 @@
-//! The contract of a queue of notices, and the types that it uses.
+//! The contract of a queue of notifications, and the types that it uses.
+//!
+//! A *lane* holds the messages of one channel and one priority that are due. A *dead letter* is a message
+//! that was given up, and that an operator can send again.
 
 use std::{fmt, sync::Arc, time::Duration};
 
 use backends::{Error, Result};
 use clock::Time;
 
-use super::{
+use crate::{
     content::Content,
-    notice::{Channel, Channels, Notice, Priority, named},
-    provider::{BoxFuture, Letter},
+    named::named,
+    notification::{Channel, Channels, Notification, Priority, RecipientId},
+    provider::{BoxFuture, OutgoingMessage},
     recurrence::Recurrence,
     zone::Zone,
 };
 
-/// Stores notices until their delivery has ended on every channel. A *message* is one notice on one channel,
-/// and a [`Letter`] is one attempt to send it.
+/// Stores notifications until their delivery has ended on every channel. A *message* is one notification on
+/// one channel, and an [`OutgoingMessage`] is one attempt to send it.
 ///
-/// A worker takes a batch of messages and settles them together. No two workers have the same notice on the
-/// same channel. If a process dies before it has settled a message, the queue gives that message out again as
-/// a [`repeat`](Letter::repeat). A batch takes one round trip if the queue is on a server.
+/// A worker takes a batch of messages and settles them together. No two workers have the same notification on
+/// the same channel. If a process dies before it has settled a message, the queue gives that message out
+/// again as a [`repeat`](OutgoingMessage::repeat). A batch takes one round trip if the queue is on a server.
 pub trait Queue: fmt::Debug + Send + Sync + 'static {
-    /// Accepts all of `notices` or none of them. How durable an accepted notice is depends on the queue.
+    /// Accepts all of `notifications` or none of them. How durable an accepted notification is depends on the
+    /// queue.
     ///
     /// # Errors
     ///
-    /// `Overloaded` if there is no room; `Closed`; errors of the backend.
+    /// [`Overloaded`](backends::ErrorKind::Overloaded) if the queue is full;
+    /// [`Closed`](backends::ErrorKind::Closed); errors of the backend.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has accepted all notices or none. It is safe to repeat if they have
-    /// [keys](Notice::key).
-    fn put<'a>(&'a self, notices: &'a [Notice]) -> BoxFuture<'a, Result<Vec<Receipt>>>;
+    /// A dropped call has accepted all notifications or none. It is safe to repeat if they have
+    /// [keys](Notification::key).
+    fn put<'a>(&'a self, notifications: &'a [Notification]) -> BoxFuture<'a, Result<Vec<Receipt>>>;
 
     /// Waits until a quarter of the capacity is free. Cancel safe.
+    #[doc(alias = "wait_for_capacity")]
     fn room(&self) -> BoxFuture<'_, ()>;
 
-    /// Waits for messages to send over `channel`, and takes up to `most` of them; only CRITICAL ones if
+    /// Waits for messages to send over `channel`, and takes up to `max` of them; only CRITICAL ones if
     /// `reserved`.
     ///
     /// # Errors
     ///
-    /// `Closed`; errors of the backend.
+    /// [`Closed`](backends::ErrorKind::Closed); errors of the backend.
     ///
     /// # Cancel safety
     ///
     /// A dropped call has taken nothing, or gives the messages back.
-    fn take(&self, channel: Channel, reserved: bool, most: usize) -> BoxFuture<'_, Result<Vec<Letter>>>;
+    fn take(
+        &self,
+        channel: Channel,
+        reserved: bool,
+        max: usize,
+    ) -> BoxFuture<'_, Result<Vec<OutgoingMessage>>>;
 
     /// Whether messages that were taken may still be sent. Workers ask before each attempt.
     ///
@@ -63,43 +75,80 @@ pub trait Queue: fmt::Debug + Send + Sync + 'static {
     /// As after an error.
     fn settle(&self, settled: Vec<Settled>) -> BoxFuture<'_, Result<()>>;
 
-    /// Cancels a notice on every channel on which it waits; returns these channels. A message that is being
-    /// sent is not tried again.
+    /// Settles messages of a channel whose providers only [record](crate::Provider::is_recording) them, and
+    /// notes that for [`was_recorded`](Self::was_recorded). The default calls [`settle`](Self::settle).
+    ///
+    /// # Errors
+    ///
+    /// Errors of the backend. Messages whose verdict was not stored are sent again after a crash.
+    fn settle_recorded(&self, settled: Vec<Settled>) -> BoxFuture<'_, Result<()>> {
+        self.settle(settled)
+    }
+
+    /// For each channel on which a notification counts as sent, whether it was only recorded. `None` stands
+    /// for other channels and for what the queue does not know, which by default is everything.
+    ///
+    /// # Errors
+    ///
+    /// Errors of the backend.
+    fn was_recorded(&self, _id: u64) -> BoxFuture<'_, Result<[Option<bool>; 3]>> {
+        Box::pin(async { Ok([None; 3]) })
+    }
+
+    /// Moves the waiting notifications that [follow](crate::Schedule::following_recipient) `recipient` from
+    /// the time zone `old` to `new`. They keep their date and their time of day; if that has passed in the
+    /// new zone, they are due at once. It is safe to repeat. The default does nothing.
+    ///
+    /// # Errors
+    ///
+    /// Errors of the backend.
+    fn change_zone(&self, _recipient: RecipientId, _old: Zone, _new: Zone) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// About how many bytes of memory the contents of the notifications in progress take. A content counts
+    /// for each notification that has it. The default is zero.
+    fn content_bytes(&self) -> usize {
+        0
+    }
+
+    /// Cancels a notification on every channel on which it waits; returns these channels. A message that is
+    /// being sent is not tried again.
     ///
     /// # Errors
     ///
     /// Errors of the backend.
     fn cancel(&self, id: u64) -> BoxFuture<'_, Result<Channels>>;
 
-    /// Replaces a notice, which keeps its id, unless a channel has begun to send it. Returns whether it was
-    /// replaced.
+    /// Replaces a notification, which keeps its id, unless a channel has begun to send it. Returns whether it
+    /// was replaced.
     ///
     /// # Errors
     ///
     /// Errors of the backend.
-    fn replace<'a>(&'a self, id: u64, notice: &'a Notice) -> BoxFuture<'a, Result<bool>>;
+    fn replace<'a>(&'a self, id: u64, notification: &'a Notification) -> BoxFuture<'a, Result<bool>>;
 
-    /// The status of a notice; `None` if there is none, or if the notice ended long ago.
+    /// The status of a notification; `None` if there is none, or if the notification ended long ago.
     ///
     /// # Errors
     ///
     /// Errors of the backend.
     fn status(&self, id: u64) -> BoxFuture<'_, Result<Option<Status>>>;
 
-    /// The newest dead letters, at most `most` of them.
+    /// The newest dead letters, at most `max` of them.
     ///
     /// # Errors
     ///
     /// Errors of the backend.
-    fn dead_letters(&self, most: usize) -> BoxFuture<'_, Result<Vec<DeadLetter>>>;
+    fn dead_letters(&self, max: usize) -> BoxFuture<'_, Result<Vec<DeadLetter>>>;
 
-    /// The [recurring](super::Moment::recurring) notices, at most `most` of them, the oldest first. A queue
-    /// without them returns none, which is the default.
+    /// The [recurring](crate::Schedule::recurring) notifications, at most `max` of them, the oldest first. A
+    /// queue without them returns none, which is the default.
     ///
     /// # Errors
     ///
     /// Errors of the backend.
-    fn recurring(&self, _most: usize) -> BoxFuture<'_, Result<Vec<Recurring>>> {
+    fn recurring(&self, _max: usize) -> BoxFuture<'_, Result<Vec<Recurring>>> {
         Box::pin(async { Ok(Vec::new()) })
     }
 
@@ -110,7 +159,7 @@ pub trait Queue: fmt::Debug + Send + Sync + 'static {
     /// Errors of the backend.
     fn send_again(&self, id: u64, channel: Channel) -> BoxFuture<'_, Result<bool>>;
 
-    /// The number of notices and messages in each state.
+    /// The number of notifications and messages in each state.
     ///
     /// # Errors
     ///
@@ -119,27 +168,28 @@ pub trait Queue: fmt::Debug + Send + Sync + 'static {
 
     /// Makes messages available to workers when they are due, until the queue is closed. One task has to run
     /// this all the time. Cancel safe.
+    #[doc(alias = "run_timers")]
     fn tend(&self) -> BoxFuture<'_, ()>;
 
-    /// Stops accepting notices and giving out messages. Messages that were taken can still be settled.
+    /// Stops accepting notifications and giving out messages. Messages that were taken can still be settled.
     fn close(&self);
 }
 
-/// Confirms that a notice was accepted.
+/// Confirms that a notification was accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Receipt {
-    /// The id of the notice.
+    /// The id of the notification.
     pub id: u64,
-    /// Whether a notice with the same key was accepted before. The id is that notice's.
+    /// Whether a notification with the same key was accepted before. The id is that notification's.
     pub known: bool,
 }
 
-/// The verdict on one [`Letter`].
+/// The verdict on one [`OutgoingMessage`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settled {
-    /// The [`handle`](Letter::handle) of the letter.
+    /// The [`handle`](OutgoingMessage::handle) of the message.
     pub handle: u64,
-    /// The channel of the letter.
+    /// The channel of the message.
     pub channel: Channel,
     /// What became of it.
     pub verdict: Verdict,
@@ -155,7 +205,7 @@ pub enum Verdict {
         /// The earliest time of the next attempt.
         at: Time,
         /// Whether an attempt has failed. None was made if the recipient has quiet hours, or a
-        /// [`Guard`](super::Guard) did not admit the message.
+        /// [`Guard`](crate::Guard) did not admit the message.
         failed: bool,
         /// Whether the message may have arrived all the same.
         doubt: bool,
@@ -163,25 +213,37 @@ pub enum Verdict {
     /// It becomes a dead letter, for this reason.
     Dead(Box<str>),
     /// It is not sent, though nothing failed.
-    Dropped(Unsent),
+    Dropped(DropReason),
+}
+
+impl Verdict {
+    /// The message waits until `at`, and no attempt was made.
+    pub(crate) const fn postponed(at: Time) -> Self {
+        Self::Again {
+            at,
+            failed: false,
+            doubt: false,
+        }
+    }
 }
 
 named! {
     /// Why a message is not sent though nothing failed.
-    Unsent, "reason" {
+    DropReason, "reason" {
         /// The recipient has opted out of the category on this channel.
         OptedOut = "opted-out",
         /// The recipient has no valid address on this channel.
         Unreachable = "unreachable",
-        /// The lifetime of the notice is over.
+        /// The lifetime of the notification is over.
         Expired = "expired",
     }
 }
 
 named! {
-    /// The state of a notice on one channel. The order is part of the stored format: new states come last.
+    /// The state of a notification on one channel. The order is part of the stored format: new states come
+    /// last.
     State, "state" {
-        /// The notice does not use this channel.
+        /// The notification does not use this channel.
         Unasked = "unasked",
         /// It is not due yet, or another channel is tried first.
         Held = "scheduled",
@@ -205,7 +267,8 @@ named! {
         Expired = "expired",
         /// It was cancelled.
         Cancelled = "cancelled",
-        /// Another channel succeeded, or a digest has the text.
+        /// Another channel succeeded, a digest has the text, or a later copy of a recurring notification is
+        /// sent instead.
         Unneeded = "unneeded",
     }
 }
@@ -218,10 +281,10 @@ impl State {
     }
 }
 
-/// The status of a notice.
+/// The status of a notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// The id of the notice.
+    /// The id of the notification.
     pub id: u64,
     /// The state on each channel, in the order of [`Channel::ALL`].
     pub states: [State; 3],
@@ -232,27 +295,28 @@ pub struct Status {
 /// A message that could not be sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadLetter {
-    /// The id of the notice.
+    /// The id of the notification.
     pub id: u64,
     /// The channel.
     pub channel: Channel,
     /// The recipient.
-    pub to: super::Person,
+    pub to: RecipientId,
     /// The number of attempts.
     pub attempts: u8,
     /// When it was given up.
     pub at: Time,
     /// Why it was given up.
+    #[doc(alias = "reason")]
     pub why: Box<str>,
 }
 
-/// A notice that is sent again and again.
+/// A notification that is sent again and again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recurring {
-    /// The id of the notice. Each copy that is sent has its own.
+    /// The id of the notification. Each copy that is sent has its own.
     pub id: u64,
     /// The recipient.
-    pub to: super::Person,
+    pub to: RecipientId,
     /// The next time.
     pub next: Time,
     /// When it is sent.
@@ -263,14 +327,14 @@ pub struct Recurring {
     pub content: Option<Arc<Content>>,
 }
 
-/// The numbers of notices and messages. Arrays are by channel, in the order of [`Channel::ALL`].
+/// The numbers of notifications and messages. Arrays are by channel, in the order of [`Channel::ALL`].
 ///
 /// Whatever has ended is counted since the queue was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Notices that were accepted.
+    /// Notifications that were accepted.
     pub accepted: u64,
-    /// Notices that are in progress.
+    /// Notifications that are in progress.
     pub open: u64,
     /// Messages in their lanes, also by [`Priority`].
     pub queued: [[u64; Priority::ALL.len()]; 3],
@@ -284,8 +348,8 @@ pub struct Counts {
     pub failed: [u64; 3],
     /// Messages that were sent though an earlier attempt may have arrived.
     pub repeated: [u64; 3],
-    /// Messages that were not sent though nothing failed, by [`Unsent`].
-    pub dropped: [[u64; Unsent::ALL.len()]; 3],
+    /// Messages that were not sent though nothing failed, by [`DropReason`].
+    pub dropped: [[u64; DropReason::ALL.len()]; 3],
     /// Messages that were cancelled, or that another channel made unnecessary.
     pub stopped: [u64; 3],
     /// Dead letters that are stored.
@@ -295,23 +359,28 @@ pub struct Counts {
 }
 
 /// The limits of a queue.
+///
+/// ```
+/// let small = notification::Settings { capacity: 10_000, ..Default::default() };
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// The most notices in progress; [`Queue::put`] refuses more.
+    /// The maximum number of notifications in progress; [`Queue::put`] refuses more.
     pub capacity: usize,
-    /// How long after its due time a notice is still sent, unless it has a [lifetime](Notice::lifetime) of
-    /// its own.
+    /// How long after its due time a notification is still sent, unless it has a
+    /// [lifetime](Notification::lifetime) of its own.
     pub lifetime: Duration,
     /// How much later a message may be due and still go before one of the next lower priority. CRITICAL
     /// messages go first in any case.
     pub aging: Duration,
-    /// The most dead letters; the oldest are dropped, and counted, when there are more.
+    /// The maximum number of dead letters. The oldest are dropped, and counted, when there are more, or when
+    /// their contents exceed 256 MiB.
     pub dead_letters: usize,
-    /// The most notices whose status is known after they have ended.
+    /// The maximum number of notifications whose status is known after they have ended.
     pub remembered: usize,
-    /// How long the key of a notice is known.
+    /// How long the key of a notification is known.
     pub keys_for: Duration,
-    /// The most keys that are known; the oldest are forgotten when there are more.
+    /// The maximum number of keys that are known; the oldest are forgotten when there are more.
     pub keys: usize,
 }
 
@@ -332,7 +401,7 @@ impl Default for Settings {
 }
 
 pub(super) fn full(backend: &'static str, capacity: usize) -> Error {
-    let message = format!("the queue is full, with {capacity} notices");
+    let message = format!("the queue is full, with {capacity} notifications");
     Error::new(backends::ErrorKind::Overloaded, backend, "put", message)
 }
 

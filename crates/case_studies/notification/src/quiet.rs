@@ -1,12 +1,15 @@
 //! Quiet hours: the time of day at which a recipient is not to be disturbed.
 
-use std::time::Duration;
-
 use backends::Result;
 use clock::Time;
+use service::quote;
 
-use super::{invalid, moment::second, zone::Zone};
+use crate::{
+    invalid,
+    zone::{Zone, from_unix_seconds, unix_seconds},
+};
 
+// In seconds.
 const MINUTE: i64 = 60;
 const DAY: i64 = 24 * 60 * MINUTE;
 
@@ -14,6 +17,13 @@ const DAY: i64 = 24 * 60 * MINUTE;
 /// end is the earlier one.
 ///
 /// The default has no quiet hours.
+///
+/// ```
+/// use notification::{Quiet, Zone};
+///
+/// let nights = Quiet::new("22:00", "07:00", Zone::named("Europe/Berlin")?)?;
+/// # Ok::<(), backends::Error>(())
+/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Quiet {
     /// Minutes since midnight.
@@ -27,12 +37,12 @@ impl Quiet {
     ///
     /// # Errors
     ///
-    /// `Invalid` if a time is written differently, and if both are the same, since such hours would never
-    /// end.
+    /// [`Invalid`](backends::ErrorKind::Invalid) if a time is written differently, and if both are the same,
+    /// since such hours would never end.
     pub fn new(from: &str, to: &str, zone: Zone) -> Result<Self> {
         let quiet = Self {
-            from: minute(from)?,
-            to: minute(to)?,
+            from: parse_time_of_day(from)?,
+            to: parse_time_of_day(to)?,
             zone,
         };
 
@@ -55,8 +65,7 @@ impl Quiet {
     /// The start and the end, as they are written; `None` if there are no quiet hours.
     #[must_use]
     pub fn hours(self) -> Option<(String, String)> {
-        let text = |minute: u16| format!("{:02}:{:02}", minute / 60, minute % 60);
-        (!self.is_never()).then(|| (text(self.from), text(self.to)))
+        (!self.is_never()).then(|| (format_time_of_day(self.from), format_time_of_day(self.to)))
     }
 
     /// The time zone whose clocks count.
@@ -73,21 +82,21 @@ impl Quiet {
             return None;
         }
 
-        let began = second(now);
-        let mut at = began;
+        let start = unix_seconds(now);
+        let mut at = start;
 
-        // Each pass goes up to the next change of the offset. No zone changes it eight times within a day or
-        // two.
+        // Each pass goes to the end of the quiet hours, or to the next change of the clocks if that comes
+        // first. No zone changes them eight times within a day or two.
         for _ in 0..8 {
-            let of_day = (at + self.zone.offset(at)).rem_euclid(DAY);
-            if !self.covers(of_day / MINUTE) {
+            let second_of_day = (at + self.zone.offset(at)).rem_euclid(DAY);
+            if !self.covers(second_of_day / MINUTE) {
                 break;
             }
 
-            let end = at + (i64::from(self.to) * MINUTE - of_day).rem_euclid(DAY);
-            match self.zone.next_change(at) {
+            let end = at + (i64::from(self.to) * MINUTE - second_of_day).rem_euclid(DAY);
+            match self.zone.next_transition(at) {
                 // After the change, the clocks may show a quiet time again.
-                Some(change) if change <= end => at = change,
+                Some(transition) if transition <= end => at = transition,
                 _ => {
                     at = end;
                     break;
@@ -95,7 +104,7 @@ impl Quiet {
             }
         }
 
-        (at > began).then(|| Time::ZERO + Duration::from_secs(u64::try_from(at).unwrap_or_default()))
+        from_unix_seconds(at).filter(|_| at > start)
     }
 
     fn covers(self, minute: i64) -> bool {
@@ -108,17 +117,16 @@ impl Quiet {
         }
     }
 
-    /// All of it in one word, which is read and replaced atomically.
+    /// Packs zone, start and end into 16 bits each, so that they can be read and replaced atomically.
     pub(super) fn to_bits(self) -> u64 {
-        u64::from(self.zone.place()) << 32 | u64::from(self.from) << 16 | u64::from(self.to)
+        u64::from(self.zone.index()) << 32 | u64::from(self.from) << 16 | u64::from(self.to)
     }
 
     pub(super) fn from_bits(bits: u64) -> Self {
-        let part = |at: u32| (bits >> at) as u16;
         Self {
-            from: part(16),
-            to: part(0),
-            zone: Zone::at_place(part(32)),
+            from: (bits >> 16) as u16,
+            to: bits as u16,
+            zone: Zone::from_index((bits >> 32) as u16),
         }
     }
 }
@@ -137,33 +145,34 @@ impl Quiet {
             .map(|(from, to)| format!("{from} {to} {}", self.zone.name()))
     }
 
-    /// Reads the stored form. Text that cannot be read, as its time zone no longer exists, means no quiet
-    /// hours.
-    pub(super) fn from_text(text: Option<&str>) -> Self {
-        let mut parts = text.unwrap_or_default().splitn(3, ' ');
-        let mut read = || {
-            let from = parts.next()?;
-            let to = parts.next()?;
-            let zone = parts.next()?;
-            Self::new(from, to, Zone::named(zone).ok()?).ok()
-        };
-
-        read().unwrap_or_default()
+    /// Reads the stored form; `None` if its time zone no longer exists.
+    pub(super) fn from_text(text: &str) -> Option<Self> {
+        let (from, rest) = text.split_once(' ')?;
+        let (to, zone) = rest.split_once(' ')?;
+        Self::new(from, to, Zone::named(zone).ok()?).ok()
     }
 }
 
-/// Reads a time of the day like `22:30` or `7:00`, in minutes since midnight.
-pub(super) fn minute(text: &str) -> Result<u16> {
-    let part = |text: &str, lengths: &[usize], end| {
-        let is_number = lengths.contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_digit());
-        text.parse::<u16>().ok().filter(|part| is_number && *part < end)
-    };
+/// Reads a time of the day like `22:30` or `7:00`, as minutes since midnight.
+pub(crate) fn parse_time_of_day(text: &str) -> Result<u16> {
+    if let Some((hour, minute)) = text.trim().split_once(':')
+        && matches!((hour.len(), minute.len()), (1 | 2, 2))
+        && hour
+            .bytes()
+            .chain(minute.bytes())
+            .all(|byte| byte.is_ascii_digit())
+        && let (Ok(hour @ 0..24), Ok(minute @ 0..60)) = (hour.parse::<u16>(), minute.parse::<u16>())
+    {
+        return Ok(hour * 60 + minute);
+    }
 
-    let parsed = text
-        .trim()
-        .split_once(':')
-        .and_then(|(hour, minute)| Some((part(hour, &[1, 2], 24)?, part(minute, &[2], 60)?)));
-    let (hour, minute) =
-        parsed.ok_or_else(|| invalid("parse", format!("{text:?} is not a time of day like 22:30")))?;
-    Ok(hour * 60 + minute)
+    Err(invalid(
+        "parse",
+        format!("{} is not a time of day like 22:30", quote(text)),
+    ))
+}
+
+/// Writes minutes since midnight like `07:00`.
+pub(crate) fn format_time_of_day(minute: u16) -> String {
+    format!("{:02}:{:02}", minute / 60, minute % 60)
 }

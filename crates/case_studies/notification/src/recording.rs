@@ -5,21 +5,29 @@ use std::{collections::VecDeque, future::pending, str::FromStr};
 use backends::{Error, Result};
 use parking_lot::Mutex;
 
-use super::{
+use crate::{
     backoff::mix,
     invalid,
-    provider::{BoxFuture, Letter, Outcome, Provider, Staff},
+    provider::{BoxFuture, Outcome, OutgoingMessage, Provider, WorkerConfig},
 };
 
 /// Records messages instead of sending them, and fails as often as configured: for tests, trials and
 /// measurements.
 ///
 /// Whether an attempt fails depends only on the seed, the message and the number of the attempt.
+///
+/// ```
+/// use notification::Recording;
+///
+/// let flaky = Recording::new().failing("later 10%".parse()?).keep_last(100);
+/// assert!(flaky.messages().is_empty());
+/// # Ok::<(), backends::Error>(())
+/// ```
 #[derive(Debug, Default)]
 pub struct Recording {
     faults: Faults,
-    keeps: usize,
-    letters: Mutex<VecDeque<Letter>>,
+    capacity: usize,
+    messages: Mutex<VecDeque<OutgoingMessage>>,
 }
 
 /// The ways in which an attempt can fail, each as a share in parts per million.
@@ -44,36 +52,14 @@ impl FromStr for Faults {
 
     /// Reads `later 10%, refused 0.1%`.
     fn from_str(text: &str) -> Result<Self> {
+        const FAULTS: &str = "later, unknown, hang, refused, gone";
+
         let mut faults = Self::default();
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
-            let wrong = || {
-                invalid(
-                    "parse",
-                    format!(
-                        "{part:?} is not a fault like \"later 10%\"; the faults are later, unknown, hang, refused, gone"
-                    ),
-                )
-            };
-
-            let (name, share) = part.split_once(' ').ok_or_else(wrong)?;
-            let share = share
-                .trim()
-                .strip_suffix('%')
-                .and_then(|share| share.trim().parse::<f64>().ok());
-            let share = share
-                .filter(|share| (0.0..=100.0).contains(share))
-                .ok_or_else(wrong)?;
-
-            let place = match name {
-                "later" => &mut faults.later,
-                "unknown" => &mut faults.unknown,
-                "hang" => &mut faults.hang,
-                "refused" => &mut faults.refused,
-                "gone" => &mut faults.gone,
-                _ => return Err(wrong()),
-            };
-
-            *place = (share * 10_000.0).round() as u32;
+            faults.set(part).ok_or_else(|| {
+                let text = format!("{part:?} is not a fault like \"later 10%\"; the faults are {FAULTS}");
+                invalid("parse", text)
+            })?;
         }
 
         Ok(faults)
@@ -95,23 +81,26 @@ impl Recording {
 
     /// Keeps the last `count` messages that arrived.
     #[must_use]
-    pub fn keeping(self, count: usize) -> Self {
-        Self { keeps: count, ..self }
+    pub fn keep_last(self, count: usize) -> Self {
+        Self {
+            capacity: count,
+            ..self
+        }
     }
 
     /// The messages that were kept, the oldest first. One that arrived twice is listed twice.
     #[must_use]
-    pub fn letters(&self) -> Vec<Letter> {
-        self.letters.lock().iter().cloned().collect()
+    pub fn messages(&self) -> Vec<OutgoingMessage> {
+        self.messages.lock().iter().cloned().collect()
     }
 
-    fn keep(&self, letter: &Letter) {
-        if self.keeps > 0 {
-            let mut letters = self.letters.lock();
-            if letters.len() >= self.keeps {
-                letters.pop_front();
+    fn keep(&self, message: &OutgoingMessage) {
+        if self.capacity > 0 {
+            let mut messages = self.messages.lock();
+            if messages.len() >= self.capacity {
+                messages.pop_front();
             }
-            letters.push_back(letter.clone());
+            messages.push_back(message.clone());
         }
     }
 }
@@ -125,15 +114,15 @@ impl Provider for Recording {
         true
     }
 
-    fn staff(&self) -> Staff {
-        Staff {
+    fn staff(&self) -> WorkerConfig {
+        WorkerConfig {
             general: 2,
             reserved: 1,
             lot: 256,
         }
     }
 
-    fn try_send(&self, letter: &Letter) -> Option<Outcome> {
+    fn try_send(&self, message: &OutgoingMessage) -> Option<Outcome> {
         let Faults {
             seed,
             later,
@@ -143,42 +132,44 @@ impl Provider for Recording {
             gone,
         } = self.faults;
 
-        let attempt = u64::from(letter.attempt) << 8 | u64::from(letter.round) << 16 | letter.channel as u64;
-        let chance = (mix(mix(seed ^ letter.id) ^ attempt) % 1_000_000) as u32;
+        // A number below a million that is the same whenever this attempt is made.
+        let attempt =
+            u64::from(message.attempt) << 8 | u64::from(message.round) << 16 | message.channel as u64;
+        let chance = (mix(mix(seed ^ message.id) ^ attempt) % 1_000_000) as u32;
 
         // Each fault has a range of its own within the million.
         let mut end = 0;
-        let mut falls = |share: u32| {
+        let mut occurs = |share: u32| {
             end += share;
             (end - share..end).contains(&chance)
         };
 
-        if falls(later) {
+        if occurs(later) {
             return Some(Outcome::Later {
                 after: None,
                 why: "421 try again later".into(),
             });
         }
 
-        if falls(hang) {
+        if occurs(hang) {
             return None;
         }
 
-        if falls(refused) {
+        if occurs(refused) {
             return Some(Outcome::Refused {
                 why: "554 refused".into(),
             });
         }
 
-        if falls(gone) {
+        if occurs(gone) {
             return Some(Outcome::Gone {
                 why: "550 no such user".into(),
             });
         }
 
-        self.keep(letter);
+        self.keep(message);
 
-        if falls(unknown) {
+        if occurs(unknown) {
             return Some(Outcome::Unknown {
                 why: "the connection broke".into(),
             });
@@ -188,12 +179,31 @@ impl Provider for Recording {
     }
 
     /// Only attempts that hang get here.
-    fn send<'a>(&'a self, _letter: &'a Letter) -> BoxFuture<'a, Outcome> {
+    fn send<'a>(&'a self, _message: &'a OutgoingMessage) -> BoxFuture<'a, Outcome> {
         Box::pin(pending())
     }
 }
 
 impl Faults {
+    /// Sets one rate from a text like `later 10%`; `None` if it is written differently.
+    fn set(&mut self, text: &str) -> Option<()> {
+        let (name, percent) = text.split_once(' ')?;
+        let percent: f64 = percent.trim().strip_suffix('%')?.trim().parse().ok()?;
+
+        let rate = match name {
+            "later" => &mut self.later,
+            "unknown" => &mut self.unknown,
+            "hang" => &mut self.hang,
+            "refused" => &mut self.refused,
+            "gone" => &mut self.gone,
+            _ => return None,
+        };
+
+        (0.0..=100.0)
+            .contains(&percent)
+            .then(|| *rate = (percent * 10_000.0).round() as u32)
+    }
+
     /// Sets the seed.
     #[must_use]
     pub const fn seeded(self, seed: u64) -> Self {

@@ -1,49 +1,23 @@
-//! The times of a notice that is sent again and again.
+//! The times of a notification that is sent again and again.
 
 use std::{fmt, str::FromStr, time::Duration};
 
 use backends::{Error, Result, text::parse_duration};
 use clock::Time;
-use jiff::{Timestamp, civil::Date};
+use jiff::{
+    SignedDuration, Timestamp,
+    civil::{self, Date, DateTime},
+};
+use service::quote;
 
-use super::{
+use crate::{
     invalid,
-    moment::{of_second, second},
-    quiet,
-    zone::Zone,
+    quiet::{format_time_of_day, parse_time_of_day},
+    zone::{Zone, from_unix_seconds, unix_seconds},
 };
 
-/// When a notice is sent again and again, such as `daily 09:00`, `weekly mon,thu 09:00`, `monthly 1 09:00` or
-/// `every 6h`.
-///
-/// Times of the day are those of a time zone, in summer and in winter. Months without the day use their last
-/// one. After an end, written as `daily 09:00 until 2027-12-31T00:00:00Z`, nothing is sent.
-///
-/// ```
-/// use notification::{Moment, Notice, Person, Recurrence, Zone};
-/// use clock::{Clock, WallClock};
-///
-/// let mornings: Recurrence = "daily 09:00".parse()?;
-/// let first = Moment::recurring(mornings, Zone::named("Europe/Berlin")?, WallClock.now())?;
-/// let reminder = Notice::new(Person(7)).at(first);
-/// # Ok::<(), backends::Error>(())
-/// ```
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Recurrence {
-    rule: Rule,
-    until: Option<Time>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Rule {
-    /// The days of the week as bits, Monday first, and the minute of the day.
-    Weekly(u8, u16),
-    /// The day of the month, and the minute of the day.
-    Monthly(u8, u16),
-    Every(Duration),
-}
-
-const DAYS: [&str; 7] = [
+const DAY_SECONDS: u64 = 24 * 3_600;
+const WEEKDAYS: [&str; 7] = [
     "monday",
     "tuesday",
     "wednesday",
@@ -52,7 +26,47 @@ const DAYS: [&str; 7] = [
     "saturday",
     "sunday",
 ];
-const ALL_DAYS: u8 = 0b111_1111;
+const ALL_WEEKDAYS: u8 = 0b111_1111;
+
+/// When a notification is sent again and again, such as `daily 09:00`, `weekly mon,thu 09:00`, `monthly 1
+/// 09:00` or `every 6h`.
+///
+/// Times of the day are those of a time zone, in summer and in winter. An interval of whole days, such as
+/// `every 2w`, keeps the time of day of its start. Months without the day use their last one. From an end on,
+/// written as `daily 09:00 until 2027-12-31T00:00:00Z`, nothing is sent.
+///
+/// ```
+/// use notification::{Notification, RecipientId, Recurrence, Schedule, Zone};
+/// use clock::{Clock, WallClock};
+///
+/// let mornings: Recurrence = "daily 09:00".parse()?;
+/// let schedule = Schedule::recurring(mornings, Zone::named("Europe/Berlin")?, WallClock.now())?;
+/// let reminder = Notification::new(RecipientId(7)).at(schedule);
+/// # Ok::<(), backends::Error>(())
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Recurrence {
+    rule: Rule,
+    until: Option<Time>,
+}
+
+/// `minute` counts from midnight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Rule {
+    /// `weekdays` has a bit for each day, the lowest for Monday.
+    Weekly {
+        weekdays: u8,
+        minute: u16,
+    },
+    Monthly {
+        day: i8,
+        minute: u16,
+    },
+    /// An interval of whole days, by the clocks of the zone.
+    EveryDays(u64),
+    /// Any other interval, in elapsed time.
+    Every(Duration),
+}
 
 impl Recurrence {
     /// Sends nothing at `end` or later.
@@ -64,51 +78,134 @@ impl Recurrence {
         }
     }
 
-    /// The first time at or after `from`; `None` if the end comes before.
+    /// The first time at or after `from`; `None` if the end comes before. An interval starts at `from`.
     #[must_use]
     pub fn first(self, zone: Zone, from: Time) -> Option<Time> {
         match self.rule {
-            Rule::Every(_) => self.before_end(from),
+            Rule::Every(_) | Rule::EveryDays(_) => self.before_end(from),
             _ => self.after(zone, Time::from_nanos(from.as_nanos().saturating_sub(1))),
         }
     }
 
-    /// The next time after `last`, which is one of these times or any other; `None` if the end comes before.
+    /// The next time after `last`; `None` if the end comes before. An interval counts from `last`, which
+    /// should be a time that this method has returned, or the first one.
     #[must_use]
     pub fn after(self, zone: Zone, last: Time) -> Option<Time> {
-        /// Every rule has a day in each month, and the clocks of a place may skip one.
-        const MOST: usize = 64;
-
-        let (minute, is_day): (u16, &dyn Fn(Date) -> bool) = match self.rule {
-            Rule::Every(period) => return self.before_end(last + period),
-            Rule::Weekly(days, minute) => (minute, &move |date| {
-                days >> date.weekday().to_monday_zero_offset() & 1 == 1
-            }),
-            Rule::Monthly(day, minute) => (minute, &move |date| {
-                date.day() == i8::min(day as i8, date.days_in_month())
-            }),
+        let next = match self.rule {
+            Rule::Weekly { weekdays, minute } => next_on_date(zone, last, minute, |date| {
+                weekdays >> date.weekday().to_monday_zero_offset() & 1 == 1
+            })?,
+            Rule::Monthly { day, minute } => next_on_date(zone, last, minute, |date| {
+                date.day() == day.min(date.days_in_month())
+            })?,
+            Rule::EveryDays(days) => mark_if_skipped(zone, add_days(intended_local_time(zone, last), days)?)?,
+            Rule::Every(interval) => last + interval,
         };
 
-        let mut date = zone.date(second(last));
-        for _ in 0..MOST {
-            if is_day(date)
-                && let Some(next) = zone
-                    .second_on(date, minute)
-                    .and_then(|second| of_second(second).ok())
-                && next > last
-            {
-                return self.before_end(next);
+        self.before_end(next)
+    }
+
+    /// The first time at or after `from`, in the rhythm that begins when the clocks show `start`, which is at
+    /// `start_time`.
+    #[cfg(feature = "http")]
+    pub(crate) fn first_since(
+        self,
+        zone: Zone,
+        start: DateTime,
+        start_time: Time,
+        from: Time,
+    ) -> Option<Time> {
+        let elapsed = from.since(start_time);
+
+        // A time of the rhythm that is shortly before `from`, or the first one after it.
+        let mut next = match self.rule {
+            Rule::Weekly { .. } | Rule::Monthly { .. } => return self.first(zone, from.max(start_time)),
+            Rule::EveryDays(days) => {
+                let intervals = elapsed.as_secs() / DAY_SECONDS / days;
+                mark_if_skipped(zone, add_days(start, intervals * days)?)?
             }
+            Rule::Every(interval) => {
+                let intervals = elapsed.as_secs() / interval.as_secs();
+                start_time + Duration::from_secs(intervals * interval.as_secs())
+            }
+        };
 
-            date = date.tomorrow().ok()?;
+        while unix_seconds(next) < unix_seconds(from) {
+            next = self.after(zone, next)?;
         }
+        self.before_end(next)
+    }
 
-        None
+    /// Moves the recurrence from the zone `old` to `new`, together with its `next` time. Both that time and
+    /// the end keep their date and their time of day.
+    pub(crate) fn moved(self, old: Zone, new: Zone, next: Time) -> Option<(Self, Time)> {
+        let mut local = intended_local_time(old, next);
+        let next = match self.rule {
+            Rule::Every(_) => return Some((self, next)),
+            Rule::EveryDays(_) => mark_if_skipped(new, local)?,
+            Rule::Weekly { minute, .. } | Rule::Monthly { minute, .. } => {
+                local = at_minute(local.date(), minute);
+                new.resolve(local)?
+            }
+        };
+
+        let until = self
+            .until
+            .map(|end| new.resolve(old.local_time(end)).unwrap_or(end));
+        Some((Self { until, ..self }, next))
     }
 
     fn before_end(self, at: Time) -> Option<Time> {
         self.until.is_none_or(|end| at < end).then_some(at)
     }
+}
+
+/// The first time after `last` at which the clocks show `minute` on a date that `matches`.
+fn next_on_date(zone: Zone, last: Time, minute: u16, matches: impl Fn(Date) -> bool) -> Option<Time> {
+    /// Every rule has a day in each month, and a zone may skip one.
+    const MAX_DAYS: usize = 64;
+
+    let first_date = zone.local_time(last).date();
+    std::iter::successors(Some(first_date), |date| date.tomorrow().ok())
+        .take(MAX_DAYS)
+        .filter(|date| matches(*date))
+        .filter_map(|date| zone.resolve(at_minute(date, minute)))
+        .find(|time| *time > last)
+}
+
+fn at_minute(date: Date, minute: u16) -> DateTime {
+    date.to_datetime(civil::time((minute / 60) as i8, (minute % 60) as i8, 0, 0))
+}
+
+fn add_days(local: DateTime, days: u64) -> Option<DateTime> {
+    let seconds = i64::try_from(days * DAY_SECONDS).ok()?;
+    local.checked_add(SignedDuration::from_secs(seconds)).ok()
+}
+
+/// An interval of days knows its time of day only from its last time. When the clocks skip 02:30 in spring,
+/// that time is 03:30, but the one after it has to be 02:30 again. So a time that was moved is marked: it is
+/// this much later than a whole second.
+const SKIPPED_MARK: Duration = Duration::from_nanos(1);
+
+/// When the clocks of `zone` show `local`, with [`SKIPPED_MARK`] if they skip it.
+fn mark_if_skipped(zone: Zone, local: DateTime) -> Option<Time> {
+    let time = zone.resolve(local)?;
+    let is_skipped = zone.local_time(time) > local;
+    Some(if is_skipped { time + SKIPPED_MARK } else { time })
+}
+
+/// The inverse of [`mark_if_skipped`].
+fn intended_local_time(zone: Zone, time: Time) -> DateTime {
+    /// More than the clocks skip in spring.
+    const MAX_SKIP: Duration = Duration::from_secs(3 * 3_600);
+
+    if time.since(Time::ZERO).subsec_nanos() != SKIPPED_MARK.subsec_nanos() {
+        return zone.local_time(time);
+    }
+
+    // What the clocks would show if they had not been changed.
+    let before_change = Time::ZERO + time.since(Time::ZERO + MAX_SKIP);
+    zone.local_time(before_change).saturating_add(MAX_SKIP)
 }
 
 impl FromStr for Recurrence {
@@ -117,97 +214,120 @@ impl FromStr for Recurrence {
     /// Reads what [`Display`](fmt::Display) writes. Days may have their whole names, and the words `at` and
     /// `on` are ignored: `weekly on Monday, Thursday at 09:00`.
     fn from_str(text: &str) -> Result<Self> {
-        const EXAMPLES: &str =
-            "write it like \"daily 09:00\", \"weekly mon,thu 09:00\", \"monthly 1 09:00\" or \"every 6h\"";
+        let lowercase = text.to_lowercase();
+        let (rule, until) = match lowercase.split_once(" until ") {
+            Some((rule, end)) => (rule, Some(parse_end(end)?)),
+            None => (&*lowercase, None),
+        };
 
-        let wrong = || invalid("parse", format!("{text:?} does not say how often; {EXAMPLES}"));
-        let text = text.to_lowercase();
-        let (rule, end) = text
-            .split_once(" until ")
-            .map_or((&*text, None), |(rule, end)| (rule, Some(end)));
         let words: Vec<&str> = rule
             .split([' ', ','])
             .filter(|word| !matches!(*word, "" | "at" | "on"))
             .collect();
 
         let rule = match &*words {
-            ["every", period @ ..] => {
-                let period = parse_duration(&period.join(" ")).map_err(|_| wrong())?;
-                const MOST: u64 = 3_660 * 24 * 3_600;
-
-                if period.subsec_nanos() > 0 || !(60..=MOST).contains(&period.as_secs()) {
-                    return Err(invalid(
-                        "parse",
-                        "the interval must be from one minute to ten years",
-                    ));
-                }
-
-                Rule::Every(period)
+            ["every", interval @ ..] => {
+                let interval = parse_duration(&interval.join(" ")).map_err(|_| not_a_rule(text))?;
+                Rule::every(interval)?
             }
-            ["daily", time] => Rule::Weekly(ALL_DAYS, quiet::minute(time)?),
-            ["weekly", days @ .., time] if !days.is_empty() => {
-                let mut bits = 0;
-                for day in days {
-                    let place = DAYS
-                        .iter()
-                        .position(|known| day.len() >= 3 && known.starts_with(day))
-                        .ok_or_else(wrong)?;
-                    bits |= 1 << place;
-                }
-
-                Rule::Weekly(bits, quiet::minute(time)?)
-            }
-            ["monthly", day, time] => {
-                let day = day
-                    .parse()
-                    .ok()
-                    .filter(|day| (1..=31).contains(day))
-                    .ok_or_else(wrong)?;
-                Rule::Monthly(day, quiet::minute(time)?)
-            }
-            _ => return Err(wrong()),
-        };
-
-        let until = match end {
-            None => None,
-            Some(end) => {
-                let end: Timestamp = end.trim().to_uppercase().parse().map_err(|_| {
-                    invalid(
-                        "parse",
-                        format!("{end:?} is not a valid end; write it like 2027-12-31T00:00:00Z"),
-                    )
-                })?;
-                Some(of_second(end.as_second())?)
-            }
+            ["daily", time] => Rule::Weekly {
+                weekdays: ALL_WEEKDAYS,
+                minute: parse_time_of_day(time)?,
+            },
+            ["weekly", days @ .., time] if !days.is_empty() => Rule::Weekly {
+                weekdays: parse_weekdays(days).ok_or_else(|| not_a_rule(text))?,
+                minute: parse_time_of_day(time)?,
+            },
+            ["monthly", day, time] => match day.parse() {
+                Ok(day @ 1..=31) => Rule::Monthly {
+                    day,
+                    minute: parse_time_of_day(time)?,
+                },
+                _ => return Err(not_a_rule(text)),
+            },
+            _ => return Err(not_a_rule(text)),
         };
 
         Ok(Self { rule, until })
     }
 }
 
-impl fmt::Display for Recurrence {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let time = |minute: u16| format!("{:02}:{:02}", minute / 60, minute % 60);
-        match self.rule {
-            Rule::Weekly(ALL_DAYS, minute) => write!(f, "daily {}", time(minute))?,
-            Rule::Weekly(days, minute) => {
-                let days: Vec<_> = (0..7)
-                    .filter(|day| days >> day & 1 == 1)
-                    .map(|day| &DAYS[day][..3])
-                    .collect();
-                write!(f, "weekly {} {}", days.join(","), time(minute))?;
-            }
-            Rule::Monthly(day, minute) => write!(f, "monthly {day} {}", time(minute))?,
-            Rule::Every(period) => {
-                let seconds = period.as_secs();
-                let units = [(86_400, "d"), (3_600, "h"), (60, "min"), (1, "s")];
-                let unit = units.into_iter().find(|(unit, _)| seconds.is_multiple_of(*unit));
-                let (unit, name) = unit.unwrap_or((1, "s"));
-                write!(f, "every {}{name}", seconds / unit)?;
-            }
+impl Rule {
+    fn every(interval: Duration) -> Result<Self> {
+        const TEN_YEARS: u64 = 3_660 * DAY_SECONDS;
+
+        let seconds = interval.as_secs();
+        if interval.subsec_nanos() > 0 || !(60..=TEN_YEARS).contains(&seconds) {
+            return Err(invalid(
+                "parse",
+                "the interval must be from one minute to ten years",
+            ));
         }
 
-        match self.until.map(|end| Timestamp::from_second(second(end))) {
+        Ok(if seconds.is_multiple_of(DAY_SECONDS) {
+            Self::EveryDays(seconds / DAY_SECONDS)
+        } else {
+            Self::Every(interval)
+        })
+    }
+}
+
+/// Reads names of days, or at least their first three letters, as bits.
+fn parse_weekdays(names: &[&str]) -> Option<u8> {
+    let mut weekdays = 0;
+    for name in names {
+        let index = WEEKDAYS
+            .iter()
+            .position(|day| name.len() >= 3 && day.starts_with(name))?;
+        weekdays |= 1 << index;
+    }
+    Some(weekdays)
+}
+
+fn parse_end(text: &str) -> Result<Time> {
+    let end = text.trim().to_uppercase().parse::<Timestamp>().ok();
+    end.and_then(|end| from_unix_seconds(end.as_second()))
+        .ok_or_else(|| {
+            let text = format!(
+                "{} is not a valid end; write it like 2027-12-31T00:00:00Z",
+                quote(text)
+            );
+            invalid("parse", text)
+        })
+}
+
+fn not_a_rule(text: &str) -> Error {
+    const EXAMPLES: &str = r#""daily 09:00", "weekly mon,thu 09:00", "monthly 1 09:00" or "every 6h""#;
+    invalid(
+        "parse",
+        format!("{} does not say how often; write it like {EXAMPLES}", quote(text)),
+    )
+}
+
+impl fmt::Display for Recurrence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.rule {
+            Rule::Weekly {
+                weekdays: ALL_WEEKDAYS,
+                minute,
+            } => write!(f, "daily {}", format_time_of_day(minute))?,
+            Rule::Weekly { weekdays, minute } => {
+                let names: Vec<&str> = (0..7)
+                    .filter(|index| weekdays >> index & 1 == 1)
+                    .map(|index| &WEEKDAYS[index][..3])
+                    .collect();
+                write!(f, "weekly {} {}", names.join(","), format_time_of_day(minute))?;
+            }
+            Rule::Monthly { day, minute } => write!(f, "monthly {day} {}", format_time_of_day(minute))?,
+            Rule::EveryDays(days) => write!(f, "every {days}d")?,
+            Rule::Every(interval) => match interval.as_secs() {
+                seconds if seconds.is_multiple_of(3_600) => write!(f, "every {}h", seconds / 3_600)?,
+                seconds if seconds.is_multiple_of(60) => write!(f, "every {}min", seconds / 60)?,
+                seconds => write!(f, "every {seconds}s")?,
+            },
+        }
+
+        match self.until.map(|end| Timestamp::from_second(unix_seconds(end))) {
             Some(Ok(end)) => write!(f, " until {end}"),
             _ => Ok(()),
         }
@@ -222,20 +342,11 @@ mod tests {
     fn times(rule: &str, from: &str, count: usize) -> Vec<String> {
         let zone = Zone::named("Europe/Berlin").unwrap();
         let rule: Recurrence = rule.parse().unwrap();
-        let from = of_second(zone.second_of(from).unwrap()).unwrap();
-        let next = |last: &Time| rule.after(zone, *last);
+        let from = zone.resolve(from.parse().unwrap()).unwrap();
 
-        let shown = |at: Time| {
-            let second = second(at);
-            Timestamp::from_second(second + zone.offset(second))
-                .unwrap()
-                .to_string()
-                .replace(":00Z", "")
-        };
-
-        std::iter::successors(rule.first(zone, from), next)
+        std::iter::successors(rule.first(zone, from), |last| rule.after(zone, *last))
             .take(count)
-            .map(shown)
+            .map(|time| zone.local_time(time).strftime("%FT%R").to_string())
             .collect()
     }
 
@@ -261,6 +372,18 @@ mod tests {
     }
 
     #[test]
+    fn an_interval_of_days_keeps_its_time_of_day_and_one_of_hours_its_length() {
+        assert_eq!(times("every 2w", "2027-03-27T09:00", 2)[1], "2027-04-10T09:00");
+        assert_eq!(times("every 1d", "2027-10-30T09:00", 2)[1], "2027-10-31T09:00");
+        assert_eq!(
+            times("every 1d", "2027-03-27T02:30", 3),
+            ["2027-03-27T02:30", "2027-03-28T03:30", "2027-03-29T02:30"]
+        );
+        assert_eq!(times("every 1d", "2027-03-27T03:30", 3)[2], "2027-03-29T03:30");
+        assert_eq!(times("every 6h", "2027-03-28T00:00", 2)[1], "2027-03-28T07:00");
+    }
+
+    #[test]
     fn an_end_ends_it() {
         assert_eq!(
             times("every 6h until 2027-01-01T12:00:00Z", "2027-01-01T01:00", 9).len(),
@@ -277,6 +400,7 @@ mod tests {
             "monthly 31 00:00",
             "every 6h",
             "every 90min",
+            "every 14d",
             "every 61s until 2027-12-31T00:00:00Z",
         ] {
             assert_eq!(text.parse::<Recurrence>().unwrap().to_string(), text);

@@ -1,13 +1,16 @@
-//! Recipients in ScyllaDB and Cassandra. Feature `scylla`.
+//! Recipients in ScyllaDB and Cassandra.
+//!
+//! Each process that opens the store gets a greater *epoch*. It writes that into each partition before it
+//! uses it, and each write is conditional on it. So an earlier process can no longer write: it is *fenced*.
 //!
 //! All recipients are in the table `notification1_people` of the keyspace. The digit is the version of its
 //! columns.
 //!
 //! | column | holds |
 //! |---|---|
-//! | `register`, `page` | the partition: the name of the register, and the recipient's number divided by 10,000 |
+//! | `register`, `page` | the partition: the name of the store, and the recipient's number divided by 10,000 |
 //! | `person` | the recipient's number |
-//! | `epoch` | static: the epoch that may write to the partition. The page -1 has no recipients, but the epoch of the last process that opened the register |
+//! | `epoch` | static: the epoch that may write to the partition. The page -1 has no recipients, but the epoch of the last process that opened the store |
 //! | `name`, `choices`, `zone`, `quiet`, `email`, `phone`, `endpoint`, `p256dh`, `auth` | the record; `quiet` is `22:00 07:30 Europe/Berlin` |
 
 use ::scylla::statement::{Consistency, prepared::PreparedStatement};
@@ -15,10 +18,10 @@ use backends::{Cql, Error, ErrorKind, Result, scylla_1::prepare, text::check_nam
 use hashbrown::HashSet;
 use parking_lot::Mutex;
 
-use super::{
-    notice::Person,
-    people::{Record, Register},
+use crate::{
+    notification::RecipientId,
     provider::BoxFuture,
+    recipient_store::{RecipientRecord, RecipientStore},
     stored_profile,
 };
 
@@ -27,117 +30,124 @@ const TABLE: &str = "notification1_people";
 const COLUMNS: &str = "(register text, page int, person int, epoch bigint STATIC, name text, choices bigint, zone text, quiet text, \
                        email text, phone text, endpoint text, p256dh text, auth text, PRIMARY KEY ((register, page), person))";
 /// Recipients in a partition. This is part of the stored format, and never changes.
-const PAGE: i32 = 10_000;
-/// The partition with the epoch of the last process that opened the register.
-const HEAD: i32 = -1;
+const PAGE_SIZE: i32 = 10_000;
+/// The partition with the epoch of the last process that opened the store.
+const HEAD_PAGE: i32 = -1;
 
-/// A register in a table, to which only the process that opened it last can write.
+/// A store in a table, to which only the process that opened it last can write.
 ///
-/// Each write is a transaction that checks the epoch, so those of an earlier process fail with `Closed`. An
-/// opt-out therefore holds even if a process that was frozen meanwhile tries to write. Open the register once
-/// the process owns the queue.
+/// Each write is a transaction that checks the epoch, so those of an earlier process fail with
+/// [`Closed`](backends::ErrorKind::Closed). An opt-out therefore holds even if a process that was frozen
+/// meanwhile tries to write. Open the store once the process owns the queue.
 ///
 /// ```no_run
 /// # async fn f() -> backends::Result<()> {
-/// use notification::{Category, CqlRegister, People};
+/// use notification::{Category, CqlRecipientStore, Recipients};
 ///
 /// let config = backends::Config::parse("scylla://127.0.0.1/shop")?;
-/// let register = CqlRegister::open(backends::Cql::connect(&config).await?, "main").await?;
-/// let people = People::open([Category::new("news")], std::sync::Arc::new(register)).await?;
+/// let store = CqlRecipientStore::open(backends::Cql::connect(&config).await?, "main").await?;
+/// let recipients = Recipients::open([Category::new("news")], std::sync::Arc::new(store)).await?;
 /// # Ok(())
 /// # }
 /// ```
-pub struct CqlRegister {
+pub struct CqlRecipientStore {
     cql: Cql,
     name: Box<str>,
     epoch: i64,
     /// Partitions to which earlier epochs can no longer write.
-    pages: Mutex<HashSet<i32>>,
-    by: Statements,
+    fenced_pages: Mutex<HashSet<i32>>,
+    statements: Statements,
 }
 
 struct Statements {
     epoch: PreparedStatement,
-    first: PreparedStatement,
-    next: PreparedStatement,
+    insert_epoch: PreparedStatement,
+    update_epoch: PreparedStatement,
     load: PreparedStatement,
     save: PreparedStatement,
 }
 
 type Text = Option<String>;
+/// The columns of the statement `load`, which [`to_record`] names.
 type Row = (i32, Text, Option<i64>, Text, Text, Text, Text, Text, Text, Text);
 
-impl CqlRegister {
-    /// Opens the register called `name` in the keyspace of `cql`, and creates the table if it is missing.
+impl CqlRecipientStore {
+    /// Opens the store called `name` in the keyspace of `cql`, and creates the table if it is missing.
     /// Processes that opened it before can no longer write.
     ///
     /// # Errors
     ///
-    /// `Invalid` for a name that is not 1 to 200 letters, digits, dots, dashes, colons and underscores;
-    /// errors of the connection.
+    /// [`Invalid`](backends::ErrorKind::Invalid) for a name that is not 1 to 200 letters, digits, dots,
+    /// dashes, colons and underscores; errors of the connection.
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call, processes that opened the register before may be unable to write.
+    /// After a dropped call, processes that opened the store before may be unable to write.
     pub async fn open(cql: Cql, name: &str) -> Result<Self> {
         check_name("a register", name)
             .map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, "open", text))?;
-        let by = Statements::new(&cql).await?;
+        let statements = Statements::new(&cql).await?;
 
-        let mut register = Self {
+        let mut store = Self {
             cql,
             name: name.into(),
             epoch: 0,
-            pages: Mutex::default(),
-            by,
+            fenced_pages: Mutex::default(),
+            statements,
         };
 
+        // Another process may take the next epoch first.
         loop {
-            let before = register.epoch_of(HEAD).await?;
-            register.epoch = before.unwrap_or_default() + 1;
-            if register.replace_epoch(HEAD, before).await? {
-                return Ok(register);
+            let expected = store.epoch_of(HEAD_PAGE).await?;
+            store.epoch = expected.unwrap_or_default() + 1;
+            if store.replace_epoch(HEAD_PAGE, expected).await? {
+                return Ok(store);
             }
         }
     }
 
+    /// The epoch that may write to a partition; `None` if the partition is new.
     async fn epoch_of(&self, page: i32) -> Result<Option<i64>> {
         let row = self
             .cql
-            .row::<(Option<i64>,)>("open", &self.by.epoch, (&*self.name, page))
+            .row::<(Option<i64>,)>("open", &self.statements.epoch, (&*self.name, page))
             .await?;
         Ok(row.and_then(|(epoch,)| epoch))
     }
 
-    /// Changes the epoch of the partition to this one, if it is still `before`.
-    async fn replace_epoch(&self, page: i32, before: Option<i64>) -> Result<bool> {
+    /// Changes the epoch of the partition to this one, if it is still `expected`.
+    async fn replace_epoch(&self, page: i32, expected: Option<i64>) -> Result<bool> {
         let epoch = self.epoch;
         let name = &*self.name;
 
-        match before {
+        match expected {
             None => {
                 self.cql
-                    .transact("open", &self.by.first, (epoch, name, page))
+                    .transact("open", &self.statements.insert_epoch, (epoch, name, page))
                     .await
             }
-            Some(before) => {
+            Some(expected) => {
                 self.cql
-                    .transact("open", &self.by.next, (epoch, name, page, before))
+                    .transact(
+                        "open",
+                        &self.statements.update_epoch,
+                        (epoch, name, page, expected),
+                    )
                     .await
             }
         }
     }
 
-    /// Prevents processes that opened the register before from writing to the partition.
+    /// Prevents processes that opened the store before from writing to the partition.
     async fn fence(&self, op: &'static str, page: i32) -> Result<()> {
-        while !self.pages.lock().contains(&page) {
-            let before = self.epoch_of(page).await?;
-            if before.is_some_and(|before| before > self.epoch) {
-                return Err(over(op));
+        while !self.fenced_pages.lock().contains(&page) {
+            let expected = self.epoch_of(page).await?;
+            if expected.is_some_and(|expected| expected > self.epoch) {
+                return Err(taken_over(op));
             }
 
-            if before == Some(self.epoch) || self.replace_epoch(page, before).await? {
-                self.pages.lock().insert(page);
+            if expected == Some(self.epoch) || self.replace_epoch(page, expected).await? {
+                self.fenced_pages.lock().insert(page);
             }
         }
 
@@ -156,32 +166,32 @@ impl Statements {
             Ok::<_, Error>(prepared)
         };
 
-        let whose = "WHERE register = ? AND page = ?";
+        let partition = "WHERE register = ? AND page = ?";
         // Serial reads see the writes of all earlier transactions.
         let read = Consistency::Serial;
         let write = Consistency::Quorum;
-        let known = "name, choices, zone, quiet, email, phone, endpoint, p256dh, auth";
-        let set = known.replace(',', " = ?,");
+        let columns = "name, choices, zone, quiet, email, phone, endpoint, p256dh, auth";
+        let assignments = columns.replace(',', " = ?,");
 
         Ok(Self {
-            epoch: prepare(format!("SELECT epoch FROM {table} {whose} LIMIT 1"), read).await?,
-            first: prepare(
-                format!("UPDATE {table} SET epoch = ? {whose} IF epoch = null"),
+            epoch: prepare(format!("SELECT epoch FROM {table} {partition} LIMIT 1"), read).await?,
+            insert_epoch: prepare(
+                format!("UPDATE {table} SET epoch = ? {partition} IF epoch = null"),
                 write,
             )
             .await?,
-            next: prepare(
-                format!("UPDATE {table} SET epoch = ? {whose} IF epoch = ?"),
+            update_epoch: prepare(
+                format!("UPDATE {table} SET epoch = ? {partition} IF epoch = ?"),
                 write,
             )
             .await?,
             load: prepare(
-                format!("SELECT person, {known} FROM {table} {whose} AND person >= ? LIMIT ?"),
+                format!("SELECT person, {columns} FROM {table} {partition} AND person >= ? LIMIT ?"),
                 read,
             )
             .await?,
             save: prepare(
-                format!("UPDATE {table} SET {set} = ? {whose} AND person = ? IF epoch = ?"),
+                format!("UPDATE {table} SET {assignments} = ? {partition} AND person = ? IF epoch = ?"),
                 write,
             )
             .await?,
@@ -189,24 +199,26 @@ impl Statements {
     }
 }
 
-impl Register for CqlRegister {
-    fn load(&self, from: Person, most: usize) -> BoxFuture<'_, Result<Vec<Record>>> {
+impl RecipientStore for CqlRecipientStore {
+    fn load(&self, from: RecipientId, max: usize) -> BoxFuture<'_, Result<Vec<RecipientRecord>>> {
         Box::pin(async move {
             let mut records = Vec::new();
             let mut page = page_of(from);
             let from = number(from);
 
             // Numbers are consecutive, so a page that is not full is the last one.
-            while records.len() < most {
+            while records.len() < max {
                 self.fence("load", page).await?;
-                let left = i32::try_from(most - records.len()).unwrap_or(i32::MAX);
+                let limit = i32::try_from(max - records.len()).unwrap_or(i32::MAX);
                 let rows = self
                     .cql
-                    .rows::<Row>("load", &self.by.load, (&*self.name, page, from, left))
+                    .rows::<Row>("load", &self.statements.load, (&*self.name, page, from, limit))
                     .await?;
-                let is_full = rows.last().is_some_and(|row| (row.0 + 1) % PAGE == 0);
+                let is_full = rows
+                    .last()
+                    .is_some_and(|(number, ..)| (number + 1) % PAGE_SIZE == 0);
 
-                records.extend(rows.into_iter().filter_map(record));
+                records.extend(rows.into_iter().filter_map(to_record));
                 if !is_full {
                     break;
                 }
@@ -217,9 +229,9 @@ impl Register for CqlRegister {
         })
     }
 
-    fn save(&self, record: Record) -> BoxFuture<'_, Result<()>> {
+    fn save(&self, record: RecipientRecord) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let Record {
+            let RecipientRecord {
                 person,
                 name,
                 profile,
@@ -228,7 +240,7 @@ impl Register for CqlRegister {
 
             let page = page_of(person);
             self.fence("save", page).await?;
-            let [zone, quiet, email, phone, endpoint, p256dh, auth] = stored_profile::write(&profile);
+            let [zone, quiet, email, phone, endpoint, p256dh, auth] = stored_profile::encode(&profile);
 
             let values = (
                 &*name,
@@ -246,20 +258,22 @@ impl Register for CqlRegister {
                 self.epoch,
             );
 
-            if self.cql.transact("save", &self.by.save, values).await? {
+            if self.cql.transact("save", &self.statements.save, values).await? {
                 Ok(())
             } else {
-                Err(over("save"))
+                Err(taken_over("save"))
             }
         })
     }
 }
 
-fn record((person, name, choices, zone, quiet, email, phone, endpoint, p256dh, auth): Row) -> Option<Record> {
-    let profile = stored_profile::read([zone, quiet, email, phone, endpoint, p256dh, auth]);
-    let person = Person(u32::try_from(person).ok()?);
+fn to_record(
+    (person, name, choices, zone, quiet, email, phone, endpoint, p256dh, auth): Row,
+) -> Option<RecipientRecord> {
+    let profile = stored_profile::decode([zone, quiet, email, phone, endpoint, p256dh, auth]);
+    let person = RecipientId(u32::try_from(person).ok()?);
 
-    Some(Record {
+    Some(RecipientRecord {
         person,
         name: name?.into(),
         profile,
@@ -267,15 +281,15 @@ fn record((person, name, choices, zone, quiet, email, phone, endpoint, p256dh, a
     })
 }
 
-fn page_of(person: Person) -> i32 {
-    number(person) / PAGE
+fn page_of(person: RecipientId) -> i32 {
+    number(person) / PAGE_SIZE
 }
 
-fn number(person: Person) -> i32 {
+fn number(person: RecipientId) -> i32 {
     i32::try_from(person.0).unwrap_or(i32::MAX)
 }
 
-fn over(op: &'static str) -> Error {
+fn taken_over(op: &'static str) -> Error {
     Error::new(
         ErrorKind::Closed,
         BACKEND,
@@ -284,4 +298,4 @@ fn over(op: &'static str) -> Error {
     )
 }
 
-backends::impl_debug!(CqlRegister { name, epoch });
+backends::impl_debug!(CqlRecipientStore { name, epoch });

@@ -1,48 +1,44 @@
 //! A queue and its recipients on a server.
 //!
-//! The process that owns the queue has the notices in progress in memory. Each change is on the server before
-//! it takes effect. Other processes stand by.
+//! The process that owns the queue has the notifications in progress in memory. Each change is on the server
+//! before it takes effect. It proves that it is alive by renewing a *lease* with each write. Other processes
+//! stand by, and take over when the lease expires.
 //!
 //! Each value has a kind and a key, whose texts are part of the stored format. The value begins with a byte
 //! for the version of its format; the rest is in the order of this table:
 //!
 //! | kind | key | value |
 //! |---|---|---|
-//! | `notices` | the id | a notice as it was accepted: its progress, the tenant, the recipient, the category, the priority, the route, the local time, its zone, the content |
-//! | `states` | the id | the progress since then, which stays for a while after the notice has ended: the number of changes, when it starts, when it expires, and for each channel the state, the attempts, the round, the doubt, and when it is due |
+//! | `notices` | the id | a notification as it was accepted: its progress, the tenant, the recipient, the category, the priority, the route, its plan (a local time, a recurrence or a digest), the zone of that, the content |
+//! | `states` | the id | the progress since then, which stays for a while after the notification has ended: the number of changes, when it starts, when it expires, and for each channel the state, the attempts, the round, some flags, and when it is due |
 //! | `dead` | `4711.sms` | a dead letter: when it was given up, and why |
-//! | `keys` | the key of a notice | the id, and when it was accepted |
-//! | `people` | the number | choices, name, zone, quiet hours, addresses |
+//! | `keys` | the key of a notification | the id, and when it was accepted |
+//! | `people` | the number | opt-outs, name, zone, quiet hours, addresses |
 //! | `secrets` | `links` and others | a value that a service has stored |
 //! | `counters` | `last` | the last id that was assigned |
 
 use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, atomic::AtomicU64},
     time::Duration,
 };
 
 use backends::{Error, ErrorKind, Result, Retry, text::check_name};
-use clock::{Clock, Time, WallClock};
-use hashbrown::HashMap;
+use clock::{Clock, WallClock};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::{
-    delivery_queue::{Change, Entry},
-    journaled_queue::{Inserted, Journal, JournaledQueue, Written},
-    memory::Keys,
-    notice::{Notice, Person},
-    people::{Record, Register},
+use crate::{
+    idempotency::IdempotencyKeys,
+    journaled_queue::{Journal, JournaledQueue},
+    notification::RecipientId,
     provider::BoxFuture,
-    queue::{Queue as _, Receipt, Settings},
+    queue::{Queue as _, Settings},
+    recipient_store::{RecipientRecord, RecipientStore},
     telemetry,
 };
 
 mod batch;
+mod journal;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod loaded;
@@ -55,7 +51,7 @@ mod storage;
 mod writer;
 
 use batch::Key;
-use record::Progress;
+use journal::ServerJournal;
 use storage::QueueStorage;
 use writer::{End, LeasedWriter};
 
@@ -64,22 +60,22 @@ use self::postgres::PostgresStorage;
 #[cfg(feature = "redis")]
 use self::redis::RedisStorage;
 
-/// A queue that survives its process and its machine, and a [`Register`] of its recipients.
+/// A queue that survives its process and its machine, and a [`RecipientStore`] of its recipients.
 ///
-/// One process owns the queue at a time, and others [stand by](Opening::stand_by). When the owner dies,
-/// freezes or is cut off, one of them takes over within seconds. Nothing that was acknowledged is lost, and
-/// what may have been sent is sent again as a [`repeat`](super::Letter::repeat). The former owner can write
-/// nothing more. It sends nothing more either, except for the message that each of its workers was just
-/// handing over.
+/// One process owns the queue at a time, and others [stand by](ServerQueueOptions::stand_by). When the owner
+/// dies, freezes or is cut off, one of them takes over within seconds. Nothing that was acknowledged is lost,
+/// and what may have been sent is sent again as a [`repeat`](crate::OutgoingMessage::repeat). The former
+/// owner can write nothing more. It sends nothing more either, except for the message that each of its
+/// workers was just handing over.
 ///
 /// ```no_run
 /// # async fn f() -> backends::Result<()> {
-/// use notification::{People, ServerQueue, Category};
+/// use notification::{Recipients, ServerQueue, Category};
 ///
 /// let config = backends::Config::parse("redis://127.0.0.1")?;
 /// let redis = backends::Redis::connect(&config).await?;
 /// let queue = ServerQueue::redis(redis, "main")?.stand_by().await?;
-/// let people = People::open([Category::new("news")], std::sync::Arc::new(queue.clone())).await?;
+/// let recipients = Recipients::open([Category::new("news")], std::sync::Arc::new(queue.clone())).await?;
 /// # Ok(())
 /// # }
 /// ```
@@ -90,7 +86,7 @@ pub struct ServerQueue(pub(super) JournaledQueue<ServerJournal>);
 
 /// The options with which a [`ServerQueue`] is opened.
 #[must_use = "nothing is opened yet"]
-pub struct Opening {
+pub struct ServerQueueOptions {
     storage: Arc<dyn QueueStorage>,
     name: Box<str>,
     settings: Settings,
@@ -98,30 +94,21 @@ pub struct Opening {
     lease: Duration,
 }
 
-/// The writer to the server, and copies of the values that are looked up.
-#[derive(Debug)]
-pub(super) struct ServerJournal {
-    writer: LeasedWriter,
-    keys: Mutex<Keys>,
-    people: Mutex<BTreeMap<u32, Box<[u8]>>>,
-    secrets: Mutex<HashMap<Arc<str>, Box<[u8]>>>,
-    last: AtomicU64,
-}
-
 impl ServerQueue {
     /// The queue called `name` on Redis or Valkey, single or cluster. This call does not contact the server.
     ///
-    /// An acknowledged notice is as durable as the server makes it: set `appendonly yes`, and
+    /// An acknowledged notification is as durable as the server makes it: set `appendonly yes`, and
     /// `appendfsync always` to survive a power cut. A failover may lose what the replica had not received.
     /// The server must not evict keys: set `maxmemory-policy noeviction`.
     ///
     /// # Errors
     ///
-    /// `Invalid` for a name that is not 1 to 200 letters, digits, dots, dashes, colons and underscores.
+    /// [`Invalid`](ErrorKind::Invalid) for a name that is not 1 to 200 letters, digits, dots, dashes, colons
+    /// and underscores.
     #[cfg(feature = "redis")]
-    pub fn redis(redis: impl Into<Arc<backends::Redis>>, name: &str) -> Result<Opening> {
+    pub fn redis(redis: impl Into<Arc<backends::Redis>>, name: &str) -> Result<ServerQueueOptions> {
         let redis = redis.into();
-        Opening::new(redis.backend(), name, |name| {
+        ServerQueueOptions::new(redis.backend(), name, |name| {
             Arc::new(RedisStorage::new(redis, name))
         })
     }
@@ -134,9 +121,10 @@ impl ServerQueue {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a name that is not 1 to 200 letters, digits, dots, dashes and underscores.
+    /// [`Invalid`](ErrorKind::Invalid) for a name that is not 1 to 200 letters, digits, dots, dashes and
+    /// underscores.
     #[cfg(feature = "kafka")]
-    pub fn kafka(kafka: impl Into<Arc<backends::Kafka>>, name: &str) -> Result<Opening> {
+    pub fn kafka(kafka: impl Into<Arc<backends::Kafka>>, name: &str) -> Result<ServerQueueOptions> {
         const BACKEND: &str = "kafka";
 
         if name.contains(':') {
@@ -144,7 +132,7 @@ impl ServerQueue {
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "open", text));
         }
 
-        Opening::new(BACKEND, name, |name| {
+        ServerQueueOptions::new(BACKEND, name, |name| {
             Arc::new(kafka::KafkaStorage::new(kafka.into(), name))
         })
     }
@@ -154,10 +142,11 @@ impl ServerQueue {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a name that is not 1 to 200 letters, digits, dots, dashes, colons and underscores.
+    /// [`Invalid`](ErrorKind::Invalid) for a name that is not 1 to 200 letters, digits, dots, dashes, colons
+    /// and underscores.
     #[cfg(feature = "postgres")]
-    pub fn postgres(postgres: backends::Postgres, name: &str) -> Result<Opening> {
-        Opening::new("postgres", name, |name| {
+    pub fn postgres(postgres: backends::Postgres, name: &str) -> Result<ServerQueueOptions> {
+        ServerQueueOptions::new("postgres", name, |name| {
             Arc::new(PostgresStorage::new(postgres, name))
         })
     }
@@ -175,23 +164,18 @@ impl ServerQueue {
     ///
     /// # Errors
     ///
-    /// Errors of [`keep`](Self::keep).
+    /// [`Closed`](ErrorKind::Closed) if another process owns the queue; [`Corrupt`](ErrorKind::Corrupt) if
+    /// the stored secret is damaged; errors of the server.
     ///
     /// # Cancel safety
     ///
     /// The next call returns the same secret.
     pub async fn secret(&self, new: [u8; 32]) -> Result<[u8; 32]> {
-        let secret = self.keep("links", &new).await?;
-        let damaged = |_| {
-            Error::new(
-                ErrorKind::Corrupt,
-                self.0.journal.backend(),
-                "secret",
-                "the secret is damaged",
-            )
-        };
-
-        (*secret).try_into().map_err(damaged)
+        let secret = self.get_or_insert("links", &new).await?;
+        let backend = self.0.journal.backend();
+        (*secret)
+            .try_into()
+            .map_err(|_| Error::new(ErrorKind::Corrupt, backend, "secret", "the secret is damaged"))
     }
 
     /// Returns the value that is stored under `name`, which is `new` if there is none yet. It is meant for
@@ -199,37 +183,33 @@ impl ServerQueue {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a value that is too long; `Closed` if another process owns the queue; errors of the
-    /// server.
+    /// [`Invalid`](ErrorKind::Invalid) for a value that is too long; [`Closed`](ErrorKind::Closed) if another
+    /// process owns the queue; errors of the server.
     ///
     /// # Cancel safety
     ///
     /// The next call returns the same value.
-    pub async fn keep(&self, name: &str, new: &[u8]) -> Result<Box<[u8]>> {
+    pub async fn get_or_insert(&self, name: &str, new: &[u8]) -> Result<Box<[u8]>> {
         let journal = &self.0.journal;
         journal.check_size("keep", new)?;
         journal.check_ready("keep")?;
 
-        let (secret, written) = {
+        let (value, written) = {
             let mut secrets = journal.secrets.lock();
-            match secrets.get(name) {
-                Some(secret) => (secret.clone(), journal.writer.written("keep")),
-                None => {
-                    let name: Arc<str> = name.into();
-                    secrets.insert(Arc::clone(&name), new.into());
-
-                    (
-                        new.into(),
-                        journal
-                            .writer
-                            .write("keep", |batch| batch.set(Key::Secret(name), new)),
-                    )
-                }
+            if let Some(known) = secrets.get(name) {
+                // The call that has inserted it may still be waiting for the server.
+                (known.clone(), journal.writer.flush("keep"))
+            } else {
+                secrets.insert(name.into(), new.into());
+                let written = journal
+                    .writer
+                    .write("keep", |batch| batch.set(Key::Secret(name.into()), new));
+                (new.into(), written)
             }
         };
 
-        journal.written("keep", written).await?;
-        Ok(secret)
+        journal.wait_for("keep", written).await?;
+        Ok(value)
     }
 
     /// Waits until another process has taken over, since the lease of this one expired. This queue can then
@@ -251,11 +231,11 @@ impl ServerQueue {
     /// After a dropped call, this happens in the background.
     pub async fn hand_over(&self) {
         self.close();
-        self.0.journal.writer.leave().await;
+        self.0.journal.writer.release().await;
     }
 
-    /// Deletes the queue with all its notices and recipients, after tests and trials. No process may use it
-    /// meanwhile.
+    /// Deletes the queue with all its notifications and recipients, after tests and trials. No process may
+    /// use it meanwhile.
     ///
     /// # Errors
     ///
@@ -270,7 +250,7 @@ impl ServerQueue {
     }
 }
 
-impl Opening {
+impl ServerQueueOptions {
     fn new(
         backend: &'static str,
         name: &str,
@@ -292,30 +272,30 @@ impl Opening {
         Self { settings, ..self }
     }
 
-    /// Sets the clock by which notices are due, which has to count from 1970. The lease on the queue does not
-    /// depend on it.
+    /// Sets the clock by which notifications are due, which has to count from 1970. The lease on the queue
+    /// does not depend on it.
     pub fn clock(self, clock: Arc<dyn Clock>) -> Self {
         Self { clock, ..self }
     }
 
     /// Sets how long the owner of the queue may be silent before another process can take over. The default
-    /// is 10 seconds, and the minimum is 100 ms. If it is shorter than the request time-out of the
+    /// is 10 seconds, and the minimum is 100 ms. If it is shorter than the request timeout of the
     /// connection, a slow answer can cost the queue.
     pub fn lease(self, lease: Duration) -> Self {
         /// A century, since a longer time could not be added to others.
-        const LONGEST: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
+        const MAX_LEASE: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
         Self {
-            lease: lease.clamp(Duration::from_millis(100), LONGEST),
+            lease: lease.clamp(Duration::from_millis(100), MAX_LEASE),
             ..self
         }
     }
 
-    /// Opens the queue, with all notices that were in progress.
+    /// Opens the queue, with all notifications that were in progress.
     ///
     /// # Errors
     ///
-    /// `Unavailable` if another process owns the queue; `Corrupt` if a value is damaged; errors of the
-    /// server.
+    /// [`Unavailable`](ErrorKind::Unavailable) if another process owns the queue;
+    /// [`Corrupt`](ErrorKind::Corrupt) if a value is damaged; errors of the server.
     ///
     /// # Cancel safety
     ///
@@ -325,18 +305,10 @@ impl Opening {
             return Ok(queue);
         }
 
-        let holder = self
-            .holder()
-            .await
-            .ok()
-            .flatten()
-            .map(|holder| format!(": {holder}"));
-
-        let text = format!(
-            "the notifications called {} are with another process{}",
-            self.name,
-            holder.unwrap_or_default()
-        );
+        let mut text = format!("the notifications called {} are with another process", self.name);
+        if let Ok(Some(holder)) = self.holder().await {
+            text = format!("{text}: {holder}");
+        }
 
         Err(Error::new(
             ErrorKind::Unavailable,
@@ -356,24 +328,24 @@ impl Opening {
     /// Errors of the server.
     pub async fn holder(&self) -> Result<Option<Box<str>>> {
         let holder = self.storage.holder().await?;
-        Ok(holder.as_deref().and_then(storage::place_of).map(Box::from))
+        Ok(holder.as_deref().and_then(storage::process_of).map(Box::from))
     }
 
     /// Waits until no other process owns the queue, and opens it. Goes on waiting while the server is
     /// unreachable.
     ///
     /// With the feature `tracing`, an event names the process that it waits for. That can be this one: a
-    /// queue is owned until its last clone is dropped, and a [`Center`](super::Center) has a clone.
+    /// queue is owned until its last clone is dropped, and a [`Center`](crate::Center) has a clone.
     ///
     /// # Errors
     ///
-    /// Errors of [`open`](Self::open) that are permanent.
+    /// [`Corrupt`](ErrorKind::Corrupt) if a value is damaged; permanent errors of the server.
     ///
     /// # Cancel safety
     ///
-    /// As [`open`](Self::open).
+    /// After a dropped call, other processes may have to wait for the end of the lease.
     pub async fn stand_by(self) -> Result<ServerQueue> {
-        const LONGEST: Duration = Duration::from_millis(500);
+        const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
         /// The last event that was logged, so that none is repeated.
         #[derive(PartialEq)]
@@ -383,26 +355,26 @@ impl Opening {
             Failure,
         }
 
-        let mut said = LastLogged::Nothing;
+        let mut last_logged = LastLogged::Nothing;
         loop {
             match self.try_open().await {
                 Ok(Some(queue)) => return Ok(queue),
                 Ok(None) => {
                     let holder = self.holder().await.ok().flatten();
-                    if said != LastLogged::Holder(holder.clone()) {
+                    if last_logged != LastLogged::Holder(holder.clone()) {
                         telemetry::standing_by(&self.name, holder.as_deref());
-                        said = LastLogged::Holder(holder);
+                        last_logged = LastLogged::Holder(holder);
                     }
                 }
                 Err(error) if error.retry() == Retry::Never => return Err(error),
-                Err(error) if said != LastLogged::Failure => {
-                    telemetry::waits(&self.name, &error);
-                    said = LastLogged::Failure;
+                Err(error) if last_logged != LastLogged::Failure => {
+                    telemetry::server_unreachable(&self.name, &error);
+                    last_logged = LastLogged::Failure;
                 }
                 Err(_) => {}
             }
 
-            sleep((self.lease / 10).min(LONGEST)).await;
+            sleep((self.lease / 10).min(MAX_POLL_INTERVAL)).await;
         }
     }
 
@@ -418,29 +390,30 @@ impl Opening {
         }
 
         let writer = LeasedWriter::new(Arc::clone(&self.storage), self.lease, claimed);
-        let mut found = match self.storage.load().await {
-            Ok(found) => found,
+        let mut loaded = match self.storage.load().await {
+            Ok(loaded) => loaded,
             Err(error) => {
                 // If the writer went on, it could release what the next attempt has claimed.
-                writer.leave().await;
+                writer.release().await;
                 return Err(error);
             }
         };
 
-        let stored = found.stored();
+        let stored = loaded.take_queue();
         let journal = ServerJournal {
             writer,
-            keys: Mutex::new(Keys::restore(found.known)),
-            people: Mutex::new(found.people),
-            secrets: Mutex::new(found.secrets),
-            last: AtomicU64::new(stored.last),
+            idempotency_keys: Mutex::new(IdempotencyKeys::restore(loaded.idempotency_keys)),
+            recipients: Mutex::new(loaded.recipients),
+            secrets: Mutex::new(loaded.secrets),
+            last_id: AtomicU64::new(stored.last_id),
         };
 
         let end = journal.writer.end();
         let queue = JournaledQueue::new(journal, self.settings, Arc::clone(&self.clock), stored);
-        let close = queue.closing();
+        let close = queue.closer();
         let name = self.name.clone();
 
+        // The queue is closed as soon as this process no longer owns it.
         tokio::spawn(async move {
             if end.await == End::Lost {
                 telemetry::taken_over(&name);
@@ -452,203 +425,18 @@ impl Opening {
     }
 }
 
-backends::impl_debug!(Opening { storage, name });
+backends::impl_debug!(ServerQueueOptions { storage, name });
 
-impl ServerJournal {
-    /// Waits for `written`, unless the server accepts no writes.
-    async fn written(&self, op: &'static str, written: Written<()>) -> Result<()> {
-        tokio::select! {
-            biased;
-            written = written => written,
-            error = self.writer.stuck(op) => Err(error),
-        }
-    }
-
-    /// Stores that `id` was assigned. Another call may have written a greater one.
-    fn note_id(&self, batch: &mut batch::WriteBatch, id: u64) {
-        let last = self.last.fetch_max(id, Ordering::Relaxed).max(id);
-        batch.set(Key::Last, last.to_le_bytes());
-    }
-
-    fn note(&self, batch: &mut batch::WriteBatch, change: Change) {
-        match change {
-            Change::Stored(entry) => {
-                batch.set(Key::Notice(entry.id), record::notice_to(&entry, None));
-                self.note_id(batch, entry.id);
-            }
-            Change::Updated {
-                id,
-                version,
-                at,
-                expires,
-                deliveries,
-            } => {
-                batch.set(
-                    Key::State(id),
-                    record::progress_to(&Progress {
-                        version,
-                        at,
-                        expires,
-                        deliveries,
-                    }),
-                );
-            }
-            Change::Completed {
-                id,
-                version,
-                at,
-                expires,
-                deliveries,
-            } => {
-                batch.remove(Key::Notice(id));
-
-                batch.set(
-                    Key::State(id),
-                    record::progress_to(&Progress {
-                        version,
-                        at,
-                        expires,
-                        deliveries,
-                    }),
-                );
-            }
-            Change::Forgotten { id } => batch.remove(Key::State(id)),
-            Change::Removed { id } => {
-                batch.remove(Key::Notice(id));
-                batch.remove(Key::State(id));
-            }
-            Change::Died { id, channel, at, why } => {
-                batch.set(Key::Dead(id, channel), record::death_to(at, &why));
-            }
-            Change::Revived { id, channel } => batch.remove(Key::Dead(id, channel)),
-        }
-    }
-
-    /// Fails if the server would never accept these bytes as one value.
-    fn check_size(&self, op: &'static str, bytes: &[u8]) -> Result<()> {
-        let most = self.writer.storage().most_bytes();
-        if bytes.len() <= most {
-            return Ok(());
-        }
-
-        let text = format!(
-            "{} bytes are too many for one value; the maximum is {most}",
-            bytes.len()
-        );
-        Err(Error::new(ErrorKind::Invalid, self.backend(), op, text))
-    }
-}
-
-impl Journal for ServerJournal {
-    fn backend(&self) -> &'static str {
-        self.writer.storage().backend()
-    }
-
-    fn insert(&self, new: Vec<(Entry, Notice)>, now: Time, settings: &Settings) -> Written<Inserted> {
-        /// The server writes them in one step, and serves no other client meanwhile.
-        const MOST: usize = 10_000;
-
-        /// Servers accept only a few times as much in one request.
-        const MOST_BYTES: usize = 100_000_000;
-
-        let values: Vec<_> = new
-            .iter()
-            .map(|(entry, notice)| record::notice_to(entry, Some(notice)))
-            .collect();
-
-        let check = || {
-            let bytes: usize = values.iter().map(Vec::len).sum();
-            if new.len() > MOST || bytes > MOST_BYTES {
-                let text = format!(
-                    "{} notices of {bytes} bytes in one call; the maximum is {MOST} notices and {MOST_BYTES} bytes",
-                    new.len()
-                );
-                return Err(Error::new(ErrorKind::Invalid, self.backend(), "put", text));
-            }
-
-            values.iter().try_for_each(|value| self.check_size("put", value))
-        };
-
-        if let Err(error) = check() {
-            return Box::pin(async { Err(error) });
-        }
-
-        let mut receipts = Vec::with_capacity(new.len());
-        // Held until the key is in the batch, so that a later notice with the same key is acknowledged later.
-        let mut keys = new
-            .iter()
-            .any(|(_, notice)| notice.key.is_some())
-            .then(|| self.keys.lock());
-
-        let written = self.writer.write("put", |batch| {
-            for ((entry, notice), value) in new.iter().zip(values) {
-                if let (Some(keys), Some(key)) = (&mut keys, &notice.key) {
-                    let known = keys.claim(now, key, entry.id, settings, |old| batch.remove(Key::Known(old)));
-                    if let Some(id) = known {
-                        receipts.push(Receipt { id, known: true });
-                        continue;
-                    }
-                    batch.set(Key::Known((&**key).into()), record::known_to(entry.id, now));
-                }
-
-                batch.set(Key::Notice(entry.id), value);
-                receipts.push(Receipt {
-                    id: entry.id,
-                    known: false,
-                });
-            }
-
-            self.note_id(batch, new.last().map_or(0, |(entry, _)| entry.id));
-        });
-
-        drop(keys);
-        Box::pin(async move { written.await.map(|()| (receipts, new)) })
-    }
-
-    fn record(&self, op: &'static str, changes: Vec<Change>) -> Written<()> {
-        if changes.is_empty() {
-            return Box::pin(async { Ok(()) });
-        }
-        self.writer.write(op, |batch| {
-            changes.into_iter().for_each(|change| self.note(batch, change));
-        })
-    }
-
-    fn replace(&self, changes: Vec<Change>, entry: Entry, notice: Notice) -> Written<()> {
-        let value = record::notice_to(&entry, Some(&notice));
-        self.writer.write("replace", |batch| {
-            changes.into_iter().for_each(|change| self.note(batch, change));
-            batch.set(Key::Notice(entry.id), value);
-        })
-    }
-
-    fn check_held(&self, op: &'static str) -> Result<()> {
-        self.writer.check_held(op)
-    }
-
-    fn check_ready(&self, op: &'static str) -> Result<()> {
-        self.writer.check_ready(op)
-    }
-
-    fn failure(&self, op: &'static str) -> impl Future<Output = Error> + Send {
-        self.writer.stuck(op)
-    }
-
-    fn is_held(&self) -> bool {
-        self.writer.is_held()
-    }
-}
-
-impl Register for ServerQueue {
-    fn load(&self, from: Person, most: usize) -> BoxFuture<'_, Result<Vec<Record>>> {
+impl RecipientStore for ServerQueue {
+    fn load(&self, from: RecipientId, max: usize) -> BoxFuture<'_, Result<Vec<RecipientRecord>>> {
         Box::pin(async move {
             let journal = &self.0.journal;
             journal.check_held("load")?;
 
-            let people = journal.people.lock();
-            let records = people.range(from.0..).take(most).map(|(person, bytes)| {
-                record::person_from(Person(*person), bytes).ok_or_else(|| {
-                    let text = format!("the person {person} is damaged");
+            let recipients = journal.recipients.lock();
+            let records = recipients.range(from.0..).take(max).map(|(person, bytes)| {
+                record::decode_recipient(RecipientId(*person), bytes).ok_or_else(|| {
+                    let text = format!("the recipient {person} is damaged");
                     Error::new(ErrorKind::Corrupt, journal.backend(), "load", text)
                 })
             });
@@ -656,23 +444,24 @@ impl Register for ServerQueue {
         })
     }
 
-    fn save(&self, record: Record) -> BoxFuture<'_, Result<()>> {
+    fn save(&self, record: RecipientRecord) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let journal = &self.0.journal;
-            let bytes = record::person_to(&record);
+            let bytes = record::encode_recipient(&record);
             journal.check_size("save", &bytes)?;
             journal.check_ready("save")?;
 
+            // The lock keeps the copy and the server in the same order.
             let written = {
-                let mut people = journal.people.lock();
+                let mut recipients = journal.recipients.lock();
                 let written = journal
                     .writer
-                    .write("save", |batch| batch.set(Key::Person(record.person.0), &bytes));
-                people.insert(record.person.0, bytes.into());
+                    .write("save", |batch| batch.set(Key::Recipient(record.person.0), &bytes));
+                recipients.insert(record.person.0, bytes.into());
                 written
             };
 
-            journal.written("save", written).await
+            journal.wait_for("save", written).await
         })
     }
 }

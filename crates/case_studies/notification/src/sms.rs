@@ -1,4 +1,4 @@
-//! Text messages over an HTTP gateway. Feature `channels`.
+//! Text messages over an HTTP gateway.
 
 use std::sync::Arc;
 
@@ -9,11 +9,14 @@ use hyper::{
 };
 use serde_json::json;
 
-use super::{
-    fetch::{Client, address, outcome},
+use crate::{
+    address::Address,
+    http_client::{Client, outcome_of, parse_url},
     invalid,
-    people::People,
-    provider::{BoxFuture, Letter, Outcome, Provider},
+    notification::Channel,
+    profile::Profile,
+    provider::{BoxFuture, Outcome, OutgoingMessage, Provider},
+    recipients::Recipients,
     template::Templates,
 };
 
@@ -25,7 +28,7 @@ pub struct Sms {
     client: Client,
     gateway: Uri,
     authorization: Option<HeaderValue>,
-    people: Arc<People>,
+    recipients: Arc<Recipients>,
     templates: Arc<Templates>,
 }
 
@@ -35,12 +38,12 @@ impl Sms {
     ///
     /// # Errors
     ///
-    /// `Invalid` for an address that is not HTTP or has a password in it, and for an `authorization` that
-    /// cannot be a header.
+    /// [`Invalid`](backends::ErrorKind::Invalid) for an address that is not HTTP or has a password in it, and
+    /// for an `authorization` that cannot be a header.
     pub fn new(
         url: &str,
         authorization: Option<&str>,
-        people: Arc<People>,
+        recipients: Arc<Recipients>,
         templates: Arc<Templates>,
     ) -> Result<Self> {
         let authorization = authorization.map(HeaderValue::from_str).transpose();
@@ -52,25 +55,33 @@ impl Sms {
 
         Ok(Self {
             client: Client::new()?,
-            gateway: address(url)?,
+            gateway: parse_url(url)?,
             authorization,
-            people,
+            recipients,
             templates,
         })
     }
 
-    async fn post(&self, letter: &Letter) -> Outcome {
-        let Some(phone) = self.people.profile(letter.to).and_then(|profile| profile.phone) else {
+    async fn post(&self, message: &OutgoingMessage) -> Outcome {
+        let Some(phone) = self
+            .recipients
+            .profile(message.to)
+            .and_then(|profile| profile.phone)
+        else {
             return Outcome::NoAddress;
         };
 
-        let message = match self.templates.of(letter) {
-            Ok(message) => message,
+        // A profile may have the number as a person wrote it. Other forms are left to the gateway.
+        let phone =
+            Address::parse(Channel::Sms, &phone).map_or_else(|_| phone.to_string(), |address| address.text);
+
+        let rendered = match self.templates.render_outgoing(message) {
+            Ok(rendered) => rendered,
             Err(refused) => return refused,
         };
 
-        let name = letter.name();
-        let body = json!({ "id": name, "to": phone, "text": message.text, "repeat": letter.repeat });
+        let name = message.name();
+        let body = json!({ "id": name, "to": phone, "text": rendered.text, "repeat": message.repeat });
         let mut request = Request::builder()
             .header(CONTENT_TYPE, "application/json")
             .header("idempotency-key", name);
@@ -79,11 +90,11 @@ impl Sms {
             request = request.header(AUTHORIZATION, authorization);
         }
 
-        outcome(
-            self.client
-                .post(&self.gateway, request, body.to_string().into())
-                .await,
-        )
+        let response = self
+            .client
+            .post(&self.gateway, request, body.to_string().into())
+            .await;
+        outcome_of(response)
     }
 }
 
@@ -92,8 +103,12 @@ impl Provider for Sms {
         "sms"
     }
 
-    fn send<'a>(&'a self, letter: &'a Letter) -> BoxFuture<'a, Outcome> {
-        Box::pin(self.post(letter))
+    fn can_reach(&self, profile: &Profile) -> bool {
+        profile.phone.is_some()
+    }
+
+    fn send<'a>(&'a self, message: &'a OutgoingMessage) -> BoxFuture<'a, Outcome> {
+        Box::pin(self.post(message))
     }
 }
 

@@ -1,7 +1,7 @@
-//! The stored form of a profile, which all registers share.
+//! The stored form of a profile, which all stores share.
 
-use super::{
-    people::{Profile, Subscription},
+use crate::{
+    profile::{Profile, Subscription},
     quiet::Quiet,
     zone::Zone,
 };
@@ -10,7 +10,7 @@ use super::{
 /// subscription.
 pub(super) type Texts = [Option<String>; 7];
 
-pub(super) fn write(profile: &Profile) -> Texts {
+pub(super) fn encode(profile: &Profile) -> Texts {
     let push = profile.push.as_ref();
     let quiet = profile.quiet.to_text();
 
@@ -27,7 +27,7 @@ pub(super) fn write(profile: &Profile) -> Texts {
     texts.map(|text| text.map(String::from))
 }
 
-pub(super) fn read(texts: Texts) -> Profile {
+pub(super) fn decode(texts: Texts) -> Profile {
     let [zone, quiet, email, phone, endpoint, p256dh, auth] = texts.map(|text| text.map(Box::<str>::from));
     let push = match (endpoint, p256dh, auth) {
         (Some(endpoint), Some(p256dh), Some(auth)) => Some(Subscription {
@@ -45,6 +45,6 @@ pub(super) fn read(texts: Texts) -> Profile {
         phone,
         push,
         zone,
-        quiet: Quiet::from_text(quiet.as_deref()),
+        quiet: quiet.as_deref().and_then(Quiet::from_text).unwrap_or_default(),
     }
 }

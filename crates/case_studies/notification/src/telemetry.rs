@@ -1,121 +1,129 @@
 //! Events of `tracing` for operators, and the counter `patterns.notification.messages`. Without the features
 //! `tracing` and `metrics`, this compiles to nothing.
 //!
-//! An event identifies a message by the id of the notice and the channel. It has no address and no text: if a
-//! provider repeats them in its answer, they are left out.
+//! An event identifies a message by the id of the notification and the channel. It has no address and no
+//! text: if a provider repeats them in its answer, they are left out.
+//!
+//! Each function ends with `let _ = ..`, which marks its arguments as used when the features are off.
 
 use backends::Error;
 
-use super::{
-    notice::Channel,
-    people::People,
-    provider::{Letter, Outcome},
+use crate::{
+    notification::Channel,
+    provider::{Outcome, OutgoingMessage},
     queue::Settled,
+    recipients::Recipients,
 };
 
 #[cfg(feature = "tracing")]
-mod reason;
+mod redact;
 
 #[cfg(feature = "tracing")]
 const TARGET: &str = "patterns.notification";
 
 /// Makes the counters of a channel visible before its first message.
-pub(super) fn begin(channel: Channel) {
+pub(super) fn register_counters(channel: Channel) {
     #[cfg(feature = "metrics")]
-    ["sent", "failed", "dead", "expired"]
-        .iter()
-        .for_each(|outcome| add(channel, outcome, 0));
+    for outcome in ["sent", "failed", "dead", "expired"] {
+        count_messages(channel, outcome, 0);
+    }
     let _ = channel;
 }
 
 #[cfg(feature = "metrics")]
-fn add(channel: Channel, outcome: &str, messages: u64) {
+fn count_messages(channel: Channel, outcome: &str, messages: u64) {
     use backends::telemetry::{OP, OUTCOME, kit::count};
     let labels = [(OP, "send"), (OUTCOME, outcome), ("channel", channel.as_str())];
     count("patterns.notification.messages", &labels, messages);
 }
 
 /// Counts messages by outcome. Those that wait for quiet hours or a guard are not counted.
-pub(super) fn settled(channel: Channel, settled: &[Settled]) {
+pub(super) fn count_settled(channel: Channel, settled: &[Settled]) {
     #[cfg(feature = "metrics")]
-    {
-        use super::queue::{Unsent, Verdict};
-
-        let outcome = |settled: &Settled| match settled.verdict {
-            Verdict::Sent => Some("sent"),
-            Verdict::Again { failed: true, .. } => Some("failed"),
-            Verdict::Again { .. } => None,
-            Verdict::Dead(_) => Some("dead"),
-            Verdict::Dropped(Unsent::OptedOut) => Some("opted_out"),
-            Verdict::Dropped(Unsent::Unreachable) => Some("unreachable"),
-            Verdict::Dropped(Unsent::Expired) => Some("expired"),
-        };
-
-        // Neighbours mostly have the same outcome.
-        for alike in settled.chunk_by(|one, other| outcome(one) == outcome(other)) {
-            if let Some(outcome) = outcome(&alike[0]) {
-                add(channel, outcome, alike.len() as u64);
-            }
+    // Neighbours mostly have the same outcome, and are counted together.
+    for run in settled.chunk_by(|one, other| outcome_label(one) == outcome_label(other)) {
+        if let Some(outcome) = outcome_label(&run[0]) {
+            count_messages(channel, outcome, run.len() as u64);
         }
     }
 
     let _ = (channel, settled);
 }
 
+#[cfg(feature = "metrics")]
+fn outcome_label(settled: &Settled) -> Option<&'static str> {
+    use crate::queue::{DropReason, Verdict};
+
+    match settled.verdict {
+        Verdict::Sent => Some("sent"),
+        Verdict::Again { failed: true, .. } => Some("failed"),
+        Verdict::Again { .. } => None,
+        Verdict::Dead(_) => Some("dead"),
+        Verdict::Dropped(DropReason::OptedOut) => Some("opted_out"),
+        Verdict::Dropped(DropReason::Unreachable) => Some("unreachable"),
+        Verdict::Dropped(DropReason::Expired) => Some("expired"),
+    }
+}
+
 /// An attempt has failed, and the message may be tried again.
-pub(super) fn failed(provider: &str, people: &People, letter: &Letter, outcome: &Outcome) {
+pub(super) fn attempt_failed(
+    provider: &str,
+    recipients: &Recipients,
+    message: &OutgoingMessage,
+    outcome: &Outcome,
+) {
     #[cfg(feature = "tracing")]
-    if let Outcome::Later { why, .. } | Outcome::Unknown { why } = outcome {
-        let &Letter {
+    if let Outcome::Later { why: reason, .. } | Outcome::Unknown { why: reason } = outcome {
+        let &OutgoingMessage {
             id, channel, attempt, ..
-        } = letter;
-        let reason = || reason::of(people, letter, why);
-        tracing::warn!(target: TARGET, id, %channel, attempt, provider, reason = reason(), "an attempt to send has failed");
+        } = message;
+        let redacted = || redact::reason(recipients, message, reason);
+        tracing::warn!(target: TARGET, id, %channel, attempt, provider, reason = redacted(), "an attempt to send has failed");
     }
 
-    let _ = (provider, people, letter, outcome);
+    let _ = (provider, recipients, message, outcome);
 }
 
 /// A message has become a dead letter.
-pub(super) fn dead(people: &People, letter: &Letter, why: &str) {
+pub(super) fn message_dead(recipients: &Recipients, message: &OutgoingMessage, reason: &str) {
     #[cfg(feature = "tracing")]
     {
-        let &Letter {
+        let &OutgoingMessage {
             id, channel, attempt, ..
-        } = letter;
-        let reason = || reason::of(people, letter, why);
-        tracing::error!(target: TARGET, id, %channel, attempt, reason = reason(), "a message is given up and kept as a dead letter");
+        } = message;
+        let redacted = || redact::reason(recipients, message, reason);
+        tracing::error!(target: TARGET, id, %channel, attempt, reason = redacted(), "a message is given up and kept as a dead letter");
     }
 
-    let _ = (people, letter, why);
+    let _ = (recipients, message, reason);
 }
 
 /// A message was not sent, and cannot be sent again.
-pub(super) fn lost(people: &People, letter: &Letter, why: &str) {
+pub(super) fn message_lost(recipients: &Recipients, message: &OutgoingMessage, reason: &str) {
     #[cfg(feature = "tracing")]
     {
-        let &Letter {
+        let &OutgoingMessage {
             id, channel, attempt, ..
-        } = letter;
-        let reason = || reason::of(people, letter, why);
-        tracing::error!(target: TARGET, id, %channel, attempt, reason = reason(), "a message is lost");
+        } = message;
+        let redacted = || redact::reason(recipients, message, reason);
+        tracing::error!(target: TARGET, id, %channel, attempt, reason = redacted(), "a message is lost");
     }
 
-    let _ = (people, letter, why);
+    let _ = (recipients, message, reason);
 }
 
-/// A dead letter was dropped to make room for others.
-pub(super) fn forgotten(id: u64, channel: Channel, attempt: u8) {
+/// A dead letter was dropped for newer ones.
+pub(super) fn dead_letter_evicted(id: u64, channel: Channel, attempt: u8) {
     #[cfg(feature = "tracing")]
     tracing::error!(target: TARGET, id, %channel, attempt, reason = "there are too many dead letters", "a message is lost");
     let _ = (id, channel, attempt);
 }
 
-/// The queue or the register has failed.
-pub(super) fn trouble(doing: &'static str, channel: Channel, error: &Error) {
+/// The queue or the store has failed.
+pub(super) fn storage_failed(consequence: &'static str, channel: Channel, error: &Error) {
     #[cfg(feature = "tracing")]
-    tracing::warn!(target: TARGET, %channel, %error, "notifications have trouble: {doing}");
-    let _ = (doing, channel, error);
+    tracing::warn!(target: TARGET, %channel, %error, "notifications have trouble: {consequence}");
+    let _ = (consequence, channel, error);
 }
 
 /// Another process owns the queue for which this one waits.
@@ -131,7 +139,7 @@ pub(super) fn standing_by(queue: &str, holder: Option<&str>) {
 
 /// The server does not say which process owns the queue.
 #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
-pub(super) fn waits(queue: &str, error: &Error) {
+pub(super) fn server_unreachable(queue: &str, error: &Error) {
     #[cfg(feature = "tracing")]
     tracing::warn!(target: TARGET, queue, %error, "standing by: the server of the notifications does not answer");
     let _ = (queue, error);

@@ -1,18 +1,25 @@
 //! Templates, and the messages that are made from them.
 
-use std::fmt::Write;
-
 use backends::Result;
+use linkify::{LinkFinder, LinkKind};
 use serde::Deserialize;
-use service::page::Text;
+use service::{page::Text, quote};
 
-use super::{content::Content, invalid};
+use crate::{content::Content, invalid};
 
-/// The template of a message. `{{name}}` stands for a field of the notice.
+mod escape;
+
+use escape::{Format, Writer};
+
+/// The template of a message. `{{name}}` stands for a field of the notification.
+///
+/// A value is escaped for where it stands. Within a URL, it is percent-encoded, unless the field is written
+/// as `{{{name}}}`. In HTML, it stays text. If it is the whole target of a link, it has to begin with
+/// `https://`, `http://`, `mailto:`, `tel:`, `sms:` or `cid:`; any other target becomes `#`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Template {
-    /// The name by which notices refer to the template.
+    /// The name by which notifications refer to the template.
     pub name: Box<str>,
     /// One line: the subject of an e-mail, the title of a push message.
     pub subject: Box<str>,
@@ -23,7 +30,7 @@ pub struct Template {
     pub html: Option<Box<str>>,
 }
 
-/// The message of a notice. The values of fields are plain text in all of its parts.
+/// The message of a notification. The values of fields are plain text in all of its parts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
     /// One line.
@@ -35,23 +42,31 @@ pub struct Message {
 }
 
 /// The templates of a service, including the built-in [`Content::MESSAGE`].
+///
+/// ```
+/// use notification::{Content, Template, Templates};
+///
+/// let templates = Templates::new([Template {
+///     name: "confirm".into(),
+///     subject: "Welcome".into(),
+///     text: "Open https://example.com/confirm?email={{email}}".into(),
+///     html: None,
+/// }])?;
+///
+/// let content = Content { template: "confirm".into(), fields: vec![("email".into(), "a+b@c.example".into())] };
+/// assert_eq!(templates.render(&content)?.text, "Open https://example.com/confirm?email=a%2Bb%40c.example");
+/// # Ok::<(), backends::Error>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct Templates(Vec<Template>);
-
-/// The place of a value, which decides how the value is written.
-#[derive(Clone, Copy)]
-enum Escape {
-    Line,
-    Text,
-    Html,
-}
 
 impl Templates {
     /// The templates in `more`, and the built-in one.
     ///
     /// # Errors
     ///
-    /// `Invalid` if two templates have the same name, or if a `{{` has no `}}`.
+    /// [`Invalid`](backends::ErrorKind::Invalid) if two templates have the same name, or if a `{{` has no
+    /// `}}`.
     pub fn new(more: impl IntoIterator<Item = Template>) -> Result<Self> {
         let message = Template {
             name: Content::MESSAGE.into(),
@@ -70,20 +85,16 @@ impl Templates {
                 ));
             }
 
-            for text in [
-                Some(&template.subject),
-                Some(&template.text),
-                template.html.as_ref(),
-            ]
-            .into_iter()
-            .flatten()
-            {
-                if parts(text).any(|part| matches!(part, Part::Unclosed)) {
-                    return Err(invalid(
-                        "read templates",
-                        format!("template {name:?}: {{{{ without }}}}"),
-                    ));
-                }
+            let texts = [
+                &*template.subject,
+                &*template.text,
+                template.html.as_deref().unwrap_or_default(),
+            ];
+            if texts.into_iter().any(|text| parse(text).is_none()) {
+                return Err(invalid(
+                    "read templates",
+                    format!("template {name:?}: {{{{ without }}}}"),
+                ));
             }
 
             templates.push(template);
@@ -96,158 +107,136 @@ impl Templates {
     ///
     /// # Errors
     ///
-    /// `Invalid` if there is no such template, or if `content` lacks a field that it needs.
+    /// [`Invalid`](backends::ErrorKind::Invalid) if there is no such template, or if `content` lacks a field
+    /// that it needs.
     pub fn render(&self, content: &Content) -> Result<Message> {
-        let template = self.0.iter().find(|template| template.name == content.template);
-        let template = template
-            .ok_or_else(|| invalid("render", format!("there is no template {:?}", content.template)))?;
-        let text = fill(&template.text, content, Escape::Text)?;
-
-        let html = match &template.html {
-            Some(html) => fill(html, content, Escape::Html)?,
-            None => paragraphs(&text),
-        };
-
-        Ok(Message {
-            subject: fill(&template.subject, content, Escape::Line)?,
-            text,
-            html,
-        })
-    }
-}
-
-#[cfg(feature = "channels")]
-impl Templates {
-    /// Makes the message of a letter. An error is permanent, so the message is refused.
-    pub(super) fn of(&self, letter: &super::Letter) -> Result<Message, super::Outcome> {
-        let message = letter
-            .content
-            .as_ref()
-            .map(|content| self.render(content))
-            .transpose();
-
-        let refused = |error: backends::Error| super::Outcome::Refused {
-            why: error.to_string().into(),
-        };
-
-        message.map_err(refused)?.ok_or_else(|| super::Outcome::Refused {
-            why: "it says nothing".into(),
-        })
-    }
-}
-
-enum Part<'a> {
-    Literal(&'a str),
-    Field(&'a str),
-    Unclosed,
-}
-
-fn parts(template: &str) -> impl Iterator<Item = Part<'_>> {
-    let mut rest = template;
-    let mut in_field = false;
-    std::iter::from_fn(move || {
-        if rest.is_empty() && !in_field {
-            return None;
-        }
-
-        let end = if in_field { "}}" } else { "{{" };
-        let (part, next) = match rest.split_once(end) {
-            Some((part, next)) => (part, Some(next)),
-            None => (rest, None),
-        };
-
-        let was_field = in_field;
-        in_field = next.is_some() && !was_field;
-        rest = next.unwrap_or_default();
-
-        Some(match (was_field, next) {
-            (false, _) => Part::Literal(part),
-            (true, Some(_)) => Part::Field(part.trim()),
-            (true, None) => Part::Unclosed,
-        })
-    })
-}
-
-fn fill(template: &str, content: &Content, place: Escape) -> Result<String> {
-    let mut text = String::new();
-    for part in parts(template) {
-        let name = match part {
-            Part::Literal(literal) => {
-                text.push_str(literal);
-                continue;
-            }
-            Part::Field(name) => name,
-            Part::Unclosed => "",
-        };
-
-        let value = content.field(name).ok_or_else(|| {
-            invalid(
+        let Some(template) = self.0.iter().find(|template| template.name == content.template) else {
+            return Err(invalid(
                 "render",
-                format!("template {:?} needs the field {name:?}", content.template),
-            )
-        })?;
+                format!("there is no template {}", quote(&content.template)),
+            ));
+        };
 
-        match place {
-            Escape::Line => text.push_str(value),
-            Escape::Text => {
-                text.extend(
-                    value
-                        .chars()
-                        .filter(|c| !c.is_control() || matches!(c, '\n' | '\t')),
+        let text = fill(&template.text, content, Format::Text)?;
+        let html = match (&template.html, content.field(Content::RENDERED_HTML)) {
+            (Some(html), _) => fill(html, content, Format::Html)?,
+            (None, Some(rendered)) => rendered.to_owned(),
+            (None, None) => text_to_html(&text),
+        };
+        let subject = one_line(&fill(&template.subject, content, Format::Subject)?);
+
+        Ok(Message { subject, text, html })
+    }
+
+    /// Renders what a provider is to send. An error is permanent, so it is returned as a refusal.
+    #[cfg(feature = "channels")]
+    pub(crate) fn render_outgoing(
+        &self,
+        message: &crate::OutgoingMessage,
+    ) -> Result<Message, crate::Outcome> {
+        let reason = match message.content.as_deref().map(|content| self.render(content)) {
+            Some(Ok(rendered)) => return Ok(rendered),
+            Some(Err(error)) => error.to_string().into(),
+            None => "it says nothing".into(),
+        };
+        Err(crate::Outcome::Refused { why: reason })
+    }
+}
+
+/// A piece of a template.
+enum Token<'a> {
+    Literal(&'a str),
+    /// `{{name}}`, or `{{{name}}}` if it is raw.
+    Field {
+        name: &'a str,
+        is_raw: bool,
+    },
+}
+
+/// Returns `None` if a field is not closed.
+fn parse(mut template: &str) -> Option<Vec<Token<'_>>> {
+    let mut tokens = Vec::new();
+    while let Some((literal, rest)) = template.split_once("{{") {
+        let (field, rest) = rest.split_once("}}")?;
+        let (name, rest, is_raw) = match (field.strip_prefix('{'), rest.strip_prefix('}')) {
+            (Some(name), Some(rest)) => (name, rest, true),
+            _ => (field, rest, false),
+        };
+
+        tokens.push(Token::Literal(literal));
+        tokens.push(Token::Field {
+            name: name.trim(),
+            is_raw,
+        });
+        template = rest;
+    }
+
+    tokens.push(Token::Literal(template));
+    Some(tokens)
+}
+
+/// Puts the fields of `content` into one of the texts of its template.
+fn fill(text: &str, content: &Content, format: Format) -> Result<String> {
+    let template = &content.template;
+    let mut writer = Writer::new(format);
+
+    // `Templates::new` has refused texts that cannot be parsed.
+    for token in parse(text).unwrap_or_default() {
+        match token {
+            Token::Literal(literal) => writer.push_literal(literal),
+            Token::Field { name, is_raw: true } if writer.is_in_html_content() => {
+                let text = format!(
+                    "template {template:?} cannot insert {name:?} as HTML; use two braces, not three"
                 );
+                return Err(invalid("render", text));
             }
-            Escape::Html => {
-                let is_link = ["href=\"", "src=\""].iter().any(|link| text.ends_with(link));
-                let value = if is_link && !is_web_address(value) {
-                    "#"
-                } else {
-                    value
+            Token::Field { name, is_raw } => {
+                let Some(value) = content.field(name) else {
+                    return Err(invalid(
+                        "render",
+                        format!("template {template:?} needs the field {name:?}"),
+                    ));
                 };
-
-                // Writing to a string does not fail.
-                let _ = write!(text, "{}", Text(value));
+                writer.push_value(value, is_raw);
             }
         }
     }
 
-    Ok(if matches!(place, Escape::Line) {
-        one_line(&text)
-    } else {
-        text
-    })
+    Ok(writer.finish())
 }
 
-/// Whether `value` may be the target of a link, which a script may not.
-fn is_web_address(value: &str) -> bool {
-    ["https://", "http://", "mailto:"].iter().any(|scheme| {
-        value
-            .get(..scheme.len())
-            .is_some_and(|start| start.eq_ignore_ascii_case(scheme))
-    })
-}
-
-/// Replaces everything that could end a line, for a place that takes a single one.
+/// Replaces everything that could end a line by a space.
 fn one_line(text: &str) -> String {
-    let breaks = |c: char| c.is_control() || matches!(c, '\u{2028}' | '\u{2029}');
-    text.split(breaks)
-        .filter(|part| !part.is_empty())
-        .collect::<Vec<_>>()
-        .join(" ")
-        .trim()
-        .to_owned()
+    let is_break = |c: char| c.is_control() || matches!(c, '\u{2028}' | '\u{2029}');
+    let lines: Vec<&str> = text.split(is_break).filter(|line| !line.is_empty()).collect();
+    lines.join(" ").trim().to_owned()
 }
 
-fn paragraphs(text: &str) -> String {
-    let paragraphs = text
+/// Makes paragraphs of plain text, and links of the web addresses in it.
+fn text_to_html(text: &str) -> String {
+    let mut finder = LinkFinder::new();
+    finder.kinds(&[LinkKind::Url]);
+
+    let mut html = String::new();
+    for paragraph in text
         .split("\n\n")
         .map(str::trim)
-        .filter(|paragraph| !paragraph.is_empty());
+        .filter(|paragraph| !paragraph.is_empty())
+    {
+        html.push_str("<p>");
+        for span in finder.spans(paragraph) {
+            let escaped = Text(span.as_str()).to_string();
+            let is_web_address = escaped.starts_with("https://") || escaped.starts_with("http://");
 
-    paragraphs.fold(String::new(), |mut html, paragraph| {
-        let lines = Text(paragraph).to_string().replace('\n', "<br>\n");
-        let _ = writeln!(html, "<p>{lines}</p>");
-        html
-    })
+            if span.kind().is_some() && is_web_address {
+                html.push_str(&format!("<a href=\"{escaped}\">{escaped}</a>"));
+            } else {
+                html.push_str(&escaped.replace('\n', "<br>\n"));
+            }
+        }
+        html.push_str("</p>\n");
+    }
+    html
 }
 
 #[cfg(test)]
@@ -292,6 +281,71 @@ mod tests {
 
         // A value is not a template.
         assert_eq!(render("", "{{name}}").subject, "Hello {{name}}");
+    }
+
+    #[test]
+    fn a_value_is_escaped_for_where_it_stands() {
+        for (html, value, expected) in [
+            (
+                "<a href=\"https://x.example/?e={{name}}\">",
+                "a+b&c@d",
+                "<a href=\"https://x.example/?e=a%2Bb%26c%40d\">",
+            ),
+            (
+                "<a href='https://x.example/{{name}}/'>",
+                "a/b c?ä",
+                "<a href='https://x.example/a/b%20c%3F%C3%A4/'>",
+            ),
+            (
+                "<a href='https://x.example/{{{name}}}'>",
+                "a?b=%20&c",
+                "<a href='https://x.example/a?b=%20&amp;c'>",
+            ),
+            (
+                "<a href='https://x.example{{name}}'>",
+                "/a?b=c",
+                "<a href='https://x.example/a?b=c'>",
+            ),
+            (
+                "<a href='mailto:{{name}}'>",
+                "a+b@c?cc=d",
+                "<a href='mailto:a+b@c%3Fcc=d'>",
+            ),
+            (
+                "<a href=\"{{name}}\">",
+                "tel:+4930123",
+                "<a href=\"tel:+4930123\">",
+            ),
+            ("<a HREF = ' {{name}}'>", "javascript:void(0)", "<a HREF = ' #'>"),
+            ("<a href='java{{name}}'>", "script:x", "<a href='javascript%3Ax'>"),
+            ("<img alt={{name}}>", "a onload=b", "<img alt=a&#32;onload&#61;b>"),
+            (
+                "<a title='a > b' href='{{name}}'>",
+                "data:x",
+                "<a title='a > b' href='#'>",
+            ),
+            ("1 < 2, href=\"{{name}}\"", "a b\0", "1 < 2, href=\"a b\""),
+            (
+                "<a href='https://x.example/?'>{{name}}</a>",
+                "a b",
+                "<a href='https://x.example/?'>a b</a>",
+            ),
+            (
+                "See https://x.example/?q={{name}} or {{name}}",
+                "a b",
+                "See https://x.example/?q=a%20b or a b",
+            ),
+        ] {
+            assert_eq!(render(html, value).html, expected);
+        }
+    }
+
+    #[test]
+    fn a_web_address_in_a_text_becomes_a_link() {
+        let link = "https://x.example/?a&amp;b";
+        let expected = format!("<p>Dear (<a href=\"{link}\">{link}</a>)!</p>\n<p>Yours</p>\n");
+        assert_eq!(render("", "(https://x.example/?a&b)").html, expected);
+        assert!(!render("", "javascript://x.example/a").html.contains("<a"));
     }
 
     #[test]

@@ -1,57 +1,47 @@
 //! Time zones by their names in the IANA database, which is part of the binary.
 
-use std::sync::{
-    OnceLock,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    sync::{
+        OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
 };
 
 use backends::Result;
+use clock::Time;
 use jiff::{
     Timestamp,
-    civil::{Date, DateTime},
+    civil::DateTime,
     tz::{TimeZone, TimeZoneDatabase},
 };
+use service::quote;
 
-use super::invalid;
+use crate::invalid;
 
 /// A time zone. The default is UTC.
+///
+/// ```
+/// let berlin = notification::Zone::named("europe/berlin")?;
+/// assert_eq!(berlin.name(), "Europe/Berlin");
+/// # Ok::<(), backends::Error>(())
+/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Zone(u16);
+pub struct Zone(
+    /// The index in the list of all zones, which is valid within this process only.
+    u16,
+);
 
-struct CachedZone {
+struct ZoneData {
     name: Box<str>,
     rules: OnceLock<TimeZone>,
-    /// The last minute that was looked up, and its offset. Most lookups are for the current minute.
-    minute: AtomicU64,
+    /// The last lookup of an offset, since most are for the current minute: the minute since 1970 in the high
+    /// half, and the offset plus `OFFSET_BIAS` in the low half. Zero before the first lookup.
+    cached_offset: AtomicU64,
 }
 
-fn database() -> &'static TimeZoneDatabase {
-    static DATABASE: OnceLock<TimeZoneDatabase> = OnceLock::new();
-    DATABASE.get_or_init(TimeZoneDatabase::bundled)
-}
-
-/// All time zones, UTC first.
-fn known() -> &'static [CachedZone] {
-    static KNOWN: OnceLock<Box<[CachedZone]>> = OnceLock::new();
-
-    KNOWN.get_or_init(|| {
-        let mut names: Vec<String> = database()
-            .available()
-            .map(|name| name.as_str().to_owned())
-            .collect();
-        names.retain(|name| name != "UTC");
-        names.sort_unstable();
-        names.insert(0, "UTC".to_owned());
-
-        let known = |name: String| CachedZone {
-            name: name.into(),
-            rules: OnceLock::new(),
-            minute: AtomicU64::new(0),
-        };
-
-        names.into_iter().map(known).collect()
-    })
-}
+/// More seconds than any offset, so that a cached one is positive.
+const OFFSET_BIAS: i64 = 1 << 20;
 
 impl Zone {
     /// Coordinated Universal Time, which has no summer time.
@@ -61,124 +51,137 @@ impl Zone {
     ///
     /// # Errors
     ///
-    /// `Invalid` if no time zone has that name.
+    /// [`Invalid`](backends::ErrorKind::Invalid) if no time zone has that name.
     pub fn named(name: &str) -> Result<Self> {
-        let place = known()
-            .iter()
-            .position(|known| known.name.eq_ignore_ascii_case(name));
-
-        let zone = place.and_then(|place| u16::try_from(place).ok()).map(Self);
+        let zone = Self::all().find(|zone| zone.name().eq_ignore_ascii_case(name));
         zone.ok_or_else(|| {
-            invalid(
-                "parse",
-                format!("{name:?} is not a time zone; use a name like Europe/Berlin"),
-            )
+            let text = format!(
+                "{} is not a time zone; use a name like Europe/Berlin",
+                quote(name)
+            );
+            invalid("parse", text)
         })
     }
 
     /// The name in the IANA database.
     #[must_use]
     pub fn name(self) -> &'static str {
-        &self.known().name
+        &self.data().name
     }
 
     /// All time zones.
     pub fn all() -> impl Iterator<Item = Self> {
-        (0..u16::try_from(known().len()).unwrap_or(u16::MAX)).map(Self)
+        (0..u16::try_from(all_zones().len()).unwrap_or(u16::MAX)).map(Self)
     }
 
-    pub(super) const fn place(self) -> u16 {
+    /// The zone that a time like `2027-03-28T09:00[Asia/Tokyo]` names, if any.
+    pub(crate) fn in_brackets(time: &str) -> Result<Option<Self>> {
+        time.split(['[', ']']).nth(1).map(Self::named).transpose()
+    }
+
+    pub(crate) const fn index(self) -> u16 {
         self.0
     }
 
-    pub(super) const fn at_place(place: u16) -> Self {
-        Self(place)
+    pub(crate) const fn from_index(index: u16) -> Self {
+        Self(index)
     }
 
-    fn known(self) -> &'static CachedZone {
-        let known = known();
-        // A zone is only made from a place in the list.
-        known.get(usize::from(self.0)).unwrap_or(&known[0])
-    }
-
-    fn rules(self) -> &'static TimeZone {
-        let known = self.known();
-        known
-            .rules
-            .get_or_init(|| database().get(&known.name).unwrap_or(TimeZone::UTC))
-    }
-
-    /// How many seconds its clocks are ahead of UTC at a second since 1970.
-    pub(super) fn offset(self, second: i64) -> i64 {
-        /// More than any offset, so that the stored value is never zero.
-        const BIAS: i64 = 1 << 20;
-
-        const LOW: u64 = u32::MAX as u64;
-
-        let known = self.known();
+    /// How many seconds its clocks are ahead of UTC, at `second` since 1970.
+    pub(crate) fn offset(self, second: i64) -> i64 {
+        let cache = &self.data().cached_offset;
         let minute = u32::try_from(second.div_euclid(60)).ok();
 
-        let word = known.minute.load(Ordering::Relaxed);
-        if word & LOW != 0 && minute.is_some_and(|minute| word >> 32 == u64::from(minute)) {
-            return i64::from((word & LOW) as u32) - BIAS;
+        let cached = cache.load(Ordering::Relaxed);
+        let cached_minute = (cached >> 32) as u32;
+        if cached != 0 && minute == Some(cached_minute) {
+            return i64::from(cached as u32) - OFFSET_BIAS;
         }
 
         let offset = i64::from(self.rules().to_offset(timestamp(second)).seconds());
-        if let (Some(minute), Ok(low)) = (minute, u32::try_from(offset + BIAS)) {
-            known
-                .minute
-                .store(u64::from(minute) << 32 | u64::from(low), Ordering::Relaxed);
+        if let (Some(minute), Ok(biased)) = (minute, u32::try_from(offset + OFFSET_BIAS)) {
+            cache.store(u64::from(minute) << 32 | u64::from(biased), Ordering::Relaxed);
         }
-
         offset
     }
 
-    /// When the offset changes next, after a second since 1970.
-    pub(super) fn next_change(self, second: i64) -> Option<i64> {
-        self.rules()
-            .following(timestamp(second))
-            .next()
-            .map(|change| change.timestamp().as_second())
+    /// When the offset changes next after `second`, both in seconds since 1970.
+    pub(crate) fn next_transition(self, second: i64) -> Option<i64> {
+        let transition = self.rules().following(timestamp(second)).next()?;
+        Some(transition.timestamp().as_second())
     }
 
-    /// The date that its clocks show at a second since 1970.
-    pub(super) fn date(self, second: i64) -> Date {
-        self.rules().to_datetime(timestamp(second)).date()
+    /// What its clocks show at `time`, in whole seconds.
+    pub(crate) fn local_time(self, time: Time) -> DateTime {
+        self.rules().to_datetime(timestamp(unix_seconds(time)))
     }
 
-    /// The second since 1970 at which the clocks show a minute of `date`, as in
-    /// [`second_of`](Self::second_of).
-    pub(super) fn second_on(self, date: Date, minute: u16) -> Option<i64> {
-        let hour = i8::try_from(minute / 60).ok()?;
-        let minute = i8::try_from(minute % 60).ok()?;
-        let instant = self
-            .rules()
-            .to_ambiguous_timestamp(date.at(hour, minute, 0, 0))
-            .compatible();
-
-        instant.map(Timestamp::as_second).ok()
+    /// When its clocks show `local`, in whole seconds; `None` if that is before 1970. If they skip it in
+    /// spring, the result is as much later. If they show it twice in autumn, the first time counts.
+    pub(crate) fn resolve(self, local: DateTime) -> Option<Time> {
+        let instant = self.rules().to_ambiguous_timestamp(local).compatible().ok()?;
+        from_unix_seconds(instant.as_second())
     }
 
-    /// The second since 1970 at which the clocks show `time`. If they skip that time in spring, the result is
-    /// as much later. If they show it twice in autumn, the first time counts.
-    pub(super) fn second_of(self, time: &str) -> Result<i64> {
-        let time = time.trim();
-        let parsed = time.parse::<DateTime>();
+    fn data(self) -> &'static ZoneData {
+        let zones = all_zones();
+        zones.get(usize::from(self.0)).unwrap_or(&zones[0])
+    }
 
-        let instant = parsed.and_then(|time| self.rules().to_ambiguous_timestamp(time).compatible());
-        instant.map(Timestamp::as_second).map_err(|error| {
-            invalid(
-                "parse",
-                format!("{time:?} is not a date and time like 2027-03-28T09:00: {error}"),
-            )
-        })
+    fn rules(self) -> &'static TimeZone {
+        let data = self.data();
+        data.rules
+            .get_or_init(|| database().get(&data.name).unwrap_or(TimeZone::UTC))
     }
 }
 
+/// Reads a date and time without a zone, like `2027-03-28T09:00`. A date alone means its midnight.
+pub(crate) fn parse_local_time(text: &str) -> Result<DateTime> {
+    text.trim().parse().map_err(|_| {
+        let text = format!("{} is not a date and time like 2027-03-28T09:00", quote(text));
+        invalid("parse", text)
+    })
+}
+
+/// Whole seconds since 1970.
+pub(crate) fn unix_seconds(time: Time) -> i64 {
+    i64::try_from(time.as_nanos() / 1_000_000_000).unwrap_or(i64::MAX)
+}
+
+/// Returns `None` for a time before 1970.
+pub(crate) fn from_unix_seconds(seconds: i64) -> Option<Time> {
+    Some(Time::ZERO + Duration::from_secs(u64::try_from(seconds).ok()?))
+}
+
 fn timestamp(second: i64) -> Timestamp {
-    Timestamp::from_second(second).unwrap_or(if second < 0 {
+    let nearest = if second < 0 {
         Timestamp::MIN
     } else {
         Timestamp::MAX
+    };
+    Timestamp::from_second(second).unwrap_or(nearest)
+}
+
+fn database() -> &'static TimeZoneDatabase {
+    static DATABASE: OnceLock<TimeZoneDatabase> = OnceLock::new();
+    DATABASE.get_or_init(TimeZoneDatabase::bundled)
+}
+
+/// All time zones: UTC, then the others by name. Their rules are read on first use.
+fn all_zones() -> &'static [ZoneData] {
+    static ZONES: OnceLock<Box<[ZoneData]>> = OnceLock::new();
+
+    ZONES.get_or_init(|| {
+        let mut names: Vec<Box<str>> = database().available().map(|name| name.as_str().into()).collect();
+        names.retain(|name| &**name != "UTC");
+        names.sort_unstable();
+        names.insert(0, "UTC".into());
+
+        let zones = names.into_iter().map(|name| ZoneData {
+            name,
+            rules: OnceLock::new(),
+            cached_offset: AtomicU64::new(0),
+        });
+        zones.collect()
     })
 }

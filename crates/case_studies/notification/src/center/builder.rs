@@ -1,51 +1,56 @@
-use std::{
-    sync::{Arc, atomic::AtomicBool},
-    time::Duration,
-};
+//! Configures a [`Center`], and starts its workers.
+
+use std::{sync::Arc, time::Duration};
 
 use backends::Result;
 use clock::{Clock, WallClock};
 use parking_lot::Mutex;
 
-use super::{Center, GuardedProvider, Inner, Running, worker};
+use super::{
+    Center, Running,
+    dispatcher::{Dispatcher, GuardedProvider, ReservedGate},
+    recent::RecentEvents,
+    worker,
+};
 use crate::{
     backoff::Backoff,
-    choices::GATES,
     invalid,
     memory::Memory,
-    notice::Channel,
-    people::People,
-    provider::{BoxFuture, Guard, Letter, Outcome, Provider, Staff},
+    notification::Channel,
+    preferences::MAX_WORKERS,
+    profile::Profile,
+    provider::{BoxFuture, Guard, Outcome, OutgoingMessage, Provider, WorkerConfig},
     queue::Queue,
+    recipients::Recipients,
     recording::Recording,
 };
 
 /// Configures a [`Center`]. By default, it has a queue in memory, and [records](Recording) messages instead
 /// of sending them.
 ///
-/// Once one channel has a provider that sends, recipients are [unreachable](crate::Unsent::Unreachable) on
-/// channels that have none.
+/// Once one channel has a provider that sends, recipients are [unreachable](crate::DropReason::Unreachable)
+/// on channels that have none.
 #[derive(Debug)]
 pub struct Builder {
-    people: Arc<People>,
+    recipients: Arc<Recipients>,
     queue: Option<Arc<dyn Queue>>,
     clock: Arc<dyn Clock>,
     providers: [Vec<GuardedProvider>; 3],
-    staff: [Option<Staff>; 3],
+    workers: [Option<WorkerConfig>; 3],
     backoff: Backoff,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Builder {
-    pub(super) fn new(people: Arc<People>) -> Self {
+    pub(super) fn new(recipients: Arc<Recipients>) -> Self {
         Self {
-            people,
+            recipients,
             queue: None,
             clock: Arc::new(WallClock),
             providers: Default::default(),
-            staff: [None; 3],
+            workers: [None; 3],
             backoff: Backoff::default(),
-            patience: Duration::from_secs(30),
+            timeout: Duration::from_secs(30),
         }
     }
 
@@ -82,8 +87,8 @@ impl Builder {
 
     /// Sets the workers of a channel. The default is what its first provider asks for.
     #[must_use]
-    pub fn staff(mut self, channel: Channel, staff: Staff) -> Self {
-        self.staff[channel as usize] = Some(staff);
+    pub fn workers(mut self, channel: Channel, config: WorkerConfig) -> Self {
+        self.workers[channel as usize] = Some(config);
         self
     }
 
@@ -93,91 +98,89 @@ impl Builder {
         Self { backoff, ..self }
     }
 
-    /// Sets how long a provider may take to answer. The default is 30 seconds.
+    /// Sets how long a provider may take to reply. The default is 30 seconds.
     #[must_use]
-    pub fn patience(self, patience: Duration) -> Self {
-        Self { patience, ..self }
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
     }
 
     /// Starts the workers. Needs a Tokio runtime with timers.
     ///
     /// # Errors
     ///
-    /// `Invalid` for a channel without a general worker or with a batch size of zero, and for more than 256
-    /// workers.
+    /// [`Invalid`](backends::ErrorKind::Invalid) for a channel without a general worker or with a batch size
+    /// of zero, and for more than 256 workers.
     pub fn start(self) -> Result<Center> {
-        let Self {
-            people,
-            queue,
-            clock,
-            providers,
-            staff,
-            backoff,
-            patience,
-        } = self;
-
-        let queue = queue.unwrap_or_else(|| Arc::new(Memory::with(Default::default(), Arc::clone(&clock))));
-        let sends = providers
+        let any_provider_sends = self
+            .providers
             .iter()
             .flatten()
             .any(|guarded| !guarded.provider.is_recording());
+        let providers = self
+            .providers
+            .map(|providers| or_default_provider(providers, any_provider_sends));
 
-        let providers = providers.map(|mut providers| {
-            if providers.is_empty() {
-                let provider: Arc<dyn Provider> = if sends {
-                    Arc::new(NoProvider)
-                } else {
-                    Arc::new(Recording::new())
-                };
-
-                providers.push(GuardedProvider {
-                    provider,
-                    guards: Vec::new(),
-                });
-            }
-
-            providers.into_boxed_slice()
+        let configs: [WorkerConfig; 3] = std::array::from_fn(|index| {
+            self.workers[index].unwrap_or_else(|| providers[index][0].provider.staff())
         });
-
-        let staff = Channel::ALL.map(|channel| {
-            staff[channel as usize].unwrap_or_else(|| providers[channel as usize][0].provider.staff())
-        });
-
-        if staff.iter().any(|staff| staff.general == 0 || staff.lot == 0) {
+        if configs
+            .iter()
+            .any(|config| config.general == 0 || config.lot == 0)
+        {
             return Err(invalid(
                 "start",
                 "each channel needs a worker with a batch size above zero",
             ));
         }
 
-        let count = staff
+        let worker_count = configs
             .iter()
-            .map(|staff| staff.general.saturating_add(staff.reserved))
+            .map(|config| config.general.saturating_add(config.reserved))
             .sum();
-        let gates = people.choices().take_gates(count);
-        let gates = gates.ok_or_else(|| invalid("start", format!("the maximum is {GATES} workers")))?;
+        let gates = ReservedGate::reserve(&self.recipients, worker_count)
+            .ok_or_else(|| invalid("start", format!("the maximum is {MAX_WORKERS} workers")))?;
 
-        let inner = Arc::new(Inner {
-            people,
+        let queue = self
+            .queue
+            .unwrap_or_else(|| Arc::new(Memory::with(Default::default(), Arc::clone(&self.clock))));
+        let dispatcher = Arc::new(Dispatcher {
+            recipients: self.recipients,
             queue,
-            clock,
+            clock: self.clock,
             providers,
-            backoff,
-            patience,
-            is_watched: AtomicBool::new(false),
-            recent: Mutex::default(),
+            backoff: self.backoff,
+            timeout: self.timeout,
+            recent: RecentEvents::default(),
         });
 
-        let (workers, running) = worker::start(&inner, staff, gates);
+        let (workers, running) = worker::start(&dispatcher, configs, gates);
         Ok(Center(Arc::new(Running {
-            inner,
+            dispatcher,
             workers: Mutex::new(workers),
             _running: running,
         })))
     }
 }
 
-/// The provider of a channel that has none.
+/// Gives a channel without providers one. It records messages only if no channel sends any: otherwise a
+/// recording would count as a success, and keep a route from falling back to a channel that sends.
+fn or_default_provider(providers: Vec<GuardedProvider>, any_provider_sends: bool) -> Box<[GuardedProvider]> {
+    if !providers.is_empty() {
+        return providers.into();
+    }
+
+    let provider: Arc<dyn Provider> = if any_provider_sends {
+        Arc::new(NoProvider)
+    } else {
+        Arc::new(Recording::new())
+    };
+    Box::new([GuardedProvider {
+        provider,
+        guards: Vec::new(),
+    }])
+}
+
+/// The provider of a channel that has none. It reaches nobody.
 #[derive(Debug)]
 struct NoProvider;
 
@@ -186,19 +189,23 @@ impl Provider for NoProvider {
         "none"
     }
 
-    fn staff(&self) -> Staff {
-        Staff {
+    fn can_reach(&self, _: &Profile) -> bool {
+        false
+    }
+
+    fn staff(&self) -> WorkerConfig {
+        WorkerConfig {
             general: 1,
             reserved: 0,
             lot: 64,
         }
     }
 
-    fn try_send(&self, _: &Letter) -> Option<Outcome> {
+    fn try_send(&self, _: &OutgoingMessage) -> Option<Outcome> {
         Some(Outcome::NoAddress)
     }
 
-    fn send<'a>(&'a self, _: &'a Letter) -> BoxFuture<'a, Outcome> {
+    fn send<'a>(&'a self, _: &'a OutgoingMessage) -> BoxFuture<'a, Outcome> {
         Box::pin(async { Outcome::NoAddress })
     }
 }

@@ -1,395 +1,205 @@
-//! The workers, which take messages from the queue and hand them to providers.
+//! The workers of a center. Each takes a batch of messages for its channel from the queue, tries to send
+//! them one after the other, and *settles* the batch: it reports a verdict on each message to the queue.
 
 use std::{
     future::poll_fn,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, atomic::Ordering},
-    task::{Context, Poll},
+    pin::pin,
+    sync::Arc,
+    task::Poll,
     time::Duration,
 };
 
-use backends::{ErrorKind, Result};
+use backends::ErrorKind;
 use clock::Time;
 use tokio::{
     sync::watch,
     task::{JoinSet, yield_now},
-    time::{sleep, timeout},
+    time::sleep,
 };
 
-use super::{Event, GuardedProvider, Inner};
+use super::dispatcher::{Attempt, Dispatcher, ReservedGate};
 use crate::{
-    backoff::mix,
-    choices::Gate,
-    notice::{Channel, Priority},
-    provider::{BoxFuture, Letter, Outcome, Staff},
-    queue::{Settled, Unsent, Verdict},
+    notification::Channel,
+    provider::{Outcome, OutgoingMessage, WorkerConfig},
+    queue::{DropReason, Settled, Verdict},
     telemetry,
 };
 
-/// Starts the workers of all channels, one for each gate, and the task that tends the queue. They end when
-/// the sender is dropped.
+/// Starts the workers of all channels, one for each gate, and the task that runs the timers of the queue.
+/// They end when the returned sender is dropped.
 pub(super) fn start(
-    center: &Arc<Inner>,
-    staff: [Staff; 3],
-    gates: Vec<usize>,
+    dispatcher: &Arc<Dispatcher>,
+    configs: [WorkerConfig; 3],
+    gates: Vec<ReservedGate>,
 ) -> (JoinSet<()>, watch::Sender<()>) {
-    Channel::ALL.into_iter().for_each(telemetry::begin);
-    let (running, is_running) = watch::channel(());
-    let mut workers = JoinSet::new();
-    let queue = Arc::clone(&center.queue);
+    let (running, shutdown) = watch::channel(());
+    let mut tasks = JoinSet::new();
 
-    let mut end = is_running.clone();
-    workers.spawn(async move {
+    let queue = Arc::clone(&dispatcher.queue);
+    let mut timers_shutdown = shutdown.clone();
+    tasks.spawn(async move {
         tokio::select! {
             () = queue.tend() => {}
-            _ = end.changed() => {}
+            _ = timers_shutdown.changed() => {}
         }
     });
 
-    let places = Channel::ALL.into_iter().zip(staff).flat_map(|(channel, staff)| {
-        (0..staff.general + staff.reserved).map(move |place| (channel, place >= staff.general, staff.lot))
-    });
+    let mut gates = gates.into_iter();
+    for (channel, config) in Channel::ALL.into_iter().zip(configs) {
+        telemetry::register_counters(channel);
 
-    for ((channel, reserved, batch_size), gate) in places.zip(gates) {
-        let worker = Worker {
-            center: Arc::clone(center),
-            channel,
-            gate,
-            is_running: is_running.clone(),
-        };
-        workers.spawn(worker.run(reserved, batch_size));
+        for (index, gate) in gates.by_ref().take(config.general + config.reserved).enumerate() {
+            let worker = Worker {
+                gate,
+                dispatcher: Arc::clone(dispatcher),
+                channel,
+                is_reserved: index >= config.general,
+                batch_size: config.lot,
+                shutdown: shutdown.clone(),
+            };
+            tasks.spawn(worker.run());
+        }
     }
 
-    (workers, running)
+    (tasks, running)
 }
 
 struct Worker {
-    center: Arc<Inner>,
+    gate: ReservedGate,
+    dispatcher: Arc<Dispatcher>,
     channel: Channel,
-    gate: usize,
+    /// Whether it takes only critical messages.
+    is_reserved: bool,
+    batch_size: usize,
     /// Closed when the last clone of the center is dropped.
-    is_running: watch::Receiver<()>,
-}
-
-impl Drop for Worker {
-    fn drop(&mut self) {
-        self.center.people.choices().give_back(self.gate);
-    }
-}
-
-/// The result of asking one provider.
-pub(super) enum Attempt {
-    /// The provider was not called, and need not be.
-    Rejected(Verdict),
-    /// A guard did not admit the message, and may do so after this time.
-    Deferred(Duration),
-    Finished(Outcome),
+    shutdown: watch::Receiver<()>,
 }
 
 impl Worker {
-    async fn run(self, reserved: bool, most: usize) {
-        let Inner { queue, clock, .. } = &*self.center;
-        let mut end = self.is_running.clone();
+    async fn run(self) {
+        let queue = &self.dispatcher.queue;
+        let mut shutdown = self.shutdown.clone();
 
-        let mut is_away = false;
-        loop {
-            let letters = tokio::select! {
-                biased;
-                _ = end.changed() => return,
-                letters = queue.take(self.channel, reserved, most) => letters,
+        while let Some(batch) = self.next_batch(&mut shutdown).await {
+            let verdicts = self.send_batch(&batch).await;
+
+            let settled = if self.dispatcher.is_recording(self.channel) {
+                queue.settle_recorded(verdicts).await
+            } else {
+                queue.settle(verdicts).await
             };
-
-            let letters = match letters {
-                Ok(letters) => letters,
-                Err(error) if error.kind() == ErrorKind::Closed => return,
-                Err(error) => {
-                    // The backend of the queue fails. What the queue gave out is given out again.
-                    if !is_away {
-                        telemetry::trouble("messages cannot be taken from the queue", self.channel, &error);
-                    }
-
-                    is_away = true;
-                    sleep(Duration::from_millis(100)).await;
-                    continue;
-                }
-            };
-
-            is_away = false;
-            let mut settled = Vec::with_capacity(letters.len());
-
-            let mut now = clock.now();
-            for letter in &letters {
-                let mut delivering = std::pin::pin!(self.deliver(letter, &mut now));
-                // The message gets a verdict whatever panics on the way.
-                let verdict = poll_fn(|context| {
-                    let polled = catch_unwind(AssertUnwindSafe(|| delivering.as_mut().poll(context)));
-                    polled.unwrap_or_else(|_| Poll::Ready(self.center.after_panic(letter)))
-                });
-                let verdict = verdict.await;
-
-                settled.push(Settled {
-                    handle: letter.handle,
-                    channel: self.channel,
-                    verdict,
-                });
-            }
-
-            telemetry::settled(self.channel, &settled);
-            if self.center.is_watched.load(Ordering::Relaxed) {
-                self.center.record_events(&letters, &settled, now);
-            }
 
             // Messages whose verdict was not stored are sent again after a restart, marked as repeats.
-            if let Err(error) = queue.settle(settled).await {
-                telemetry::trouble("sent messages may be sent again", self.channel, &error);
+            if let Err(error) = settled {
+                telemetry::storage_failed("sent messages may be sent again", self.channel, &error);
             }
             yield_now().await;
         }
     }
 
-    async fn deliver(&self, letter: &Letter, now: &mut Time) -> Verdict {
-        /// For a longer pause, the message goes back to the queue.
-        const SHORT: Duration = Duration::from_secs(1);
+    /// Waits for messages, also while the backend of the queue fails. Returns `None` when the center ends.
+    async fn next_batch(&self, shutdown: &mut watch::Receiver<()>) -> Option<Vec<OutgoingMessage>> {
+        const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-        /// The pause after a guard has asked for none.
-        const LEAST: Duration = Duration::from_millis(1);
+        let mut has_logged = false;
+        loop {
+            let taken = tokio::select! {
+                biased;
+                _ = shutdown.changed() => return None,
+                taken = self.dispatcher.queue.take(self.channel, self.is_reserved, self.batch_size) => taken,
+            };
 
-        let center = &*self.center;
-        let gate = center.people.choices().gate(self.gate);
-        let providers = &center.providers[self.channel as usize];
+            match taken {
+                Ok(batch) => return Some(batch),
+                Err(error) if error.kind() == ErrorKind::Closed => return None,
+                Err(error) if !has_logged => {
+                    telemetry::storage_failed(
+                        "messages cannot be taken from the queue",
+                        self.channel,
+                        &error,
+                    );
+                    has_logged = true;
+                }
+                Err(_) => {}
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn send_batch(&self, batch: &[OutgoingMessage]) -> Vec<Settled> {
+        let mut verdicts = Vec::with_capacity(batch.len());
+        let mut now = self.dispatcher.clock.now();
+
+        for message in batch {
+            // The message gets a verdict whatever panics on the way.
+            let mut sending = pin!(self.send(message, &mut now));
+            let verdict = poll_fn(|context| {
+                let polled = catch_unwind(AssertUnwindSafe(|| sending.as_mut().poll(context)));
+                polled.unwrap_or_else(|_| Poll::Ready(self.dispatcher.verdict_after_panic(message)))
+            });
+
+            verdicts.push(Settled {
+                handle: message.handle,
+                channel: self.channel,
+                verdict: verdict.await,
+            });
+        }
+
+        telemetry::count_settled(self.channel, &verdicts);
+        self.dispatcher.recent.record(batch, &verdicts, now);
+        verdicts
+    }
+
+    /// Tries the providers of the channel in their order. If the guards of all of them ask for a short wait,
+    /// it waits and starts over.
+    async fn send(&self, message: &OutgoingMessage, now: &mut Time) -> Verdict {
+        /// For a longer wait, the message goes back to the queue.
+        const MAX_WAIT: Duration = Duration::from_secs(1);
+        const MIN_WAIT: Duration = Duration::from_millis(1);
+
+        let dispatcher = &*self.dispatcher;
+        let gate = self.gate.get();
 
         loop {
-            let mut pause = Duration::MAX;
-            let mut failure = None;
-
-            if self.is_running.has_changed().is_err() {
-                return Verdict::Again {
-                    at: *now,
-                    failed: false,
-                    doubt: false,
-                };
+            let is_shut_down = self.shutdown.has_changed().is_err();
+            if is_shut_down {
+                return Verdict::postponed(*now);
             }
 
-            for guarded in providers {
-                match center.attempt(guarded, letter, now, gate).await {
-                    Attempt::Rejected(verdict) => {
-                        let reason = match verdict {
-                            Verdict::Dropped(Unsent::Expired) => Some("it has expired"),
-                            Verdict::Dropped(Unsent::Unreachable) => {
-                                Some("the address is gone until it is saved again")
-                            }
-                            _ => None,
-                        };
-
-                        if let Some(reason) = reason {
-                            telemetry::lost(&center.people, letter, reason);
-                        }
+            let mut shortest_wait = Duration::MAX;
+            let mut last_failure = None;
+            for provider in &dispatcher.providers[self.channel as usize] {
+                match dispatcher.attempt(provider, message, now, gate).await {
+                    Attempt::Skipped(verdict) => {
+                        self.log_if_lost(message, &verdict);
                         return verdict;
                     }
-                    Attempt::Deferred(wait) => pause = pause.min(wait),
+                    Attempt::Deferred(wait) => shortest_wait = shortest_wait.min(wait),
                     // The provider does not have the message, so another one may get it.
-                    Attempt::Finished(outcome @ Outcome::Later { .. }) => failure = Some(outcome),
-                    Attempt::Finished(outcome) => return center.verdict(letter, outcome, *now).await,
+                    Attempt::Finished(outcome @ Outcome::Later { .. }) => last_failure = Some(outcome),
+                    Attempt::Finished(outcome) => return dispatcher.verdict(message, outcome, *now).await,
                 }
             }
 
-            if let Some(outcome) = failure {
-                return center.verdict(letter, outcome, *now).await;
+            if let Some(outcome) = last_failure {
+                return dispatcher.verdict(message, outcome, *now).await;
+            }
+            if shortest_wait > MAX_WAIT {
+                return Verdict::postponed(*now + shortest_wait);
             }
 
-            if pause > SHORT {
-                return Verdict::Again {
-                    at: *now + pause,
-                    failed: false,
-                    doubt: false,
-                };
-            }
-
-            sleep(pause.max(LEAST)).await;
-            *now = center.clock.now();
+            sleep(shortest_wait.max(MIN_WAIT)).await;
+            *now = dispatcher.clock.now();
         }
     }
-}
 
-impl Inner {
-    pub(super) async fn attempt(
-        &self,
-        guarded: &GuardedProvider,
-        letter: &Letter,
-        now: &mut Time,
-        gate: &Gate,
-    ) -> Attempt {
-        let passing = gate.enter();
-        if let Some(verdict) = self.objection(letter, *now) {
-            return Attempt::Rejected(verdict);
-        }
-
-        let callbacks = match guarded
-            .guards
-            .iter()
-            .map(|guard| guard.admit())
-            .collect::<Result<Vec<_>, _>>()
-        {
-            Ok(callbacks) => callbacks,
-            Err(pause) => return Attempt::Deferred(pause),
+    fn log_if_lost(&self, message: &OutgoingMessage, verdict: &Verdict) {
+        let reason = match verdict {
+            Verdict::Dropped(DropReason::Expired) => "it has expired",
+            Verdict::Dropped(DropReason::Unreachable) => "the address is gone until it is saved again",
+            _ => return,
         };
-
-        let at_once = catch_unwind(AssertUnwindSafe(|| guarded.provider.try_send(letter)));
-        let outcome = match at_once.unwrap_or_else(|_| Some(panicked())) {
-            Some(outcome) => outcome,
-            None => {
-                let mut sending = guarded.provider.send(letter);
-                // The first poll hands the message over, so an opt-out waits no longer.
-                let first = poll_fn(|context| Poll::Ready(poll(&mut sending, context))).await;
-                drop(passing);
-
-                let outcome = match first {
-                    Poll::Ready(outcome) => outcome,
-                    Poll::Pending => {
-                        let answer =
-                            timeout(self.patience, poll_fn(|context| poll(&mut sending, context))).await;
-                        let why = || format!("no answer within {:?}", self.patience).into();
-                        answer.unwrap_or_else(|_| Outcome::Unknown { why: why() })
-                    }
-                };
-
-                *now = self.clock.now();
-                outcome
-            }
-        };
-
-        let works = !matches!(outcome, Outcome::Later { .. } | Outcome::Unknown { .. });
-        if !works {
-            telemetry::failed(guarded.provider.name(), &self.people, letter, &outcome);
-        }
-
-        callbacks
-            .into_iter()
-            .flatten()
-            .for_each(|callback| callback(works));
-        Attempt::Finished(outcome)
-    }
-
-    /// The verdict on a message that must not be sent now.
-    #[inline]
-    fn objection(&self, letter: &Letter, now: Time) -> Option<Verdict> {
-        if !self.queue.may_send() {
-            return Some(Verdict::Again {
-                at: now,
-                failed: false,
-                doubt: false,
-            });
-        }
-
-        if now >= letter.expires {
-            return Some(Verdict::Dropped(Unsent::Expired));
-        }
-
-        let choices = self.people.choices();
-        if let Some(reason) = choices.refusal(letter.to, letter.category, letter.channel) {
-            return Some(Verdict::Dropped(reason));
-        }
-
-        if letter.priority == Priority::Critical {
-            return None;
-        }
-
-        let until = choices.quiet_until(letter.to, now)?;
-        Some(Verdict::Again {
-            at: until.min(letter.expires),
-            failed: false,
-            doubt: false,
-        })
-    }
-
-    async fn verdict(&self, letter: &Letter, outcome: Outcome, now: Time) -> Verdict {
-        let (asked, why, doubt) = match outcome {
-            Outcome::Sent => return Verdict::Sent,
-            Outcome::Refused { why } => return self.give_up(letter, why),
-            Outcome::NoAddress => return Verdict::Dropped(Unsent::Unreachable),
-            Outcome::Gone { why } => {
-                telemetry::lost(&self.people, letter, &why);
-                if let Err(error) = self.people.mark_unreachable(letter.to, letter.channel).await {
-                    // The provider reports it again with the next message.
-                    telemetry::trouble("an address could not be marked as gone", letter.channel, &error);
-                }
-                return Verdict::Dropped(Unsent::Unreachable);
-            }
-            Outcome::Later { after, why } => (after, why, false),
-            Outcome::Unknown { why } => (None, why, true),
-        };
-
-        let seed = mix(letter.id) ^ letter.channel as u64;
-        let at = now + self.backoff.pause(letter.attempt, asked, seed);
-        if at < letter.expires {
-            Verdict::Again {
-                at,
-                failed: true,
-                doubt,
-            }
-        } else {
-            self.give_up(letter, why)
-        }
-    }
-
-    /// The verdict after a panic outside of a provider: in a guard, a clock, or the code around them.
-    fn after_panic(&self, letter: &Letter) -> Verdict {
-        const PAUSE: Duration = Duration::from_secs(60);
-
-        telemetry::failed("none", &self.people, letter, &panicked());
-        let at = self.clock.now() + self.backoff.most.min(PAUSE);
-
-        Verdict::Again {
-            at,
-            failed: true,
-            doubt: true,
-        }
-    }
-
-    fn give_up(&self, letter: &Letter, why: Box<str>) -> Verdict {
-        telemetry::dead(&self.people, letter, &why);
-        Verdict::Dead(why)
-    }
-
-    fn record_events(&self, letters: &[Letter], settled: &[Settled], at: Time) {
-        const KEPT: usize = 24;
-
-        let mut recent = self.recent.lock();
-        for (letter, settled) in letters.iter().zip(settled).rev().take(KEPT / 3).rev() {
-            if recent.len() >= KEPT {
-                recent.pop_front();
-            }
-
-            let &Letter {
-                id,
-                channel,
-                priority,
-                to,
-                attempt,
-                ..
-            } = letter;
-
-            recent.push_back(Event {
-                id,
-                channel,
-                priority,
-                to,
-                attempt,
-                at,
-                verdict: settled.verdict.clone(),
-            });
-        }
-    }
-}
-
-/// Polls a provider. If it panics, the worker continues.
-fn poll(sending: &mut BoxFuture<'_, Outcome>, context: &mut Context<'_>) -> Poll<Outcome> {
-    let polled = catch_unwind(AssertUnwindSafe(|| sending.as_mut().poll(context)));
-    polled.unwrap_or_else(|_| Poll::Ready(panicked()))
-}
-
-fn panicked() -> Outcome {
-    Outcome::Unknown {
-        why: "the channel panicked while it sent the message".into(),
+        telemetry::message_lost(&self.dispatcher.recipients, message, reason);
     }
 }

@@ -1,91 +1,71 @@
-//! The changes that queues store if they outlive their process.
+//! The journal of a [`DeliveryQueue`]: the changes that a durable queue has to store.
 
 use std::mem;
 
 use clock::Time;
 
-use super::{Delivery, DeliveryQueue, Entry};
-use crate::notice::Channel;
+use super::{DeliveryQueue, Entry, Progress};
+use crate::notification::Channel;
 
-/// A change to store. Changes are stored in the order in which they happened.
+/// A change to store. `id` is that of a notification.
 #[cfg_attr(
     not(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres")),
-    expect(dead_code, reason = "only queues that outlive the process read it")
+    allow(dead_code, reason = "only durable queues read it")
 )]
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
-    /// A notice that the queue has made or rewritten by itself, whole.
+    /// The queue has created or rewritten a whole notification by itself.
     Stored(Box<Entry>),
-    Updated {
-        id: u64,
-        version: u32,
-        at: Time,
-        expires: Time,
-        deliveries: [Delivery; 3],
-    },
-    /// Nothing is left to do for the notice, and its status is remembered.
-    Completed {
-        id: u64,
-        version: u32,
-        at: Time,
-        expires: Time,
-        deliveries: [Delivery; 3],
-    },
-    /// The status of an ended notice is no longer remembered.
-    Forgotten {
-        id: u64,
-    },
-    /// Nothing is left to do for the notice, and its status is not remembered.
-    Removed {
-        id: u64,
-    },
-    Died {
+    /// The notification has made progress.
+    Updated { id: u64, progress: Progress },
+    /// The notification has ended, and its status is remembered.
+    Completed { id: u64, progress: Progress },
+    /// The status of an ended notification is no longer remembered.
+    Forgotten { id: u64 },
+    /// The notification has ended, and its status is not remembered.
+    Removed { id: u64 },
+    /// A message was given up at this time, for this reason.
+    DeadLetterAdded {
         id: u64,
         channel: Channel,
         at: Time,
-        why: Box<str>,
+        reason: Box<str>,
     },
-    Revived {
-        id: u64,
-        channel: Channel,
-    },
+    /// A dead letter is sent again, or was dropped for newer ones.
+    DeadLetterRemoved { id: u64, channel: Channel },
 }
 
 impl DeliveryQueue {
-    /// Returns the changes since the last call.
-    pub(crate) fn changes(&mut self) -> Vec<Change> {
+    /// Returns the changes since the last call, in the order in which they happened.
+    pub(crate) fn take_changes(&mut self) -> Vec<Change> {
         self.journal.as_mut().map(mem::take).unwrap_or_default()
     }
 
-    /// Adds a change, if they are stored.
-    pub(super) fn record(&mut self, change: impl FnOnce() -> Change) {
+    /// Adds a change. It is only built if the queue has a journal.
+    pub(super) fn journal_change(&mut self, change: impl FnOnce() -> Change) {
         if let Some(journal) = &mut self.journal {
             journal.push(change());
         }
     }
 
-    /// Adds the current state of a notice.
-    pub(super) fn note(&mut self, slot: u32) {
+    /// Adds the progress of the entry in `slot`, as its next version.
+    pub(super) fn journal_progress(&mut self, slot: u32) {
         if let Some(journal) = &mut self.journal {
             let entry = &mut self.entries[slot as usize];
             entry.version += 1;
-
-            let Entry {
-                id,
-                version,
-                at,
-                expires,
-                deliveries,
-                ..
-            } = *entry;
-
             journal.push(Change::Updated {
-                id,
-                version,
-                at,
-                expires,
-                deliveries,
+                id: entry.id,
+                progress: entry.progress(),
             });
+        }
+    }
+
+    /// Adds the whole entry in `slot`, as its next version.
+    pub(super) fn journal_entry(&mut self, slot: u32) {
+        if let Some(journal) = &mut self.journal {
+            let entry = &mut self.entries[slot as usize];
+            entry.version += 1;
+            journal.push(Change::Stored(Box::new(entry.clone())));
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Messages that no attempt could deliver. They can be sent again.
+//! Dead letters: messages that were given up. Their notification stays in its slot of the queue, so that an
+//! operator can send them again. Beyond a limit, the oldest are evicted.
 
 use std::mem;
 
@@ -6,99 +7,152 @@ use clock::Time;
 
 use super::{Change, Delivery, DeliveryQueue};
 use crate::{
-    notice::Channel,
+    notification::Channel,
     queue::{DeadLetter, State},
 };
 
+/// The limit for the contents of all dead letters, beside the limit for their number in the settings.
+const MAX_BYTES: usize = 256 << 20;
+
 #[derive(Debug)]
 pub(super) struct DeadEntry {
-    pub(super) at: Time,
-    pub(super) why: Box<str>,
+    at: Time,
+    reason: Box<str>,
+    content_bytes: usize,
+}
+
+/// A dead letter that was dropped for newer ones.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct EvictedLetter {
+    pub(crate) id: u64,
+    pub(crate) channel: Channel,
+    pub(crate) attempts: u8,
 }
 
 impl DeliveryQueue {
-    /// Takes in a dead letter that was read back after a restart.
-    #[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
-    pub(crate) fn admit_dead(&mut self, id: u64, channel: Channel, at: Time, why: Box<str>) {
-        self.add_dead_letter(id, channel, DeadEntry { at, why });
-    }
-
-    pub(crate) fn dead_letters(&self, most: usize) -> Vec<DeadLetter> {
-        let newest = self.dead.iter().rev().take(most);
-        let letter = |(&(id, channel), death): (&(u64, Channel), &DeadEntry)| {
-            let entry = &self.entries[*self.places.get(&id)? as usize];
-            let attempts = entry.deliveries[channel as usize].attempts;
-
-            Some(DeadLetter {
-                id,
-                channel,
-                to: entry.to,
-                attempts,
-                at: death.at,
-                why: death.why.clone(),
+    /// The `max` newest dead letters.
+    pub(crate) fn dead_letters(&self, max: usize) -> Vec<DeadLetter> {
+        let newest = self.dead_letters.iter().rev().take(max);
+        newest
+            .filter_map(|(&(id, channel), dead)| {
+                let entry = &self.entries[*self.slots.get(&id)? as usize];
+                Some(DeadLetter {
+                    id,
+                    channel,
+                    to: entry.to,
+                    attempts: entry.deliveries[channel as usize].attempts,
+                    at: dead.at,
+                    why: dead.reason.clone(),
+                })
             })
-        };
-
-        newest.filter_map(letter).collect()
+            .collect()
     }
 
-    /// Returns the dead letters that were dropped since the last call.
-    pub(crate) fn lost(&mut self) -> Vec<(u64, Channel, u8)> {
-        mem::take(&mut self.lost)
+    /// Returns the dead letters that were evicted since the last call.
+    pub(crate) fn take_evicted(&mut self) -> Vec<EvictedLetter> {
+        mem::take(&mut self.evicted)
     }
 
+    /// Queues a dead letter again, with a new lifetime. Returns whether it existed.
     pub(crate) fn send_again(&mut self, now: Time, id: u64, channel: Channel) -> bool {
-        let Some(slot) = self.places.get(&id).copied() else {
+        let Some(&slot) = self.slots.get(&id) else {
             return false;
         };
-
-        if self.dead.remove(&(id, channel)).is_none() {
+        if !self.remove_dead_letter(id, channel) {
             return false;
         }
 
-        self.counts.dead -= 1;
         let entry = &mut self.entries[slot as usize];
-        self.counts.open += u64::from(!entry.is_open());
-        entry.stopped = false;
+        if !entry.is_open() {
+            self.counts.open += 1;
+            self.content_bytes += entry.content_bytes();
+        }
+        entry.is_stopped = false;
         entry.expires = entry.expires.max(now + self.settings.lifetime);
 
+        // A new round gives the message a new name, so that nobody takes it for a duplicate.
         let delivery = &mut entry.deliveries[channel as usize];
         *delivery = Delivery {
             round: delivery.round.wrapping_add(1),
             ..Delivery::new(State::Held)
         };
-        self.record(|| Change::Revived { id, channel });
+
         self.enqueue(now, slot, channel);
-        self.note(slot);
+        self.journal_progress(slot);
         true
     }
 
-    pub(super) fn add_dead_letter(&mut self, id: u64, channel: Channel, death: DeadEntry) {
-        self.dead.insert((id, channel), death);
-        self.counts.dead += 1;
+    /// Makes a dead letter of a message that is being settled.
+    pub(super) fn add_dead_letter(&mut self, id: u64, channel: Channel, at: Time, reason: Box<str>) {
+        self.journal_change(|| Change::DeadLetterAdded {
+            id,
+            channel,
+            at,
+            reason: reason.clone(),
+        });
+        self.insert_dead_letter(id, channel, at, reason);
 
-        if self.dead.len() <= self.settings.dead_letters {
-            return;
+        while self.dead_letter_bytes > MAX_BYTES {
+            self.evict_oldest(id);
         }
+    }
 
-        let Some(((oldest, channel), _)) = self.dead.pop_first() else {
-            return;
+    /// Adds a dead letter that is in the journal already.
+    pub(crate) fn insert_dead_letter(&mut self, id: u64, channel: Channel, at: Time, reason: Box<str>) {
+        let slot = self.slots.get(&id);
+        let content_bytes = slot.map_or(0, |slot| self.entries[*slot as usize].content_bytes());
+
+        let dead = DeadEntry {
+            at,
+            reason,
+            content_bytes,
+        };
+        if let Some(replaced) = self.dead_letters.insert((id, channel), dead) {
+            self.dead_letter_bytes -= replaced.content_bytes;
+        } else {
+            self.counts.dead += 1;
+        }
+        self.dead_letter_bytes += content_bytes;
+
+        if self.dead_letters.len() > self.settings.dead_letters {
+            self.evict_oldest(id);
+        }
+    }
+
+    fn remove_dead_letter(&mut self, id: u64, channel: Channel) -> bool {
+        let Some(dead) = self.dead_letters.remove(&(id, channel)) else {
+            return false;
         };
 
         self.counts.dead -= 1;
+        self.dead_letter_bytes -= dead.content_bytes;
+        self.journal_change(|| Change::DeadLetterRemoved { id, channel });
+        true
+    }
+
+    /// Drops the oldest dead letter, and its notification if nothing else keeps it. The notification
+    /// `being_settled` stays in any case: the caller ends it.
+    fn evict_oldest(&mut self, being_settled: u64) {
+        let Some((&(id, channel), _)) = self.dead_letters.first_key_value() else {
+            return;
+        };
+        self.remove_dead_letter(id, channel);
         self.counts.forgotten += 1;
-        self.record(|| Change::Revived { id: oldest, channel });
 
-        if let Some(slot) = self.places.get(&oldest).copied() {
-            let entry = &mut self.entries[slot as usize];
-            let delivery = &mut entry.deliveries[channel as usize];
-            delivery.state = State::Forgotten;
-            self.lost.push((oldest, channel, delivery.attempts));
+        let Some(&slot) = self.slots.get(&id) else {
+            return;
+        };
+        let entry = &mut self.entries[slot as usize];
+        let delivery = &mut entry.deliveries[channel as usize];
+        delivery.state = State::Forgotten;
+        self.evicted.push(EvictedLetter {
+            id,
+            channel,
+            attempts: delivery.attempts,
+        });
 
-            // The caller ends the notice that it is settling.
-            if oldest != id && !entry.is_open() && entry.having(State::Dead).is_empty() {
-                self.forget(slot);
-            }
+        if id != being_settled && !entry.is_open() && entry.channels_in(State::Dead).is_empty() {
+            self.retire(slot);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A notice in the queue.
+//! A notification as the queue holds it: an [`Entry`] with a [`Delivery`] for each channel.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,22 +6,187 @@ use clock::Time;
 
 use crate::{
     content::Content,
-    moment::Plan,
-    notice::{Channel, Channels, Notice, Person, Priority, Route},
+    notification::{Channel, Channels, Notification, Priority, RecipientId, Route},
+    priority_queue::QueuedMessage,
+    provider::OutgoingMessage,
     queue::{State, Status},
+    schedule::Plan,
 };
 
-/// The state of a notice on one channel.
+/// A notification, in about a hundred bytes.
+#[derive(Clone, Debug)]
+pub(crate) struct Entry {
+    pub(crate) id: u64,
+    /// Distinguishes the entry from earlier ones in the same slot of the queue.
+    pub(crate) generation: u32,
+    /// Counts changes, so that a late write does not undo a newer one.
+    pub(crate) version: u32,
+    pub(crate) tenant: u32,
+    pub(crate) to: RecipientId,
+    pub(crate) category: u8,
+    pub(crate) priority: Priority,
+    /// No message is tried again, as the notification was cancelled or another channel succeeded.
+    pub(crate) is_stopped: bool,
+    pub(crate) route: Route,
+    /// When the notification starts, or when its next channel is tried; zero for neither.
+    pub(crate) at: Time,
+    pub(crate) expires: Time,
+    /// By channel.
+    pub(crate) deliveries: [Delivery; 3],
+    pub(crate) content: Option<Arc<Content>>,
+    /// `None` for a notification that is simply sent at a fixed time.
+    pub(crate) plan: Option<Arc<Plan>>,
+}
+
+/// The state of a notification on one channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Delivery {
     pub(crate) state: State,
     /// The attempts that have ended, at most 254.
     pub(crate) attempts: u8,
+    /// How often it was sent again from the dead letters.
     pub(crate) round: u8,
-    /// An earlier attempt may have arrived, as its outcome is unknown.
-    pub(crate) doubt: bool,
-    /// The time of the next attempt, in the state `Waiting`.
-    pub(crate) due: Time,
+    /// The outcome of an earlier attempt is unknown.
+    pub(crate) may_have_arrived: bool,
+    /// In the state `Sent`, whether the provider only recorded it. 0.1.0 did not store that.
+    pub(crate) was_recorded: Option<bool>,
+    /// In the state `Waiting`, the time of the next attempt. In the state `Unneeded`, it holds the id of the
+    /// digest into which the message was merged, if any.
+    pub(crate) retry_at: Time,
+}
+
+/// The part of an [`Entry`] that changes while it is being sent.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Progress {
+    pub(crate) version: u32,
+    pub(crate) at: Time,
+    pub(crate) expires: Time,
+    pub(crate) deliveries: [Delivery; 3],
+}
+
+/// What callers can learn about a notification, also for a while after it has ended.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Report {
+    pub(crate) status: Status,
+    /// [`Delivery::was_recorded`], by channel.
+    pub(crate) was_recorded: [Option<bool>; 3],
+}
+
+/// Leads from a message that a worker has back to its entry.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Handle {
+    pub(super) slot: u32,
+    pub(super) generation: u32,
+}
+
+impl Entry {
+    /// Creates the entry of a notification that is accepted `now`.
+    pub(super) fn new(now: Time, id: u64, notification: &Notification, default_lifetime: Duration) -> Self {
+        let schedule = notification.at.as_ref();
+        let plan = schedule.and_then(|schedule| schedule.plan);
+        let at = match (schedule, plan) {
+            // A recurrence that begins in the past keeps its rhythm.
+            (Some(schedule), Some(Plan::Recurring(..))) if schedule.at > Time::ZERO => schedule.at,
+            (Some(schedule), _) => schedule.at.max(now),
+            (None, _) => now,
+        };
+
+        let mut deliveries = [Delivery::new(State::Unasked); 3];
+        for channel in notification.route.order() {
+            deliveries[channel as usize].state = State::Held;
+        }
+
+        Self {
+            id,
+            generation: 0,
+            version: 0,
+            tenant: notification.tenant,
+            to: notification.to,
+            category: notification.category,
+            priority: notification.priority,
+            is_stopped: false,
+            route: notification.route,
+            at,
+            expires: at + notification.lifetime.unwrap_or(default_lifetime),
+            deliveries,
+            content: notification.content.clone(),
+            plan: plan.map(Arc::new),
+        }
+    }
+
+    /// Whether any of its messages is in progress.
+    pub(super) fn is_open(&self) -> bool {
+        self.deliveries.iter().any(|delivery| delivery.state.is_open())
+    }
+
+    pub(super) fn channels_in(&self, state: State) -> Channels {
+        Channel::ALL
+            .into_iter()
+            .filter(|channel| self.deliveries[*channel as usize].state == state)
+            .collect()
+    }
+
+    pub(super) fn content_bytes(&self) -> usize {
+        self.content.as_deref().map_or(0, Content::memory_bytes)
+    }
+
+    pub(crate) fn plan(&self) -> Option<Plan> {
+        self.plan.as_deref().copied()
+    }
+
+    /// Whether its start affects other entries. It then waits for a timer even if it is due, so that all
+    /// entries are loaded first after a restart.
+    pub(super) fn starts_by_timer(&self) -> bool {
+        matches!(self.plan.as_deref(), Some(Plan::Recurring(..) | Plan::Digest(_)))
+    }
+
+    /// Moves the start to `at`. The lifetime stays the same.
+    pub(crate) fn reschedule(&mut self, at: Time) {
+        self.expires = at + self.expires.since(self.at);
+        self.at = at;
+    }
+
+    pub(crate) const fn progress(&self) -> Progress {
+        Progress {
+            version: self.version,
+            at: self.at,
+            expires: self.expires,
+            deliveries: self.deliveries,
+        }
+    }
+
+    pub(crate) const fn set_progress(&mut self, progress: &Progress) {
+        self.version = progress.version;
+        self.at = progress.at;
+        self.expires = progress.expires;
+        self.deliveries = progress.deliveries;
+    }
+
+    /// The next attempt on `channel`.
+    #[inline]
+    pub(super) fn to_message(&self, channel: Channel, queued: QueuedMessage) -> OutgoingMessage {
+        let delivery = &self.deliveries[channel as usize];
+        let handle = Handle {
+            slot: queued.slot,
+            generation: self.generation,
+        };
+
+        OutgoingMessage {
+            id: self.id,
+            channel,
+            to: self.to,
+            tenant: self.tenant,
+            category: self.category,
+            priority: self.priority,
+            attempt: delivery.attempts + 1,
+            round: delivery.round,
+            repeat: delivery.may_have_arrived,
+            queued: queued.since,
+            expires: self.expires,
+            content: self.content.clone(),
+            handle: handle.to_bits(),
+        }
+    }
 }
 
 impl Delivery {
@@ -30,87 +195,48 @@ impl Delivery {
             state,
             attempts: 0,
             round: 0,
-            doubt: false,
-            due: Time::ZERO,
+            may_have_arrived: false,
+            was_recorded: None,
+            retry_at: Time::ZERO,
         }
     }
 
     pub(super) fn count_attempt(&mut self) {
         self.attempts = self.attempts.saturating_add(1).min(254);
     }
+
+    /// Whether no provider has seen the message.
+    pub(super) const fn is_untried(&self) -> bool {
+        self.attempts == 0 && !self.may_have_arrived
+    }
+
+    pub(super) const fn is_replaceable(&self) -> bool {
+        self.is_untried() && matches!(self.state, State::Unasked | State::Held | State::Queued)
+    }
 }
 
-/// A notice, in about a hundred bytes.
-#[derive(Clone, Debug)]
-pub(crate) struct Entry {
-    pub(crate) id: u64,
-    /// Distinguishes the notice from others that had its slot, and from the notice that it replaced.
-    pub(crate) tag: u32,
-    /// Counts changes, so that a late write does not undo a newer one.
-    pub(crate) version: u32,
-    pub(crate) tenant: u32,
-    pub(crate) to: Person,
-    pub(crate) category: u8,
-    pub(crate) priority: Priority,
-    /// The notice is not tried again, as it was cancelled or another channel succeeded.
-    pub(crate) stopped: bool,
-    pub(crate) route: Route,
-    /// When the notice starts, or when its next channel is tried; zero for neither.
-    pub(crate) at: Time,
-    pub(crate) expires: Time,
-    pub(crate) deliveries: [Delivery; 3],
-    pub(crate) content: Option<Arc<Content>>,
-    /// What happens when it starts, instead of sending it.
-    pub(crate) plan: Option<Arc<Plan>>,
-}
-
-impl Entry {
-    /// A notice that is put now.
-    pub(super) fn new(now: Time, id: u64, notice: &Notice, lifetime: Duration) -> Self {
-        let at = notice.at.as_ref().map_or(now, |moment| moment.at.max(now));
-        let mut deliveries = [Delivery::new(State::Unasked); 3];
-        for channel in notice.route.order() {
-            deliveries[channel as usize].state = State::Held;
-        }
-
+impl Report {
+    pub(super) fn new(id: u64, deliveries: &[Delivery; 3]) -> Self {
         Self {
-            id,
-            tag: 0,
-            version: 0,
-            tenant: notice.tenant,
-            to: notice.to,
-            category: notice.category,
-            priority: notice.priority,
-            stopped: false,
-            route: notice.route,
-            at,
-            expires: at + notice.lifetime.unwrap_or(lifetime),
-            deliveries,
-            content: notice.content.clone(),
-            plan: notice.at.as_ref().and_then(|moment| moment.plan).map(Arc::new),
+            status: Status {
+                id,
+                states: deliveries.map(|delivery| delivery.state),
+                attempts: deliveries.map(|delivery| delivery.attempts),
+            },
+            was_recorded: deliveries.map(|delivery| delivery.was_recorded),
         }
-    }
-
-    pub(super) fn is_open(&self) -> bool {
-        self.deliveries.iter().any(|delivery| delivery.state.is_open())
-    }
-
-    pub(super) fn having(&self, state: State) -> Channels {
-        Channel::ALL
-            .into_iter()
-            .filter(|channel| self.deliveries[*channel as usize].state == state)
-            .collect()
-    }
-
-    pub(super) fn status(&self) -> Status {
-        status(self.id, &self.deliveries)
     }
 }
 
-pub(super) fn status(id: u64, deliveries: &[Delivery; 3]) -> Status {
-    Status {
-        id,
-        states: deliveries.map(|delivery| delivery.state),
-        attempts: deliveries.map(|delivery| delivery.attempts),
+impl Handle {
+    const fn to_bits(self) -> u64 {
+        (self.generation as u64) << 32 | self.slot as u64
+    }
+
+    pub(super) const fn from_bits(bits: u64) -> Self {
+        Self {
+            slot: bits as u32,
+            generation: (bits >> 32) as u32,
+        }
     }
 }

@@ -1,28 +1,31 @@
-//! Notices that are not sent when they are due: recurring ones are copied, and those of a digest are put
-//! together.
+//! Notifications with a [`Plan`], which are not simply sent at a fixed time.
+//!
+//! - A recurring notification stays in the queue. Each time it is due, a copy is sent: an *occurrence*.
+//! - The *items* of a digest are all due at the same time. They are then merged into one of them.
+//! - A local time moves when the recipient moves to another time zone.
 
 use std::{sync::Arc, time::Duration};
 
 use clock::Time;
 
-use super::{Change, Delivery, DeliveryQueue, Due, Entry};
+use super::{Change, Delivery, DeliveryQueue, Entry, Timer};
 use crate::{
     content::Content,
-    moment::Plan,
-    notice::{Notice, Person, Priority, Route},
-    queue::State,
+    notification::{Notification, Priority, RecipientId, Route},
+    queue::{Recurring, State},
     recurrence::Recurrence,
+    schedule::Plan,
     zone::Zone,
 };
 
-/// The bytes from which on a digest takes no more notices, since servers limit the size of a value. The
-/// others are in the next one.
-const MOST_BYTES: usize = 400_000;
+/// The limit for the text of a digest, since servers limit the size of a value. Further items go into the
+/// next digest.
+const MAX_DIGEST_BYTES: usize = 400_000;
 
-/// What the notices of a digest have in common.
+/// What the items of one digest have in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct DigestKey {
-    to: Person,
+    to: RecipientId,
     category: u8,
     priority: Priority,
     route: Route,
@@ -31,231 +34,274 @@ pub(super) struct DigestKey {
 }
 
 impl Entry {
-    fn digest(&self) -> Option<DigestKey> {
-        let Some(Plan::Digest(period)) = self.plan.as_deref().copied() else {
+    /// `None` unless the entry is an item of a digest.
+    fn digest_key(&self) -> Option<DigestKey> {
+        let Plan::Digest(period) = self.plan()? else {
             return None;
         };
 
-        let &Self {
-            to,
-            category,
-            priority,
-            route,
-            tenant,
-            ..
-        } = self;
-
         Some(DigestKey {
-            to,
-            category,
-            priority,
-            route,
-            tenant,
+            to: self.to,
+            category: self.category,
+            priority: self.priority,
+            route: self.route,
+            tenant: self.tenant,
             period,
         })
     }
 }
 
-/// The notice that has the text of an ended one, whose deliveries [`DeliveryQueue::collect`] has written.
-pub(super) fn digest_of(deliveries: &[Delivery; 3]) -> Option<u64> {
-    let is_collected = |delivery: &&Delivery| delivery.state == State::Unneeded && delivery.due > Time::ZERO;
+/// The id of the digest into which a notification with these deliveries was merged.
+pub(super) fn merged_into(deliveries: &[Delivery; 3]) -> Option<u64> {
     deliveries
         .iter()
-        .find(is_collected)
-        .map(|delivery| delivery.due.as_nanos())
+        .find(|delivery| delivery.state == State::Unneeded && delivery.retry_at > Time::ZERO)
+        .map(|delivery| delivery.retry_at.as_nanos())
 }
 
 impl DeliveryQueue {
-    /// Makes an entry of a notice that is put now. It is not in the queue yet.
-    pub(crate) fn prepare(&mut self, now: Time, id: u64, notice: &Notice) -> Entry {
-        let mut entry = Entry::new(now, id, notice, self.settings.lifetime);
-        self.join_digest(now, &mut entry);
+    /// Creates the entry of a notification that is accepted `now`. It is not in the queue yet.
+    pub(crate) fn prepare(&mut self, now: Time, id: u64, notification: &Notification) -> Entry {
+        let mut entry = Entry::new(now, id, notification, self.settings.lifetime);
+        if let Some(key) = entry.digest_key() {
+            let due = self.digest_end(now, key, entry.at);
+            entry.reschedule(due);
+        }
         entry
     }
 
-    /// Sets when a notice of a digest is due: with those that were put before, or a period from now.
-    fn join_digest(&mut self, now: Time, entry: &mut Entry) {
-        let Some(key) = entry.digest() else { return };
-        if self.digests.len() == self.digests.capacity() {
-            self.digests.retain(|_, end| *end > now);
-        }
-
-        let end = self.digests.entry(key).or_default();
-        if *end <= now {
-            *end = now + key.period;
-        }
-
-        let lifetime = entry.expires.since(entry.at);
-        entry.at = *end;
-        entry.expires = *end + lifetime;
-    }
-
-    /// Takes in a notice that was stored after [`prepare`](Self::prepare). If its digest has left meanwhile,
-    /// it joins the next one.
-    pub(crate) fn admit_new(&mut self, now: Time, mut entry: Entry) {
-        let is_late = entry.at <= now && entry.digest().is_some();
-        if is_late {
-            self.join_digest(now, &mut entry);
+    /// Admits an entry that was stored after [`prepare`](Self::prepare). If its digest has left meanwhile, it
+    /// joins the next one.
+    pub(crate) fn admit_prepared(&mut self, now: Time, mut entry: Entry) {
+        let missed_digest = entry.digest_key().filter(|_| entry.at <= now);
+        if let Some(key) = missed_digest {
+            entry.reschedule(self.digest_end(now, key, now));
         }
 
         let id = entry.id;
         self.admit(now, entry);
 
-        if is_late && let Some(slot) = self.places.get(&id).copied() {
-            self.note(slot);
+        if missed_digest.is_some()
+            && let Some(&slot) = self.slots.get(&id)
+        {
+            self.journal_progress(slot);
         }
     }
 
-    /// Whether an entry that was admitted has a plan, which a timer carries out even if it is due.
-    pub(super) fn plan(&mut self, slot: u32, now: Time) -> bool {
+    /// When the digest with this key is due. If none is being collected, a new one begins, which is due after
+    /// its period, but not before `earliest`.
+    fn digest_end(&mut self, now: Time, key: DigestKey, earliest: Time) -> Time {
+        // Removes past digests whenever the map would have to grow.
+        if self.digest_ends.len() == self.digest_ends.capacity() {
+            self.digest_ends.retain(|_, end| *end > now);
+        }
+
+        let end = self.digest_ends.entry(key).or_default();
+        if *end <= now {
+            *end = earliest.max(now + key.period);
+        }
+        *end
+    }
+
+    /// Adds an entry that was just admitted to the indexes for its plan.
+    pub(super) fn index_plan(&mut self, now: Time, slot: u32) {
         let entry = &self.entries[slot as usize];
-        if let Some(key) = entry.digest()
+        let Some(plan) = entry.plan() else { return };
+
+        // After a restart, later items join those that were stored.
+        if let Some(key) = entry.digest_key()
             && entry.at > now
         {
-            // After a restart, later notices join those that are stored.
-            self.digests.insert(key, entry.at);
-        } else if matches!(entry.plan.as_deref(), Some(Plan::Recurring(..))) {
+            self.digest_ends.insert(key, entry.at);
+        }
+        if matches!(plan, Plan::Recurring(..)) {
             self.recurring.insert(entry.id);
         }
-
-        entry.plan.is_some()
+        if plan.recipient_zone().is_some() {
+            self.in_recipient_zone.insert((entry.to, entry.id));
+        }
     }
 
-    /// Sends a copy of a recurring notice that has been due since `since`, and sets its next time.
-    pub(super) fn repeat(&mut self, now: Time, since: Time, slot: u32, recurrence: Recurrence, zone: Zone) {
-        let mut due = since;
-        let mut next = recurrence.after(zone, since);
-
-        // After an outage, only the last time counts.
-        while let Some(later) = next.filter(|next| *next <= now) {
-            due = later;
-            next = recurrence.after(zone, later);
-        }
-
-        let id = self.reserve_ids(1);
+    /// Removes the plan of an entry, also from the indexes.
+    pub(super) fn remove_plan(&mut self, slot: u32) {
         let entry = &mut self.entries[slot as usize];
-        let lifetime = entry.expires.since(entry.at);
+        if entry.plan.take().is_some() {
+            self.recurring.remove(&entry.id);
+            self.in_recipient_zone.remove(&(entry.to, entry.id));
+        }
+    }
 
-        let copy = Entry {
-            id,
-            version: 0,
-            at: due,
-            expires: due + lifetime,
-            plan: None,
-            ..entry.clone()
+    /// Carries out the plan of an entry that became `due`. Returns whether the entry itself is to be sent.
+    pub(super) fn carry_out_plan(&mut self, now: Time, due: Time, slot: u32) -> bool {
+        match self.entries[slot as usize].plan() {
+            Some(Plan::Recurring(recurrence, zone)) => {
+                self.send_occurrence(now, due, slot, recurrence, zone.zone);
+                return false;
+            }
+            Some(Plan::Digest(_)) => self.merge_digest(now, due, slot),
+            Some(Plan::Local(..)) => self.remove_plan(slot),
+            Some(Plan::Occurrence { .. }) | None => {}
+        }
+        true
+    }
+
+    /// The `max` oldest recurring notifications.
+    pub(crate) fn recurring(&self, max: usize) -> Vec<Recurring> {
+        let oldest = self.recurring.iter().take(max);
+        oldest.filter_map(|id| self.describe_recurring(*id)).collect()
+    }
+
+    fn describe_recurring(&self, id: u64) -> Option<Recurring> {
+        let entry = &self.entries[*self.slots.get(&id)? as usize];
+        let Plan::Recurring(recurrence, zone) = entry.plan()? else {
+            return None;
         };
 
-        if let Some(next) = next {
-            entry.at = next;
-            entry.expires = next + lifetime;
-
-            self.timers.add(Due {
-                at: next,
-                slot,
-                channel: None,
-            });
-
-            self.note(slot);
-        } else {
-            self.stop(slot, State::Expired);
-            self.note(slot);
-            self.finish(slot);
-        }
-
-        self.store(&copy);
-        self.admit(now, copy);
+        Some(Recurring {
+            id,
+            to: entry.to,
+            next: entry.at,
+            recurrence,
+            zone: zone.zone,
+            content: entry.content.clone(),
+        })
     }
 
-    /// Puts all notices of the digest that is due into the one at `slot`, which is then sent like any other.
-    pub(super) fn collect(&mut self, now: Time, since: Time, slot: u32) {
-        let key = self.entries[slot as usize].digest();
-        let mut slots: Vec<u32> = self.timers.starting_at(since).collect();
-        slots.retain(|other| self.entries[*other as usize].digest() == key);
-        slots.push(slot);
-        slots.sort_unstable_by_key(|slot| self.entries[*slot as usize].id);
+    /// Queues a copy of the recurring notification in `slot`, and schedules the next time.
+    fn send_occurrence(&mut self, now: Time, mut due: Time, slot: u32, recurrence: Recurrence, zone: Zone) {
+        // After an outage, only the last time that was missed counts.
+        let mut next = recurrence.after(zone, due);
+        while let Some(missed) = next.filter(|next| *next <= now) {
+            due = missed;
+            next = recurrence.after(zone, missed);
+        }
 
-        let digest = self.entries[slot as usize].id;
+        let mut occurrence = Entry {
+            id: self.reserve_ids(1),
+            version: 0,
+            plan: next.map(|next| Arc::new(Plan::Occurrence { next })),
+            ..self.entries[slot as usize].clone()
+        };
+        occurrence.reschedule(due);
+
+        match next {
+            Some(next) => self.move_start(slot, next),
+            None => {
+                self.stop(slot, State::Expired);
+            }
+        }
+        self.journal_progress(slot);
+        self.finish_if_done(slot);
+
+        self.journal_change(|| Change::Stored(Box::new(occurrence.clone())));
+        self.admit(now, occurrence);
+    }
+
+    /// Merges all items of the digest that is `due` into the item in `digest_slot`, which is then sent like
+    /// any other notification.
+    fn merge_digest(&mut self, now: Time, due: Time, digest_slot: u32) {
+        let digest = &self.entries[digest_slot as usize];
+        let digest_id = digest.id;
+        let Some(key) = digest.digest_key() else { return };
+
+        let mut items: Vec<u32> = self.timers.starting_at(due).collect();
+        items.retain(|item| self.entries[*item as usize].digest_key() == Some(key));
+        items.push(digest_slot);
+        items.sort_unstable_by_key(|item| self.entries[*item as usize].id);
+
         let mut contents = Vec::new();
+        let mut total_bytes = 0;
+        for item in items {
+            let content = self.entries[item as usize].content.clone();
+            let bytes = content.as_deref().map_or(0, Content::text_bytes);
 
-        let mut bytes = 0;
-        for other in slots {
-            let entry = &mut self.entries[other as usize];
-            let size = entry.content.as_ref().map_or(0, |content| content.size());
-            if other != slot && bytes + size > MOST_BYTES {
-                self.timers.remove(Due {
-                    at: since,
-                    slot: other,
-                    channel: None,
-                });
-
-                let mut entry = entry.clone();
-                self.join_digest(now, &mut entry);
-
-                self.timers.add(Due {
-                    at: entry.at,
-                    slot: other,
-                    channel: None,
-                });
-
-                self.entries[other as usize] = entry;
-                self.note(other);
+            if item != digest_slot && total_bytes + bytes > MAX_DIGEST_BYTES {
+                let next_digest = self.digest_end(now, key, now);
+                self.move_start(item, next_digest);
+                self.journal_progress(item);
                 continue;
             }
 
-            bytes += size;
-            contents.extend(entry.content.clone());
-
-            if other == slot {
-                continue;
+            total_bytes += bytes;
+            contents.extend(content);
+            if item != digest_slot {
+                self.end_as_merged(item, digest_id);
             }
-
-            self.stop(other, State::Unneeded);
-
-            for delivery in &mut self.entries[other as usize].deliveries {
-                if delivery.state == State::Unneeded {
-                    delivery.due = Time::from_nanos(digest);
-                }
-            }
-
-            if self.settings.remembered > 0 {
-                self.collected.insert(self.entries[other as usize].id, digest);
-            }
-            self.finish(other);
         }
 
-        let entry = &mut self.entries[slot as usize];
-        entry.plan = None;
-
+        self.remove_plan(digest_slot);
         if contents.len() > 1 {
-            entry.content = Some(Arc::new(Content::digest(&contents)));
-            entry.version += 1;
-            let entry = entry.clone();
-            self.store(&entry);
+            let digest = &mut self.entries[digest_slot as usize];
+            self.content_bytes -= digest.content_bytes();
+            digest.content = Some(Arc::new(Content::digest(&contents)));
+            self.content_bytes += digest.content_bytes();
+            self.journal_entry(digest_slot);
         }
     }
 
-    fn store(&mut self, entry: &Entry) {
-        self.record(|| Change::Stored(Box::new(entry.clone())));
+    /// Ends an item whose text is in the digest `digest_id` now.
+    fn end_as_merged(&mut self, slot: u32, digest_id: u64) {
+        let stopped = self.stop(slot, State::Unneeded);
+
+        // The stored format has no other field for the link to the digest.
+        let item = &mut self.entries[slot as usize];
+        for channel in stopped.iter() {
+            item.deliveries[channel as usize].retry_at = Time::from_nanos(digest_id);
+        }
+
+        if self.settings.remembered > 0 {
+            self.merged_into.insert(item.id, digest_id);
+        }
+        self.finish_if_done(slot);
+    }
+
+    /// Moves the notifications that go by the time zone of `recipient` from the zone `old` to `new`.
+    pub(crate) fn change_zone(&mut self, recipient: RecipientId, old: Zone, new: Zone) {
+        let ids = self
+            .in_recipient_zone
+            .range((recipient, 0)..=(recipient, u64::MAX));
+        let slots: Vec<u32> = ids.filter_map(|(_, id)| self.slots.get(id).copied()).collect();
+
+        for slot in slots {
+            let entry = &mut self.entries[slot as usize];
+            let plan = entry.plan().filter(|plan| plan.recipient_zone() == Some(old));
+            if let Some((plan, due)) = plan.and_then(|plan| plan.moved_to(new, entry.at)) {
+                entry.plan = Some(Arc::new(plan));
+                self.move_start(slot, due);
+                self.journal_entry(slot);
+            }
+        }
+    }
+
+    /// Lets an entry that has not started start at another time.
+    fn move_start(&mut self, slot: u32, at: Time) {
+        let entry = &mut self.entries[slot as usize];
+        self.timers.remove(Timer::start(entry.at, slot));
+        entry.reschedule(at);
+        self.timers.add(Timer::start(at, slot));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{moment::Moment, queue::Settings};
+    use crate::{queue::Settings, schedule::Schedule};
 
     #[test]
-    fn a_notice_that_is_stored_after_its_digest_has_left_is_in_the_next() {
+    fn an_item_that_is_stored_after_its_digest_has_left_is_in_the_next() {
         const HOUR: Duration = Duration::from_secs(3_600);
 
         let at = |hours: u32| Time::ZERO + HOUR * (100 + hours);
         let mut queue = DeliveryQueue::new(Settings::default(), 1, true);
-        let notice = Notice::new(Person(0)).at(Moment::digest(HOUR));
-        let [first, late] = [1, 2].map(|id| queue.prepare(at(0), id, &notice));
-        queue.admit_new(at(0), first);
+        let item = Notification::new(RecipientId(0)).at(Schedule::digest(HOUR));
+        let [first, late] = [1, 2].map(|id| queue.prepare(at(0), id, &item));
+
+        queue.admit_prepared(at(0), first);
         assert_eq!(queue.advance(at(1), 9), None);
-        queue.admit_new(at(1), late);
+
+        queue.admit_prepared(at(1), late);
         assert_eq!(queue.advance(at(1), 9), Some(at(2)));
-        assert!(matches!(queue.changes()[..], [Change::Updated { id: 2, at: end, .. }] if end == at(2)));
+        let changes = queue.take_changes();
+        assert!(matches!(changes[..], [Change::Updated { id: 2, progress }] if progress.at == at(2)));
     }
 }

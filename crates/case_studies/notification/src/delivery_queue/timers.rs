@@ -1,87 +1,99 @@
-//! The timers of a delivery queue.
+//! The timers of a delivery queue. One task sleeps until the earliest of them expires.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, mem};
 
 use clock::Time;
 
-use crate::notice::Channel;
+use crate::notification::Channel;
 
-/// The time at which a notice is due, or one of its channels.
+const NEVER: Time = Time::from_nanos(u64::MAX);
+
+/// The time at which the notification in a slot of the queue starts, or one of its messages is retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Due {
+pub(super) struct Timer {
     pub(super) at: Time,
     pub(super) slot: u32,
-    pub(super) channel: Option<Channel>,
+    /// `None` for the start.
+    pub(super) retry_on: Option<Channel>,
 }
 
-/// All timers, by time. An ordered set, since timers are removed when a notice is cancelled or replaced.
+impl Timer {
+    pub(super) const fn start(at: Time, slot: u32) -> Self {
+        Self {
+            at,
+            slot,
+            retry_on: None,
+        }
+    }
+
+    pub(super) const fn retry(at: Time, slot: u32, channel: Channel) -> Self {
+        Self {
+            at,
+            slot,
+            retry_on: Some(channel),
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Timers {
-    due: BTreeSet<Due>,
-    /// The task that waits for the next timer sleeps until then.
-    armed: Time,
-    is_early: bool,
+    /// An ordered set rather than a heap, since cancelling a notification removes its timers.
+    pending: BTreeSet<Timer>,
+    /// When the sleeping task wakes up.
+    wakes_at: Time,
+    /// Whether a timer was added that expires before the task would wake up.
+    needs_wakeup: bool,
 }
 
 impl Default for Timers {
     fn default() -> Self {
         Self {
-            due: BTreeSet::new(),
-            armed: FOREVER,
-            is_early: false,
+            pending: BTreeSet::new(),
+            wakes_at: NEVER,
+            needs_wakeup: false,
         }
     }
 }
 
-const FOREVER: Time = Time::from_nanos(u64::MAX);
-
 impl Timers {
-    pub(super) fn add(&mut self, due: Due) {
-        self.due.insert(due);
-        if due.at < self.armed {
-            self.armed = due.at;
-            self.is_early = true;
+    pub(super) fn add(&mut self, timer: Timer) {
+        self.pending.insert(timer);
+        if timer.at < self.wakes_at {
+            self.wakes_at = timer.at;
+            self.needs_wakeup = true;
         }
     }
 
-    pub(super) fn remove(&mut self, due: Due) {
-        self.due.remove(&due);
+    pub(super) fn remove(&mut self, timer: Timer) {
+        self.pending.remove(&timer);
     }
 
-    /// The notices that start at `at`.
+    /// The slots of the notifications that start exactly at `at`.
     pub(super) fn starting_at(&self, at: Time) -> impl Iterator<Item = u32> {
-        let all = self
-            .due
-            .range(
-                Due {
-                    at,
-                    slot: 0,
-                    channel: None,
-                }..,
-            )
-            .take_while(move |due| due.at == at);
-
-        all.filter(|due| due.channel.is_none()).map(|due| due.slot)
+        self.pending
+            .range(Timer::start(at, 0)..)
+            .take_while(move |timer| timer.at == at)
+            .filter(|timer| timer.retry_on.is_none())
+            .map(|timer| timer.slot)
     }
 
-    /// Takes the next timer if it is due; else returns when it is.
-    pub(super) fn next(&mut self, now: Time) -> Result<Due, Option<Time>> {
-        match self.due.first() {
-            Some(next) if next.at <= now => {
-                let next = *next;
-                self.due.pop_first();
-                Ok(next)
-            }
-            next => {
-                let at = next.map(|next| next.at);
-                self.armed = at.unwrap_or(FOREVER);
-                Err(at)
-            }
+    /// Removes the earliest timer, if it has expired.
+    pub(super) fn pop_expired(&mut self, now: Time) -> Option<Timer> {
+        if self.pending.first()?.at > now {
+            return None;
         }
+        self.pending.pop_first()
     }
 
-    /// Whether a timer was added that ends before the waiting task wakes up.
-    pub(super) const fn is_early(&mut self) -> bool {
-        std::mem::replace(&mut self.is_early, false)
+    /// Returns when the earliest timer expires, and notes that the task sleeps until then.
+    pub(super) fn arm(&mut self) -> Option<Time> {
+        let earliest = self.pending.first().map(|timer| timer.at);
+        self.wakes_at = earliest.unwrap_or(NEVER);
+        earliest
+    }
+
+    /// Whether the task has to be woken for a timer that was added since the last call.
+    pub(super) const fn take_wakeup(&mut self) -> bool {
+        mem::replace(&mut self.needs_wakeup, false)
     }
 }

@@ -1,27 +1,38 @@
-//! Notices and recipients as rows.
+//! Notifications and recipients as rows of SQLite.
+//!
+//! | table | has a row for |
+//! |---|---|
+//! | `notification_queue` | each notification that is in progress or has a dead letter. `legs` is its state on each channel; `wall` and `zone` are its plan, such as a local time or a recurrence |
+//! | `notification_ended` | each of the last notifications that have ended, with its final `legs` |
+//! | `notification_dead` | each dead letter |
+//! | `notification_keys` | each idempotency key |
+//! | `notification_people` | each recipient |
+//! | `notification_secret` | the secret with which links are signed |
+//!
+//! Times are nanoseconds since 1970. Writes may overtake each other, so `version` counts the changes of a
+//! notification, and an older one never replaces a newer one.
 
 use std::{sync::Arc, time::Duration};
 
 use backends::rusqlite_0_39::rusqlite::{
-    Connection, Error, OptionalExtension, Result, Row, Statement, params, types::Type,
+    Connection, Error, OptionalExtension, Params, Result, Row, Statement, params, types::Type,
 };
 use clock::Time;
 
 use crate::{
     content::Content,
-    delivery_queue::{Change, Delivery, Entry},
-    form,
-    journaled_queue::StoredQueue,
-    moment::Moment,
-    notice::{Channel, Notice, Person, Priority, Route},
-    people::Record,
+    delivery_queue::{Change, Delivery, Entry, Progress},
+    journaled_queue::{NewEntry, StoredDeadLetter, StoredQueue},
+    notification::{Channel, Priority, RecipientId, Route},
     queue::Receipt,
+    recipient_store::RecipientRecord,
+    stored_entry::{self, StoredPlan, VERSION},
     stored_profile,
 };
 
-/// The migrations; each runs once in a folder. Ids are never reused, since the names of messages are made
+/// The migrations; each runs once in a directory. Ids are never reused, since the names of messages are made
 /// from them. Since the second step, the values of `legs` and `content` begin with the
-/// [version](form::VERSION) of their format.
+/// [version](VERSION) of their format.
 pub(super) const STEPS: &[&str] = &["
     CREATE TABLE notification_queue (
         id INTEGER PRIMARY KEY AUTOINCREMENT, version INTEGER NOT NULL, tenant INTEGER NOT NULL,
@@ -44,94 +55,84 @@ pub(super) const STEPS: &[&str] = &["
     CREATE TABLE notification_ended (id INTEGER PRIMARY KEY, legs BLOB NOT NULL) STRICT;
 "];
 
+/// Reads everything but the recipients.
 pub(super) fn load(connection: &Connection) -> Result<StoredQueue> {
-    let last = "SELECT seq FROM sqlite_sequence WHERE name = 'notification_queue'";
-    let last: Option<i64> = connection.query_row(last, [], |row| row.get(0)).optional()?;
-    let mut entries = connection.prepare(
-        "SELECT id, version, tenant, person, category, priority, route, at, expires, wall, zone, legs, content
-         FROM notification_queue ORDER BY at, id",
-    )?;
-    let entries = entries.query_map([], entry)?.collect::<Result<_>>()?;
+    let last_id = "SELECT seq FROM sqlite_sequence WHERE name = 'notification_queue'";
+    let last_id = connection.query_row(last_id, [], |row| row.get(0)).optional()?;
 
-    let mut dead = connection.prepare("SELECT id, channel, at, why FROM notification_dead")?;
-    let dead = dead.query_map([], |row| {
-        let channel = channel_at(row.get(1)?)?;
-        Ok((
-            number(row.get(0)?),
-            channel,
-            time(row.get(2)?),
-            row.get::<_, String>(3)?.into(),
-        ))
-    })?;
-
-    let mut ended = connection.prepare("SELECT id, legs FROM notification_ended ORDER BY id")?;
-    let ended = ended.query_map([], |row| Ok((number(row.get(0)?), deliveries(row, 1)?)))?;
-    let dead = dead.collect::<Result<_>>()?;
-    let ended = ended.collect::<Result<_>>()?;
+    let entries = "SELECT id, version, tenant, person, category, priority, route, at, expires, wall, zone, legs, content
+                   FROM notification_queue ORDER BY at, id";
+    let dead_letters = "SELECT id, channel, at, why FROM notification_dead";
+    let ended = "SELECT id, legs FROM notification_ended ORDER BY id";
 
     Ok(StoredQueue {
-        last: number(last.unwrap_or_default()),
-        entries,
-        dead,
-        ended,
+        last_id: unsigned(last_id.unwrap_or_default()),
+        entries: query(connection, entries, [], read_entry)?,
+        dead_letters: query(connection, dead_letters, [], read_dead_letter)?,
+        ended: query(connection, ended, [], read_ended)?,
     })
 }
 
-fn deliveries(row: &Row<'_>, column: usize) -> Result<[Delivery; 3]> {
-    let bytes: Vec<u8> = row.get(column)?;
-    let deliveries = bytes
-        .strip_prefix(&[form::VERSION])
-        .and_then(form::deliveries_from);
-    deliveries.ok_or_else(|| damaged(column))
-}
+fn read_entry(row: &Row<'_>) -> Result<Entry> {
+    // Columns are read by position, which is several times as fast as by name.
+    let (id, version, tenant, to, category, priority, route, at, expires, plan, zone, legs, content) =
+        row.try_into()?;
 
-fn entry(row: &Row<'_>) -> Result<Entry> {
     let mut entry = Entry {
-        id: number(row.get(0)?),
-        tag: 0,
-        version: row.get(1)?,
-        tenant: row.get(2)?,
-        to: Person(row.get(3)?),
-        category: row.get(4)?,
-        priority: Priority::ALL
-            .get(usize::from(row.get::<_, u8>(5)?))
-            .copied()
-            .ok_or_else(|| damaged(5))?,
-        stopped: false,
-        route: Route::from_bits(row.get(6)?),
-        at: time(row.get(7)?),
-        expires: time(row.get(8)?),
-        deliveries: deliveries(row, 11)?,
-        content: match row.get::<_, Option<Vec<u8>>>(12)? {
-            Some(bytes) => {
-                let content = bytes.strip_prefix(&[form::VERSION]).and_then(Content::from_bytes);
-                Some(Arc::new(content.ok_or_else(|| damaged(12))?))
-            }
-            None => None,
-        },
+        id: unsigned(id),
+        generation: 0,
+        version,
+        tenant,
+        to: RecipientId(to),
+        category,
+        priority: variant(&Priority::ALL, priority).ok_or_else(|| damaged(row, "priority"))?,
+        is_stopped: false,
+        route: Route::from_bits(route),
+        at: time(at),
+        expires: time(expires),
+        deliveries: decode(legs, stored_entry::decode_deliveries).ok_or_else(|| damaged(row, "legs"))?,
+        content: None,
         plan: None,
     };
 
-    if let Some((wall, zone)) = row
-        .get::<_, Option<String>>(9)?
-        .zip(row.get::<_, Option<String>>(10)?)
-    {
-        form::find_again(&mut entry, &wall, &zone);
+    if let Some(bytes) = content {
+        let content = decode(bytes, Content::from_bytes).ok_or_else(|| damaged(row, "content"))?;
+        entry.content = Some(Arc::new(content));
     }
-
+    if let (Some(text), Some(zone)) = (plan, zone) {
+        StoredPlan { text, zone }.restore(&mut entry);
+    }
     Ok(entry)
 }
 
+fn read_ended(row: &Row<'_>) -> Result<(u64, [Delivery; 3])> {
+    let (id, legs) = row.try_into()?;
+    let deliveries = decode(legs, stored_entry::decode_deliveries).ok_or_else(|| damaged(row, "legs"))?;
+    Ok((unsigned(id), deliveries))
+}
+
+fn read_dead_letter(row: &Row<'_>) -> Result<StoredDeadLetter> {
+    let channel = variant(&Channel::ALL, row.get("channel")?);
+
+    Ok(StoredDeadLetter {
+        id: unsigned(row.get("id")?),
+        channel: channel.ok_or_else(|| damaged(row, "channel"))?,
+        at: time(row.get("at")?),
+        reason: row.get::<_, String>("why")?.into(),
+    })
+}
+
+/// Stores new notifications, except those whose idempotency key was seen within `keys_for`.
 pub(super) fn insert(
     connection: &Connection,
-    new: &[(Entry, Notice)],
+    new: &[NewEntry],
     now: Time,
     keys_for: Duration,
 ) -> Result<Vec<Receipt>> {
-    if new.iter().any(|(_, notice)| notice.key.is_some()) {
-        let old = i64::try_from(keys_for.as_nanos()).unwrap_or(i64::MAX);
-        let mut forget = connection.prepare_cached("DELETE FROM notification_keys WHERE at < ?1")?;
-        forget.execute([nanos(now).saturating_sub(old)])?;
+    if new.iter().any(|new| new.idempotency_key.is_some()) {
+        let max_age = i64::try_from(keys_for.as_nanos()).unwrap_or(i64::MAX);
+        let sql = "DELETE FROM notification_keys WHERE at < ?1";
+        execute(connection, sql, [nanos(now).saturating_sub(max_age)])?;
     }
 
     let mut insert = connection.prepare_cached(
@@ -141,23 +142,19 @@ pub(super) fn insert(
     )?;
 
     let mut receipts = Vec::with_capacity(new.len());
-    for (entry, notice) in new {
-        if let Some(key) = &notice.key {
-            let mut find = connection.prepare_cached("SELECT id FROM notification_keys WHERE key = ?1")?;
-            if let Some(id) = find.query_row([&**key], |row| row.get(0)).optional()? {
-                receipts.push(Receipt {
-                    id: number(id),
-                    known: true,
-                });
-                continue;
-            }
-
-            let mut claim = connection
-                .prepare_cached("INSERT INTO notification_keys (key, id, at) VALUES (?1, ?2, ?3)")?;
-            claim.execute(params![&**key, entry.id as i64, nanos(now)])?;
+    for NewEntry {
+        entry,
+        idempotency_key,
+    } in new
+    {
+        if let Some(key) = idempotency_key
+            && let Some(id) = claim_key(connection, key, entry.id, now)?
+        {
+            receipts.push(Receipt { id, known: true });
+            continue;
         }
 
-        write(&mut insert, entry, Some(notice))?;
+        write_entry(&mut insert, entry)?;
         receipts.push(Receipt {
             id: entry.id,
             known: false,
@@ -167,8 +164,20 @@ pub(super) fn insert(
     Ok(receipts)
 }
 
-/// Replaces a notice. If a worker has taken the new one since, its state stays as it is.
-pub(super) fn replace(connection: &Connection, entry: &Entry, notice: &Notice) -> Result<()> {
+/// Returns the id that has `key`. If there is none, `id` has it from now on.
+fn claim_key(connection: &Connection, key: &str, id: u64, now: Time) -> Result<Option<u64>> {
+    let mut find = connection.prepare_cached("SELECT id FROM notification_keys WHERE key = ?1")?;
+    if let Some(known) = find.query_row([key], |row| row.get(0)).optional()? {
+        return Ok(Some(unsigned(known)));
+    }
+
+    let sql = "INSERT INTO notification_keys (key, id, at) VALUES (?1, ?2, ?3)";
+    execute(connection, sql, params![key, id as i64, nanos(now)])?;
+    Ok(None)
+}
+
+/// Replaces a notification. If a worker has taken the new one since, its progress stays as it is.
+pub(super) fn replace(connection: &Connection, entry: &Entry) -> Result<()> {
     let mut replace = connection.prepare_cached(
         "UPDATE notification_queue SET
              at = CASE WHEN version < ?2 THEN ?8 ELSE at END,
@@ -179,14 +188,32 @@ pub(super) fn replace(connection: &Connection, entry: &Entry, notice: &Notice) -
          WHERE id = ?1",
     )?;
 
-    write(&mut replace, entry, Some(notice))
+    write_entry(&mut replace, entry)
 }
 
-/// An entry that the queue has made itself has no notice and no local time.
-fn write(statement: &mut Statement<'_>, entry: &Entry, notice: Option<&Notice>) -> Result<()> {
-    let wall = notice
-        .and_then(|notice| notice.at.as_ref())
-        .and_then(Moment::wall);
+/// Stores a whole entry, unless a later change is stored already, which may have ended it.
+fn upsert(connection: &Connection, entry: &Entry) -> Result<()> {
+    let mut upsert = connection.prepare_cached(
+        "INSERT INTO notification_queue
+         (id, version, tenant, person, category, priority, route, at, expires, wall, zone, legs, content)
+         SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13
+         WHERE NOT EXISTS (SELECT 1 FROM notification_ended WHERE id = ?1)
+         ON CONFLICT (id) DO UPDATE SET
+             version = excluded.version, at = excluded.at, expires = excluded.expires, wall = excluded.wall,
+             zone = excluded.zone, legs = excluded.legs, content = excluded.content
+         WHERE version < excluded.version",
+    )?;
+
+    write_entry(&mut upsert, entry)
+}
+
+/// Runs a statement whose parameters are the columns of `notification_queue`, in their order.
+fn write_entry(statement: &mut Statement<'_>, entry: &Entry) -> Result<()> {
+    let plan = StoredPlan::of(entry);
+    let content = entry
+        .content
+        .as_ref()
+        .map(|content| versioned(&content.to_bytes()));
 
     statement.execute(params![
         entry.id as i64,
@@ -198,162 +225,142 @@ fn write(statement: &mut Statement<'_>, entry: &Entry, notice: Option<&Notice>) 
         entry.route.to_bits(),
         nanos(entry.at),
         nanos(entry.expires),
-        wall.as_ref().map(|(wall, _)| wall),
-        wall.as_ref().map(|(_, zone)| zone),
-        versioned(&form::deliveries_to(&entry.deliveries)),
-        entry
-            .content
-            .as_ref()
-            .map(|content| versioned(&content.to_bytes())),
+        plan.as_ref().map(|plan| &plan.text),
+        plan.as_ref().map(|plan| &plan.zone),
+        legs(&entry.deliveries),
+        content,
     ])?;
-
     Ok(())
-}
-
-fn versioned(bytes: &[u8]) -> Vec<u8> {
-    [&[form::VERSION], bytes].concat()
 }
 
 /// Stores `changes`. Later changes may be stored already.
 pub(super) fn record(connection: &Connection, changes: &[Change]) -> Result<()> {
-    for (place, change) in changes.iter().enumerate() {
-        match change {
-            Change::Stored(entry) => {
-                // The notice may have ended in a later change that is stored already.
-                let mut store = connection.prepare_cached(
-                    "INSERT INTO notification_queue
-                     (id, version, tenant, person, category, priority, route, at, expires, wall, zone, legs, content)
-                     SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13
-                     WHERE NOT EXISTS (SELECT 1 FROM notification_ended WHERE id = ?1)
-                     ON CONFLICT (id) DO UPDATE SET
-                         version = excluded.version, at = excluded.at, expires = excluded.expires, wall = excluded.wall,
-                         zone = excluded.zone, legs = excluded.legs, content = excluded.content
-                     WHERE version < excluded.version",
-                )?;
-
-                write(&mut store, entry, None)?;
-            }
-            // The next change ends the notice, as most do, and is stored instead.
-            Change::Updated { id, .. } if matches!(changes.get(place + 1), Some(Change::Removed { id: last } | Change::Completed { id: last, .. }) if last == id) =>
-                {}
-            Change::Updated {
-                id,
-                version,
-                at,
-                expires,
-                deliveries,
-            } => {
-                let mut keep = connection.prepare_cached(
-                    "UPDATE notification_queue SET version = ?2, at = ?3, expires = ?4, legs = ?5
-                     WHERE id = ?1 AND version < ?2",
-                )?;
-                let deliveries = versioned(&form::deliveries_to(deliveries));
-
-                keep.execute(params![
-                    *id as i64,
-                    version,
-                    nanos(*at),
-                    nanos(*expires),
-                    deliveries
-                ])?;
-            }
-            Change::Completed { id, deliveries, .. } => {
-                end(connection, *id)?;
-                let mut remember = connection
-                    .prepare_cached("INSERT OR REPLACE INTO notification_ended (id, legs) VALUES (?1, ?2)")?;
-                remember.execute(params![*id as i64, versioned(&form::deliveries_to(deliveries))])?;
-            }
-            Change::Forgotten { id } => {
-                let mut forget = connection.prepare_cached("DELETE FROM notification_ended WHERE id = ?1")?;
-                forget.execute([*id as i64])?;
-            }
-            Change::Removed { id } => end(connection, *id)?,
-            Change::Died { id, channel, at, why } => {
-                let mut bury = connection.prepare_cached(
-                    "INSERT OR REPLACE INTO notification_dead (id, channel, at, why) VALUES (?1, ?2, ?3, ?4)",
-                )?;
-                bury.execute(params![*id as i64, *channel as u8, nanos(*at), &**why])?;
-            }
-            Change::Revived { id, channel } => {
-                let mut revive = connection
-                    .prepare_cached("DELETE FROM notification_dead WHERE id = ?1 AND channel = ?2")?;
-                revive.execute(params![*id as i64, *channel as u8])?;
-            }
+    for (index, change) in changes.iter().enumerate() {
+        // Most updates are followed by the end of their notification, which makes them needless.
+        if let Change::Updated { id, .. } = change
+            && let Some(Change::Removed { id: ended } | Change::Completed { id: ended, .. }) =
+                changes.get(index + 1)
+            && ended == id
+        {
+            continue;
         }
+
+        record_one(connection, change)?;
     }
 
     Ok(())
 }
 
-fn end(connection: &Connection, id: u64) -> Result<()> {
-    connection
-        .prepare_cached("DELETE FROM notification_queue WHERE id = ?1")?
-        .execute([id as i64])
-        .map(drop)
+fn record_one(connection: &Connection, change: &Change) -> Result<()> {
+    match change {
+        Change::Stored(entry) => upsert(connection, entry),
+        Change::Updated { id, progress } => update(connection, *id, progress),
+        Change::Completed { id, progress } => {
+            delete(connection, *id)?;
+            let sql = "INSERT OR REPLACE INTO notification_ended (id, legs) VALUES (?1, ?2)";
+            execute(connection, sql, params![*id as i64, legs(&progress.deliveries)])
+        }
+        Change::Forgotten { id } => execute(
+            connection,
+            "DELETE FROM notification_ended WHERE id = ?1",
+            [*id as i64],
+        ),
+        Change::Removed { id } => delete(connection, *id),
+        Change::DeadLetterAdded {
+            id,
+            channel,
+            at,
+            reason,
+        } => {
+            let sql =
+                "INSERT OR REPLACE INTO notification_dead (id, channel, at, why) VALUES (?1, ?2, ?3, ?4)";
+            execute(
+                connection,
+                sql,
+                params![*id as i64, *channel as u8, nanos(*at), &**reason],
+            )
+        }
+        Change::DeadLetterRemoved { id, channel } => {
+            let sql = "DELETE FROM notification_dead WHERE id = ?1 AND channel = ?2";
+            execute(connection, sql, params![*id as i64, *channel as u8])
+        }
+    }
+}
+
+fn update(connection: &Connection, id: u64, progress: &Progress) -> Result<()> {
+    let sql = "UPDATE notification_queue SET version = ?2, at = ?3, expires = ?4, legs = ?5
+               WHERE id = ?1 AND version < ?2";
+    let values = params![
+        id as i64,
+        progress.version,
+        nanos(progress.at),
+        nanos(progress.expires),
+        legs(&progress.deliveries),
+    ];
+    execute(connection, sql, values)
+}
+
+fn delete(connection: &Connection, id: u64) -> Result<()> {
+    execute(
+        connection,
+        "DELETE FROM notification_queue WHERE id = ?1",
+        [id as i64],
+    )
 }
 
 /// Returns the secret, which is `new` if there is none yet; `None` if it is damaged.
 pub(super) fn secret(connection: &Connection, new: [u8; 32]) -> Result<Option<[u8; 32]>> {
-    let known = "SELECT secret FROM notification_secret";
-    let known: Option<Vec<u8>> = connection.query_row(known, [], |row| row.get(0)).optional()?;
-    if let Some(known) = known {
-        return Ok(known.try_into().ok());
+    let sql = "SELECT secret FROM notification_secret";
+    let stored: Option<Vec<u8>> = connection.query_row(sql, [], |row| row.get(0)).optional()?;
+    if let Some(stored) = stored {
+        return Ok(stored.try_into().ok());
     }
 
-    connection.execute(
+    execute(
+        connection,
         "INSERT INTO notification_secret (secret) VALUES (?1)",
         [new.as_slice()],
     )?;
     Ok(Some(new))
 }
 
-pub(super) fn people(connection: &Connection, from: Person, most: usize) -> Result<Vec<Record>> {
-    let mut people = connection.prepare_cached(
-        "SELECT person, name, choices, zone, quiet, email, phone, endpoint, p256dh, auth
-         FROM notification_people WHERE person >= ?1 ORDER BY person LIMIT ?2",
-    )?;
-
-    let record = |row: &Row<'_>| {
-        let mut texts = stored_profile::Texts::default();
-        for (column, text) in (3..).zip(&mut texts) {
-            *text = row.get::<usize, _>(column)?;
-        }
-
-        let profile = stored_profile::read(texts);
-        let name = row.get::<_, String>(1)?.into();
-
-        Ok(Record {
-            person: Person(row.get(0)?),
-            name,
-            profile,
-            choices: number(row.get(2)?),
-        })
-    };
-
-    people
-        .query_map(params![from.0, i64::try_from(most).unwrap_or(i64::MAX)], record)?
-        .collect()
+pub(super) fn load_recipients(
+    connection: &Connection,
+    from: RecipientId,
+    max: usize,
+) -> Result<Vec<RecipientRecord>> {
+    let sql = "SELECT person, name, choices, zone, quiet, email, phone, endpoint, p256dh, auth
+               FROM notification_people WHERE person >= ?1 ORDER BY person LIMIT ?2";
+    let limit = i64::try_from(max).unwrap_or(i64::MAX);
+    query(connection, sql, params![from.0, limit], read_recipient)
 }
 
-pub(super) fn save(connection: &Connection, record: &Record) -> Result<()> {
-    let Record {
-        person,
-        name,
-        profile,
-        choices,
-    } = record;
+fn read_recipient(row: &Row<'_>) -> Result<RecipientRecord> {
+    const FIRST_PROFILE_COLUMN: usize = 3;
 
-    let [zone, quiet, email, phone, endpoint, p256dh, auth] = stored_profile::write(profile);
-    let mut save = connection.prepare_cached(
-        "INSERT OR REPLACE INTO notification_people
-         (person, name, choices, zone, quiet, email, phone, endpoint, p256dh, auth)
-         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10)",
-    )?;
+    let mut texts = stored_profile::Texts::default();
+    for (column, text) in (FIRST_PROFILE_COLUMN..).zip(&mut texts) {
+        *text = row.get(column)?;
+    }
 
-    let row = params![
-        person.0,
-        &**name,
-        *choices as i64,
+    Ok(RecipientRecord {
+        person: RecipientId(row.get("person")?),
+        name: row.get::<_, String>("name")?.into(),
+        profile: stored_profile::decode(texts),
+        choices: unsigned(row.get("choices")?),
+    })
+}
+
+pub(super) fn save_recipient(connection: &Connection, record: &RecipientRecord) -> Result<()> {
+    let [zone, quiet, email, phone, endpoint, p256dh, auth] = stored_profile::encode(&record.profile);
+
+    let sql = "INSERT OR REPLACE INTO notification_people
+               (person, name, choices, zone, quiet, email, phone, endpoint, p256dh, auth)
+               VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10)";
+    let values = params![
+        record.person.0,
+        &*record.name,
+        record.choices as i64,
         zone,
         quiet,
         email,
@@ -362,23 +369,50 @@ pub(super) fn save(connection: &Connection, record: &Record) -> Result<()> {
         p256dh,
         auth
     ];
-
-    save.execute(row).map(drop)
+    execute(connection, sql, values)
 }
 
-fn channel_at(place: u8) -> Result<Channel> {
-    Channel::ALL
-        .get(usize::from(place))
-        .copied()
-        .ok_or_else(|| damaged(1))
+fn execute(connection: &Connection, sql: &str, values: impl Params) -> Result<()> {
+    connection.prepare_cached(sql)?.execute(values).map(drop)
 }
 
-fn damaged(column: usize) -> Error {
-    Error::FromSqlConversionFailure(column, Type::Blob, "this release cannot read the value".into())
+fn query<T>(
+    connection: &Connection,
+    sql: &str,
+    values: impl Params,
+    read: impl FnMut(&Row<'_>) -> Result<T>,
+) -> Result<Vec<T>> {
+    connection.prepare_cached(sql)?.query_map(values, read)?.collect()
+}
+
+fn legs(deliveries: &[Delivery; 3]) -> Vec<u8> {
+    versioned(&stored_entry::encode_deliveries(deliveries))
+}
+
+fn versioned(bytes: &[u8]) -> Vec<u8> {
+    [&[VERSION], bytes].concat()
+}
+
+/// Decodes a value that begins with the version of its format.
+#[expect(
+    clippy::needless_pass_by_value,
+    reason = "it says as which type the column is read"
+)]
+fn decode<T>(bytes: Vec<u8>, decoder: fn(&[u8]) -> Option<T>) -> Option<T> {
+    decoder(bytes.strip_prefix(&[VERSION])?)
+}
+
+fn variant<T: Copy>(all: &[T], index: u8) -> Option<T> {
+    all.get(usize::from(index)).copied()
+}
+
+fn damaged(row: &Row<'_>, column: &str) -> Error {
+    let index = row.as_ref().column_index(column).unwrap_or_default();
+    Error::FromSqlConversionFailure(index, Type::Blob, "this release cannot read the value".into())
 }
 
 /// SQLite has no unsigned integers; the bits stay the same.
-const fn number(stored: i64) -> u64 {
+const fn unsigned(stored: i64) -> u64 {
     stored as u64
 }
 

@@ -1,7 +1,9 @@
-//! A mail server, with connections that are kept. Unlike the transport of `lettre`, it reports which command
-//! was refused.
+//! The connections to a mail server: how they are encrypted, the login, and a pool of idle ones.
+//!
+//! Unlike the transport of `lettre`, this reports which command was refused. That decides whether a mail may
+//! have arrived, and whether its address is at fault.
 
-use std::{error::Error as _, time::Duration};
+use std::{error::Error as _, net::IpAddr, time::Duration};
 
 use lettre::{
     Address,
@@ -19,10 +21,13 @@ use url::Url;
 
 use crate::idn;
 
+const NOT_A_URL: &str = "this is not a URL like smtp://127.0.0.1:25";
+
 pub(super) struct Server {
     host: String,
     port: u16,
     tls: Tls,
+    /// The name with which this machine greets the server.
     name: ClientId,
     credentials: Option<Credentials>,
     /// Idle connections. The one that was used last is taken first.
@@ -45,8 +50,9 @@ pub(super) enum Stage {
 #[derive(Debug)]
 pub(super) struct Failure {
     pub(super) stage: Stage,
-    /// The status of the server's answer, if there was one.
+    /// The status of the server's reply, if there was one.
     pub(super) code: Option<u16>,
+    /// The text of the reply.
     pub(super) text: Box<str>,
     /// The whole failure in words.
     pub(super) why: Box<str>,
@@ -64,40 +70,41 @@ impl Stage {
 }
 
 impl Server {
-    /// The server at an address like `smtps://user:password@mail.example.com`. Each part has the meaning that
-    /// `lettre` gives it.
-    pub(super) fn parse(url: &str) -> Option<Self> {
-        let url = Url::parse(&idn::url(url)?).ok()?;
-        let host = url.host_str().filter(|host| !host.is_empty())?;
-        let parameters = || TlsParameters::new(host.to_owned()).ok();
-        let upgrade = url
-            .query_pairs()
-            .find(|(key, _)| key == "tls")
-            .map(|(_, value)| value);
+    /// Reads a URL as [`Email::new`](crate::Email::new) describes it. Its path is the name for the greeting.
+    /// An error does not repeat the URL, which may have a password.
+    pub(super) fn parse(url: &str) -> Result<Self, &'static str> {
+        let url = idn::url(url)
+            .and_then(|url| Url::parse(&url).ok())
+            .ok_or(NOT_A_URL)?;
+        let host = url.host_str().filter(|host| !host.is_empty()).ok_or(NOT_A_URL)?;
+        let host = host.trim_start_matches('[').trim_end_matches(']');
 
-        let (port, tls) = match (url.scheme(), upgrade.as_deref()) {
-            ("smtp", None) => (25, Tls::None),
-            ("smtp", Some("required")) => (587, Tls::Required(parameters()?)),
-            ("smtp", Some("opportunistic")) => (587, Tls::Opportunistic(parameters()?)),
-            ("smtps", _) => (465, Tls::Wrapper(parameters()?)),
-            _ => return None,
-        };
+        // The rest of a password with such a character would be read as the path or the query.
+        if url.path().contains('@') || url.fragment().is_some() {
+            return Err("write / ? # in the password of the mail server as %2F %3F %23");
+        }
 
-        let name = url.path().trim_matches('/');
         let credentials = match url.password() {
-            Some(password) => Some(Credentials::new(decoded(url.username())?, decoded(password)?)),
+            Some(password) => {
+                let decoded = percent_decode(url.username()).zip(percent_decode(password));
+                let (user, password) =
+                    decoded.ok_or("the user or the password of the mail server is not UTF-8")?;
+                Some(Credentials::new(user, password))
+            }
             None => None,
         };
 
-        Some(Self {
-            host: host.trim_start_matches('[').trim_end_matches(']').to_owned(),
-            port: url.port().unwrap_or(port),
+        let name = match url.path().trim_matches('/') {
+            "" => ClientId::default(),
+            name => ClientId::Domain(name.to_owned()),
+        };
+
+        let (default_port, tls) = choose_encryption(&url, host)?;
+        Ok(Self {
+            host: host.to_owned(),
+            port: url.port().unwrap_or(default_port),
             tls,
-            name: if name.is_empty() {
-                ClientId::default()
-            } else {
-                ClientId::Domain(name.to_owned())
-            },
+            name,
             credentials,
             idle: Mutex::default(),
         })
@@ -110,13 +117,13 @@ impl Server {
 
             let mut connection = match idle {
                 Some(connection) => connection,
-                None => self.connect().await.map_err(Stage::Connection.failed())?,
+                None => self.connect().await?,
             };
 
-            let ended = deliver(&mut connection, from, to, mail).await;
-            let Err(Failure { stage, code, .. }) = &ended else {
-                self.keep(connection);
-                return ended;
+            let result = deliver(&mut connection, from, to, mail).await;
+            let Err(Failure { stage, code, .. }) = &result else {
+                self.return_to_pool(connection);
+                return result;
             };
 
             // The server has closed the idle connection, and may have said so.
@@ -124,70 +131,115 @@ impl Server {
                 continue;
             }
 
+            // After a refusal, the connection can be reset and used again. With 421, the server closes it.
             if code.is_some_and(|code| code != 421) && connection.command(Rset).await.is_ok() {
-                self.keep(connection);
+                self.return_to_pool(connection);
             }
-            return ended;
+            return result;
         }
     }
 
     fn take_idle(&self) -> Option<AsyncSmtpConnection> {
         /// Servers keep idle connections for longer.
-        const FRESH: Duration = Duration::from_secs(60);
+        const MAX_IDLE_TIME: Duration = Duration::from_secs(60);
         let mut idle = self.idle.lock();
-        idle.retain(|(_, since)| since.elapsed() < FRESH);
+        idle.retain(|(_, since)| since.elapsed() < MAX_IDLE_TIME);
         idle.pop().map(|(connection, _)| connection)
     }
 
-    fn keep(&self, connection: AsyncSmtpConnection) {
-        const MOST: usize = 64;
+    fn return_to_pool(&self, connection: AsyncSmtpConnection) {
+        const MAX_IDLE_CONNECTIONS: usize = 64;
         let mut idle = self.idle.lock();
-        if idle.len() < MOST {
+        if idle.len() < MAX_IDLE_CONNECTIONS {
             idle.push((connection, Instant::now()));
         }
     }
 
-    async fn connect(&self) -> Result<AsyncSmtpConnection, Error> {
-        const PATIENCE: Duration = Duration::from_secs(20);
+    async fn connect(&self) -> Result<AsyncSmtpConnection, Failure> {
+        const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
-        let wrapped = if let Tls::Wrapper(parameters) = &self.tls {
-            Some(parameters.clone())
-        } else {
-            None
+        let tls_from_start = match &self.tls {
+            Tls::Wrapper(parameters) => Some(parameters.clone()),
+            _ => None,
         };
-
         let server = (self.host.as_str(), self.port);
-        let connecting =
-            AsyncSmtpConnection::connect_tokio1(server, Some(PATIENCE), &self.name, wrapped, None);
+        let mut connection = AsyncSmtpConnection::connect_tokio1(
+            server,
+            Some(CONNECT_TIMEOUT),
+            &self.name,
+            tls_from_start,
+            None,
+        )
+        .await
+        .map_err(Stage::Connection.failed())?;
 
-        let mut connection = connecting.await?;
         match &self.tls {
-            Tls::Opportunistic(parameters) if connection.can_starttls() => {
-                connection.starttls(parameters.clone(), &self.name).await?;
+            Tls::Required(parameters) | Tls::Opportunistic(parameters) if connection.can_starttls() => {
+                connection
+                    .starttls(parameters.clone(), &self.name)
+                    .await
+                    .map_err(Stage::Connection.failed())?;
             }
-            Tls::Required(parameters) => connection.starttls(parameters.clone(), &self.name).await?,
+            Tls::Required(_) => {
+                let reason =
+                    "the mail server does not offer STARTTLS; use smtps://, or allow plain text by ?tls=none";
+                return Err(Failure {
+                    stage: Stage::Connection,
+                    code: None,
+                    text: reason.into(),
+                    why: reason.into(),
+                });
+            }
             _ => {}
         }
 
         if let Some(credentials) = &self.credentials {
-            connection.auth(DEFAULT_MECHANISMS, credentials).await?;
+            connection
+                .auth(DEFAULT_MECHANISMS, credentials)
+                .await
+                .map_err(Stage::Connection.failed())?;
         }
         Ok(connection)
     }
 }
 
+/// The default port and the encryption that a URL asks for.
+fn choose_encryption(url: &Url, host: &str) -> Result<(u16, Tls), &'static str> {
+    const WRONG_QUERY: &str =
+        "the URL of the mail server takes only ?tls=required, ?tls=opportunistic or ?tls=none";
+
+    let parameters =
+        || TlsParameters::new(host.to_owned()).map_err(|_| "TLS cannot be set up for the mail server");
+    let has_password = url.password().is_some();
+    let is_this_machine =
+        host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+
+    Ok(match (url.scheme(), url.query().unwrap_or_default()) {
+        ("smtps", "" | "tls=required" | "tls=opportunistic") => (465, Tls::Wrapper(parameters()?)),
+        ("smtps", _) => return Err("smtps:// is always encrypted, and takes no parameters"),
+        ("smtp", "tls=required") => (587, Tls::Required(parameters()?)),
+        ("smtp", "tls=opportunistic") => (587, Tls::Opportunistic(parameters()?)),
+        ("smtp", "") if has_password && is_this_machine => (25, Tls::Opportunistic(parameters()?)),
+        ("smtp", "") if has_password => (25, Tls::Required(parameters()?)),
+        ("smtp", "" | "tls=none") => (25, Tls::None),
+        ("smtp", _) => return Err(WRONG_QUERY),
+        _ => return Err(NOT_A_URL),
+    })
+}
+
+/// Sends one mail over a connection that is ready.
 async fn deliver(
     connection: &mut AsyncSmtpConnection,
     from: &Address,
     to: &Address,
     mail: &[u8],
 ) -> Result<(), Failure> {
-    let knows = |extension| connection.server_info().supports_feature(extension);
+    let supports = |extension| connection.server_info().supports_feature(extension);
     let mut parameters = Vec::new();
     if !from.user().is_ascii() || !to.user().is_ascii() {
-        if !knows(Extension::SmtpUtfEight) {
+        if !supports(Extension::SmtpUtfEight) {
             let why: Box<str> = "the mail server does not accept addresses that are not ASCII".into();
-            // The answer that a server would give itself (RFC 6531).
+            // The reply that a server would give itself (RFC 6531).
             return Err(Failure {
                 stage: Stage::Recipient,
                 code: Some(553),
@@ -199,7 +251,7 @@ async fn deliver(
         parameters.push(MailParameter::SmtpUtfEight);
     }
 
-    if !mail.is_ascii() && knows(Extension::EightBitMime) {
+    if !mail.is_ascii() && supports(Extension::EightBitMime) {
         parameters.push(MailParameter::Body(MailBodyParameter::EightBitMime));
     }
 
@@ -216,28 +268,14 @@ async fn deliver(
     Ok(())
 }
 
-/// Removes the percent-encoding.
-fn decoded(text: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((byte, after)) = rest.split_first() {
-        let code = after.get(..2).and_then(|code| str::from_utf8(code).ok());
-        match code
-            .and_then(|code| u8::from_str_radix(code, 16).ok())
-            .filter(|_| *byte == b'%')
-        {
-            Some(code) => {
-                bytes.push(code);
-                rest = &after[2..];
-            }
-            None => {
-                bytes.push(*byte);
-                rest = after;
-            }
-        }
-    }
-
-    String::from_utf8(bytes).ok()
+/// Returns `None` if the result is not UTF-8.
+fn percent_decode(text: &str) -> Option<String> {
+    Some(
+        percent_encoding::percent_decode_str(text)
+            .decode_utf8()
+            .ok()?
+            .into_owned(),
+    )
 }
 
 backends::impl_debug!(Server { host, port });
@@ -263,8 +301,34 @@ mod tests {
         ];
 
         assert_eq!(ports.map(|url| Server::parse(url).unwrap().port), [25, 587, 2525]);
-        for wrong in ["", "mail.example.com", "http://a", "smtp://", "smtp://a?tls=none"] {
-            assert!(Server::parse(wrong).is_none(), "{wrong}");
+        for wrong in [
+            "",
+            "mail.example.com",
+            "http://a",
+            "smtp://",
+            "smtp://a?tls=no",
+            "smtp://a?tsl=required",
+            "smtps://a?tls=none",
+            "smtp://me:12/secret@a",
+        ] {
+            assert!(!Server::parse(wrong).unwrap_err().contains("secret"), "{wrong}");
         }
+    }
+
+    #[test]
+    fn a_password_leaves_the_machine_only_encrypted_unless_the_url_says_otherwise() {
+        let tls = |url| Server::parse(url).unwrap().tls;
+
+        assert!(matches!(
+            tls("smtp://me:secret@mail.example:587"),
+            Tls::Required(_)
+        ));
+        assert!(matches!(
+            tls("smtp://me:secret@localhost.example"),
+            Tls::Required(_)
+        ));
+        assert!(matches!(tls("smtp://me:secret@[::1]"), Tls::Opportunistic(_)));
+        assert!(matches!(tls("smtp://me:secret@mail.example?tls=none"), Tls::None));
+        assert!(matches!(tls("smtp://mail.example"), Tls::None));
     }
 }

@@ -1,30 +1,34 @@
-//! A batch of changes, which is written in one step.
+//! The keys under which a server has the values of a queue, and batches of changes to them.
+//!
+//! A key consists of a *kind*, such as `states`, and a text, such as the id of a notification. On Redis, for
+//! example, each kind is a hash, and the text is a field of it.
 
 use std::{fmt, sync::Arc};
 
 use hashbrown::HashMap;
 
-pub(super) use crate::form::VERSION;
-use crate::notice::Channel;
+use crate::notification::Channel;
+pub(super) use crate::stored_entry::VERSION;
 
-const LAST: &str = "last";
+const LAST_ID: &str = "last";
 
 /// Identifies a value. The name of the kind and the text of the key are part of the stored format.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Key {
-    /// A notice as it was accepted.
-    Notice(u64),
-    /// The progress of a notice, once something has happened. Without the notice itself, it is the last state
-    /// of one that has ended.
+    /// A notification as it was accepted.
+    Notification(u64),
+    /// The progress of a notification, once something has happened. Without the notification itself, it is
+    /// the last state of one that has ended.
     State(u64),
+    /// A dead letter.
     Dead(u64, Channel),
-    /// The idempotency key of a notice.
-    Known(Arc<str>),
-    Person(u32),
+    /// The idempotency key of a notification.
+    Idempotency(Arc<str>),
+    Recipient(u32),
     /// A value that every owner of the queue needs, by its name.
     Secret(Arc<str>),
     /// The last id that was assigned.
-    Last,
+    LastId,
 }
 
 impl Key {
@@ -34,31 +38,32 @@ impl Key {
         "notices", "states", "dead", "keys", "people", "secrets", "counters",
     ];
 
+    /// The index of its kind, which PostgreSQL stores.
     pub(super) const fn kind(&self) -> usize {
         match self {
-            Self::Notice(_) => 0,
+            Self::Notification(_) => 0,
             Self::State(_) => 1,
             Self::Dead(..) => 2,
-            Self::Known(_) => 3,
-            Self::Person(_) => 4,
+            Self::Idempotency(_) => 3,
+            Self::Recipient(_) => 4,
             Self::Secret(_) => 5,
-            Self::Last => 6,
+            Self::LastId => 6,
         }
     }
 
     /// The key with this [`kind`](Self::kind) and text; `None` if no release has written it.
     pub(super) fn parse(kind: usize, text: &str) -> Option<Self> {
         Some(match kind {
-            0 => Self::Notice(text.parse().ok()?),
+            0 => Self::Notification(text.parse().ok()?),
             1 => Self::State(text.parse().ok()?),
             2 => {
                 let (id, channel) = text.split_once('.')?;
                 Self::Dead(id.parse().ok()?, channel.parse().ok()?)
             }
-            3 => Self::Known(text.into()),
-            4 => Self::Person(text.parse().ok()?),
+            3 => Self::Idempotency(text.into()),
+            4 => Self::Recipient(text.parse().ok()?),
             5 => Self::Secret(text.into()),
-            6 if text == LAST => Self::Last,
+            6 if text == LAST_ID => Self::LastId,
             _ => return None,
         })
     }
@@ -67,11 +72,11 @@ impl Key {
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Notice(id) | Self::State(id) => write!(f, "{id}"),
+            Self::Notification(id) | Self::State(id) => write!(f, "{id}"),
             Self::Dead(id, channel) => write!(f, "{id}.{channel}"),
-            Self::Known(text) | Self::Secret(text) => f.write_str(text),
-            Self::Person(person) => write!(f, "{person}"),
-            Self::Last => f.write_str(LAST),
+            Self::Idempotency(text) | Self::Secret(text) => f.write_str(text),
+            Self::Recipient(number) => write!(f, "{number}"),
+            Self::LastId => f.write_str(LAST_ID),
         }
     }
 }

@@ -2,13 +2,17 @@
 //!
 //! The queue called `main` is the topic `main.notification1`, which has one partition and is compacted. The
 //! digit is the version of this layout. The key of a record is the kind and the key of its value, as in
-//! `states/4711`. A record without a value removes the key. The module above describes the values.
+//! `states/4711`. A record without a value removes the key. `server.rs` describes the values.
 //!
 //! Each transaction also has a record `lease`: a byte for the version of its format, eight bytes for the
 //! milliseconds that the writer may be silent, and the name of the writer. Without a value, it says that no
 //! process owns the queue.
 //!
-//! All writers use the transactional id `main.notification1`, so brokers refuse the writes of an earlier one.
+//! All writers use the transactional id `main.notification1`, so brokers refuse the writes of an earlier one:
+//! it is *fenced*.
+//!
+//! A process that stands by follows the log. Once no `lease` record has come for the length of the lease, it
+//! fences the owner, writes a lease of its own, and reads up to that record. It then has all values.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -48,7 +52,7 @@ use crate::provider::BoxFuture;
 const BACKEND: &str = "kafka";
 const LEASE: &str = "lease";
 /// How long brokers keep the record of a removal, for processes that read along.
-const REMOVALS: Duration = Duration::from_secs(24 * 3_600);
+const TOMBSTONE_RETENTION: Duration = Duration::from_secs(24 * 3_600);
 
 pub(super) struct KafkaStorage {
     kafka: Arc<Kafka>,
@@ -63,28 +67,31 @@ pub(super) struct KafkaStorage {
 /// Follows the log. After an error, records may be missing, and a new reader has to start from the beginning.
 struct Reader {
     fetched: Fetched<DefaultConsumerContext>,
-    found: LoadedValues,
+    values: LoadedValues,
     /// Whether it has reached the end of the log.
-    is_through: bool,
+    is_at_end: bool,
     /// The owner of the queue, and how long it may be silent.
     lease: Option<(String, Duration)>,
     /// How often the owner changed.
-    turns: u64,
-    /// How often the owner has written, and how long it has been silent.
-    beats: u64,
+    owner_changes: u64,
+    /// How many `lease` records it has read.
+    renewals: u64,
+    /// How long no such record has come.
     silence: Duration,
     /// When the log was last read.
-    at: Time,
+    last_read_at: Time,
+    /// Whether a read has failed, so that records may be missing.
     has_failed: bool,
 }
 
 struct Writer {
     producer: FutureProducer,
     /// What has to be done before the next write.
-    left: Recovery,
-    /// The last record `lease` while it is in flight, and the offset of the last one that the brokers have.
-    sent: Option<DeliveryFuture>,
-    at: i64,
+    recovery: Recovery,
+    /// The last `lease` record, while it is in flight.
+    lease_delivery: Option<DeliveryFuture>,
+    /// The offset of the last `lease` record that the brokers have.
+    lease_offset: i64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,7 +100,7 @@ enum Recovery {
     /// The last transaction may or may not be committed.
     Commit,
     /// The driver has given up, and a new producer is needed.
-    Renewal,
+    NewProducer,
 }
 
 impl KafkaStorage {
@@ -116,14 +123,14 @@ impl KafkaStorage {
     }
 
     /// Creates the topic if it is missing.
-    async fn make_topic(&self) -> Result<()> {
-        let removals = REMOVALS.as_millis().to_string();
+    async fn create_topic(&self) -> Result<()> {
+        let retention_ms = TOMBSTONE_RETENTION.as_millis().to_string();
         let settings = [
             ("cleanup.policy", "compact"),
             // Brokers compact only older segments.
             ("segment.bytes", "67108864"),
             ("min.cleanable.dirty.ratio", "0.2"),
-            ("delete.retention.ms", &removals),
+            ("delete.retention.ms", &retention_ms),
             ("max.message.bytes", "1048588"),
         ];
 
@@ -145,33 +152,39 @@ impl KafkaStorage {
 
         Ok(Reader {
             fetched: self.topic("open").read_from(offset, &settings, || {})?,
-            found: LoadedValues::default(),
-            is_through: false,
+            values: LoadedValues::default(),
+            is_at_end: false,
             lease: None,
-            turns: 0,
-            beats: 0,
+            owner_changes: 0,
+            renewals: 0,
             silence: Duration::ZERO,
-            at: WallClock.now(),
+            last_read_at: WallClock.now(),
             has_failed: false,
         })
     }
 
     /// Waits until it is clear whether another process owns the queue.
-    async fn is_taken(&self, reader: &mut Reader) -> Result<bool> {
-        let mut beats = None;
-        // Spreads the claims of several processes that stand by.
-        let turn = (RandomState::new().hash_one(0) % 256) as u32;
+    async fn is_owned_by_another(&self, reader: &mut Reader) -> Result<bool> {
+        // Each process waits up to a quarter of the lease longer, so that several do not claim at once.
+        let jitter = (RandomState::new().hash_one(0) % 256) as u32;
+        let mut renewals_at_start = None;
 
         loop {
             reader.read().await?;
 
-            if reader.is_through {
-                match &reader.lease {
-                    None => return Ok(false),
-                    Some((holder, _)) if *holder == self.holder => return Ok(false),
-                    Some((_, lease)) if reader.silence >= *lease + *lease * turn / 1_024 => return Ok(false),
-                    Some(_) if *beats.get_or_insert(reader.beats) < reader.beats => return Ok(true),
-                    Some(_) => {}
+            if reader.is_at_end {
+                let Some((holder, lease)) = &reader.lease else {
+                    return Ok(false);
+                };
+
+                let has_expired = reader.silence >= *lease + *lease * jitter / 1_024;
+                if *holder == self.holder || has_expired {
+                    return Ok(false);
+                }
+
+                // Only a new record proves that the owner is alive.
+                if reader.renewals > *renewals_at_start.get_or_insert(reader.renewals) {
+                    return Ok(true);
                 }
             }
 
@@ -180,23 +193,23 @@ impl KafkaStorage {
     }
 
     /// Whether no other process has owned the queue since this one wrote the record `lease` at `offset`.
-    async fn is_alone_since(&self, offset: i64) -> Result<bool> {
+    async fn is_sole_owner_since(&self, offset: i64) -> Result<bool> {
         let mut reader = self.read_from(Offset::Offset(offset))?;
-        let late = |_| {
-            Error::new(
-                ErrorKind::Timeout,
-                BACKEND,
-                "write",
-                "the log was not read in time",
-            )
-        };
 
-        let read = timeout(self.kafka.request_deadline(), reader.read_through())
+        let read = timeout(self.kafka.request_deadline(), reader.read_to_end())
             .await
-            .map_err(late);
-        let is_alone = reader.holder() == Some(&self.holder) && reader.turns == 1;
+            .map_err(|_| {
+                Error::new(
+                    ErrorKind::Timeout,
+                    BACKEND,
+                    "write",
+                    "the log was not read in time",
+                )
+            });
+
+        let is_sole_owner = reader.holder() == Some(&self.holder) && reader.owner_changes == 1;
         drop_later(reader);
-        read?.map(|()| is_alone)
+        read?.map(|()| is_sole_owner)
     }
 
     /// Creates a producer that fences off all earlier ones, and ends their transactions.
@@ -228,71 +241,84 @@ impl KafkaStorage {
             return Ok(false);
         };
 
-        if writer.left == Recovery::Renewal {
-            drop_later(mem::replace(&mut writer.producer, self.fence("write").await?));
-            // If another process owned the queue meanwhile, it is fenced off now, and neither of the two owns
-            // it.
-            if !self.is_alone_since(writer.at).await? {
-                return Ok(false);
-            }
-        } else if writer.left == Recovery::Commit && !self.commit(writer).await? {
+        if !self.recover(writer).await? {
             return Ok(false);
         }
 
-        writer.left = Recovery::Renewal;
+        // If this call fails or is dropped before the commit, the open transaction makes the producer
+        // useless.
+        writer.recovery = Recovery::NewProducer;
         if let Err(error) = writer.producer.begin_transaction() {
-            return writer.refused(error);
+            return writer.on_error(error);
         }
 
-        let lease = lease.map(|lease| {
-            [
-                &[VERSION],
-                &(lease.as_millis() as u64).to_le_bytes()[..],
-                self.holder.as_bytes(),
-            ]
-            .concat()
-        });
+        let lease = lease.map(|lease| self.encode_lease(lease));
 
         let values = batch
             .iter()
             .map(|(key, value)| (format!("{}/{key}", Key::KINDS[key.kind()]), value));
 
+        // The lease comes last, so `lease_delivery` ends up with its future.
         for (key, value) in values.chain([(LEASE.to_owned(), lease.as_deref())]) {
             let record = FutureRecord::to(&self.topic).partition(0).key(&key);
             match writer.producer.send_result(FutureRecord {
                 payload: value,
                 ..record
             }) {
-                Ok(sent) => writer.sent = Some(sent),
-                Err((error, _)) => return writer.refused(error),
+                Ok(lease_delivery) => writer.lease_delivery = Some(lease_delivery),
+                Err((error, _)) => return writer.on_error(error),
             }
         }
 
-        writer.left = Recovery::Commit;
+        writer.recovery = Recovery::Commit;
         self.commit(writer).await
     }
 
+    /// Cleans up after a write that has failed. Returns `false` if another process has taken over.
+    async fn recover(&self, writer: &mut Writer) -> Result<bool> {
+        match writer.recovery {
+            Recovery::Nothing => Ok(true),
+            Recovery::Commit => self.commit(writer).await,
+            Recovery::NewProducer => {
+                let producer = self.fence("write").await?;
+                drop_later(mem::replace(&mut writer.producer, producer));
+
+                // If another process owned the queue meanwhile, it is fenced now, and neither of the two owns
+                // it.
+                self.is_sole_owner_since(writer.lease_offset).await
+            }
+        }
+    }
+
+    fn encode_lease(&self, lease: Duration) -> Vec<u8> {
+        let mut value = vec![VERSION];
+        value.extend((lease.as_millis() as u64).to_le_bytes());
+        value.extend(self.holder.as_bytes());
+        value
+    }
+
+    /// Commits the open transaction. Returns `false` if another process has taken over.
     async fn commit(&self, writer: &mut Writer) -> Result<bool> {
         let producer = writer.producer.clone();
         let deadline = self.kafka.request_deadline();
 
         let commit = move || {
-            // What is not stored in time, the commit tells.
+            // The commit reports what was not stored in time.
             let _ = flush(&producer, deadline);
             Ok(producer.commit_transaction(deadline))
         };
 
         let committed = blocking("write", commit).await?;
         if let Err(error) = committed {
-            return writer.refused(error);
+            return writer.on_error(error);
         }
 
-        writer.left = Recovery::Nothing;
+        writer.recovery = Recovery::Nothing;
 
-        if let Some(sent) = writer.sent.take()
-            && let Ok(Ok(lease)) = sent.await
+        if let Some(lease_delivery) = writer.lease_delivery.take()
+            && let Ok(Ok(lease)) = lease_delivery.await
         {
-            writer.at = writer.at.max(lease.offset);
+            writer.lease_offset = writer.lease_offset.max(lease.offset);
         }
 
         Ok(true)
@@ -301,23 +327,23 @@ impl KafkaStorage {
 
 impl Writer {
     /// Returns `false` if a newer producer has taken over, and an error if the write may be tried again.
-    fn refused(&mut self, error: KafkaError) -> Result<bool> {
+    fn on_error(&mut self, error: KafkaError) -> Result<bool> {
         let fatal = self.producer.client().fatal_error().map(|(code, _)| code);
-        let is_newer = |code| {
+        let is_fenced = |code| {
             matches!(
                 code,
                 Code::Fenced | Code::ProducerFenced | Code::InvalidProducerEpoch
             )
         };
 
-        if fatal.or(error.rdkafka_error_code()).is_some_and(is_newer) {
+        if fatal.or(error.rdkafka_error_code()).is_some_and(is_fenced) {
             return Ok(false);
         }
 
         // A retriable call can be made again. After any other error the driver can fail for good, even when
         // it ends the transaction.
         if !matches!(&error, KafkaError::Transaction(error) if error.is_retriable()) {
-            self.left = Recovery::Renewal;
+            self.recovery = Recovery::NewProducer;
         }
         Err(kafka_error("write", error))
     }
@@ -331,15 +357,17 @@ impl Reader {
 
     /// Reads all records that have arrived.
     async fn read(&mut self) -> Result<()> {
-        let last = mem::replace(&mut self.at, WallClock.now());
+        let last = mem::replace(&mut self.last_read_at, WallClock.now());
+
+        // This stays set if the call fails or is dropped.
         self.has_failed = true;
 
-        if self.at.since(last) > REMOVALS / 2 {
+        if self.last_read_at.since(last) > TOMBSTONE_RETENTION / 2 {
             let text = "this process was frozen for so long that it may have missed records";
             return Err(Error::new(ErrorKind::Unavailable, BACKEND, "open", text));
         }
 
-        while self.read_some()? {
+        while self.read_batch()? {
             yield_now().await;
         }
 
@@ -348,32 +376,33 @@ impl Reader {
     }
 
     /// Reads up to the end of the log.
-    async fn read_through(&mut self) -> Result<()> {
-        while !self.is_through {
+    async fn read_to_end(&mut self) -> Result<()> {
+        while !self.is_at_end {
             self.wait().await;
             self.read().await?;
         }
         Ok(())
     }
 
-    fn read_some(&mut self) -> Result<bool> {
-        const MOST: usize = 1_000;
+    /// Reads some of the records that have arrived, and returns whether there were any.
+    fn read_batch(&mut self) -> Result<bool> {
+        const MAX_RECORDS: usize = 1_000;
 
-        let taken = self.fetched.take(MOST);
-        for record in taken.iter() {
+        let records = self.fetched.take(MAX_RECORDS);
+        for record in records.iter() {
             match record.error() {
                 None => self.add(record).ok_or_else(|| {
                     let text = format!("this release cannot read the record at {}", record.offset());
                     Error::new(ErrorKind::Corrupt, BACKEND, "open", text)
                 })?,
-                Some(Code::PartitionEOF) => self.is_through = true,
+                Some(Code::PartitionEOF) => self.is_at_end = true,
                 Some(code) => {
                     return Err(kafka_error("open", KafkaError::MessageConsumption(code)).of_read());
                 }
             }
         }
 
-        Ok(taken.iter().len() > 0)
+        Ok(records.iter().len() > 0)
     }
 
     /// `None` if the record is damaged, or from a later release.
@@ -385,7 +414,7 @@ impl Reader {
         if key != LEASE {
             let (kind, text) = key.split_once('/')?;
             let kind = Key::KINDS.iter().position(|known| *known == kind)?;
-            return self.found.add(kind, text.as_bytes(), value);
+            return self.values.add(kind, text.as_bytes(), value);
         }
 
         let lease = match value {
@@ -398,8 +427,9 @@ impl Reader {
         };
 
         let last = mem::replace(&mut self.lease, lease);
-        self.turns += u64::from(last.map(|(holder, _)| holder).as_ref() != self.holder());
-        self.beats += 1;
+        let last_holder = last.map(|(holder, _)| holder);
+        self.owner_changes += u64::from(last_holder.as_ref() != self.holder());
+        self.renewals += 1;
         self.silence = Duration::ZERO;
         Some(())
     }
@@ -407,10 +437,10 @@ impl Reader {
     /// Waits a moment for more records. Only these moments count as silence, since a process that was frozen
     /// has received nothing either.
     async fn wait(&mut self) {
-        const MOMENT: Duration = Duration::from_millis(10);
-        sleep(MOMENT).await;
-        if self.is_through {
-            self.silence += MOMENT;
+        const POLL_INTERVAL: Duration = Duration::from_millis(10);
+        sleep(POLL_INTERVAL).await;
+        if self.is_at_end {
+            self.silence += POLL_INTERVAL;
         }
     }
 }
@@ -420,7 +450,7 @@ impl QueueStorage for KafkaStorage {
         BACKEND
     }
 
-    fn most_bytes(&self) -> usize {
+    fn max_value_bytes(&self) -> usize {
         // By default, brokers accept a million bytes, including the overhead of the record.
         900_000
     }
@@ -435,29 +465,29 @@ impl QueueStorage for KafkaStorage {
             let reader = match &mut *reader {
                 Some(reader) => reader,
                 none => {
-                    self.make_topic().await?;
+                    self.create_topic().await?;
                     none.insert(self.read_from(Offset::Beginning)?)
                 }
             };
 
-            if self.is_taken(reader).await? {
+            if self.is_owned_by_another(reader).await? {
                 return Ok(false);
             }
 
             let producer = self.fence("open").await?;
             let writer = Writer {
                 producer,
-                left: Recovery::Nothing,
-                sent: None,
-                at: 0,
+                recovery: Recovery::Nothing,
+                lease_delivery: None,
+                lease_offset: 0,
             };
 
             drop_later(self.writer.lock().await.replace(writer));
-            // A reader that has reached this record has read everything before it.
             if !self.send(&WriteBatch::default(), Some(lease)).await? {
                 return Ok(false);
             }
 
+            // A reader that has reached this lease has read everything that earlier owners wrote.
             while reader.holder() != Some(&self.holder) {
                 reader.wait().await;
                 reader.read().await?;
@@ -474,18 +504,18 @@ impl QueueStorage for KafkaStorage {
                 none => none.insert(self.read_from(Offset::Beginning)?),
             };
 
-            reader.read_through().await?;
+            reader.read_to_end().await?;
             Ok(reader.holder().cloned())
         })
     }
 
     fn load(&self) -> BoxFuture<'_, Result<LoadedValues>> {
         Box::pin(async {
-            let Some(Reader { fetched, found, .. }) = self.reader.lock().await.take() else {
+            let Some(Reader { fetched, values, .. }) = self.reader.lock().await.take() else {
                 return Ok(LoadedValues::default());
             };
             drop_later(fetched);
-            Ok(found)
+            Ok(values)
         })
     }
 

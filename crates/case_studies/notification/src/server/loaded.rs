@@ -1,25 +1,32 @@
-//! The values that a server has, put together.
+//! Collects the values of a queue as they are read from a server, and puts the queue together from them.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, mem, sync::Arc};
 
 use clock::Time;
 use hashbrown::HashMap;
 
 use super::{
     batch::{Key, VERSION},
-    record::{self, Progress, StoredNotice},
+    record::{self, StoredNotification},
 };
-use crate::{form, journaled_queue::StoredQueue, notice::Channel};
+use crate::{
+    delivery_queue::Progress,
+    journaled_queue::{StoredDeadLetter, StoredQueue},
+    notification::Channel,
+};
 
 /// Values that are added in any order; of one key, the last counts.
 #[derive(Debug, Default)]
 pub(super) struct LoadedValues {
-    notices: HashMap<u64, StoredNotice>,
+    notifications: HashMap<u64, StoredNotification>,
     progress: HashMap<u64, Progress>,
-    dead: HashMap<(u64, Channel), (Time, Box<str>)>,
-    pub(super) known: HashMap<Arc<str>, (u64, Time)>,
-    pub(super) people: BTreeMap<u32, Box<[u8]>>,
-    last: u64,
+    /// When each was given up, and why.
+    dead_letters: HashMap<(u64, Channel), (Time, Box<str>)>,
+    /// The id that has each key, and since when.
+    pub(super) idempotency_keys: HashMap<Arc<str>, (u64, Time)>,
+    /// Still encoded, by number.
+    pub(super) recipients: BTreeMap<u32, Box<[u8]>>,
+    last_id: u64,
     pub(super) secrets: HashMap<Arc<str>, Box<[u8]>>,
 }
 
@@ -28,79 +35,90 @@ impl LoadedValues {
     /// from a later release.
     pub(super) fn add(&mut self, kind: usize, text: &[u8], value: Option<&[u8]>) -> Option<()> {
         let key = Key::parse(kind, str::from_utf8(text).ok()?)?;
-        let value = match value {
-            Some(value) => Some(value.strip_prefix(&[VERSION])?),
-            None => None,
-        };
-
-        match (key, value) {
-            (Key::Notice(id), Some(value)) => drop(self.notices.insert(id, record::notice_from(id, value)?)),
-            (Key::Notice(id), None) => drop(self.notices.remove(&id)),
-            (Key::State(id), Some(value)) => drop(self.progress.insert(id, record::progress_from(value)?)),
-            (Key::State(id), None) => drop(self.progress.remove(&id)),
-            (Key::Dead(id, channel), Some(value)) => {
-                self.dead.insert((id, channel), record::death_from(value)?);
-            }
-            (Key::Dead(id, channel), None) => drop(self.dead.remove(&(id, channel))),
-            (Key::Known(key), Some(value)) => drop(self.known.insert(key, record::known_from(value)?)),
-            (Key::Known(key), None) => drop(self.known.remove(&key)),
-            (Key::Person(person), Some(value)) => drop(self.people.insert(person, value.into())),
-            (Key::Person(person), None) => drop(self.people.remove(&person)),
-            (Key::Secret(name), Some(value)) => drop(self.secrets.insert(name, value.into())),
-            (Key::Secret(name), None) => drop(self.secrets.remove(&name)),
-            (Key::Last, value) => self.last = u64::from_le_bytes(value?.try_into().ok()?),
+        match value {
+            Some(value) => self.insert(key, value.strip_prefix(&[VERSION])?),
+            None => self.remove(key),
         }
+    }
 
+    fn insert(&mut self, key: Key, value: &[u8]) -> Option<()> {
+        match key {
+            Key::Notification(id) => {
+                self.notifications
+                    .insert(id, record::decode_notification(id, value)?);
+            }
+            Key::State(id) => {
+                self.progress.insert(id, record::decode_progress(value)?);
+            }
+            Key::Dead(id, channel) => {
+                self.dead_letters
+                    .insert((id, channel), record::decode_dead_letter(value)?);
+            }
+            Key::Idempotency(key) => {
+                self.idempotency_keys
+                    .insert(key, record::decode_key_claim(value)?);
+            }
+            Key::Recipient(number) => {
+                self.recipients.insert(number, value.into());
+            }
+            Key::Secret(name) => {
+                self.secrets.insert(name, value.into());
+            }
+            Key::LastId => self.last_id = u64::from_le_bytes(value.try_into().ok()?),
+        }
         Some(())
     }
 
-    /// Takes out the notices that were in progress, the dead letters, and the notices that have ended.
-    pub(super) fn stored(&mut self) -> StoredQueue {
-        let notices = std::mem::take(&mut self.notices).into_values();
-        let mut entries: Vec<_> = notices
-            .map(|StoredNotice { mut entry, wall }| {
-                // The progress may be older than the notice, if that was replaced.
-                let newer = self
-                    .progress
-                    .remove(&entry.id)
-                    .filter(|progress| progress.version > entry.version);
-
-                if let Some(Progress {
-                    version,
-                    at,
-                    expires,
-                    deliveries,
-                }) = newer
-                {
-                    entry.version = version;
-                    entry.at = at;
-                    entry.expires = expires;
-                    entry.deliveries = deliveries;
-                }
-
-                if let Some((wall, zone)) = wall {
-                    form::find_again(&mut entry, &wall, &zone);
-                }
-                entry
-            })
-            .collect();
-
-        entries.sort_unstable_by_key(|entry| (entry.at, entry.id));
-        let dead = std::mem::take(&mut self.dead).into_iter();
-        let dead = dead
-            .map(|((id, channel), (at, why))| (id, channel, at, why))
-            .collect();
-
-        // What is left belongs to notices that have ended. Earlier releases leave it as it is.
-        let ended = std::mem::take(&mut self.progress).into_iter();
-        let mut ended: Vec<_> = ended.map(|(id, progress)| (id, progress.deliveries)).collect();
-        ended.sort_unstable_by_key(|(id, _)| *id);
-
-        StoredQueue {
-            last: self.last,
-            entries,
-            dead,
-            ended,
+    fn remove(&mut self, key: Key) -> Option<()> {
+        match key {
+            Key::Notification(id) => drop(self.notifications.remove(&id)),
+            Key::State(id) => drop(self.progress.remove(&id)),
+            Key::Dead(id, channel) => drop(self.dead_letters.remove(&(id, channel))),
+            Key::Idempotency(key) => drop(self.idempotency_keys.remove(&key)),
+            Key::Recipient(number) => drop(self.recipients.remove(&number)),
+            Key::Secret(name) => drop(self.secrets.remove(&name)),
+            // No release removes it.
+            Key::LastId => return None,
         }
+        Some(())
+    }
+
+    /// Takes out the notifications that were in progress, the dead letters, and the notifications that have
+    /// ended.
+    pub(super) fn take_queue(&mut self) -> StoredQueue {
+        let mut queue = StoredQueue {
+            last_id: self.last_id,
+            ..StoredQueue::default()
+        };
+
+        for (id, StoredNotification { mut entry, plan }) in mem::take(&mut self.notifications) {
+            // The progress is older than the notification if that was replaced.
+            if let Some(progress) = self.progress.remove(&id)
+                && progress.version > entry.version
+            {
+                entry.set_progress(&progress);
+            }
+            if let Some(plan) = plan {
+                plan.restore(&mut entry);
+            }
+            queue.entries.push(entry);
+        }
+        queue.entries.sort_unstable_by_key(|entry| (entry.at, entry.id));
+
+        // The progress that is left belongs to notifications that have ended.
+        for (id, progress) in mem::take(&mut self.progress) {
+            queue.ended.push((id, progress.deliveries));
+        }
+        queue.ended.sort_unstable_by_key(|(id, _)| *id);
+
+        for ((id, channel), (at, reason)) in mem::take(&mut self.dead_letters) {
+            queue.dead_letters.push(StoredDeadLetter {
+                id,
+                channel,
+                at,
+                reason,
+            });
+        }
+        queue
     }
 }

@@ -1,6 +1,8 @@
 //! A queue and its recipients in PostgreSQL.
 //!
-//! `postgres/notices1.sql` describes the tables. The module above describes the values.
+//! `notice_queues1` has a row for each queue, with its lease. `notice_values1` has the values of all queues,
+//! by queue, kind and key. `postgres/notices1.sql` creates both, and the functions that change them;
+//! `server.rs` describes the values.
 
 use std::{
     sync::atomic::{AtomicI32, AtomicI64, Ordering},
@@ -37,7 +39,7 @@ pub(super) struct PostgresStorage {
     queue: AtomicI32,
     /// The number of the last write. A write that was given up may still arrive, and must not undo later
     /// ones.
-    writes: AtomicI64,
+    last_write: AtomicI64,
 }
 
 impl PostgresStorage {
@@ -47,7 +49,7 @@ impl PostgresStorage {
             name: name.into(),
             holder: storage::holder(),
             queue: AtomicI32::new(0),
-            writes: AtomicI64::new(0),
+            last_write: AtomicI64::new(0),
         }
     }
 
@@ -56,14 +58,16 @@ impl PostgresStorage {
     }
 
     /// Runs a statement whose first argument is the number of the queue.
-    async fn query(&self, op: &'static str, sql: &str, more: &[Value<'_>]) -> Result<Vec<Row>> {
+    async fn query(&self, op: &'static str, sql: &str, other_values: &[Value<'_>]) -> Result<Vec<Row>> {
         let queue = self.queue.load(Ordering::Relaxed);
         let queue: [Value<'_>; 1] = [(&queue, Type::INT4)];
-        self.postgres.query(op, sql, &[&queue, more].concat()).await
+        self.postgres
+            .query(op, sql, &[&queue, other_values].concat())
+            .await
     }
 
-    fn next_number(&self) -> i64 {
-        self.writes.fetch_add(1, Ordering::Relaxed) + 1
+    fn next_write_number(&self) -> i64 {
+        self.last_write.fetch_add(1, Ordering::Relaxed) + 1
     }
 }
 
@@ -76,7 +80,7 @@ impl QueueStorage for PostgresStorage {
         BACKEND
     }
 
-    fn most_bytes(&self) -> usize {
+    fn max_value_bytes(&self) -> usize {
         16 << 20
     }
 
@@ -89,7 +93,7 @@ impl QueueStorage for PostgresStorage {
                 (&self.name, Type::TEXT),
                 (&self.holder, Type::TEXT),
                 (&millis(lease), Type::INT8),
-                (&self.next_number(), Type::INT8),
+                (&self.next_write_number(), Type::INT8),
             ];
 
             let rows = self.postgres.query("open", sql, &values).await?;
@@ -115,25 +119,28 @@ impl QueueStorage for PostgresStorage {
     }
 
     fn load(&self) -> BoxFuture<'_, Result<LoadedValues>> {
-        const PAGE: usize = 1_000;
+        const PAGE_SIZE: usize = 1_000;
 
         Box::pin(async {
-            let mut found = LoadedValues::default();
-            let mut last = (-1, Vec::<u8>::new());
+            let mut loaded = LoadedValues::default();
+            // Each page begins after the last row of the one before.
+            let mut last_kind = -1;
+            let mut last_key = Vec::<u8>::new();
+            // `key` is shortened if it is too long for the index; `whole` has all of it then.
             let sql = format!(
                 "SELECT kind, key, coalesce(whole, key), value FROM patterns.notice_values1
-                 WHERE queue = $1 AND (kind, key) > ($2, $3) ORDER BY kind, key LIMIT {PAGE}"
+                 WHERE queue = $1 AND (kind, key) > ($2, $3) ORDER BY kind, key LIMIT {PAGE_SIZE}"
             );
 
             loop {
-                let values: [Value<'_>; 2] = [(&last.0, Type::INT4), (&last.1, Type::BYTEA)];
+                let values: [Value<'_>; 2] = [(&last_kind, Type::INT4), (&last_key, Type::BYTEA)];
                 let rows = self.query("open", &sql, &values).await.map_err(Error::of_read)?;
                 for row in &rows {
                     let kind = usize::try_from(column::<i32>("open", row, 0)?).unwrap_or(usize::MAX);
-                    let text = column("open", row, 2)?;
-
+                    let key = column("open", row, 2)?;
                     let value = column("open", row, 3)?;
-                    found.add(kind, text, Some(value)).ok_or_else(|| {
+
+                    loaded.add(kind, key, Some(value)).ok_or_else(|| {
                         let text = format!(
                             "the queue {} has a value that this release cannot read",
                             self.name
@@ -142,22 +149,24 @@ impl QueueStorage for PostgresStorage {
                     })?;
                 }
 
-                match rows.last().filter(|_| rows.len() == PAGE) {
-                    Some(row) => last = (column("open", row, 0)?, column("open", row, 1)?),
-                    None => return Ok(found),
-                }
+                let Some(last) = rows.last().filter(|_| rows.len() == PAGE_SIZE) else {
+                    return Ok(loaded);
+                };
+                last_kind = column("open", last, 0)?;
+                last_key = column("open", last, 1)?;
             }
         })
     }
 
     fn write<'a>(&'a self, batch: &'a WriteBatch, lease: Duration) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
+            // The function takes the batch as parallel arrays.
             let mut removed_kinds = Vec::new();
-            let mut removed = Vec::new();
+            let mut removed_keys = Vec::new();
             let mut kinds = Vec::new();
             let mut keys = Vec::new();
-
             let mut bytes = Vec::new();
+
             for (key, value) in batch.iter() {
                 let kind = key.kind() as i32;
                 let text = key.to_string().into_bytes();
@@ -168,16 +177,16 @@ impl QueueStorage for PostgresStorage {
                     bytes.push(value);
                 } else {
                     removed_kinds.push(kind);
-                    removed.push(text);
+                    removed_keys.push(text);
                 }
             }
 
             let values: [Value<'_>; 8] = [
                 (&self.holder, Type::TEXT),
                 (&millis(lease), Type::INT8),
-                (&self.next_number(), Type::INT8),
+                (&self.next_write_number(), Type::INT8),
                 (&removed_kinds, Type::INT4_ARRAY),
-                (&removed, Type::BYTEA_ARRAY),
+                (&removed_keys, Type::BYTEA_ARRAY),
                 (&kinds, Type::INT4_ARRAY),
                 (&keys, Type::BYTEA_ARRAY),
                 (&bytes, Type::BYTEA_ARRAY),
@@ -186,11 +195,8 @@ impl QueueStorage for PostgresStorage {
             let sql = "SELECT patterns.notice_write1($1, $2, $3, $4, $5, $6, $7, $8, $9)";
             let rows = self.query("write", sql, &values).await?;
 
-            column(
-                "write",
-                rows.first().ok_or_else(|| Error::unlike(BACKEND, "write"))?,
-                0,
-            )
+            let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, "write"))?;
+            column("write", row, 0)
         })
     }
 
@@ -205,7 +211,7 @@ impl QueueStorage for PostgresStorage {
 
     fn remove(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async {
-            // In parts, each within the time-out of a request.
+            // In parts, each within the timeout of a request.
             let sql = "DELETE FROM patterns.notice_values1 WHERE ctid = ANY (ARRAY(
                     SELECT ctid FROM patterns.notice_values1 WHERE queue = $1 LIMIT 10000
                 )) RETURNING 1";

@@ -1,12 +1,12 @@
 //! A queue and its recipients on Redis and Valkey, single and cluster.
 //!
 //! The queue called `main` has these keys. All are in one slot, so that a script can change them in one step.
-//! The module above describes the values. The digit is the version of this layout.
+//! `server.rs` describes the values. The digit is the version of this layout.
 //!
 //! | key | holds |
 //! |---|---|
-//! | `{main}:notification1:lease` | a hash: `holder`, a random word of the process that owns the queue and the place where it runs, `at`, when the server last heard of it, and `until`, when another process may take over, in milliseconds since 1970 |
-//! | `{main}:notification1:notices`, `states`, `dead`, `keys`, `people`, `secrets`, `counters` | a hash for each kind of value, whose fields are the texts of the keys |
+//! | `{main}:notification1:lease` | a hash: `holder`, the name of the process that owns the queue, `at`, when the server last heard of it, and `until`, when another process may take over, in milliseconds since 1970 |
+//! | `{main}:notification1:notifications`, `states`, `dead`, `keys`, `people`, `secrets`, `counters` | a hash for each kind of value, whose fields are the texts of the keys |
 
 use std::{sync::Arc, time::Duration};
 
@@ -50,9 +50,11 @@ impl RedisStorage {
         }
     }
 
-    async fn ask(&self, script: &Script, keys: &[String], words: &[&[u8]]) -> Result<bool> {
-        match script.run(&self.redis, keys, &words).await? {
-            Value::Int(answer) => Ok(answer > 0),
+    /// Runs a script that replies with zero if another process holds the lease, and returns whether this one
+    /// does.
+    async fn run_script(&self, script: &Script, keys: &[String], args: &[&[u8]]) -> Result<bool> {
+        match script.run(&self.redis, keys, &args).await? {
+            Value::Int(reply) => Ok(reply > 0),
             _ => Err(Error::unlike(self.backend(), "write")),
         }
     }
@@ -62,13 +64,39 @@ impl RedisStorage {
         reply.map_err(|error| redis_error(self.backend(), op, error))
     }
 
+    /// Adds all values of one kind to `loaded`.
+    async fn load_hash(&self, kind: usize, hash: &str, loaded: &mut LoadedValues) -> Result<()> {
+        let mut cursor = "0".to_owned();
+        loop {
+            let (next, pairs) = self.scan(hash, &cursor).await?;
+            for pair in pairs.chunks_exact(2) {
+                let [Value::BulkString(field), Value::BulkString(value)] = pair else {
+                    return Err(Error::unlike(self.backend(), "open"));
+                };
+
+                loaded.add(kind, field, Some(value)).ok_or_else(|| {
+                    let text = format!("{hash} has a value that this release cannot read");
+                    Error::new(ErrorKind::Corrupt, self.backend(), "open", text)
+                })?;
+            }
+
+            if next == "0" {
+                return Ok(());
+            }
+            cursor = next;
+        }
+    }
+
     /// Returns a part of a hash, and the cursor of the next part.
-    async fn page(&self, hash: &str, cursor: &str) -> Result<(String, Vec<Value>)> {
+    async fn scan(&self, hash: &str, cursor: &str) -> Result<(String, Vec<Value>)> {
         /// The server serves no other client while it reads a page.
-        const PAGE: usize = 500;
-        self.query("open", cmd("HSCAN").arg(hash).arg(cursor).arg("COUNT").arg(PAGE))
-            .await
-            .map_err(Error::of_read)
+        const PAGE_SIZE: usize = 500;
+        self.query(
+            "open",
+            cmd("HSCAN").arg(hash).arg(cursor).arg("COUNT").arg(PAGE_SIZE),
+        )
+        .await
+        .map_err(Error::of_read)
     }
 }
 
@@ -77,14 +105,14 @@ impl QueueStorage for RedisStorage {
         self.redis.backend()
     }
 
-    fn most_bytes(&self) -> usize {
+    fn max_value_bytes(&self) -> usize {
         16 << 20
     }
 
     fn claim(&self, lease: Duration) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
             let lease = lease.as_millis().to_string();
-            self.ask(
+            self.run_script(
                 &self.claim,
                 &self.keys[..1],
                 &[self.holder.as_bytes(), lease.as_bytes()],
@@ -103,30 +131,12 @@ impl QueueStorage for RedisStorage {
 
     fn load(&self) -> BoxFuture<'_, Result<LoadedValues>> {
         Box::pin(async {
-            let mut found = LoadedValues::default();
+            let mut loaded = LoadedValues::default();
             for (kind, hash) in self.keys[1..].iter().enumerate() {
-                let mut cursor = "0".to_owned();
-                loop {
-                    let (next, fields) = self.page(hash, &cursor).await?;
-                    for field in fields.chunks_exact(2) {
-                        let [Value::BulkString(field), Value::BulkString(value)] = field else {
-                            return Err(Error::unlike(self.backend(), "open"));
-                        };
-
-                        found.add(kind, field, Some(value)).ok_or_else(|| {
-                            let text = format!("{hash} has a value that this release cannot read");
-                            Error::new(ErrorKind::Corrupt, self.backend(), "open", text)
-                        })?;
-                    }
-
-                    cursor = next;
-                    if cursor == "0" {
-                        break;
-                    }
-                }
+                self.load_hash(kind, hash, &mut loaded).await?;
             }
 
-            Ok(found)
+            Ok(loaded)
         })
     }
 
@@ -134,6 +144,7 @@ impl QueueStorage for RedisStorage {
         const KINDS: usize = Key::KINDS.len();
 
         Box::pin(async move {
+            // The fields to delete and those to set, by kind.
             let mut removed = <[Vec<_>; KINDS]>::default();
             let mut set = <[Vec<_>; KINDS]>::default();
             for (key, value) in batch.iter() {
@@ -144,29 +155,27 @@ impl QueueStorage for RedisStorage {
             }
 
             let lease = lease.as_millis().to_string();
-            let counts = [
-                removed.each_ref().map(Vec::len),
-                set.each_ref().map(|pairs| 2 * pairs.len()),
-            ];
-            let [removals, settings] = counts.map(|counts| counts.map(|count| count.to_string()));
+            let removed_counts = removed.each_ref().map(|fields| fields.len().to_string());
+            let set_counts = set.each_ref().map(|pairs| (2 * pairs.len()).to_string());
 
-            let mut words = vec![self.holder.as_bytes(), lease.as_bytes()];
-            for (count, texts) in removals.iter().zip(&removed) {
-                words.push(count.as_bytes());
-                words.extend(texts.iter().map(String::as_bytes));
+            // `lua/write.lua` describes the arguments.
+            let mut args = vec![self.holder.as_bytes(), lease.as_bytes()];
+            for (count, texts) in removed_counts.iter().zip(&removed) {
+                args.push(count.as_bytes());
+                args.extend(texts.iter().map(String::as_bytes));
             }
 
-            for (count, pairs) in settings.iter().zip(&set) {
-                words.push(count.as_bytes());
-                words.extend(pairs.iter().flat_map(|(text, value)| [text.as_bytes(), value]));
+            for (count, pairs) in set_counts.iter().zip(&set) {
+                args.push(count.as_bytes());
+                args.extend(pairs.iter().flat_map(|(text, value)| [text.as_bytes(), value]));
             }
-            self.ask(&self.write, &self.keys, &words).await
+            self.run_script(&self.write, &self.keys, &args).await
         })
     }
 
     fn release(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async {
-            self.ask(&self.release, &self.keys[..1], &[self.holder.as_bytes()])
+            self.run_script(&self.release, &self.keys[..1], &[self.holder.as_bytes()])
                 .await
                 .map(drop)
         })

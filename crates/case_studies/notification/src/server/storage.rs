@@ -17,10 +17,10 @@ use crate::provider::BoxFuture;
 pub(super) trait QueueStorage: fmt::Debug + Send + Sync + 'static {
     fn backend(&self) -> &'static str;
 
-    /// The most bytes that a value may have.
-    fn most_bytes(&self) -> usize;
+    /// The size limit of one value.
+    fn max_value_bytes(&self) -> usize;
 
-    /// Takes the queue, unless another process owns it, which has written within its lease.
+    /// Takes the queue, unless another process holds a lease on it. Returns whether it did.
     fn claim(&self, lease: Duration) -> BoxFuture<'_, Result<bool>>;
 
     /// The [`holder`] that owns the queue, if the server can tell.
@@ -42,14 +42,14 @@ pub(super) trait QueueStorage: fmt::Debug + Send + Sync + 'static {
     fn remove(&self) -> BoxFuture<'_, Result<()>>;
 }
 
-/// The name of this process in a lease: a word that no other process has, and the place where it runs.
-/// Earlier releases write the word alone.
+/// The name of this process in a lease: a random token, and a description like `process 4711 on web-1`.
+/// Some builds write the token alone.
 pub(super) fn holder() -> String {
     let random = || RandomState::new().hash_one(0);
     format!("{:016x}{:016x} {}", random(), random(), ownership::this_process())
 }
 
-/// The place where the process of a lease runs.
-pub(super) fn place_of(holder: &str) -> Option<&str> {
-    holder.split_once(' ').map(|(_, place)| place)
+/// The description in the name of a [`holder`].
+pub(super) fn process_of(holder: &str) -> Option<&str> {
+    holder.split_once(' ').map(|(_, process)| process)
 }

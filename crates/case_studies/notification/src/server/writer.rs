@@ -1,4 +1,9 @@
-//! Writes batches to the server, one after the other. This process owns the queue as long as that works.
+//! Writes the changes of a queue to its server, and keeps the lease by which this process owns the queue.
+//!
+//! Callers add changes to a backlog of numbered batches. One task writes them in their order, and tries each
+//! again until it succeeds. Every write renews the lease, so an empty batch is written when there is nothing
+//! else. The task ends when the server says that another process has taken over, or when the queue is
+//! released.
 
 use std::{
     collections::VecDeque,
@@ -13,11 +18,11 @@ use backends::{Error, ErrorKind, Result, Retry};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
-    time::{Instant, timeout_at},
+    time::{Instant, sleep, timeout_at},
 };
 
 use super::{batch::WriteBatch, storage::QueueStorage};
-use crate::{journaled_queue::Written, memory::pause};
+use crate::journaled_queue::{RETRY_DELAY, Written};
 
 /// Writes what is left when it is dropped, and then releases the queue.
 #[derive(Debug)]
@@ -27,12 +32,13 @@ struct Inner {
     storage: Arc<dyn QueueStorage>,
     lease: Duration,
     backlog: Mutex<Backlog>,
+    /// Wakes the task that writes.
     notify: Notify,
     status: watch::Sender<WriterStatus>,
     start: Instant,
     /// No other process can own the queue until this many nanoseconds after `start`.
     held_until: AtomicU64,
-    is_leaving: AtomicBool,
+    is_releasing: AtomicBool,
 }
 
 #[derive(Default)]
@@ -70,7 +76,7 @@ impl LeasedWriter {
             status: watch::Sender::default(),
             start: claimed,
             held_until: AtomicU64::new(nanos(lease)),
-            is_leaving: AtomicBool::new(false),
+            is_releasing: AtomicBool::new(false),
         });
 
         tokio::spawn(Arc::clone(&inner).run());
@@ -91,26 +97,31 @@ impl LeasedWriter {
                 backlog.last += 1;
             }
 
-            backlog.batches.back_mut().map(fill);
+            if let Some(batch) = backlog.batches.back_mut() {
+                fill(batch);
+            }
             backlog.last
         };
 
         self.0.notify.notify_one();
-        self.until(op, number)
+        self.wait_for_batch(op, number)
     }
 
     /// Completes when the server has everything that was added before.
-    pub(super) fn written(&self, op: &'static str) -> Written<()> {
+    pub(super) fn flush(&self, op: &'static str) -> Written<()> {
         let last = self.0.backlog.lock().last;
-        self.until(op, last)
+        self.wait_for_batch(op, last)
     }
 
-    fn until(&self, op: &'static str, number: u64) -> Written<()> {
+    /// Completes when the server has the batch with this number.
+    fn wait_for_batch(&self, op: &'static str, number: u64) -> Written<()> {
         let backend = self.0.storage.backend();
         let mut status = self.0.status.subscribe();
         Box::pin(async move {
-            let is_over = |status: &WriterStatus| status.written >= number || status.end.is_some();
-            match status.wait_for(|status| is_over(status)).await {
+            let status = status
+                .wait_for(|status| status.written >= number || status.end.is_some())
+                .await;
+            match status {
                 Ok(status) if status.written >= number => Ok(()),
                 // The last write may have succeeded.
                 Ok(status) => Err(closed_error(backend, op, status.end).with_retry(Retry::Ambiguous)),
@@ -129,17 +140,17 @@ impl LeasedWriter {
     pub(super) fn check_ready(&self, op: &'static str) -> Result<()> {
         self.check_held(op)?;
         match &self.0.status.borrow().failure {
-            Some(failure) => Err(self.0.failed(op, failure)),
+            Some(failure) => Err(self.0.unavailable(op, failure)),
             None => Ok(()),
         }
     }
 
     /// Completes when the server accepts no writes at the moment.
-    pub(super) async fn stuck(&self, op: &'static str) -> Error {
+    pub(super) async fn failure(&self, op: &'static str) -> Error {
         let mut status = self.0.status.subscribe();
         let failing = status.wait_for(|status| status.failure.is_some()).await;
         match failing.as_ref().map(|status| status.failure.as_ref()) {
-            Ok(Some(failure)) => self.0.failed(op, failure).with_retry(Retry::Ambiguous),
+            Ok(Some(failure)) => self.0.unavailable(op, failure).with_retry(Retry::Ambiguous),
             _ => closed_error(self.0.storage.backend(), op, None),
         }
     }
@@ -150,8 +161,8 @@ impl LeasedWriter {
     }
 
     /// Writes what is left, and releases the queue.
-    pub(super) async fn leave(&self) {
-        self.0.leave();
+    pub(super) async fn release(&self) {
+        self.0.release();
         self.end().await;
     }
 
@@ -167,37 +178,33 @@ impl LeasedWriter {
 
 impl Drop for LeasedWriter {
     fn drop(&mut self) {
-        self.0.leave();
+        self.0.release();
     }
 }
 
 impl Inner {
     async fn run(self: Arc<Self>) {
-        let mut renewed = self.start;
+        let mut renewed_at = self.start;
         let end = loop {
-            let (batch, number) = {
-                let mut backlog = self.backlog.lock();
-                let batch = backlog.batches.pop_front();
-                (batch, backlog.last - backlog.batches.len() as u64)
-            };
+            let (batch, number) = self.next_batch();
 
-            let due = renewed + self.lease / 3;
+            let renew_at = renewed_at + self.lease / 3;
             let batch = match batch {
                 Some(batch) => batch,
-                None if self.is_leaving.load(Ordering::Acquire) => {
+                None if self.is_releasing.load(Ordering::Acquire) => {
                     // If this fails, other processes wait for the end of the lease.
                     let _ = self.storage.release().await;
                     break End::Released;
                 }
-                None if Instant::now() >= due => WriteBatch::default(),
+                None if Instant::now() >= renew_at => WriteBatch::default(),
                 None => {
-                    let _ = timeout_at(due, self.notify.notified()).await;
+                    let _ = timeout_at(renew_at, self.notify.notified()).await;
                     continue;
                 }
             };
 
             match self.write(batch, number).await {
-                Ok(began) => renewed = began,
+                Ok(started) => renewed_at = started,
                 Err(end) => break end,
             }
         };
@@ -206,50 +213,63 @@ impl Inner {
         self.status.send_modify(|status| status.end = Some(end));
     }
 
+    /// Takes the oldest batch of the backlog, and returns it with its number.
+    fn next_batch(&self) -> (Option<WriteBatch>, u64) {
+        let mut backlog = self.backlog.lock();
+        let batch = backlog.batches.pop_front();
+        (batch, backlog.last - backlog.batches.len() as u64)
+    }
+
     /// Writes a batch, and tries again until that succeeds. Returns when the last attempt began.
     async fn write(&self, mut batch: WriteBatch, mut number: u64) -> Result<Instant, End> {
-        let mut is_repeated = false;
+        let mut has_failed_before = false;
         loop {
-            let began = Instant::now();
+            let started = Instant::now();
             match self.storage.write(&batch, self.lease).await {
                 Ok(true) => {
                     self.held_until
-                        .store(nanos(began + self.lease - self.start), Ordering::Release);
-                    self.status
-                        .send_modify(|status| (status.written, status.failure) = (number, None));
-                    return Ok(began);
+                        .store(nanos(started + self.lease - self.start), Ordering::Release);
+                    self.status.send_modify(|status| {
+                        status.written = number;
+                        status.failure = None;
+                    });
+                    return Ok(started);
                 }
                 Ok(false) => return Err(End::Lost),
                 Err(error) => {
                     // A single failure may be that of a connection.
-                    if is_repeated {
+                    if has_failed_before {
                         self.status
                             .send_modify(|status| status.failure = Some(Arc::new(error)));
                     }
-                    is_repeated = true;
+                    has_failed_before = true;
                 }
             }
 
-            if self.is_leaving.load(Ordering::Acquire)
-                && nanos(began - self.start) > self.held_until.load(Ordering::Acquire)
+            // A process that is ending stops trying once its lease has expired.
+            if self.is_releasing.load(Ordering::Acquire)
+                && nanos(started - self.start) > self.held_until.load(Ordering::Acquire)
             {
                 return Err(End::Released);
             }
 
-            pause().await;
-            // The changes that wait may make room on a server that is full.
+            sleep(RETRY_DELAY).await;
+
+            // The changes that wait may free memory on a server that is full.
             let mut backlog = self.backlog.lock();
-            backlog.batches.drain(..).for_each(|later| batch.add(later));
+            for later in backlog.batches.drain(..) {
+                batch.add(later);
+            }
             number = backlog.last;
         }
     }
 
-    fn leave(&self) {
-        self.is_leaving.store(true, Ordering::Release);
+    fn release(&self) {
+        self.is_releasing.store(true, Ordering::Release);
         self.notify.notify_one();
     }
 
-    fn failed(&self, op: &'static str, failure: &Arc<Error>) -> Error {
+    fn unavailable(&self, op: &'static str, failure: &Arc<Error>) -> Error {
         let text = "the server accepts no writes at the moment";
         Error::new(ErrorKind::Unavailable, self.storage.backend(), op, text).with_source(Arc::clone(failure))
     }

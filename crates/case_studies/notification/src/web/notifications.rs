@@ -1,112 +1,166 @@
-//! Notifications, from their acceptance to the dead letters.
+//! HTTP handlers for notifications, from their acceptance to the dead letters.
 
 use axum::{
     body::Bytes,
     extract::{Path, State},
     http::{HeaderMap, StatusCode},
 };
-use serde_json::json;
+use backends::Result;
+use serde_json::{Map, Value, json};
 
-use super::{Answer, AppState, answer, error, feed, order, unknown};
+use super::{
+    json::{self, HandlerResult},
+    new_notification::Posted,
+    state::AppState,
+    views::{DeadLetterView, RecurringView},
+};
 use crate::{
-    notice::{Channel, Channels},
-    queue::State as Progress,
+    invalid,
+    notification::Channel,
+    queue::{Receipt, State as DeliveryState},
 };
 
-pub(super) async fn accept(State(app): State<AppState>, headers: HeaderMap, body: Bytes) -> Answer {
-    let (mut order, plan) = order::read(&body)?;
-    let key = headers.get("idempotency-key").and_then(|key| key.to_str().ok());
-    order.key = order.key.or_else(|| key.map(Into::into));
+/// The length limit of the lists of recurring notifications and of dead letters.
+const MAX_LISTED: usize = 1_000;
 
-    let notice = order.notice(plan, &app.site).await?;
-    let receipts = app.site.center.send_all(&[notice]).await?;
-    let receipt = receipts
-        .first()
-        .map(|receipt| json!({ "id": receipt.id, "known": receipt.known }));
+const TOO_LATE: &str = "the notification has been sent, or does not exist";
 
-    Ok(answer(StatusCode::ACCEPTED, &receipt))
-}
+/// `POST /notifications`. The notifications of a list of recipients are accepted together or not at all.
+pub(super) async fn accept(State(app): State<AppState>, headers: HeaderMap, body: Bytes) -> HandlerResult {
+    let mut posted = Posted::parse(&body)?;
+    if posted.rest.key.is_none() {
+        posted.rest.key = idempotency_key(&headers)?;
+    }
 
-pub(super) async fn status(State(app): State<AppState>, Path(id): Path<u64>) -> Answer {
-    let Some(status) = app.site.center.queue().status(id).await? else {
-        return Ok(unknown("notification"));
+    let _zones_stay = if posted.timing.has_local_times() {
+        Some(app.zone_lock.read().await)
+    } else {
+        None
     };
+    let addressed = posted.address(&app, usize::MAX).await?;
+    let notifications: Vec<_> = addressed.iter().map(|one| one.notification.clone()).collect();
+    let receipts = app.center.send_all(&notifications).await?;
 
-    let channels = Channel::ALL.into_iter().zip(status.states).zip(status.attempts);
-    let asked = channels.filter(|((_, state), _)| *state != Progress::Unasked);
-    let channels: serde_json::Map<_, _> = asked
-        .map(|((channel, state), attempts)| {
-            let failed = attempts - u8::from(state == Progress::Sent && attempts > 0);
-            let mut known = json!({ "state": state.as_str(), "failed_attempts": failed });
-            if app.site.center.is_recording(channel) {
-                // It reached no recipient.
-                known["recorded"] = true.into();
-            }
-
-            (channel.to_string(), known)
-        })
-        .collect();
-
-    Ok(answer(StatusCode::OK, &json!({ "id": id, "channels": channels })))
-}
-
-pub(super) async fn replace(State(app): State<AppState>, Path(id): Path<u64>, body: Bytes) -> Answer {
-    let (order, plan) = order::read(&body)?;
-    let notice = order.notice(plan, &app.site).await?;
-    if app.site.center.queue().replace(id, &notice).await? {
-        return Ok(answer(StatusCode::OK, &json!({ "id": id })));
+    let mut described = Vec::with_capacity(receipts.len());
+    for (receipt, one) in receipts.into_iter().zip(&addressed) {
+        described.push(describe_receipt(receipt, one.is_unreachable));
     }
-    Ok(error(StatusCode::CONFLICT, LEFT))
+
+    // Clients that send to one recipient read the receipt at the top.
+    let mut response = described.first().cloned().unwrap_or_default();
+    if posted.is_list || described.len() > 1 {
+        for (receipt, notification) in described.iter_mut().zip(&notifications) {
+            receipt["to"] = app.recipients().name(notification.to).as_deref().into();
+        }
+        response["notifications"] = described.into();
+    }
+    Ok(json::response(StatusCode::ACCEPTED, &response))
 }
 
-const LEFT: &str = "the notification has been sent, or does not exist";
+fn idempotency_key(headers: &HeaderMap) -> Result<Option<Box<str>>> {
+    let key = headers
+        .get("idempotency-key")
+        .map(|key| str::from_utf8(key.as_bytes()));
+    let key = key
+        .transpose()
+        .map_err(|_| invalid("read", "the Idempotency-Key is not UTF-8"))?;
+    Ok(key.map(Box::from))
+}
 
-pub(super) async fn cancel(State(app): State<AppState>, Path(id): Path<u64>) -> Answer {
-    let stopped: Vec<&str> = names(app.site.center.queue().cancel(id).await?);
-    if stopped.is_empty() {
-        return Ok(answer(
+fn describe_receipt(receipt: Receipt, is_unreachable: bool) -> Value {
+    let mut described = json!({ "id": receipt.id, "known": receipt.known });
+    if is_unreachable {
+        described["unreachable"] = true.into();
+    }
+    described
+}
+
+/// `GET /notifications/{id}`.
+pub(super) async fn status(State(app): State<AppState>, Path(id): Path<u64>) -> HandlerResult {
+    let Some(status) = app.center.queue().status(id).await? else {
+        return Ok(json::not_found("notification"));
+    };
+    let was_recorded = app.center.queue().was_recorded(id).await?;
+
+    let mut channels = Map::new();
+    for channel in Channel::ALL {
+        let index = channel as usize;
+        let state = status.states[index];
+        if state == DeliveryState::Unasked {
+            continue;
+        }
+
+        let failed_attempts = status.attempts[index].saturating_sub(u8::from(state == DeliveryState::Sent));
+        let mut described = json!({ "state": state.as_str(), "failed_attempts": failed_attempts });
+
+        // The service may have got or lost its server since the message left.
+        if was_recorded[index].unwrap_or_else(|| app.center.is_recording(channel)) {
+            described["recorded"] = true.into();
+        }
+        channels.insert(channel.to_string(), described);
+    }
+
+    Ok(json::response(
+        StatusCode::OK,
+        &json!({ "id": id, "channels": channels }),
+    ))
+}
+
+/// `PUT /notifications/{id}`.
+pub(super) async fn replace(State(app): State<AppState>, Path(id): Path<u64>, body: Bytes) -> HandlerResult {
+    let posted = Posted::parse(&body)?;
+
+    let _zones_stay = app.zone_lock.read().await;
+    for one in posted.address(&app, 1).await? {
+        if !app.center.replace(id, one.notification).await? {
+            return Ok(json::error(StatusCode::CONFLICT, TOO_LATE));
+        }
+    }
+    Ok(json::response(StatusCode::OK, &json!({ "id": id })))
+}
+
+/// `DELETE /notifications/{id}`.
+pub(super) async fn cancel(State(app): State<AppState>, Path(id): Path<u64>, body: Bytes) -> HandlerResult {
+    json::refuse_members(&body)?;
+    let stopped: Vec<Channel> = app.center.queue().cancel(id).await?.iter().collect();
+
+    Ok(if stopped.is_empty() {
+        json::response(
             StatusCode::CONFLICT,
-            &json!({ "id": id, "stopped": stopped, "error": LEFT }),
-        ));
-    }
-
-    Ok(answer(StatusCode::OK, &json!({ "id": id, "stopped": stopped })))
+            &json!({ "id": id, "stopped": stopped, "error": TOO_LATE }),
+        )
+    } else {
+        json::response(StatusCode::OK, &json!({ "id": id, "stopped": stopped }))
+    })
 }
 
-fn names(channels: Channels) -> Vec<&'static str> {
-    channels.iter().map(Channel::as_str).collect()
+/// `GET /recurring`.
+pub(super) async fn recurring(State(app): State<AppState>) -> HandlerResult {
+    let recurring = app.center.queue().recurring(MAX_LISTED).await?;
+    Ok(json::response(
+        StatusCode::OK,
+        &RecurringView::list(app.recipients(), &recurring),
+    ))
 }
 
-pub(super) async fn dead_letters(State(app): State<AppState>) -> Answer {
-    const MOST: usize = 1_000;
-
-    let letters = app.site.center.queue().dead_letters(MOST).await?;
-    let letters: Vec<_> = letters
-        .iter()
-        .map(|letter| feed::dead(app.site.center.people(), letter))
-        .collect();
-
-    Ok(answer(StatusCode::OK, &letters))
+/// `GET /dead-letters`.
+pub(super) async fn dead_letters(State(app): State<AppState>) -> HandlerResult {
+    let letters = app.center.queue().dead_letters(MAX_LISTED).await?;
+    Ok(json::response(
+        StatusCode::OK,
+        &DeadLetterView::list(app.recipients(), letters),
+    ))
 }
 
+/// `POST /dead-letters/{id}/{channel}`.
 pub(super) async fn send_again(
     State(app): State<AppState>,
     Path((id, channel)): Path<(u64, Channel)>,
-) -> Answer {
-    if app.site.center.queue().send_again(id, channel).await? {
-        return Ok(answer(StatusCode::ACCEPTED, &json!({ "id": id })));
+    body: Bytes,
+) -> HandlerResult {
+    json::refuse_members(&body)?;
+    if !app.center.queue().send_again(id, channel).await? {
+        return Ok(json::not_found("dead letter"));
     }
-    Ok(unknown("dead letter"))
-}
-
-pub(super) async fn recurring(State(app): State<AppState>) -> Answer {
-    const MOST: usize = 1_000;
-
-    let notices = app.site.center.queue().recurring(MOST).await?;
-    let notices: Vec<_> = notices
-        .iter()
-        .map(|notice| feed::Repeated::of(app.site.center.people(), notice))
-        .collect();
-
-    Ok(answer(StatusCode::OK, &notices))
+    Ok(json::response(StatusCode::ACCEPTED, &json!({ "id": id })))
 }

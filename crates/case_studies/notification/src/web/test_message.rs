@@ -1,4 +1,4 @@
-//! Test messages, by which operators check the server of a channel.
+//! `POST /channels/{channel}/test`: a message by which an operator checks the server of a channel.
 
 use axum::{
     body::Bytes,
@@ -8,99 +8,109 @@ use axum::{
 use backends::Result;
 use serde::Deserialize;
 use serde_json::json;
+use service::quote;
 
-use super::{Answer, AppState, answer, read};
+use super::{
+    contact::{parse_address, set_address},
+    json::{self, HandlerResult},
+    state::AppState,
+};
 use crate::{
     content::Content,
     invalid,
-    notice::{Channel, Person},
-    people::{People, Profile},
+    notification::{Channel, RecipientId},
+    profile::Profile,
     provider::Outcome,
 };
 
-/// The recipient of a test message: one that is known by name, or an e-mail address or a phone number, which
-/// is stored as that of a recipient with the same name.
+const NO_SERVER: &str = "no server is configured for this channel";
+
+/// The body of the request.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "snake_case")]
-enum TestTo {
+enum TestRecipient {
+    /// The name of a recipient.
     To(Box<str>),
+    /// An e-mail address or a phone number. It is saved as that of a recipient with the same name.
     Address(Box<str>),
 }
 
-pub(super) async fn send(State(app): State<AppState>, Path(channel): Path<Channel>, body: Bytes) -> Answer {
-    const NO_SERVER: &str = "no server is configured for this channel";
+pub(super) async fn send(
+    State(app): State<AppState>,
+    Path(channel): Path<Channel>,
+    body: Bytes,
+) -> HandlerResult {
+    let recipient: TestRecipient = json::parse(&body)?;
 
-    let center = &app.site.center;
-    let people = center.people();
-    let to: TestTo = read(&body)?;
-
-    let (outcome, reason) = if center.is_recording(channel) {
+    let (outcome, reason) = if app.center.is_recording(channel) {
         ("recorded", Some(NO_SERVER.into()))
     } else {
-        let to = to.recipient(people, channel).await?;
-        // Preferably one without an opt-out.
-        let category = (0..)
-            .zip(people.categories())
-            .find(|(_, category)| category.binding);
-        let category = category.map_or(0, |(place, _)| place);
-
-        let content = Content::message("Test message", "The notification service can reach you.");
-        match center.send_test(channel, to, category, content).await? {
-            Outcome::Sent => ("sent", None),
-            Outcome::Later { why, .. } => ("failed", Some(why)),
-            Outcome::Unknown { why } => ("unknown", Some(why)),
-            Outcome::Refused { why } => ("refused", Some(why)),
-            Outcome::Gone { why } => ("unreachable", Some(why)),
-            Outcome::NoAddress => {
-                let has_address = people
-                    .profile(to)
-                    .is_some_and(|profile| profile.channels().contains(channel));
-
-                let why = if has_address {
-                    NO_SERVER
-                } else {
-                    "the recipient has no address for this channel"
-                };
-
-                ("unreachable", Some(why.into()))
-            }
-        }
+        send_to(&app, recipient.resolve(&app, channel).await?, channel).await?
     };
 
-    Ok(answer(
-        StatusCode::OK,
-        &json!({ "channel": channel, "outcome": outcome, "reason": reason }),
-    ))
+    let response = json!({ "channel": channel, "outcome": outcome, "reason": reason });
+    Ok(json::response(StatusCode::OK, &response))
 }
 
-impl TestTo {
-    async fn recipient(self, people: &People, channel: Channel) -> Result<Person> {
-        let address = match self {
+/// Sends the test, and returns the name of its outcome, with a reason unless it was sent.
+async fn send_to(
+    app: &AppState,
+    to: RecipientId,
+    channel: Channel,
+) -> Result<(&'static str, Option<Box<str>>)> {
+    // A category without opt-outs is best, if there is one.
+    let mandatory = app
+        .recipients()
+        .categories()
+        .iter()
+        .position(|category| category.binding);
+    let category = mandatory.unwrap_or(0) as u8;
+
+    let content = Content::message("Test message", "The notification service can reach you.");
+    let outcome = app.center.send_test(channel, to, category, content).await?;
+
+    let has_address = app
+        .recipients()
+        .profile(to)
+        .is_some_and(|profile| profile.channels().contains(channel));
+    Ok(match outcome {
+        Outcome::Sent => ("sent", None),
+        Outcome::Later { why, .. } => ("failed", Some(why)),
+        Outcome::Unknown { why } => ("unknown", Some(why)),
+        Outcome::Refused { why } => ("refused", Some(why)),
+        Outcome::Gone { why } => ("unreachable", Some(why)),
+        Outcome::NoAddress if has_address => ("unreachable", Some(NO_SERVER.into())),
+        Outcome::NoAddress => (
+            "unreachable",
+            Some("the recipient has no address for this channel".into()),
+        ),
+    })
+}
+
+impl TestRecipient {
+    async fn resolve(self, app: &AppState, channel: Channel) -> Result<RecipientId> {
+        match self {
             Self::To(name) => {
-                let unknown = || invalid("test", format!("there is no recipient called {name:?}"));
-                return people.find(&name).ok_or_else(unknown);
+                let found = app.recipients().find_any_spelling(&name);
+                found.ok_or_else(|| invalid("test", format!("there is no recipient called {}", quote(&name))))
             }
             Self::Address(_) if channel == Channel::Push => {
-                let text = "a push subscription cannot be typed; name a recipient who has one by \"to\"";
-                return Err(invalid("test", text));
+                let text = r#"a push subscription cannot be typed; name a recipient who has one by "to""#;
+                Err(invalid("test", text))
             }
-            Self::Address(address) => address,
-        };
+            Self::Address(text) => {
+                let address = parse_address(channel, &text)?;
+                let id = app.find_or_add(&address.text).await?;
 
-        let who = people.find_or_add(&address).await?;
-        let with_address = |stored: &Profile| {
-            let mut profile = stored.clone();
-            let place = if channel == Channel::Sms {
-                &mut profile.phone
-            } else {
-                &mut profile.email
-            };
-
-            *place = Some(address);
-            Ok(profile)
-        };
-
-        people.change(who, channel.into(), with_address).await?;
-        Ok(who)
+                // Saving it makes it valid again if an earlier test found it gone.
+                let with_address = |stored: &Profile| {
+                    let mut profile = stored.clone();
+                    set_address(&mut profile, &address);
+                    Ok(profile)
+                };
+                app.recipients().modify(id, channel.into(), with_address).await?;
+                Ok(id)
+            }
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! The links by which recipients opt out.
+//! The pages behind the link in each mail by which its recipient opts out. They need no token.
 
 use axum::{
     extract::{Path, State},
@@ -7,55 +7,65 @@ use axum::{
 };
 use service::page::Text;
 
-use super::{Answer, AppState, Site, html};
-use crate::notice::{Channel, Person};
+use super::{json::HandlerResult, state::AppState};
+use crate::notification::{Channel, RecipientId};
 
-/// What a link is for, in words; `None` if it is not valid.
-fn purpose(site: &Site, token: &str) -> Option<(Person, u8, Channel, String)> {
-    let (who, category, channel) = site.links.read(token)?;
-    let name = &site.center.people().categories().get(usize::from(category))?.name;
+/// What a link opts out of.
+struct OptOut {
+    recipient: RecipientId,
+    category: u8,
+    channel: Channel,
+    /// Like `mail about news`.
+    description: String,
+}
 
+/// Asks for a confirmation. It changes nothing, since programs that scan mail follow every link.
+pub(super) async fn confirm(State(app): State<AppState>, Path(token): Path<String>) -> Response {
+    let Some(link) = read_link(&app, &token) else {
+        return invalid_link(&app);
+    };
+
+    let body = format!(
+        "<main class=\"card\"><h1>No more {}?</h1><form method=\"post\"><p><button>Unsubscribe</button></p></form></main>",
+        Text(link.description)
+    );
+    app.html("Unsubscribe", &body)
+}
+
+pub(super) async fn opt_out(State(app): State<AppState>, Path(token): Path<String>) -> HandlerResult {
+    let Some(link) = read_link(&app, &token) else {
+        return Ok(invalid_link(&app));
+    };
+    app.recipients()
+        .opt_out(link.recipient, link.category, link.channel.into())
+        .await?;
+
+    let body = format!(
+        "<main class=\"card\"><h1>Done</h1><p>You get no more {}.</p></main>",
+        Text(link.description)
+    );
+    Ok(app.html("Unsubscribe", &body))
+}
+
+/// Returns `None` if the link is not valid.
+fn read_link(app: &AppState, token: &str) -> Option<OptOut> {
+    let (recipient, category, channel) = app.links.read(token)?;
+    let topic = &app.recipients().categories().get(usize::from(category))?.name;
     let medium = match channel {
         Channel::Email => "mail",
         Channel::Sms => "text messages",
         Channel::Push => "push messages",
     };
 
-    Some((who, category, channel, format!("{medium} about {name}")))
+    Some(OptOut {
+        recipient,
+        category,
+        channel,
+        description: format!("{medium} about {topic}"),
+    })
 }
 
-fn no_link(app: &AppState) -> Response {
+fn invalid_link(app: &AppState) -> Response {
     let body = "<main class=\"card\"><h1>This link is not valid</h1><p>Perhaps it was cut off.</p></main>";
-    (StatusCode::NOT_FOUND, html(app, "Unsubscribe", body)).into_response()
-}
-
-/// Changes nothing, since programs that look for harmful mail follow every link.
-pub(super) async fn ask(State(app): State<AppState>, Path(token): Path<String>) -> Response {
-    let Some((_, _, _, what)) = purpose(&app.site, &token) else {
-        return no_link(&app);
-    };
-
-    let body = format!(
-        "<main class=\"card\"><h1>No more {}?</h1><form method=\"post\"><p><button>Unsubscribe</button></p></form></main>",
-        Text(what)
-    );
-    html(&app, "Unsubscribe", &body)
-}
-
-pub(super) async fn opt_out(State(app): State<AppState>, Path(token): Path<String>) -> Answer {
-    let Some((who, category, channel, what)) = purpose(&app.site, &token) else {
-        return Ok(no_link(&app));
-    };
-
-    app.site
-        .center
-        .people()
-        .opt_out(who, category, channel.into())
-        .await?;
-
-    let body = format!(
-        "<main class=\"card\"><h1>Done</h1><p>You get no more {}.</p></main>",
-        Text(what)
-    );
-    Ok(html(&app, "Unsubscribe", &body))
+    (StatusCode::NOT_FOUND, app.html("Unsubscribe", body)).into_response()
 }

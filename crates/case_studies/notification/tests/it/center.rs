@@ -11,17 +11,17 @@ use std::{
 use circuit_breaker::CircuitBreaker;
 use clock::{Clock, ManualClock};
 use notification::{
-    Backoff, Center,
+    AttemptCallback, Backoff, Center,
     Channel::{Email, Push, Sms},
-    Channels, Faults, Guard, Letter, Memory, Moment, Notice, Outcome, Person, Priority, Profile, Provider,
-    Queue, Quiet, Recording, Route, Settings, Staff, State, Told, Unsent, Zone,
+    Channels, DropReason, Faults, Guard, Memory, Notification, Outcome, OutgoingMessage, Priority, Profile,
+    Provider, Queue, Quiet, RecipientId, Recording, Route, Schedule, Settings, State, WorkerConfig, Zone,
 };
 use rate_limiter::{Direct, Limit};
 
-use crate::world::{ADA, LONG, SECOND, Scripted, later, look, noon, people, until};
+use crate::world::{ADA, LONG, SECOND, Scripted, later, look, noon, recipients, until};
 
-fn only(channel: notification::Channel) -> Notice {
-    Notice::new(ADA).route(Route::all(channel.into()))
+fn only(channel: notification::Channel) -> Notification {
+    Notification::new(ADA).route(Route::all(channel.into()))
 }
 
 /// Short pauses between attempts.
@@ -31,10 +31,11 @@ const SOON: Backoff = Backoff {
 };
 
 fn with(provider: &Arc<Scripted>) -> Center {
-    let center = Center::builder(people()).provider(Email, Arc::clone(provider) as Arc<dyn Provider>, vec![]);
+    let center =
+        Center::builder(recipients()).provider(Email, Arc::clone(provider) as Arc<dyn Provider>, vec![]);
     center
         .backoff(SOON)
-        .patience(Duration::from_millis(100))
+        .timeout(Duration::from_millis(100))
         .start()
         .unwrap()
 }
@@ -43,7 +44,7 @@ async fn state(center: &Center, id: u64) -> State {
     center.queue().status(id).await.unwrap().unwrap().states[Email as usize]
 }
 
-/// Waits until a notice has ended, and returns its state on the first channel.
+/// Waits until a notification has ended, and returns its state on the first channel.
 async fn end(center: &Center, id: u64) -> State {
     let over = async {
         loop {
@@ -61,7 +62,7 @@ async fn end(center: &Center, id: u64) -> State {
 /// A center on a clock that the test moves.
 fn on(clock: &ManualClock, provider: &Arc<Scripted>) -> Center {
     let queue = Arc::new(Memory::with(Settings::default(), Arc::new(clock.clone())));
-    let center = Center::builder(people())
+    let center = Center::builder(recipients())
         .queue(queue)
         .clock(Arc::new(clock.clone()));
     center
@@ -75,21 +76,21 @@ async fn an_opt_out_stops_scheduled_messages_of_any_priority() {
     let clock = noon();
     let provider = Scripted::new(|_| Some(Outcome::Sent));
     let center = on(&clock, &provider);
-    let notice = only(Email)
+    let notification = only(Email)
         .priority(Priority::Critical)
-        .at(Moment::at(clock.now() + SECOND));
-    let id = center.send(notice).await.unwrap();
+        .at(Schedule::at(clock.now() + SECOND));
+    let id = center.send(notification).await.unwrap();
 
-    center.people().opt_out(ADA, 0, Email.into()).await.unwrap();
+    center.recipients().opt_out(ADA, 0, Email.into()).await.unwrap();
     clock.advance(SECOND);
     look(center.queue()).await;
     assert_eq!(end(&center, id).await, State::OptedOut);
 
     // Recipients cannot opt out of a binding category.
-    assert!(center.people().opt_out(ADA, 1, Email.into()).await.is_err());
+    assert!(center.recipients().opt_out(ADA, 1, Email.into()).await.is_err());
     let id = center.send(only(Email).category(1)).await.unwrap();
     assert_eq!(end(&center, id).await, State::Sent);
-    center.people().opt_in(ADA, 0, Email.into()).await.unwrap();
+    center.recipients().opt_in(ADA, 0, Email.into()).await.unwrap();
 
     let id = center.send(only(Email)).await.unwrap();
     assert_eq!(end(&center, id).await, State::Sent);
@@ -109,22 +110,22 @@ impl Provider for Watch {
         "watch"
     }
 
-    fn staff(&self) -> Staff {
-        Staff {
+    fn staff(&self) -> WorkerConfig {
+        WorkerConfig {
             general: 2,
             reserved: 0,
             lot: 64,
         }
     }
 
-    fn try_send(&self, letter: &Letter) -> Option<Outcome> {
-        let is_out = self.out[letter.to.0 as usize].load(Ordering::SeqCst);
+    fn try_send(&self, message: &OutgoingMessage) -> Option<Outcome> {
+        let is_out = self.out[message.to.0 as usize].load(Ordering::SeqCst);
         self.wrong.fetch_add(is_out.into(), Ordering::Relaxed);
         self.sent.fetch_add(1, Ordering::Relaxed);
         Some(Outcome::Sent)
     }
 
-    fn send<'a>(&'a self, _: &'a Letter) -> notification::BoxFuture<'a, Outcome> {
+    fn send<'a>(&'a self, _: &'a OutgoingMessage) -> notification::BoxFuture<'a, Outcome> {
         unreachable!("all is sent at once")
     }
 }
@@ -134,7 +135,7 @@ async fn once_an_opt_out_is_confirmed_nothing_leaves_any_more() {
     const LOTS: u64 = 400;
 
     let watch = Arc::new(Watch::default());
-    let mut center = Center::builder(people());
+    let mut center = Center::builder(recipients());
     for channel in [Email, Sms, Push] {
         center = center.provider(channel, Arc::clone(&watch) as Arc<dyn Provider>, vec![]);
     }
@@ -143,21 +144,31 @@ async fn once_an_opt_out_is_confirmed_nothing_leaves_any_more() {
     let sender = center.clone();
 
     let sending = tokio::spawn(async move {
-        let notices: Vec<Notice> = (0..100).map(|place| Notice::new(Person(place % 8))).collect();
+        let notifications: Vec<Notification> = (0..100)
+            .map(|place| Notification::new(RecipientId(place % 8)))
+            .collect();
         for _ in 0..LOTS {
-            sender.send_all(&notices).await.unwrap();
+            sender.send_all(&notifications).await.unwrap();
             tokio::task::yield_now().await;
         }
     });
 
     let mut flips = 0;
     while !sending.is_finished() {
-        let who = Person(flips % 8);
-        center.people().opt_out(who, 0, Channels::ALL).await.unwrap();
-        watch.out[who.0 as usize].store(true, Ordering::SeqCst);
+        let recipient = RecipientId(flips % 8);
+        center
+            .recipients()
+            .opt_out(recipient, 0, Channels::ALL)
+            .await
+            .unwrap();
+        watch.out[recipient.0 as usize].store(true, Ordering::SeqCst);
         tokio::task::yield_now().await;
-        watch.out[who.0 as usize].store(false, Ordering::SeqCst);
-        center.people().opt_in(who, 0, Channels::ALL).await.unwrap();
+        watch.out[recipient.0 as usize].store(false, Ordering::SeqCst);
+        center
+            .recipients()
+            .opt_in(recipient, 0, Channels::ALL)
+            .await
+            .unwrap();
         flips += 1;
     }
 
@@ -171,7 +182,7 @@ async fn once_an_opt_out_is_confirmed_nothing_leaves_any_more() {
     let dropped: u64 = counts
         .dropped
         .iter()
-        .map(|dropped| dropped[Unsent::OptedOut as usize])
+        .map(|dropped| dropped[DropReason::OptedOut as usize])
         .sum();
 
     assert_eq!(watch.wrong.load(Ordering::Relaxed), 0, "after {flips} flips");
@@ -187,7 +198,7 @@ async fn quiet_hours_put_off_everything_but_what_is_critical() {
 
     // Noon in UTC is 21:00 in Tokyo.
     let quiet = Quiet::new("21:00", "07:00", Zone::named("Asia/Tokyo").unwrap()).unwrap();
-    center.people().choices().set_quiet(ADA, quiet).unwrap();
+    center.recipients().preferences().set_quiet(ADA, quiet).unwrap();
     let normal = center.send(only(Email)).await.unwrap();
     let critical = center
         .send(only(Email).priority(Priority::Critical))
@@ -207,7 +218,7 @@ async fn quiet_hours_put_off_everything_but_what_is_critical() {
     assert_eq!(end(&center, normal).await, State::Sent);
 
     assert_eq!(
-        provider.letters.lock().unwrap()[1].attempt,
+        provider.messages.lock().unwrap()[1].attempt,
         1,
         "nothing has failed"
     );
@@ -218,7 +229,7 @@ async fn what_comes_too_late_is_not_sent() {
     let clock = noon();
     let provider = Scripted::new(|_| Some(Outcome::Sent));
     let center = on(&clock, &provider);
-    let at = Moment::at(clock.now() + SECOND);
+    let at = Schedule::at(clock.now() + SECOND);
     let id = center
         .send(only(Email).at(at).within(300 * SECOND))
         .await
@@ -232,9 +243,9 @@ async fn what_comes_too_late_is_not_sent() {
 
 #[tokio::test]
 async fn critical_does_not_wait_for_workers_inside_slow_calls() {
-    let provider = Scripted::new(|letter| (letter.priority == Priority::Critical).then_some(Outcome::Sent));
+    let provider = Scripted::new(|message| (message.priority == Priority::Critical).then_some(Outcome::Sent));
     let center =
-        Center::builder(people()).provider(Email, Arc::clone(&provider) as Arc<dyn Provider>, vec![]);
+        Center::builder(recipients()).provider(Email, Arc::clone(&provider) as Arc<dyn Provider>, vec![]);
     let center = center.start().unwrap();
     center.send_all(&vec![only(Email); 100]).await.unwrap();
     until("all general workers are busy", || provider.count() == 4).await;
@@ -254,12 +265,12 @@ async fn with_errors_and_hangs_everything_ends_without_needless_attempts() {
     let faults = Recording::new().failing(faults.seeded(7));
 
     let provider = Scripted::with(
-        Staff {
+        WorkerConfig {
             general: 64,
             reserved: 1,
             lot: 1,
         },
-        move |letter| faults.try_send(letter),
+        move |message| faults.try_send(message),
     );
 
     let center = with(&provider);
@@ -287,17 +298,17 @@ async fn with_errors_and_hangs_everything_ends_without_needless_attempts() {
 
 #[tokio::test]
 async fn a_provider_that_cannot_is_left_for_the_next_but_not_one_that_may_have() {
-    let first = Scripted::new(|letter| if letter.id % 2 == 0 { Some(later()) } else { None });
+    let first = Scripted::new(|message| if message.id % 2 == 0 { Some(later()) } else { None });
     let second = Scripted::new(|_| Some(Outcome::Sent));
 
-    let center = Center::builder(people())
+    let center = Center::builder(recipients())
         .provider(Email, Arc::clone(&first) as Arc<dyn Provider>, vec![])
         .provider(Email, Arc::clone(&second) as Arc<dyn Provider>, vec![])
         .backoff(Backoff {
             unit: LONG,
             most: LONG,
         })
-        .patience(Duration::from_millis(50))
+        .timeout(Duration::from_millis(50))
         .start()
         .unwrap();
 
@@ -316,7 +327,7 @@ async fn where_one_channel_sends_people_are_unreachable_on_those_without_a_provi
     let provider = Scripted::new(|_| Some(Outcome::Sent));
     let center = with(&provider);
     let id = center
-        .send(Notice::new(ADA).route(Route::first(&[Push, Email], LONG)))
+        .send(Notification::new(ADA).route(Route::first(&[Push, Email], LONG)))
         .await
         .unwrap();
 
@@ -326,7 +337,7 @@ async fn where_one_channel_sends_people_are_unreachable_on_those_without_a_provi
     assert!(!center.is_recording(Email) && !center.is_recording(Push));
 
     // If no channel has a provider that sends, messages are recorded on all of them.
-    let center = Center::builder(people())
+    let center = Center::builder(recipients())
         .provider(Sms, Arc::new(Recording::new()), vec![])
         .start()
         .unwrap();
@@ -337,7 +348,7 @@ async fn where_one_channel_sends_people_are_unreachable_on_those_without_a_provi
 
 #[tokio::test]
 async fn an_attempt_of_unknown_end_is_repeated_under_the_same_name_and_marked() {
-    let provider = Scripted::new(|letter| match letter.attempt {
+    let provider = Scripted::new(|message| match message.attempt {
         1 => Some(later()),
         2 => Some(Outcome::Unknown {
             why: "the connection broke after DATA".into(),
@@ -349,26 +360,30 @@ async fn an_attempt_of_unknown_end_is_repeated_under_the_same_name_and_marked() 
     let id = center.send(only(Email)).await.unwrap();
     assert_eq!(end(&center, id).await, State::Sent);
 
-    let letters = provider.letters.lock().unwrap().clone();
+    let messages = provider.messages.lock().unwrap().clone();
     assert_eq!(
-        letters.iter().map(|letter| letter.repeat).collect::<Vec<_>>(),
+        messages.iter().map(|message| message.repeat).collect::<Vec<_>>(),
         [false, false, true]
     );
-    assert!(letters.iter().all(|letter| letter.name() == letters[0].name()));
+    assert!(
+        messages
+            .iter()
+            .all(|message| message.name() == messages[0].name())
+    );
     assert_eq!(center.queue().counts().await.unwrap().repeated[0], 1);
 }
 
 #[tokio::test]
 async fn a_dead_address_gets_nothing_until_there_is_another() {
-    let provider = Scripted::new(|letter| match letter.attempt {
-        1 if letter.tenant == 0 => Some(Outcome::Gone {
+    let provider = Scripted::new(|message| match message.attempt {
+        1 if message.tenant == 0 => Some(Outcome::Gone {
             why: "550 5.1.1".into(),
         }),
         _ => Some(Outcome::Sent),
     });
 
     let center = with(&provider);
-    let ada = center.people().find_or_add("ada").await.unwrap();
+    let ada = center.recipients().find_or_add("ada").await.unwrap();
     assert_eq!(ada, ADA);
 
     for expected in [1, 1] {
@@ -384,7 +399,7 @@ async fn a_dead_address_gets_nothing_until_there_is_another() {
         email: Some("new@example.com".into()),
         ..Profile::default()
     };
-    center.people().update(ada, profile.clone()).await.unwrap();
+    center.recipients().update(ada, profile.clone()).await.unwrap();
 
     let id = center.send(only(Email).tenant(1)).await.unwrap();
     assert_eq!(end(&center, id).await, State::Sent);
@@ -392,7 +407,7 @@ async fn a_dead_address_gets_nothing_until_there_is_another() {
     // The same address works again, too, once it is saved.
     let id = center.send(only(Email)).await.unwrap();
     assert_eq!(end(&center, id).await, State::Unreachable);
-    center.people().update(ada, profile).await.unwrap();
+    center.recipients().update(ada, profile).await.unwrap();
 
     let id = center.send(only(Email).tenant(1)).await.unwrap();
     assert_eq!(end(&center, id).await, State::Sent);
@@ -407,9 +422,9 @@ async fn messages_are_counted_by_outcome() {
     // All workers run on this thread.
     let _counting = set_default_local_recorder(&recorder);
 
-    let provider = Scripted::new(|letter| {
+    let provider = Scripted::new(|message| {
         let why = "no".into();
-        Some(match (letter.priority, letter.attempt) {
+        Some(match (message.priority, message.attempt) {
             (Priority::Low, 1) => Outcome::Later { after: None, why },
             (Priority::Low, _) => Outcome::Refused { why },
             _ => Outcome::Sent,
@@ -453,9 +468,9 @@ impl std::io::Write for Log {
 #[cfg(feature = "tracing")]
 #[tokio::test]
 async fn operators_are_told_of_each_failure_without_addresses_and_texts() {
-    let provider = Scripted::new(|letter| {
+    let provider = Scripted::new(|message| {
         let why = "550 <ada@example.com>: no \"Secret plans\", please".into();
-        Some(if letter.attempt == 1 {
+        Some(if message.attempt == 1 {
             Outcome::Later { after: None, why }
         } else {
             Outcome::Refused { why }
@@ -463,13 +478,13 @@ async fn operators_are_told_of_each_failure_without_addresses_and_texts() {
     });
 
     let center = with(&provider);
-    let ada = center.people().find_or_add("ada").await.unwrap();
+    let ada = center.recipients().find_or_add("ada").await.unwrap();
     let profile = Profile {
         email: Some("ada@example.com".into()),
         ..Profile::default()
     };
 
-    center.people().update(ada, profile).await.unwrap();
+    center.recipients().update(ada, profile).await.unwrap();
     let log = Log::default();
     let writer = log.clone();
     let subscriber = tracing_subscriber::fmt()
@@ -504,15 +519,15 @@ async fn operators_are_told_of_each_failure_without_addresses_and_texts() {
 
 #[tokio::test]
 async fn a_center_that_is_dropped_ends_its_workers_and_leaves_the_queue_to_the_next() {
-    let provider = Scripted::new(|letter| (letter.priority != Priority::Low).then_some(Outcome::Sent));
-    let people = people();
+    let provider = Scripted::new(|message| (message.priority != Priority::Low).then_some(Outcome::Sent));
+    let recipients = recipients();
     let queue = Arc::new(Memory::new());
 
     let start = || {
-        let center = Center::builder(Arc::clone(&people)).queue(Arc::clone(&queue) as Arc<dyn Queue>);
+        let center = Center::builder(Arc::clone(&recipients)).queue(Arc::clone(&queue) as Arc<dyn Queue>);
         let center = center.provider(Email, Arc::clone(&provider) as Arc<dyn Provider>, vec![]);
         center
-            .patience(Duration::from_millis(50))
+            .timeout(Duration::from_millis(50))
             .backoff(SOON)
             .start()
             .unwrap()
@@ -538,8 +553,8 @@ async fn a_center_that_is_dropped_ends_its_workers_and_leaves_the_queue_to_the_n
 
 #[tokio::test]
 async fn a_panicking_provider_does_not_affect_others() {
-    let provider = Scripted::new(|letter| {
-        assert!(letter.attempt > 1, "as the test wants it");
+    let provider = Scripted::new(|message| {
+        assert!(message.attempt > 1, "as the test wants it");
         Some(Outcome::Sent)
     });
     let center = with(&provider);
@@ -556,7 +571,7 @@ async fn a_panicking_provider_does_not_affect_others() {
 struct Panicking(AtomicBool);
 
 impl Guard for Panicking {
-    fn admit(&self) -> Result<Option<Told>, Duration> {
+    fn admit(&self) -> Result<Option<AttemptCallback>, Duration> {
         assert!(self.0.swap(true, Ordering::SeqCst), "as the test wants it");
         Ok(None)
     }
@@ -565,7 +580,7 @@ impl Guard for Panicking {
 #[tokio::test]
 async fn a_guard_that_panics_leaves_no_message_with_a_worker() {
     let provider = Scripted::with(
-        Staff {
+        WorkerConfig {
             general: 1,
             reserved: 0,
             lot: 1,
@@ -573,7 +588,7 @@ async fn a_guard_that_panics_leaves_no_message_with_a_worker() {
         |_| Some(Outcome::Sent),
     );
 
-    let center = Center::builder(people()).backoff(SOON);
+    let center = Center::builder(recipients()).backoff(SOON);
     let center = center
         .provider(Email, provider, vec![Arc::new(Panicking::default())])
         .start()
@@ -590,7 +605,7 @@ struct Closed {
 }
 
 impl Guard for Closed {
-    fn admit(&self) -> Result<Option<Told>, Duration> {
+    fn admit(&self) -> Result<Option<AttemptCallback>, Duration> {
         if !self.is_open.load(Ordering::SeqCst) {
             return Err(Duration::from_millis(5));
         }
@@ -604,8 +619,8 @@ impl Guard for Closed {
 
 #[tokio::test]
 async fn guards_stand_before_a_provider_and_hear_how_it_does() {
-    let provider = Scripted::new(|letter| {
-        Some(if letter.attempt == 1 {
+    let provider = Scripted::new(|message| {
+        Some(if message.attempt == 1 {
             later()
         } else {
             Outcome::Sent
@@ -617,7 +632,7 @@ async fn guards_stand_before_a_provider_and_hear_how_it_does() {
         Limit::token_bucket("1000/s burst 1".parse().unwrap()).unwrap(),
     ));
 
-    let center = Center::builder(people())
+    let center = Center::builder(recipients())
         .provider(
             Email,
             Arc::clone(&provider) as Arc<dyn Provider>,
@@ -648,7 +663,7 @@ async fn a_provider_that_is_down_is_left_alone_until_it_is_up() {
 
     let calls = AtomicU64::new(0);
     let provider = Scripted::with(
-        Staff {
+        WorkerConfig {
             general: 1,
             reserved: 0,
             lot: 8,
@@ -663,7 +678,7 @@ async fn a_provider_that_is_down_is_left_alone_until_it_is_up() {
     );
 
     let breaker = CircuitBreaker::new(FAILURES as u32, Duration::from_millis(100));
-    let center = Center::builder(people())
+    let center = Center::builder(recipients())
         .provider(
             Email,
             Arc::clone(&provider) as Arc<dyn Provider>,
@@ -706,10 +721,10 @@ fn pauses_double_and_differ_and_heed_what_a_provider_asks() {
 #[tokio::test]
 async fn what_cannot_work_is_refused() {
     let staff = |general, lot| {
-        Center::builder(people())
-            .staff(
+        Center::builder(recipients())
+            .workers(
                 Sms,
-                Staff {
+                WorkerConfig {
                     general,
                     reserved: 0,
                     lot,

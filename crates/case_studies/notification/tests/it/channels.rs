@@ -16,8 +16,8 @@ use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use notification::{
     Backoff, Category, Center, Channel,
     Channel::{Email, Push, Sms},
-    Content, Email as Mail, Links, Notice, People, Person, Priority, Profile, Provider, Push as WebPush,
-    Route, Sms as Texts, State, Subscription, Template, Templates, VapidKey,
+    Content, Email as Mail, Links, Notification, Priority, Profile, Provider, Push as WebPush, RecipientId,
+    Recipients, Route, Sms as Texts, State, Subscription, Template, Templates, VapidKey,
 };
 use ring::{
     aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey},
@@ -48,24 +48,25 @@ fn templates() -> Arc<Templates> {
     Arc::new(Templates::new([shipped]).unwrap())
 }
 
-async fn people(profile: Profile) -> (Arc<People>, Person) {
-    let people = Arc::new(People::new([Category::new("news"), Category::binding("security")]).unwrap());
-    let ada = people.find_or_add("ada").await.unwrap();
-    people.update(ada, profile).await.unwrap();
-    (people, ada)
+async fn recipients(profile: Profile) -> (Arc<Recipients>, RecipientId) {
+    let recipients =
+        Arc::new(Recipients::new([Category::new("news"), Category::mandatory("security")]).unwrap());
+    let ada = recipients.find_or_add("ada").await.unwrap();
+    recipients.update(ada, profile).await.unwrap();
+    (recipients, ada)
 }
 
-fn start(people: Arc<People>, channel: Channel, provider: Arc<dyn Provider>) -> Center {
-    Center::builder(people)
+fn start(recipients: Arc<Recipients>, channel: Channel, provider: Arc<dyn Provider>) -> Center {
+    Center::builder(recipients)
         .provider(channel, provider, vec![])
         .backoff(SOON)
         .start()
         .unwrap()
 }
 
-async fn end(center: &Center, channel: Channel, notice: Notice) -> State {
+async fn end(center: &Center, channel: Channel, notification: Notification) -> State {
     let id = center
-        .send(notice.route(Route::all(channel.into())))
+        .send(notification.route(Route::all(channel.into())))
         .await
         .unwrap();
 
@@ -91,7 +92,7 @@ async fn all_mails_arrive_at_a_server_that_refuses_one_in_ten_for_now() {
     let count: usize = env::var("NOTIFICATION_MAILS").map_or(300, |count| count.parse().unwrap());
     let sink = Sink::start(10).await;
 
-    let (people, ada) = people(Profile {
+    let (recipients, ada) = recipients(Profile {
         email: Some("ada@example.com".into()),
         ..Profile::default()
     })
@@ -101,19 +102,22 @@ async fn all_mails_arrive_at_a_server_that_refuses_one_in_ten_for_now() {
     let mail = Mail::new(
         &sink.url(),
         "Shop <shop@example.com>",
-        Arc::clone(&people),
+        Arc::clone(&recipients),
         templates(),
         links,
     )
     .unwrap();
 
-    let center = start(people, Email, Arc::new(mail));
-    let notice = Notice::new(ada)
+    let center = start(recipients, Email, Arc::new(mail));
+    let notification = Notification::new(ada)
         .route(Route::all(Email.into()))
         .content(Content::message("Hello", "Ada"));
 
     for lot in (0..count).collect::<Vec<_>>().chunks(1_000) {
-        center.send_all(&vec![notice.clone(); lot.len()]).await.unwrap();
+        center
+            .send_all(&vec![notification.clone(); lot.len()])
+            .await
+            .unwrap();
     }
 
     let mut counts = center.queue().counts().await.unwrap();
@@ -158,7 +162,7 @@ fn header(mail: &str, name: &str) -> String {
 #[tokio::test]
 async fn a_mail_has_the_headers_that_we_wrote_and_no_others() {
     let sink = Sink::start(0).await;
-    let (people, ada) = people(Profile {
+    let (recipients, ada) = recipients(Profile {
         email: Some("ada@example.com".into()),
         ..Profile::default()
     })
@@ -168,22 +172,22 @@ async fn a_mail_has_the_headers_that_we_wrote_and_no_others() {
     let mail = Mail::new(
         &sink.url(),
         "Shop <shop@example.com>",
-        Arc::clone(&people),
+        Arc::clone(&recipients),
         templates(),
         links.clone(),
     )
     .unwrap();
 
-    let center = start(Arc::clone(&people), Email, Arc::new(mail));
+    let center = start(Arc::clone(&recipients), Email, Arc::new(mail));
     let name = "Ada\r\nBcc: all@example.com\r\n\r\n<b>";
     let content = Content {
         template: "shipped".into(),
         fields: vec![("name".into(), name.into())],
     };
-    let notice = Notice::new(ada).content(content.clone());
+    let notification = Notification::new(ada).content(content.clone());
 
-    assert_eq!(end(&center, Email, notice.clone()).await, State::Sent);
-    assert_eq!(end(&center, Email, notice.category(1)).await, State::Sent);
+    assert_eq!(end(&center, Email, notification.clone()).await, State::Sent);
+    assert_eq!(end(&center, Email, notification.category(1)).await, State::Sent);
 
     let mails = sink.mails();
     let news = &mails[0];
@@ -216,9 +220,9 @@ async fn a_mail_has_the_headers_that_we_wrote_and_no_others() {
         ..Profile::default()
     };
 
-    people.update(ada, wrong).await.unwrap();
+    recipients.update(ada, wrong).await.unwrap();
     assert_eq!(
-        end(&center, Email, Notice::new(ada).content(content)).await,
+        end(&center, Email, Notification::new(ada).content(content)).await,
         State::Unreachable
     );
     assert_eq!(sink.mails().len(), 2);
@@ -226,22 +230,89 @@ async fn a_mail_has_the_headers_that_we_wrote_and_no_others() {
 }
 
 #[tokio::test]
+async fn no_line_of_a_mail_is_too_long_and_its_subject_arrives_as_it_was_written() {
+    let sink = Sink::start(0).await;
+    let (center, ada) = mail_center(&sink.url()).await;
+
+    for subject in [
+        "x".repeat(3_000),
+        format!("a{}ä", " ".repeat(2_000)),
+        "=?utf-8?b?SGk=?=".to_owned(),
+    ] {
+        let notification = Notification::new(ada).content(Content::message(&subject, &"y".repeat(3_000)));
+        assert_eq!(end(&center, Email, notification).await, State::Sent);
+
+        let mail = sink.mails().pop().unwrap();
+        assert!(
+            mail.is_ascii() && mail.lines().all(|line| line.len() <= 998),
+            "{mail}"
+        );
+
+        let encoded = header(&mail, "Subject");
+        let words = encoded.split(' ').map(|word| word.split('?').nth(3).unwrap());
+        let decoded: Vec<u8> = words
+            .flat_map(|word| base64::prelude::BASE64_STANDARD.decode(word).unwrap())
+            .collect();
+        assert_eq!(decoded, subject.as_bytes());
+    }
+}
+
+#[tokio::test]
+async fn a_password_waits_for_starttls_unless_the_url_says_otherwise() {
+    for (offer, query, sends_password) in [
+        ("250-sink\r\n250-AUTH PLAIN\r\n250 STARTTLS", "", false),
+        ("250-sink\r\n250 AUTH PLAIN", "?tls=required", false),
+        ("250-sink\r\n250-AUTH PLAIN\r\n250 STARTTLS", "?tls=none", true),
+    ] {
+        let sink = Sink::start(0).await;
+        sink.refuse("EHLO", offer);
+        let (center, ada) = mail_center(&(sink.url().replace("//", "//shop:made-up@") + query)).await;
+
+        let outcome = center
+            .send_test(Email, ada, 0, Content::message("", "Hi"))
+            .await
+            .unwrap();
+        assert_eq!(sink.logins() > 0, sends_password, "{query}: {outcome:?}");
+        assert_eq!(sink.mails().len(), usize::from(sends_password));
+    }
+}
+
+/// A center that sends mails over the server at `url`, and a recipient with an address.
+async fn mail_center(url: &str) -> (Center, RecipientId) {
+    let profile = Profile {
+        email: Some("Ada <ada@example.com> ".into()),
+        ..Profile::default()
+    };
+    let (recipients, ada) = recipients(profile).await;
+    let links = Links::new("https://shop.example", [1; 32]);
+    let mail = Mail::new(
+        url,
+        "shop@example.com",
+        Arc::clone(&recipients),
+        templates(),
+        links,
+    )
+    .unwrap();
+    (start(recipients, Email, Arc::new(mail)), ada)
+}
+
+#[tokio::test]
 async fn what_a_mail_server_refuses_is_told_apart() {
     let sink = Sink::start(0).await;
-    let (people, ada) = people(Profile::default()).await;
+    let (recipients, ada) = recipients(Profile::default()).await;
     let links = Links::new("https://shop.example", [1; 32]);
 
     let mail = Mail::new(
         &sink.url(),
         "shop@example.com",
-        Arc::clone(&people),
+        Arc::clone(&recipients),
         templates(),
         links,
     )
     .unwrap();
 
-    let center = start(Arc::clone(&people), Email, Arc::new(mail));
-    let notice = Notice::new(ada).content(Content::message("Hello", "Ada"));
+    let center = start(Arc::clone(&recipients), Email, Arc::new(mail));
+    let notification = Notification::new(ada).content(Content::message("Hello", "Ada"));
 
     // The first connection is refused, which is not the fault of the mail.
     sink.refuse("EHLO", "554 5.7.1 not from there");
@@ -265,8 +336,12 @@ async fn what_a_mail_server_refuses_is_told_apart() {
             email: address.map(Into::into),
             ..Profile::default()
         };
-        people.update(ada, profile).await.unwrap();
-        assert_eq!(end(&center, Email, notice.clone()).await, expected, "{address:?}");
+        recipients.update(ada, profile).await.unwrap();
+        assert_eq!(
+            end(&center, Email, notification.clone()).await,
+            expected,
+            "{address:?}"
+        );
     }
 
     assert_eq!(header(&sink.mails()[0], "To"), "info@xn--bcher-kva.example");
@@ -281,7 +356,7 @@ async fn what_a_mail_server_refuses_is_told_apart() {
     ] {
         sink.refuse(command, reply);
         assert_eq!(
-            end(&center, Email, notice.clone()).await,
+            end(&center, Email, notification.clone()).await,
             expected,
             "{command}: {reply}"
         );
@@ -334,18 +409,18 @@ async fn a_text_message_is_posted_until_the_gateway_takes_it_and_always_under_on
     ];
 
     let (url, asked) = gateway(answers).await;
-    let (people, ada) = people(Profile {
+    let (recipients, ada) = recipients(Profile {
         phone: Some("+491234".into()),
         ..Profile::default()
     })
     .await;
 
-    let texts = Texts::new(&url, Some("Bearer 314159"), Arc::clone(&people), templates()).unwrap();
+    let texts = Texts::new(&url, Some("Bearer 314159"), Arc::clone(&recipients), templates()).unwrap();
     assert!(!format!("{texts:?}").contains("314159"));
 
-    let center = start(people, Sms, Arc::new(texts));
-    let notice = Notice::new(ada).content(Content::message("", "Code \"1\""));
-    assert_eq!(end(&center, Sms, notice.clone()).await, State::Sent);
+    let center = start(recipients, Sms, Arc::new(texts));
+    let notification = Notification::new(ada).content(Content::message("", "Code \"1\""));
+    assert_eq!(end(&center, Sms, notification.clone()).await, State::Sent);
 
     let asked = asked.lock().unwrap().clone();
     assert_eq!(asked.len(), answers.len());
@@ -369,16 +444,21 @@ async fn a_text_message_is_posted_until_the_gateway_takes_it_and_always_under_on
 #[tokio::test]
 async fn what_a_gateway_refuses_goes_to_the_dead_letters() {
     let (url, asked) = gateway(&[(422, "")]).await;
-    let (people, ada) = people(Profile {
+    let (recipients, ada) = recipients(Profile {
         phone: Some("+491234".into()),
         ..Profile::default()
     })
     .await;
 
-    let texts = Texts::new(&url, None, Arc::clone(&people), templates()).unwrap();
-    let center = start(people, Sms, Arc::new(texts));
+    let texts = Texts::new(&url, None, Arc::clone(&recipients), templates()).unwrap();
+    let center = start(recipients, Sms, Arc::new(texts));
     assert_eq!(
-        end(&center, Sms, Notice::new(ada).content(Content::message("", "x"))).await,
+        end(
+            &center,
+            Sms,
+            Notification::new(ada).content(Content::message("", "x"))
+        )
+        .await,
         State::Dead
     );
 
@@ -393,19 +473,19 @@ async fn what_a_gateway_refuses_goes_to_the_dead_letters() {
 #[tokio::test]
 async fn a_gateway_that_wants_centuries_of_rest_keeps_no_worker() {
     let (url, _) = gateway(&[(503, "18446744073709551615")]).await;
-    let (people, ada) = people(Profile {
+    let (recipients, ada) = recipients(Profile {
         phone: Some("+491234".into()),
         ..Profile::default()
     })
     .await;
 
-    let texts = Texts::new(&url, None, Arc::clone(&people), templates()).unwrap();
-    let center = start(people, Sms, Arc::new(texts));
-    let notice = Notice::new(ada)
+    let texts = Texts::new(&url, None, Arc::clone(&recipients), templates()).unwrap();
+    let center = start(recipients, Sms, Arc::new(texts));
+    let notification = Notification::new(ada)
         .route(Route::all(Sms.into()))
         .content(Content::message("", "x"));
 
-    center.send(notice).await.unwrap();
+    center.send(notification).await.unwrap();
 
     let waits = async {
         while center.queue().counts().await.unwrap().waiting[Sms as usize] == 0 {
@@ -494,7 +574,7 @@ async fn a_browser_can_read_its_push_message_and_the_push_service_can_identify_t
     let browser = Browser::new();
     let subscription = browser.subscription(&format!("{url}/send/1"));
 
-    let (people, ada) = people(Profile {
+    let (recipients, ada) = recipients(Profile {
         push: Some(subscription),
         ..Profile::default()
     })
@@ -507,17 +587,17 @@ async fn a_browser_can_read_its_push_message_and_the_push_service_can_identify_t
         key,
         "mailto:admin@example.com",
         [url.as_str()],
-        Arc::clone(&people),
+        Arc::clone(&recipients),
         templates(),
     );
 
-    let center = start(Arc::clone(&people), Push, Arc::new(push.unwrap()));
+    let center = start(Arc::clone(&recipients), Push, Arc::new(push.unwrap()));
     let text = "ä".repeat(5_000);
-    let notice = Notice::new(ada)
+    let notification = Notification::new(ada)
         .priority(Priority::High)
         .content(Content::message("Hello", &text));
-    let notice = notice.within(Duration::from_secs(365 * 24 * 3_600));
-    assert_eq!(end(&center, Push, notice.clone()).await, State::Sent);
+    let notification = notification.within(Duration::from_secs(365 * 24 * 3_600));
+    assert_eq!(end(&center, Push, notification.clone()).await, State::Sent);
 
     // The first answer is the one of Windows for too many requests. The second request succeeds.
     let (headers, body) = asked.lock().unwrap()[1].clone();
@@ -563,8 +643,8 @@ async fn a_browser_can_read_its_push_message_and_the_push_service_can_identify_t
     );
 
     // The browser has unsubscribed, so its address is not used again.
-    assert_eq!(end(&center, Push, notice.clone()).await, State::Unreachable);
-    assert_eq!(end(&center, Push, notice).await, State::Unreachable);
+    assert_eq!(end(&center, Push, notification.clone()).await, State::Unreachable);
+    assert_eq!(end(&center, Push, notification).await, State::Unreachable);
     assert_eq!(asked.lock().unwrap().len(), 3);
     center.close(LONG).await;
 }

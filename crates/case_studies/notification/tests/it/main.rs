@@ -1,11 +1,12 @@
 //! Tests of notifications through the public interface. Each subtle behaviour has a test of its own. Queues
-//! are tested in `servers/notification`.
+//! are tested in `servers`.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
 mod center;
 #[cfg(feature = "channels")]
 mod channels;
+mod deprecated;
 mod quiet;
 #[cfg(feature = "http")]
 mod web;

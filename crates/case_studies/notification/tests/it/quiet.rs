@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use clock::Time;
-use notification::{Moment, Quiet, Zone};
+use notification::{Quiet, Schedule, Zone};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
 fn at(text: &str) -> Time {
-    Moment::parse(text, Zone::UTC).unwrap().time()
+    Schedule::parse(text, Zone::UTC).unwrap().time()
 }
 
 #[test]
@@ -20,16 +20,22 @@ fn a_time_that_is_skipped_in_spring_comes_later_and_one_that_comes_twice_comes_f
         ("2027-10-31T02:30", "2027-10-31T00:30:00Z"),
         ("2027-07-01T09:00", "2027-07-01T07:00:00Z"),
     ] {
-        assert_eq!(Moment::parse(wall, berlin).unwrap().time(), at(instant), "{wall}");
+        assert_eq!(
+            Schedule::parse(wall, berlin).unwrap().time(),
+            at(instant),
+            "{wall}"
+        );
     }
 
     assert_eq!(
-        Moment::parse("2027-07-01T09:00:00-04:00", berlin).unwrap().time(),
+        Schedule::parse("2027-07-01T09:00:00-04:00", berlin)
+            .unwrap()
+            .time(),
         at("2027-07-01T13:00:00Z")
     );
 
     for wrong in ["9:00", "2027-02-30T09:00", "", "1960-01-01T00:00"] {
-        assert!(Moment::parse(wrong, berlin).is_err(), "{wrong}");
+        assert!(Schedule::parse(wrong, berlin).is_err(), "{wrong}");
     }
     assert!(Zone::named("Europe/Atlantis").is_err());
 }

@@ -3,10 +3,11 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use axum::Router;
+use clock::ManualClock;
 use notification::{
     Category, Center,
     Channel::{Email, Sms},
-    Content, Letter, Links, Outcome, People, Profile, Provider, Templates,
+    Content, Links, Memory, Outcome, OutgoingMessage, Profile, Provider, Recipients, Settings, Templates,
     web::Site,
 };
 use serde_json::{Value, json};
@@ -16,14 +17,17 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-use crate::world::{LONG, Scripted, people, until};
+use crate::world::{LONG, Scripted, noon, recipients, until};
 
 mod description;
+mod input;
+mod times;
 
 struct Service {
     address: SocketAddr,
     center: Center,
     links: Links,
+    clock: ManualClock,
 }
 
 async fn serve(provider: Arc<dyn Provider>) -> Service {
@@ -31,7 +35,13 @@ async fn serve(provider: Arc<dyn Provider>) -> Service {
 }
 
 async fn serve_as(provider: Arc<dyn Provider>, router: impl FnOnce(Site) -> Router) -> Service {
-    let center = Center::builder(people())
+    let clock = noon();
+    let center = Center::builder(recipients())
+        .queue(Arc::new(Memory::with(
+            Settings::default(),
+            Arc::new(clock.clone()),
+        )))
+        .clock(Arc::new(clock.clone()))
         .provider(Email, provider, vec![])
         .start()
         .unwrap();
@@ -53,14 +63,15 @@ async fn serve_as(provider: Arc<dyn Provider>, router: impl FnOnce(Site) -> Rout
         address,
         center,
         links,
+        clock,
     }
 }
 
 impl Service {
     /// Returns the status and the body of an answer; if the answer does not end, its first part.
-    async fn ask(&self, method: &str, path: &str, headers: &str, body: &str) -> (u16, String) {
-        let answer = self.whole(method, path, headers, body).await;
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    async fn request(&self, method: &str, path: &str, headers: &str, body: &str) -> (u16, String) {
+        let response = self.whole(method, path, headers, body).await;
+        let (head, body) = response.split_once("\r\n\r\n").unwrap();
         (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
     }
 
@@ -83,17 +94,17 @@ impl Service {
         );
 
         stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = Vec::new();
-        while !(answer.ends_with(b"\n\n\r\n") && path == "/events")
-            && stream.read_buf(&mut answer).await.unwrap() > 0
+        let mut response = Vec::new();
+        while !(response.ends_with(b"\n\n\r\n") && path == "/events")
+            && stream.read_buf(&mut response).await.unwrap() > 0
         {}
 
-        String::from_utf8(answer).unwrap()
+        String::from_utf8(response).unwrap()
     }
 
     async fn json(&self, method: &str, path: &str, body: &Value) -> (u16, Value) {
-        let (status, answer) = self.ask(method, path, "", &body.to_string()).await;
-        (status, serde_json::from_str(&answer).unwrap_or(Value::Null))
+        let (status, response) = self.request(method, path, "", &body.to_string()).await;
+        (status, serde_json::from_str(&response).unwrap_or(Value::Null))
     }
 }
 
@@ -166,46 +177,52 @@ async fn the_status_says_that_a_message_was_only_recorded() {
 #[tokio::test]
 async fn what_is_read_of_a_person_can_be_written_back() {
     let service = serve(sends()).await;
-    let people = service.center.people();
+    let recipients = service.center.recipients();
     let push = json!({ "endpoint": "https://a.example/1", "keys": { "p256dh": "key", "auth": "secret" } });
     let reach = json!({ "email": "ada@example.com", "push": push, "zone": "Europe/Berlin" });
     assert_eq!(service.json("PUT", "/people/ada", &reach).await.0, 200);
 
     assert_eq!(
         service
-            .ask("PUT", "/people/ada/opt-outs/news/sms", "", "")
+            .request("PUT", "/people/ada/opt-outs/news/sms", "", "")
             .await
             .0,
         204
     );
 
-    let ada = people.find("ada").unwrap();
-    let before = (people.profile(ada), people.choices().has_opted_out(ada, 0, Sms));
+    let ada = recipients.find("ada").unwrap();
+    let before = (
+        recipients.profile(ada),
+        recipients.preferences().has_opted_out(ada, 0, Sms),
+    );
     let known = service.json("GET", "/people/ada", &Value::Null).await.1;
     assert!(!known.to_string().contains("secret"));
 
     for body in [&known["reach"], &known] {
         assert_eq!(service.json("PUT", "/people/ada", body).await.0, 200, "{body}");
         assert_eq!(
-            (people.profile(ada), people.choices().has_opted_out(ada, 0, Sms)),
+            (
+                recipients.profile(ada),
+                recipients.preferences().has_opted_out(ada, 0, Sms)
+            ),
             before
         );
     }
 
     let mut other = known["reach"].clone();
     other["push"]["endpoint"] = "https://a.example/2".into();
-    let (status, answer) = service.json("PUT", "/people/ada", &other).await;
+    let (status, response) = service.json("PUT", "/people/ada", &other).await;
     assert!(
-        status == 400 && answer["error"].as_str().unwrap().contains("keys"),
-        "{answer}"
+        status == 400 && response["error"].as_str().unwrap().contains("keys"),
+        "{response}"
     );
-    assert_eq!(people.profile(ada), before.0);
+    assert_eq!(recipients.profile(ada), before.0);
 }
 
 #[tokio::test]
 async fn a_recipient_may_be_named_by_an_address() {
     let service = serve(sends()).await;
-    let people = service.center.people();
+    let recipients = service.center.recipients();
 
     for (name, email, phone) in [
         ("ada@example.com", true, false),
@@ -218,7 +235,7 @@ async fn a_recipient_may_be_named_by_an_address() {
         let order = json!({ "to": name, "text": "Hi" });
         assert_eq!(service.json("POST", "/notifications", &order).await.0, 202);
 
-        let profile = people.profile(people.find(name).unwrap()).unwrap();
+        let profile = recipients.profile(recipients.find(name).unwrap()).unwrap();
         assert_eq!(
             (profile.email.is_some(), profile.phone.is_some()),
             (email, phone),
@@ -241,21 +258,21 @@ async fn a_recipient_may_be_named_by_an_address() {
 
 #[tokio::test]
 async fn a_change_of_a_person_leaves_alone_what_it_does_not_name() {
-    let gone = |letter: &Letter| {
+    let gone = |message: &OutgoingMessage| {
         Some(Outcome::Gone {
-            why: format!("550 {}", letter.to.0).into(),
+            why: format!("550 {}", message.to.0).into(),
         })
     };
 
     let provider = Scripted::new(gone);
     let service = serve(provider.clone()).await;
-    let people = service.center.people();
+    let recipients = service.center.recipients();
     let push = json!({ "endpoint": "https://a.example/1", "keys": { "p256dh": "key", "auth": "secret" } });
     let reach = json!({ "email": "ada@example.com", "push": push, "zone": "Europe/Berlin", "quiet": { "from": "22:00", "to": "07:00" } });
     assert_eq!(service.json("PATCH", "/people/ada", &reach).await.0, 200);
 
-    let ada = people.find("ada").unwrap();
-    let before = people.profile(ada).unwrap();
+    let ada = recipients.find("ada").unwrap();
+    let before = recipients.profile(ada).unwrap();
 
     let order = json!({ "to": "ada", "text": "Hi", "channels": ["email"], "priority": "critical" });
     let is_unreachable = async || {
@@ -269,14 +286,17 @@ async fn a_change_of_a_person_leaves_alone_what_it_does_not_name() {
 
     is_unreachable().await;
     let (status, changed) = service
-        .json("PATCH", "/people/ada", &json!({ "phone": "+491" }))
+        .json("PATCH", "/people/ada", &json!({ "phone": "+49301234567" }))
         .await;
-    assert_eq!((status, &changed["reach"]["phone"]), (200, &json!("+491")));
+    assert_eq!(
+        (status, &changed["reach"]["phone"]),
+        (200, &json!("+49301234567"))
+    );
 
     assert_eq!(
-        people.profile(ada).unwrap(),
+        recipients.profile(ada).unwrap(),
         Profile {
-            phone: Some("+491".into()),
+            phone: Some("+49301234567".into()),
             ..before.clone()
         }
     );
@@ -288,7 +308,7 @@ async fn a_change_of_a_person_leaves_alone_what_it_does_not_name() {
         .json("PATCH", "/people/ada", &json!({ "phone": null }))
         .await;
     assert_eq!(
-        (&changed["reach"]["phone"], people.profile(ada)),
+        (&changed["reach"]["phone"], recipients.profile(ada)),
         (&Value::Null, Some(before))
     );
 
@@ -304,14 +324,14 @@ async fn a_change_of_a_person_leaves_alone_what_it_does_not_name() {
         );
     }
 
-    assert_eq!(people.find("bert"), None);
+    assert_eq!(recipients.find("bert"), None);
 }
 
 #[tokio::test]
 async fn a_page_that_is_gone_keeps_no_center() {
     let provider = sends();
     let center =
-        Center::builder(people()).provider(Email, Arc::clone(&provider) as Arc<dyn Provider>, vec![]);
+        Center::builder(recipients()).provider(Email, Arc::clone(&provider) as Arc<dyn Provider>, vec![]);
     let templates = Arc::new(Templates::new([]).unwrap());
 
     let site = Site {
@@ -354,13 +374,15 @@ async fn what_is_wrong_is_refused_with_a_reason() {
         ),
         (json!(7), "invalid type"),
     ] {
-        let (status, answer) = service.json("POST", "/notifications", &order).await;
-        let error = answer["error"].as_str().unwrap();
+        let (status, response) = service.json("POST", "/notifications", &order).await;
+        let error = response["error"].as_str().unwrap();
         assert!(!error.contains("(invalid)"), "{error}");
         assert!(status == 400 && error.contains(why), "{order}: {status} {error}");
     }
 
-    let (status, form) = service.ask("POST", "/notifications", "", "to=ada&text=Hi").await;
+    let (status, form) = service
+        .request("POST", "/notifications", "", "to=ada&text=Hi")
+        .await;
     assert!(status == 400 && form.contains("write it like"), "{form}");
 
     let long = json!({ "to": "ada", "text": "x".repeat(100_000) });
@@ -382,46 +404,46 @@ async fn what_is_wrong_is_refused_with_a_reason() {
         ("DELETE", "/notifications", 405),
         ("GET", "/notifications/x", 400),
     ] {
-        let (status, answer) = service.json(method, path, &Value::Null).await;
+        let (status, response) = service.json(method, path, &Value::Null).await;
         assert!(
-            status == expected && answer["status"] == status,
-            "{method} {path}: {status} {answer}"
+            status == expected && response["status"] == status,
+            "{method} {path}: {status} {response}"
         );
-        assert!(!answer["error"].as_str().unwrap().is_empty());
+        assert!(!response["error"].as_str().unwrap().is_empty());
     }
 }
 
 #[tokio::test]
 async fn a_link_asks_before_it_unsubscribes_and_the_button_of_a_mail_program_does_not() {
     let service = serve(sends()).await;
-    let people = service.center.people();
-    let ada = people.find_or_add("ada").await.unwrap();
+    let recipients = service.center.recipients();
+    let ada = recipients.find_or_add("ada").await.unwrap();
     let link = service.links.unsubscribe(ada, 0, Email);
-    let (status, page) = service.ask("GET", &link, "", "").await;
+    let (status, page) = service.request("GET", &link, "", "").await;
 
     assert!(
         status == 200 && page.contains("No more mail about news?"),
         "{page}"
     );
     assert!(
-        !people.choices().has_opted_out(ada, 0, Email),
+        !recipients.preferences().has_opted_out(ada, 0, Email),
         "a program that follows links changes nothing"
     );
 
     let headers = "origin: https://mail.example\r\ncontent-type: application/x-www-form-urlencoded\r\n";
     let (status, _) = service
-        .ask("POST", &link, headers, "List-Unsubscribe=One-Click")
+        .request("POST", &link, headers, "List-Unsubscribe=One-Click")
         .await;
-    assert!(status == 200 && people.choices().has_opted_out(ada, 0, Email));
-    assert_eq!(service.ask("POST", &format!("{link}A"), "", "").await.0, 404);
+    assert!(status == 200 && recipients.preferences().has_opted_out(ada, 0, Email));
+    assert_eq!(service.request("POST", &format!("{link}A"), "", "").await.0, 404);
 
     let choice = "/people/ada/opt-outs/news/email";
-    assert_eq!(service.ask("DELETE", choice, "", "").await.0, 204);
-    assert!(!people.choices().has_opted_out(ada, 0, Email));
+    assert_eq!(service.request("DELETE", choice, "", "").await.0, 204);
+    assert!(!recipients.preferences().has_opted_out(ada, 0, Email));
 
     assert_eq!(
         service
-            .ask("PUT", "/people/ada/opt-outs/security/email", "", "")
+            .request("PUT", "/people/ada/opt-outs/security/email", "", "")
             .await
             .0,
         400
@@ -430,15 +452,19 @@ async fn a_link_asks_before_it_unsubscribes_and_the_button_of_a_mail_program_doe
 
 #[tokio::test]
 async fn the_page_follows_what_happens_and_sends_dead_letters_again() {
-    let refuses = |letter: &Letter| {
+    let refuses = |message: &OutgoingMessage| {
         let refused = Outcome::Refused {
             why: "<b>no</b>".into(),
         };
-        Some(if letter.round == 0 { refused } else { Outcome::Sent })
+        Some(if message.round == 0 {
+            refused
+        } else {
+            Outcome::Sent
+        })
     };
 
     let service = serve(Scripted::new(refuses)).await;
-    let (status, page) = service.ask("GET", "/", "", "").await;
+    let (status, page) = service.request("GET", "/", "", "").await;
     assert!(status == 200 && page.contains("EventSource"));
 
     // Buttons have a `display` of their own, which must not override `hidden`.
@@ -448,7 +474,7 @@ async fn the_page_follows_what_happens_and_sends_dead_letters_again() {
 
     let shown = async {
         loop {
-            let (_, events) = service.ask("GET", "/events", "", "").await;
+            let (_, events) = service.request("GET", "/events", "", "").await;
             let data = events
                 .lines()
                 .find_map(|line| line.strip_prefix("data: "))
@@ -473,11 +499,11 @@ async fn the_page_follows_what_happens_and_sends_dead_letters_again() {
         "origin: https://evil.example\r\n",
         "sec-fetch-site: cross-site\r\n",
     ] {
-        assert_eq!(service.ask("POST", &path, foreign, "").await.0, 403);
+        assert_eq!(service.request("POST", &path, foreign, "").await.0, 403);
     }
 
     let own = format!("origin: http://{}\r\n", service.address);
-    assert_eq!(service.ask("POST", &path, &own, "").await.0, 202);
+    assert_eq!(service.request("POST", &path, &own, "").await.0, 202);
 
     let over = async {
         while service.center.queue().counts().await.unwrap().sent[0] == 0 {
@@ -503,7 +529,7 @@ fn access(tokens: &str) -> Access {
 #[tokio::test]
 async fn a_token_may_do_what_its_roles_say() {
     let service = serve_as(sends(), |site| site.guarded(&access(TOKENS))).await;
-    let ada = service.center.people().find_or_add("ada").await.unwrap();
+    let ada = service.center.recipients().find_or_add("ada").await.unwrap();
     let link = service.links.unsubscribe(ada, 0, Email);
     let news = "/people/ada/opt-outs/news/sms";
     let order = r#"{"to": "ada", "text": "Hi"}"#;
@@ -539,14 +565,14 @@ async fn a_token_may_do_what_its_roles_say() {
                 format!("authorization: Bearer {token}\r\n")
             };
 
-            let (status, answer) = service.ask(method, path, &header, body).await;
-            assert_eq!(status, expected, "{method} {path} by {token:?}: {answer}");
+            let (status, response) = service.request(method, path, &header, body).await;
+            assert_eq!(status, expected, "{method} {path} by {token:?}: {response}");
 
             if status >= 400 {
-                let problem: Value = serde_json::from_str(&answer).unwrap();
+                let problem: Value = serde_json::from_str(&response).unwrap();
                 assert!(
                     problem["status"] == status && problem["error"].is_string(),
-                    "{answer}"
+                    "{response}"
                 );
                 assert_eq!(problem["error"], problem["detail"]);
             }
@@ -554,7 +580,7 @@ async fn a_token_may_do_what_its_roles_say() {
     }
 
     let (_, page) = service
-        .ask("GET", "/", "authorization: Bearer read-read-read-read\r\n", "")
+        .request("GET", "/", "authorization: Bearer read-read-read-read\r\n", "")
         .await;
     assert!(
         page.contains("<base href=\"/news/\">"),
@@ -572,7 +598,7 @@ async fn dead_letters_are_shown_to_operators_alone() {
         ("all-all-all-all-all", json!([])),
     ] {
         let header = format!("authorization: Bearer {token}\r\n");
-        let (_, events) = service.ask("GET", "/events", &header, "").await;
+        let (_, events) = service.request("GET", "/events", &header, "").await;
         let data = events
             .lines()
             .find_map(|line| line.strip_prefix("data: "))
@@ -584,8 +610,8 @@ async fn dead_letters_are_shown_to_operators_alone() {
 
 #[tokio::test]
 async fn a_test_message_tells_its_outcome_and_respects_opt_outs() {
-    let refuses = |letter: &Letter| {
-        Some(if letter.to.0 == 0 {
+    let refuses = |message: &OutgoingMessage| {
+        Some(if message.to.0 == 0 {
             Outcome::Sent
         } else {
             Outcome::Refused { why: "554 no".into() }
@@ -609,20 +635,20 @@ async fn a_test_message_tells_its_outcome_and_respects_opt_outs() {
         ),
         (
             "sms",
-            json!({ "address": "+491" }),
+            json!({ "address": "+49301234567" }),
             json!(["unreachable", "no server is configured for this channel"]),
         ),
     ] {
-        let (status, answer) = service.json("POST", &format!("/channels/{path}/test"), &to).await;
+        service.advance(1).await;
+        let (status, response) = service.json("POST", &format!("/channels/{path}/test"), &to).await;
         assert_eq!(
-            (status, json!([answer["outcome"], answer["reason"]])),
+            (status, json!([response["outcome"], response["reason"]])),
             (200, expected),
             "{to}"
         );
     }
 
     assert_eq!(provider.count(), 3);
-
     assert_eq!(
         service
             .json("POST", "/channels/email/test", &json!({ "to": "nobody" }))
@@ -632,11 +658,11 @@ async fn a_test_message_tells_its_outcome_and_respects_opt_outs() {
     );
 
     let names: Vec<_> = provider
-        .letters
+        .messages
         .lock()
         .unwrap()
         .iter()
-        .map(Letter::name)
+        .map(OutgoingMessage::name)
         .collect();
 
     assert!(
@@ -645,11 +671,12 @@ async fn a_test_message_tells_its_outcome_and_respects_opt_outs() {
     );
 
     // All categories of this service have an opt-out.
-    let people = Arc::new(People::new([Category::new("news")]).unwrap());
-    let ada = people.find_or_add("ada").await.unwrap();
-    people.opt_out(ada, 0, Email.into()).await.unwrap();
+    let recipients = Arc::new(Recipients::new([Category::new("news")]).unwrap());
+    let ada = recipients.find_or_add("ada").await.unwrap();
+    recipients.opt_out(ada, 0, Email.into()).await.unwrap();
 
-    let center = Center::builder(people).provider(Email, Arc::clone(&provider) as Arc<dyn Provider>, vec![]);
+    let center =
+        Center::builder(recipients).provider(Email, Arc::clone(&provider) as Arc<dyn Provider>, vec![]);
     let outcome = center
         .start()
         .unwrap()
@@ -709,10 +736,10 @@ async fn a_recurring_notification_is_listed_until_it_is_cancelled() {
             .unwrap()
             .extend(more.as_object().unwrap().clone());
 
-        let (status, answer) = service.json("POST", "/notifications", &order).await;
+        let (status, response) = service.json("POST", "/notifications", &order).await;
         assert!(
-            status == 400 && answer["error"].as_str().unwrap().contains(why),
-            "{order}: {answer}"
+            status == 400 && response["error"].as_str().unwrap().contains(why),
+            "{order}: {response}"
         );
     }
 }

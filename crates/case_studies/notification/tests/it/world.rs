@@ -11,7 +11,8 @@ use std::{
 
 use clock::{ManualClock, Time};
 use notification::{
-    BoxFuture, Category, Channel, Letter, Outcome, People, Person, Provider, Queue, Settled, Staff, Verdict,
+    BoxFuture, Category, Channel, Outcome, OutgoingMessage, Provider, Queue, RecipientId, Recipients,
+    Verdict, WorkerConfig, backend::Settled,
 };
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
@@ -24,11 +25,11 @@ pub(crate) fn noon() -> ManualClock {
 }
 
 /// Recipients who can opt out of `news`, but not of `security`.
-pub(crate) fn people() -> Arc<People> {
-    Arc::new(People::new([Category::new("news"), Category::binding("security")]).unwrap())
+pub(crate) fn recipients() -> Arc<Recipients> {
+    Arc::new(Recipients::new([Category::new("news"), Category::mandatory("security")]).unwrap())
 }
 
-pub(crate) const ADA: Person = Person(0);
+pub(crate) const ADA: RecipientId = RecipientId(0);
 
 /// Waits until `condition` holds, while other tasks run.
 pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
@@ -51,7 +52,7 @@ pub(crate) async fn look(queue: &dyn Queue) {
 }
 
 /// Takes all messages that are due now.
-pub(crate) async fn take(queue: &dyn Queue, channel: Channel) -> Vec<Letter> {
+pub(crate) async fn take(queue: &dyn Queue, channel: Channel) -> Vec<OutgoingMessage> {
     let queued: u64 = queue.counts().await.unwrap().queued[channel as usize]
         .iter()
         .sum();
@@ -64,31 +65,33 @@ pub(crate) async fn take(queue: &dyn Queue, channel: Channel) -> Vec<Letter> {
 }
 
 /// Settles a letter with `verdict`.
-pub(crate) async fn settle(queue: &dyn Queue, letter: &Letter, verdict: Verdict) {
+pub(crate) async fn settle(queue: &dyn Queue, message: &OutgoingMessage, verdict: Verdict) {
     let settled = Settled {
-        handle: letter.handle,
-        channel: letter.channel,
+        handle: message.handle,
+        channel: message.channel,
         verdict,
     };
     queue.settle(vec![settled]).await.unwrap();
 }
 
-type Answer = dyn Fn(&Letter) -> Option<Outcome> + Send + Sync;
+type Answer = dyn Fn(&OutgoingMessage) -> Option<Outcome> + Send + Sync;
 
 /// A provider whose answers the test gives. Without an answer, it never returns.
 pub(crate) struct Scripted {
     answer: Box<Answer>,
-    staff: Staff,
+    staff: WorkerConfig,
     /// All messages that were handed over.
-    pub(crate) letters: Mutex<Vec<Letter>>,
+    pub(crate) messages: Mutex<Vec<OutgoingMessage>>,
     /// Messages that the provider is sending now.
     under_way: Mutex<HashMap<String, u32>>,
 }
 
 impl Scripted {
-    pub(crate) fn new(answer: impl Fn(&Letter) -> Option<Outcome> + Send + Sync + 'static) -> Arc<Self> {
+    pub(crate) fn new(
+        answer: impl Fn(&OutgoingMessage) -> Option<Outcome> + Send + Sync + 'static,
+    ) -> Arc<Self> {
         Self::with(
-            Staff {
+            WorkerConfig {
                 general: 4,
                 reserved: 1,
                 lot: 1,
@@ -98,20 +101,20 @@ impl Scripted {
     }
 
     pub(crate) fn with(
-        staff: Staff,
-        answer: impl Fn(&Letter) -> Option<Outcome> + Send + Sync + 'static,
+        staff: WorkerConfig,
+        answer: impl Fn(&OutgoingMessage) -> Option<Outcome> + Send + Sync + 'static,
     ) -> Arc<Self> {
-        let (letters, under_way) = Default::default();
+        let (messages, under_way) = Default::default();
         Arc::new(Self {
             answer: Box::new(answer),
             staff,
-            letters,
+            messages,
             under_way,
         })
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.letters.lock().unwrap().len()
+        self.messages.lock().unwrap().len()
     }
 }
 
@@ -135,20 +138,20 @@ impl Provider for Scripted {
         "scripted"
     }
 
-    fn staff(&self) -> Staff {
+    fn staff(&self) -> WorkerConfig {
         self.staff
     }
 
-    fn send<'a>(&'a self, letter: &'a Letter) -> BoxFuture<'a, Outcome> {
+    fn send<'a>(&'a self, message: &'a OutgoingMessage) -> BoxFuture<'a, Outcome> {
         Box::pin(async {
-            let name = letter.name();
+            let name = message.name();
             let earlier = self.under_way.lock().unwrap().insert(name.clone(), 1);
             assert_eq!(earlier, None, "two attempts of {name} at once");
 
             let _under_way = UnderWay(self, name);
-            self.letters.lock().unwrap().push(letter.clone());
+            self.messages.lock().unwrap().push(message.clone());
 
-            match (self.answer)(letter) {
+            match (self.answer)(message) {
                 Some(outcome) => {
                     tokio::task::yield_now().await;
                     outcome

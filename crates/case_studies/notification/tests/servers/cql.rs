@@ -4,7 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use backends::{Config, Cql, ErrorKind};
 use notification::{
-    Category, Channel::Sms, CqlRegister, People, Person, Profile, Quiet, Record, Register, Subscription, Zone,
+    Category,
+    Channel::Sms,
+    CqlRecipientStore, Profile, Quiet, RecipientId, Recipients, Subscription, Zone,
+    backend::{RecipientRecord, RecipientStore},
 };
 use testkit::{Backend, Test, Trials, block_on, tests};
 
@@ -45,8 +48,8 @@ async fn in_keyspace(url: &str, case: impl AsyncFnOnce(&str)) {
 
 async fn the_last_process_that_opened_the_register_has_all_recipients_and_alone_changes_them(url: &str) {
     let categories = || [Category::new("news"), Category::new("offers")];
-    let open = async || Arc::new(CqlRegister::open(connect(url).await, "main").await.unwrap());
-    let first = People::open(categories(), open().await).await.unwrap();
+    let open = async || Arc::new(CqlRecipientStore::open(connect(url).await, "main").await.unwrap());
+    let first = Recipients::open(categories(), open().await).await.unwrap();
     let ada = first.find_or_add("ada").await.unwrap();
     let bert = first.find_or_add("bert").await.unwrap();
     let zone = Zone::named("America/St_Johns").unwrap();
@@ -66,13 +69,13 @@ async fn the_last_process_that_opened_the_register_has_all_recipients_and_alone_
     first.update(ada, profile.clone()).await.unwrap();
     first.opt_out(bert, 1, Sms.into()).await.unwrap();
 
-    let second = People::open(categories(), open().await).await.unwrap();
+    let second = Recipients::open(categories(), open().await).await.unwrap();
     assert_eq!(
         (second.find("ada"), second.profile(ada)),
         (Some(ada), Some(profile))
     );
 
-    // The second register has written no record yet. Opening it is enough.
+    // The second store has written no record yet. Opening it is enough.
     assert_eq!(
         first.opt_in(bert, 1, Sms.into()).await.unwrap_err().kind(),
         ErrorKind::Closed
@@ -81,17 +84,21 @@ async fn the_last_process_that_opened_the_register_has_all_recipients_and_alone_
         first.find_or_add("cora").await.unwrap_err().kind(),
         ErrorKind::Closed
     );
-    assert_eq!(second.find_or_add("dora").await.unwrap(), Person(2));
+    assert_eq!(second.find_or_add("dora").await.unwrap(), RecipientId(2));
 
-    let last = People::open(categories(), open().await).await.unwrap();
-    assert!(last.choices().has_opted_out(bert, 1, Sms) && !last.choices().has_opted_out(bert, 0, Sms));
+    let last = Recipients::open(categories(), open().await).await.unwrap();
+    assert!(
+        last.preferences().has_opted_out(bert, 1, Sms) && !last.preferences().has_opted_out(bert, 0, Sms)
+    );
 
-    // Another register, across the border of a partition.
-    let others = CqlRegister::open(connect(url).await, "others").await.unwrap();
+    // Another store, across the border of a partition.
+    let others = CqlRecipientStore::open(connect(url).await, "others")
+        .await
+        .unwrap();
     for number in 9_998..=10_001 {
         let name = number.to_string().into();
-        let record = Record {
-            person: Person(number),
+        let record = RecipientRecord {
+            person: RecipientId(number),
             name,
             profile: Profile::default(),
             choices: u64::MAX,
@@ -99,7 +106,7 @@ async fn the_last_process_that_opened_the_register_has_all_recipients_and_alone_
         others.save(record).await.unwrap();
     }
 
-    let found = others.load(Person(9_999), 2).await.unwrap();
+    let found = others.load(RecipientId(9_999), 2).await.unwrap();
     let seen: Vec<_> = found
         .iter()
         .map(|record| (record.person.0, &*record.name, record.choices))

@@ -1,4 +1,4 @@
-//! The queues and registers of notifications, on every backend.
+//! The queues and stores of notifications, on every backend.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use backends::{Backend, Storage};
-use notification::{Category, Center, Channel, Content, Notice, People, Recording};
+use notification::{Category, Center, Channel, Content, Notification, Recipients, Recording};
 use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
 
 pub(crate) fn trials() -> Trials {
@@ -26,7 +26,7 @@ pub(crate) fn trials() -> Trials {
 async fn notifies(text: &str) -> Result<(), Failed> {
     let backend = Backend::open(text).await?;
     let name = unique("open");
-    let mail = Arc::new(Recording::new().keeping(10));
+    let mail = Arc::new(Recording::new().keep_last(10));
 
     let sent = tokio::spawn({
         let backend = backend.clone();
@@ -34,19 +34,19 @@ async fn notifies(text: &str) -> Result<(), Failed> {
         let mail = Arc::clone(&mail);
 
         async move {
-            let (queue, register) = notification::open(&backend, &name).await?;
-            let people = Arc::new(People::open([Category::new("news")], register).await?);
-            let ann = people.find_or_add("ann").await?;
-            let center = Center::builder(people)
+            let (queue, store) = notification::open(&backend, &name).await?;
+            let recipients = Arc::new(Recipients::open([Category::new("news")], store).await?);
+            let ann = recipients.find_or_add("ann").await?;
+            let center = Center::builder(recipients)
                 .queue(queue)
                 .provider(Channel::Email, mail.clone(), vec![])
                 .start()?;
 
             center
-                .send(Notice::new(ann).content(Content::message("Hello", "ann")))
+                .send(Notification::new(ann).content(Content::message("Hello", "ann")))
                 .await?;
 
-            while mail.letters().is_empty() {
+            while mail.messages().is_empty() {
                 tokio::task::yield_now().await;
             }
 
@@ -56,17 +56,17 @@ async fn notifies(text: &str) -> Result<(), Failed> {
     });
 
     sent.await??;
-    let (_, register) = notification::open(&backend, &name).await?;
-    let people = register.load(notification::Person(0), 10).await?;
+    let (_, store) = notification::open(&backend, &name).await?;
+    let recipients = store.load(notification::RecipientId(0), 10).await?;
     assert_eq!(
-        people.iter().map(|person| &*person.name).collect::<Vec<_>>(),
+        recipients.iter().map(|person| &*person.name).collect::<Vec<_>>(),
         ["ann"]
     );
 
     match &backend.storages()[0] {
         #[cfg(feature = "redis")]
         Storage::Redis(redis) => {
-            drop(register);
+            drop(store);
             notification::ServerQueue::redis(redis.clone(), &name)?
                 .stand_by()
                 .await?
@@ -75,7 +75,7 @@ async fn notifies(text: &str) -> Result<(), Failed> {
         }
         #[cfg(feature = "kafka")]
         Storage::Kafka(kafka) => {
-            drop(register);
+            drop(store);
             notification::ServerQueue::kafka(kafka.clone(), &name)?
                 .stand_by()
                 .await?
@@ -84,7 +84,7 @@ async fn notifies(text: &str) -> Result<(), Failed> {
         }
         #[cfg(feature = "postgres")]
         Storage::Postgres(postgres) => {
-            drop(register);
+            drop(store);
             notification::ServerQueue::postgres(postgres.clone(), &name)?
                 .stand_by()
                 .await?

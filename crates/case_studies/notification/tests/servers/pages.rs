@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use axum::{Router, extract::Request};
 use notification::{
-    BoxFuture, Category, Center, Channel, Letter, Links, Outcome, People, Provider, Templates, web::Site,
+    BoxFuture, Category, Center, Channel, Links, Outcome, OutgoingMessage, Provider, Recipients, Templates,
+    web::Site,
 };
 use service::{Access, PublicUrl, Tokens};
 use testkit::{
@@ -26,18 +27,24 @@ impl Provider for Refusing {
         "refusing"
     }
 
-    fn send<'a>(&'a self, letter: &'a Letter) -> BoxFuture<'a, Outcome> {
+    fn send<'a>(&'a self, message: &'a OutgoingMessage) -> BoxFuture<'a, Outcome> {
         let refused = Outcome::Refused {
             why: "554 <b>no</b>".into(),
         };
-        Box::pin(async { if letter.round == 0 { refused } else { Outcome::Sent } })
+        Box::pin(async {
+            if message.round == 0 {
+                refused
+            } else {
+                Outcome::Sent
+            }
+        })
     }
 }
 
 /// The URL of a service with one user, which begins with `/news`.
 fn start(provider: Option<Arc<dyn Provider>>) -> Result<String, Failed> {
-    let people = Arc::new(People::new([Category::new("news")])?);
-    let builder = Center::builder(people);
+    let recipients = Arc::new(Recipients::new([Category::new("news")])?);
+    let builder = Center::builder(recipients);
 
     let center = match provider {
         Some(provider) => builder.provider(Channel::Email, provider, vec![]),
@@ -52,7 +59,7 @@ fn start(provider: Option<Arc<dyn Provider>>) -> Result<String, Failed> {
 
     let address = serve(|address| {
         let public = PublicUrl::parse(&format!("{address}/news")).unwrap();
-        let tokens = Tokens::parse("ann all-all-all-all-all").unwrap();
+        let tokens = Tokens::parse("ann all-all-all-all-all\nrob read-read-read-read read").unwrap();
         let site = site.guarded(&Access::new(public, "notifications").tokens(tokens));
 
         // As the server of a service does.
@@ -80,11 +87,30 @@ fn notifications(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     page.until("document.querySelector('#recording').innerText.includes('--smtp')")?;
     look(&mut page)?;
 
+    page.write("#to", "ada@example.com")?;
     page.write("#send [list]", "daily 09:00")?;
     page.click("#send button")?;
     page.until("document.querySelector('#said').textContent.startsWith('Accepted as')")?;
     page.until("document.querySelector('#recurring').innerText.includes('daily 09:00')")?;
     look(&mut page)?;
+
+    // A page whose login has ended goes to the login. One who may only read gets no forms.
+    page.value("fetch('logout', { method: 'POST' }).then(() => true)")?;
+    page.click("#recurring button")?;
+    page.until("document.querySelector('#token') !== null")?;
+
+    page.write("#token", "read-read-read-read")?;
+    page.click("form button")?;
+    page.until("document.querySelector('#recurring')?.innerText.includes('daily 09:00')")?;
+    page.until(
+        "![...document.querySelectorAll('main :is(button, input)')].some(one => one.checkVisibility())",
+    )?;
+    page.click("header form button")?;
+    page.until("document.querySelector('#token') !== null")?;
+    page.write("#token", "all-all-all-all-all")?;
+    page.click("form button")?;
+    page.until("document.querySelector('#recurring button') !== null")?;
+
     page.click("#recurring button")?;
     page.until("document.querySelector('#repeated').hidden")?;
     page.write(".test input", "ada@example.com")?;
@@ -106,6 +132,10 @@ fn notifications(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     page.write(".test input", "ada@example.com")?;
     page.click(".test button")?;
     page.until("document.querySelector('.test + p').textContent === 'refused: 554 <b>no</b>'")?;
+    page.write(
+        "#to",
+        "a-rather-long-name-of-a-mailbox@a-rather-long-domain.example",
+    )?;
     page.click("#send button")?;
     page.until("document.querySelector('#letters').innerText.includes('554 <b>no</b>')")?;
     look(&mut page)?;

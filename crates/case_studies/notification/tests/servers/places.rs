@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use clock::ManualClock;
-use notification::{Queue, Register, Settings};
+use notification::{Queue, Settings, backend::RecipientStore};
 use testkit::{Backend, Suite, Test};
 
 /// The place of one queue.
@@ -58,12 +58,12 @@ impl Place {
             }
             #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
             Self::Server(_) => {
-                let opening = self
-                    .opening()
+                let options = self
+                    .options()
                     .await
                     .settings(settings)
                     .clock(Arc::new(clock.clone()));
-                Opened::Server(opening.stand_by().await.unwrap())
+                Opened::Server(options.stand_by().await.unwrap())
             }
         }
     }
@@ -79,7 +79,7 @@ impl Place {
                 disk.unwrap_err().to_string()
             }
             #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
-            Self::Server(_) => self.opening().await.open().await.unwrap_err().to_string(),
+            Self::Server(_) => self.options().await.open().await.unwrap_err().to_string(),
         }
     }
 
@@ -87,7 +87,7 @@ impl Place {
     pub(crate) async fn remove(&self) {
         #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
         if let Self::Server(_) = self {
-            self.opening()
+            self.options()
                 .await
                 .stand_by()
                 .await
@@ -108,12 +108,12 @@ impl Place {
     }
 
     #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
-    pub(crate) async fn opening(&self) -> notification::Opening {
+    pub(crate) async fn options(&self) -> notification::ServerQueueOptions {
         use notification::ServerQueue;
 
         let Server { url, name } = self.server();
         let config = backends::Config::parse(url).unwrap();
-        let opening = match config.scheme() {
+        let options = match config.scheme() {
             #[cfg(feature = "kafka")]
             backends::Scheme::Kafka => {
                 ServerQueue::kafka(backends::Kafka::connect(&config).await.unwrap(), name)
@@ -128,7 +128,7 @@ impl Place {
             _ => unreachable!("no such backend is built in"),
         };
 
-        opening.unwrap()
+        options.unwrap()
     }
 }
 
@@ -146,7 +146,7 @@ impl std::ops::Deref for Opened {
 }
 
 impl Opened {
-    pub(crate) fn register(&self) -> Arc<dyn Register> {
+    pub(crate) fn store(&self) -> Arc<dyn RecipientStore> {
         match self {
             #[cfg(feature = "disk")]
             Self::Disk(disk) => Arc::new(disk.clone()),
@@ -172,7 +172,7 @@ pub(crate) async fn in_place(url: &str, case: impl AsyncFnOnce(&Place)) {
     place.remove().await;
 }
 
-/// Makes a suite in which each of these functions gets a new place on every server, and in a folder if
+/// Makes a suite in which each of these functions gets a new place on every server, and in a directory if
 /// `$has_folder`.
 macro_rules! on_each_place {
     ($has_folder:expr; $($name:ident),+ $(,)?) => {{

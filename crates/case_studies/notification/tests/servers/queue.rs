@@ -6,8 +6,8 @@ use clock::{Clock, ManualClock, Time};
 use notification::{
     Channel,
     Channel::{Email, Push, Sms},
-    Channels, Content, Memory, Moment, Notice, Person, Priority, Queue, Recurrence, Route, Settings, State,
-    Unsent, Verdict, Zone,
+    Channels, Content, DropReason, Memory, Notification, Priority, Queue, RecipientId, Recurrence, Route,
+    Schedule, Settings, State, Verdict, Zone,
 };
 use testkit::{Backend, Suite, Test, Trials, block_on, tests};
 
@@ -68,12 +68,12 @@ pub(crate) fn trials() -> Trials {
     suite.into()
 }
 
-fn only(channel: Channel) -> Notice {
-    Notice::new(ADA).route(Route::all(channel.into()))
+fn only(channel: Channel) -> Notification {
+    Notification::new(ADA).route(Route::all(channel.into()))
 }
 
-async fn put(queue: &dyn Queue, notice: Notice) -> u64 {
-    queue.put(&[notice]).await.unwrap()[0].id
+async fn put(queue: &dyn Queue, notification: Notification) -> u64 {
+    queue.put(&[notification]).await.unwrap()[0].id
 }
 
 async fn state(queue: &dyn Queue, id: u64) -> [State; 3] {
@@ -96,17 +96,17 @@ fn again(clock: &ManualClock, after: Duration) -> Verdict {
 
 cases! {
     async fn a_mixed_batch_goes_by_the_priority_of_each(queue, _clock) => {
-        let notices = [Priority::Low, Priority::Critical, Priority::Normal, Priority::Critical, Priority::High];
-        queue.put(&notices.map(|priority| only(Email).priority(priority))).await.unwrap();
+        let notifications = [Priority::Low, Priority::Critical, Priority::Normal, Priority::Critical, Priority::High];
+        queue.put(&notifications.map(|priority| only(Email).priority(priority))).await.unwrap();
         let mut order = Vec::new();
         for _ in 0..4 {
-            order.extend(take(queue, Email).await.iter().map(|letter| letter.priority));
+            order.extend(take(queue, Email).await.iter().map(|message| message.priority));
         }
         assert_eq!(order, [Priority::Critical, Priority::Critical, Priority::High, Priority::Normal, Priority::Low]);
     }
 
     async fn a_retry_on_one_channel_repeats_nothing_on_another(queue, clock) => {
-        let id = put(queue, Notice::new(ADA)).await;
+        let id = put(queue, Notification::new(ADA)).await;
         settle(queue, &take(queue, Email).await[0], SENT).await;
         settle(queue, &take(queue, Push).await[0], SENT).await;
         settle(queue, &take(queue, Sms).await[0], again(clock, SECOND)).await;
@@ -114,15 +114,15 @@ cases! {
         clock.advance(SECOND);
         look(queue).await;
         assert!(take(queue, Email).await.is_empty() && take(queue, Push).await.is_empty());
-        let letters = take(queue, Sms).await;
-        assert_eq!((letters[0].attempt, letters[0].repeat), (2, false));
-        settle(queue, &letters[0], SENT).await;
+        let messages = take(queue, Sms).await;
+        assert_eq!((messages[0].attempt, messages[0].repeat), (2, false));
+        settle(queue, &messages[0], SENT).await;
         assert_eq!(state(queue, id).await, [State::Sent; 3]);
         assert_eq!(queue.counts().await.unwrap().open, 0);
     }
 
     async fn the_first_channel_that_succeeds_ends_the_others(queue, clock) => {
-        let id = put(queue, Notice::new(ADA).route(Route::first(&[Push, Sms, Email], 10 * SECOND))).await;
+        let id = put(queue, Notification::new(ADA).route(Route::first(&[Push, Sms, Email], 10 * SECOND))).await;
         // One fails for good: the next is tried at once.
         assert!(take(queue, Sms).await.is_empty());
         settle(queue, &take(queue, Push).await[0], dead()).await;
@@ -141,8 +141,8 @@ cases! {
     }
 
     async fn what_is_cancelled_in_time_never_leaves(queue, clock) => {
-        let later = Moment::at(clock.now() + SECOND);
-        let scheduled = put(queue, Notice::new(ADA).at(later)).await;
+        let later = Schedule::at(clock.now() + SECOND);
+        let scheduled = put(queue, Notification::new(ADA).at(later)).await;
         let queued = put(queue, only(Email)).await;
         for (id, channels) in [(scheduled, Channels::ALL), (queued, Email.into())] {
             assert_eq!(queue.cancel(id).await.unwrap(), channels);
@@ -157,7 +157,7 @@ cases! {
     }
 
     async fn a_late_cancellation_stops_the_remaining_channels(queue, clock) => {
-        let id = put(queue, Notice::new(ADA)).await;
+        let id = put(queue, Notification::new(ADA)).await;
         let email = take(queue, Email).await;
         let sms = take(queue, Sms).await;
         assert_eq!(queue.cancel(id).await.unwrap(), Push.into());
@@ -167,7 +167,7 @@ cases! {
     }
 
     async fn a_notice_is_replaced_only_before_it_leaves(queue, clock) => {
-        let at = |seconds: u32| Moment::at(clock.now() + seconds * SECOND);
+        let at = |seconds: u32| Schedule::at(clock.now() + seconds * SECOND);
         let id = put(queue, only(Email).at(at(5)).content(Content::message("", "old"))).await;
         let new = only(Email).at(at(9)).content(Content::message("", "new"));
         assert!(queue.replace(id, &new).await.unwrap());
@@ -176,9 +176,9 @@ cases! {
         assert!(take(queue, Email).await.is_empty());
         clock.advance(4 * SECOND);
         look(queue).await;
-        let letters = take(queue, Email).await;
-        assert_eq!((letters.len(), letters[0].id), (1, id));
-        assert_eq!(letters[0].content.as_ref().unwrap().field("text"), Some("new"));
+        let messages = take(queue, Email).await;
+        assert_eq!((messages.len(), messages[0].id), (1, id));
+        assert_eq!(messages[0].content.as_ref().unwrap().field("text"), Some("new"));
         assert!(!queue.replace(id, &new).await.unwrap() && !queue.replace(id + 99, &new).await.unwrap());
     }
 
@@ -192,13 +192,13 @@ cases! {
     }
 
     async fn a_dead_letter_starts_anew_under_another_name(queue, clock) => {
-        let id = put(queue, Notice::new(ADA).within(SECOND)).await;
+        let id = put(queue, Notification::new(ADA).within(SECOND)).await;
         settle(queue, &take(queue, Email).await[0], SENT).await;
         settle(queue, &take(queue, Push).await[0], SENT).await;
         let sms = take(queue, Sms).await.remove(0);
         settle(queue, &sms, dead()).await;
-        let letters = queue.dead_letters(9).await.unwrap();
-        assert_eq!((letters.len(), letters[0].id, letters[0].channel, &*letters[0].why), (1, id, Sms, "refused"));
+        let messages = queue.dead_letters(9).await.unwrap();
+        assert_eq!((messages.len(), messages[0].id, messages[0].channel, &*messages[0].why), (1, id, Sms, "refused"));
         clock.advance(LONG);
         assert!(queue.send_again(id, Sms).await.unwrap() && !queue.send_again(id, Sms).await.unwrap());
         let new = take(queue, Sms).await.remove(0);
@@ -213,10 +213,10 @@ cases! {
         queue.put(&four).await.unwrap();
         let error = queue.put(&four[..1]).await.unwrap_err();
         assert_eq!(error.kind(), backends::ErrorKind::Overloaded);
-        let letters = take(queue, Email).await;
+        let messages = take(queue, Email).await;
         let settling = async {
-            for letter in &letters {
-                settle(queue, letter, SENT).await;
+            for message in &messages {
+                settle(queue, message, SENT).await;
             }
         };
         tokio::join!(queue.room(), settling);
@@ -225,8 +225,8 @@ cases! {
 
     async fn dead_letters_for_which_there_is_no_room_are_counted(queue, _clock) with Settings { dead_letters: 2, ..Settings::default() } => {
         queue.put(&vec![only(Email); 3]).await.unwrap();
-        for letter in take(queue, Email).await {
-            settle(queue, &letter, dead()).await;
+        for message in take(queue, Email).await {
+            settle(queue, &message, dead()).await;
         }
         let counts = queue.counts().await.unwrap();
         assert_eq!((counts.dead, counts.forgotten, counts.open), (2, 1, 0));
@@ -235,9 +235,9 @@ cases! {
 
     async fn what_is_not_sent_is_counted_by_its_reason(queue, _clock) => {
         let id = put(queue, only(Sms)).await;
-        settle(queue, &take(queue, Sms).await[0], Verdict::Dropped(Unsent::OptedOut)).await;
+        settle(queue, &take(queue, Sms).await[0], Verdict::Dropped(DropReason::OptedOut)).await;
         let counts = queue.counts().await.unwrap();
-        assert_eq!(counts.dropped[Sms as usize][Unsent::OptedOut as usize], 1);
+        assert_eq!(counts.dropped[Sms as usize][DropReason::OptedOut as usize], 1);
         assert_eq!(state(queue, id).await[Sms as usize], State::OptedOut);
     }
 
@@ -245,9 +245,9 @@ cases! {
         let daily: Recurrence = "daily 15:00".parse().unwrap();
         let at = |days: u32| clock.now() + days * DAY;
         let end = at(4);
-        let moment = Moment::recurring(daily.until(end), Zone::UTC, clock.now()).unwrap();
+        let schedule = Schedule::recurring(daily.until(end), Zone::UTC, clock.now()).unwrap();
         let hello = Content::message("", "Hi");
-        let id = put(queue, only(Email).at(moment).content(hello.clone())).await;
+        let id = put(queue, only(Email).at(schedule).content(hello.clone())).await;
         look(queue).await;
         assert!(take(queue, Email).await.is_empty(), "it is noon");
         let listed = queue.recurring(9).await.unwrap();
@@ -273,7 +273,7 @@ cases! {
     }
 
     async fn a_recurring_notice_can_be_replaced_and_cancelled(queue, clock) => {
-        let every = |text: &str| Moment::recurring(text.parse().unwrap(), Zone::UTC, clock.now() + HOUR).unwrap();
+        let every = |text: &str| Schedule::recurring(text.parse().unwrap(), Zone::UTC, clock.now() + HOUR).unwrap();
         let id = put(queue, only(Email).at(every("every 6h"))).await;
         clock.advance(HOUR);
         look(queue).await;
@@ -289,9 +289,9 @@ cases! {
     }
 
     async fn a_digest_is_one_message_with_all_that_came(queue, clock) => {
-        let text = |text: &str| only(Email).at(Moment::digest(HOUR)).content(Content::message(text, "..."));
+        let text = |text: &str| only(Email).at(Schedule::digest(HOUR)).content(Content::message(text, "..."));
         let ids: Vec<u64> = queue.put(&[text("one"), text("two")]).await.unwrap().iter().map(|new| new.id).collect();
-        let other = Notice { to: Person(7), ..text("other") };
+        let other = Notification { to: RecipientId(7), ..text("other") };
         put(queue, other).await;
         clock.advance(HOUR / 2);
         let cancelled = put(queue, text("cancelled")).await;
@@ -301,16 +301,16 @@ cases! {
         assert!(take(queue, Email).await.is_empty());
         clock.advance(HOUR / 2);
         look(queue).await;
-        let mut letters = take(queue, Email).await;
-        letters.sort_unstable_by_key(|letter| letter.to);
-        assert_eq!(letters.len(), 2, "one for each recipient");
-        let content = letters[0].content.as_deref().unwrap();
+        let mut messages = take(queue, Email).await;
+        messages.sort_unstable_by_key(|message| message.to);
+        assert_eq!(messages.len(), 2, "one for each recipient");
+        let content = messages[0].content.as_deref().unwrap();
         assert_eq!(content.field("subject"), Some("one (+2)"));
         let texts = content.field("text").unwrap();
         let places: Vec<_> = ["one", "two", "three"].map(|part| texts.find(part)).to_vec();
         assert!(places[0].is_some() && places.is_sorted() && !texts.contains("cancelled"), "{texts}");
-        assert_eq!(letters[1].content.as_deref().unwrap().field("subject"), Some("other"));
-        settle(queue, &letters[0], SENT).await;
+        assert_eq!(messages[1].content.as_deref().unwrap().field("subject"), Some("other"));
+        settle(queue, &messages[0], SENT).await;
         for id in ids.into_iter().chain([last]) {
             assert_eq!(state(queue, id).await, [State::Sent, State::Unasked, State::Unasked]);
         }
@@ -326,24 +326,24 @@ cases! {
 
     async fn what_is_too_much_for_one_digest_is_in_the_next(queue, clock) => {
         let long = "x".repeat(150_000);
-        let notice = |subject| only(Email).at(Moment::digest(HOUR)).content(Content::message(subject, &long));
-        queue.put(&["one", "two", "three"].map(notice)).await.unwrap();
+        let notification = |subject| only(Email).at(Schedule::digest(HOUR)).content(Content::message(subject, &long));
+        queue.put(&["one", "two", "three"].map(notification)).await.unwrap();
         for subject in ["one (+1)", "three"] {
             clock.advance(HOUR);
             look(queue).await;
-            let letters = take(queue, Email).await;
-            assert_eq!((letters.len(), letters[0].content.as_ref().unwrap().field("subject")), (1, Some(subject)));
-            settle(queue, &letters[0], SENT).await;
+            let messages = take(queue, Email).await;
+            assert_eq!((messages.len(), messages[0].content.as_ref().unwrap().field("subject")), (1, Some(subject)));
+            settle(queue, &messages[0], SENT).await;
         }
     }
 
     async fn a_closed_queue_gives_out_nothing_and_takes_what_was_settled(queue, _clock) => {
         let id = put(queue, only(Email)).await;
-        let letter = take(queue, Email).await.remove(0);
+        let message = take(queue, Email).await.remove(0);
         queue.close();
         assert_eq!(queue.take(Email, false, 1).await.unwrap_err().kind(), backends::ErrorKind::Closed);
         assert_eq!(queue.put(&[only(Email)]).await.unwrap_err().kind(), backends::ErrorKind::Closed);
-        settle(queue, &letter, SENT).await;
+        settle(queue, &message, SENT).await;
         assert_eq!(state(queue, id).await[Email as usize], State::Sent);
     }
 }
@@ -357,9 +357,9 @@ async fn a_hundred_thousand_reminders_due_in_one_second_all_leave() {
     let start = clock.now();
 
     for lot in 0..COUNT / 1_000 {
-        let due = |place: u64| Moment::at(start + LONG + Duration::from_micros(lot * 1_000 + place) * 10);
-        let notices: Vec<Notice> = (0..1_000).map(|place| only(Push).at(due(place))).collect();
-        queue.put(&notices).await.unwrap();
+        let due = |place: u64| Schedule::at(start + LONG + Duration::from_micros(lot * 1_000 + place) * 10);
+        let notifications: Vec<Notification> = (0..1_000).map(|place| only(Push).at(due(place))).collect();
+        queue.put(&notifications).await.unwrap();
     }
 
     clock.advance(LONG + SECOND);
@@ -372,7 +372,7 @@ async fn a_hundred_thousand_reminders_due_in_one_second_all_leave() {
                     .await
                     .unwrap()
                     .into_iter()
-                    .map(|letter| letter.queued),
+                    .map(|message| message.queued),
             );
         }
     };

@@ -6,8 +6,8 @@ use clock::{Clock, ManualClock};
 use notification::{
     Category, Channel,
     Channel::{Email, Push, Sms},
-    Channels, Content, Moment, Notice, People, Profile, Quiet, Recurrence, Route, Settings, State,
-    Subscription, Verdict, Zone,
+    Channels, Content, Notification, Profile, Quiet, Recipients, Recurrence, Route, Schedule, Settings,
+    State, Subscription, Verdict, Zone,
 };
 use testkit::Trials;
 
@@ -26,6 +26,9 @@ pub(crate) fn trials() -> Trials {
         what_was_sent_just_before_is_still_known,
         local_times_and_digests_hold_over_a_restart_while_the_clocks_change,
         recurring_notices_and_digests_go_on_after_a_restart,
+        what_was_only_recorded_stays_so,
+        a_move_to_another_zone_holds_and_leaves_fixed_zones_alone,
+        an_opt_out_still_holds_for_another_spelling,
     ];
 
     #[cfg(feature = "disk")]
@@ -41,8 +44,8 @@ async fn open(place: &Place, clock: &ManualClock) -> Opened {
     place.open(Settings::default(), clock).await
 }
 
-fn only(channel: Channel) -> Notice {
-    Notice::new(ADA).route(Route::all(channel.into()))
+fn only(channel: Channel) -> Notification {
+    Notification::new(ADA).route(Route::all(channel.into()))
 }
 
 async fn nothing_is_lost_and_only_what_was_with_a_worker_is_repeated_and_marked(place: &Place) {
@@ -69,8 +72,11 @@ async fn nothing_is_lost_and_only_what_was_with_a_worker_is_repeated_and_marked(
     drop(before);
 
     let after = open(place, &clock).await;
-    let letters = take(&*after, Email).await;
-    let seen: Vec<_> = letters.iter().map(|letter| (letter.id, letter.repeat)).collect();
+    let messages = take(&*after, Email).await;
+    let seen: Vec<_> = messages
+        .iter()
+        .map(|message| (message.id, message.repeat))
+        .collect();
     let id = |place: usize| receipts[place].id;
     assert_eq!(seen.len(), 3);
 
@@ -79,21 +85,21 @@ async fn nothing_is_lost_and_only_what_was_with_a_worker_is_repeated_and_marked(
     }
 
     assert!(
-        letters
+        messages
             .iter()
-            .all(|letter| *letter.content.as_deref().unwrap() == hello)
+            .all(|message| *message.content.as_deref().unwrap() == hello)
     );
 
     assert_eq!(
-        letters.iter().find(|letter| letter.repeat).unwrap().name(),
+        messages.iter().find(|message| message.repeat).unwrap().name(),
         first[2].name()
     );
     clock.advance(SECOND);
     look(&*after).await;
 
-    let letters = take(&*after, Email).await;
+    let messages = take(&*after, Email).await;
     assert_eq!(
-        (letters[0].id, letters[0].attempt, letters[0].repeat),
+        (messages[0].id, messages[0].attempt, messages[0].repeat),
         (id(1), 2, false)
     );
 
@@ -104,16 +110,20 @@ async fn nothing_is_lost_and_only_what_was_with_a_worker_is_repeated_and_marked(
 async fn what_became_due_meanwhile_comes_once_and_the_oldest_first(place: &Place) {
     let clock = noon();
     let before = open(place, &clock).await;
-    let at = |seconds: u32| Moment::at(clock.now() + seconds * SECOND);
-    let notices = [9, 3, 6, 40].map(|seconds| only(Push).at(at(seconds)));
-    let receipts = before.put(&notices).await.unwrap();
+    let at = |seconds: u32| Schedule::at(clock.now() + seconds * SECOND);
+    let notifications = [9, 3, 6, 40].map(|seconds| only(Push).at(at(seconds)));
+    let receipts = before.put(&notifications).await.unwrap();
     let cancelled = before.put(&[only(Push).at(at(4))]).await.unwrap()[0].id;
     assert_eq!(before.cancel(cancelled).await.unwrap(), Push.into());
     clock.advance(LONG);
     drop(before);
 
     let after = open(place, &clock).await;
-    let ids: Vec<u64> = take(&*after, Push).await.iter().map(|letter| letter.id).collect();
+    let ids: Vec<u64> = take(&*after, Push)
+        .await
+        .iter()
+        .map(|message| message.id)
+        .collect();
     assert_eq!(ids, [receipts[1].id, receipts[2].id, receipts[0].id]);
     look(&*after).await;
     assert!(take(&*after, Push).await.is_empty());
@@ -123,9 +133,9 @@ async fn dead_letters_keys_and_people_are_still_known(place: &Place) {
     let clock = noon();
     let categories = || [Category::new("news"), Category::new("offers")];
     let before = open(place, &clock).await;
-    let people = People::open(categories(), before.register()).await.unwrap();
-    let ada = people.find_or_add("ada").await.unwrap();
-    let bert = people.find_or_add("bert").await.unwrap();
+    let recipients = Recipients::open(categories(), before.store()).await.unwrap();
+    let ada = recipients.find_or_add("ada").await.unwrap();
+    let bert = recipients.find_or_add("bert").await.unwrap();
     let zone = Zone::named("America/St_Johns").unwrap();
 
     let profile = Profile {
@@ -140,8 +150,8 @@ async fn dead_letters_keys_and_people_are_still_known(place: &Place) {
         quiet: Quiet::new("22:00", "07:30", zone).unwrap(),
     };
 
-    people.update(ada, profile.clone()).await.unwrap();
-    people.opt_out(bert, 1, Channels::from(Sms)).await.unwrap();
+    recipients.update(ada, profile.clone()).await.unwrap();
+    recipients.opt_out(bert, 1, Channels::from(Sms)).await.unwrap();
     let id = before.put(&[only(Email).key("k")]).await.unwrap()[0].id;
 
     settle(
@@ -152,30 +162,33 @@ async fn dead_letters_keys_and_people_are_still_known(place: &Place) {
     .await;
 
     assert_eq!(before.secret([1; 32]).await, [1; 32]);
-    drop((people, before));
+    drop((recipients, before));
 
     let after = open(place, &clock).await;
-    let people = People::open(categories(), after.register()).await.unwrap();
+    let recipients = Recipients::open(categories(), after.store()).await.unwrap();
     assert_eq!(
-        (people.find("ada"), people.profile(ada)),
+        (recipients.find("ada"), recipients.profile(ada)),
         (Some(ada), Some(profile))
     );
     assert_eq!(
-        people.choices().quiet(ada).hours(),
+        recipients.preferences().quiet(ada).hours(),
         Some(("22:00".to_owned(), "07:30".to_owned()))
     );
-    assert!(people.choices().has_opted_out(bert, 1, Sms) && !people.choices().has_opted_out(bert, 0, Sms));
-    assert_eq!(people.find_or_add("cora").await.unwrap().0, 2);
+    assert!(
+        recipients.preferences().has_opted_out(bert, 1, Sms)
+            && !recipients.preferences().has_opted_out(bert, 0, Sms)
+    );
+    assert_eq!(recipients.find_or_add("cora").await.unwrap().0, 2);
 
     let again = after.put(&[only(Email).key("k")]).await.unwrap()[0];
     assert_eq!((again.id, again.known), (id, true));
 
-    let letters = after.dead_letters(9).await.unwrap();
-    assert_eq!((letters.len(), &*letters[0].why), (1, "552 too large"));
+    let messages = after.dead_letters(9).await.unwrap();
+    assert_eq!((messages.len(), &*messages[0].why), (1, "552 too large"));
     assert!(after.send_again(id, Email).await.unwrap());
     assert_eq!(take(&*after, Email).await[0].round, 1);
     assert_eq!(after.secret([2; 32]).await, [1; 32]);
-    drop((people, after));
+    drop((recipients, after));
 
     let last = open(place, &clock).await;
     assert!(last.dead_letters(9).await.unwrap().is_empty());
@@ -197,33 +210,33 @@ async fn a_key_has_any_length_and_any_characters(place: &Place) {
         "a\0b".to_owned(),
     ];
 
-    let notices = keys.map(|key| only(Email).key(key));
-    let known = async |queue: &Opened, notices: &[Notice]| {
-        let receipts = queue.put(notices).await.unwrap();
+    let notifications = keys.map(|key| only(Email).key(key));
+    let known = async |queue: &Opened, notifications: &[Notification]| {
+        let receipts = queue.put(notifications).await.unwrap();
         receipts.iter().map(|receipt| receipt.known).collect::<Vec<_>>()
     };
 
     let before = place.open(settings, &clock).await;
-    assert_eq!(known(&before, &notices[..1]).await, [false]);
+    assert_eq!(known(&before, &notifications[..1]).await, [false]);
     clock.advance(5 * SECOND);
-    assert_eq!(known(&before, &notices).await, [true, false, false, false]);
+    assert_eq!(known(&before, &notifications).await, [true, false, false, false]);
     drop(before);
 
     let after = place.open(settings, &clock).await;
-    assert_eq!(known(&after, &notices).await, [true; 4]);
+    assert_eq!(known(&after, &notifications).await, [true; 4]);
     clock.advance(7 * SECOND);
     assert_eq!(known(&after, &[only(Email).key("another")]).await, [false]);
     drop(after);
 
     let last = place.open(settings, &clock).await;
-    assert_eq!(known(&last, &notices[1..]).await, [true; 3]);
-    assert_eq!(known(&last, &notices[..1]).await, [false], "it is too old");
+    assert_eq!(known(&last, &notifications[1..]).await, [true; 3]);
+    assert_eq!(known(&last, &notifications[..1]).await, [false], "it is too old");
 }
 
 async fn a_notice_that_was_replaced_stays_replaced(place: &Place) {
     let clock = noon();
     let before = open(place, &clock).await;
-    let at = |seconds: u32| Moment::at(clock.now() + seconds * SECOND);
+    let at = |seconds: u32| Schedule::at(clock.now() + seconds * SECOND);
 
     let id = before
         .put(&[only(Email).at(at(5)).content(Content::message("", "old"))])
@@ -239,9 +252,12 @@ async fn a_notice_that_was_replaced_stays_replaced(place: &Place) {
     let after = open(place, &clock).await;
     assert!(take(&*after, Email).await.is_empty());
 
-    let letters = take(&*after, Sms).await;
+    let messages = take(&*after, Sms).await;
     assert_eq!(
-        (letters[0].id, letters[0].content.as_ref().unwrap().field("text")),
+        (
+            messages[0].id,
+            messages[0].content.as_ref().unwrap().field("text")
+        ),
         (id, Some("new"))
     );
 }
@@ -262,8 +278,8 @@ async fn what_was_sent_just_before_is_still_known(place: &Place) {
         .map(|new| new.id)
         .collect();
 
-    for letter in before.take(Email, false, 3).await.unwrap() {
-        settle(&*before, &letter, Verdict::Sent).await;
+    for message in before.take(Email, false, 3).await.unwrap() {
+        settle(&*before, &message, Verdict::Sent).await;
     }
 
     // This message may have been sent, too.
@@ -290,21 +306,21 @@ async fn local_times_and_digests_hold_over_a_restart_while_the_clocks_change(pla
 
     let berlin = Zone::named("Europe/Berlin").unwrap();
     // At noon, UTC. On the next day, the clocks of Berlin skip from 2 to 3, and show 9 at 7, UTC.
-    let saturday = Moment::parse("2027-03-27T12:00:00Z", Zone::UTC).unwrap().time();
+    let saturday = Schedule::parse("2027-03-27T12:00:00Z", Zone::UTC).unwrap().time();
     let clock = ManualClock::at(saturday);
     let before = open(place, &clock).await;
-    let daily = Moment::recurring("daily 09:00".parse().unwrap(), berlin, saturday).unwrap();
-    let skipped = Moment::parse("2027-03-28T02:30", berlin).unwrap();
+    let daily = Schedule::recurring("daily 09:00".parse().unwrap(), berlin, saturday).unwrap();
+    let skipped = Schedule::parse("2027-03-28T02:30", berlin).unwrap();
 
-    let notices = [
+    let notifications = [
         only(Sms).at(daily),
         only(Push).at(skipped),
         only(Email)
-            .at(Moment::digest(24 * HOUR))
+            .at(Schedule::digest(24 * HOUR))
             .content(Content::message("one", "...")),
     ];
 
-    before.put(&notices).await.unwrap();
+    before.put(&notifications).await.unwrap();
     drop(before);
 
     let after = open(place, &clock).await;
@@ -318,9 +334,9 @@ async fn local_times_and_digests_hold_over_a_restart_while_the_clocks_change(pla
         clock.advance(SECOND);
         look(&*after).await;
 
-        let letters = take(&*after, channel).await;
-        assert_eq!(letters.len(), 1, "{channel} after {minutes} minutes");
-        settle(&*after, &letters[0], Verdict::Sent).await;
+        let messages = take(&*after, channel).await;
+        assert_eq!(messages.len(), 1, "{channel} after {minutes} minutes");
+        settle(&*after, &messages[0], Verdict::Sent).await;
     }
 }
 
@@ -330,12 +346,12 @@ async fn recurring_notices_and_digests_go_on_after_a_restart(place: &Place) {
     let clock = noon();
     let before = open(place, &clock).await;
     let recurrence: Recurrence = "every 2h".parse().unwrap();
-    let every = Moment::recurring(recurrence, Zone::UTC, clock.now() + HOUR).unwrap();
+    let every = Schedule::recurring(recurrence, Zone::UTC, clock.now() + HOUR).unwrap();
     let repeated = only(Sms).at(every).content(Content::message("", "again"));
 
     let digest = |text| {
         only(Email)
-            .at(Moment::digest(HOUR))
+            .at(Schedule::digest(HOUR))
             .content(Content::message(text, "..."))
     };
 
@@ -400,7 +416,82 @@ async fn recurring_notices_and_digests_go_on_after_a_restart(place: &Place) {
     assert!(next.len() == 1 && next[0].id != copies[0].id && next[0].content == copies[0].content);
 }
 
-/// The tables of the first release, with a notice that has failed once.
+async fn what_was_only_recorded_stays_so(place: &Place) {
+    let clock = noon();
+    let before = open(place, &clock).await;
+    let id = before.put(&[Notification::new(ADA)]).await.unwrap()[0].id;
+
+    for channel in [Email, Sms, Push] {
+        let handle = take(&*before, channel).await[0].handle;
+        let settled = vec![notification::backend::Settled {
+            handle,
+            channel,
+            verdict: Verdict::Sent,
+        }];
+        let settling = if channel == Sms {
+            before.settle(settled)
+        } else {
+            before.settle_recorded(settled)
+        };
+        settling.await.unwrap();
+    }
+    drop(before);
+
+    let after = open(place, &clock).await;
+    assert_eq!(
+        after.was_recorded(id).await.unwrap(),
+        [Some(true), Some(false), Some(true)]
+    );
+}
+
+async fn a_move_to_another_zone_holds_and_leaves_fixed_zones_alone(place: &Place) {
+    let clock = noon();
+    let [tokyo, lima] = ["Asia/Tokyo", "America/Lima"].map(|name| Zone::named(name).unwrap());
+    let fixed = Schedule::recurring("daily 09:00".parse().unwrap(), Zone::UTC, clock.now()).unwrap();
+    let following = fixed.clone().following_recipient();
+
+    let queue = open(place, &clock).await;
+    queue
+        .put(&[only(Sms).at(fixed.clone()), only(Sms).at(following)])
+        .await
+        .unwrap();
+    drop(queue);
+
+    for (old, new) in [(Zone::UTC, tokyo), (tokyo, lima)] {
+        open(place, &clock)
+            .await
+            .change_zone(ADA, old, new)
+            .await
+            .unwrap();
+    }
+
+    let listed = open(place, &clock).await.recurring(9).await.unwrap();
+    let listed: Vec<_> = listed.iter().map(|one| (one.zone, one.next)).collect();
+    assert_eq!(
+        listed,
+        [
+            (Zone::UTC, fixed.time()),
+            (lima, fixed.time() + 5 * 3_600 * SECOND)
+        ]
+    );
+}
+
+async fn an_opt_out_still_holds_for_another_spelling(place: &Place) {
+    let queue = open(place, &noon()).await;
+    let before = Recipients::open([Category::new("news")], queue.store())
+        .await
+        .unwrap();
+    let lower = before.find_or_add("ada@x.example").await.unwrap();
+    let upper = before.find_or_add("Ada@X.example").await.unwrap();
+    before.opt_out(lower, 0, Email.into()).await.unwrap();
+
+    let after = Recipients::open([Category::new("news")], queue.store())
+        .await
+        .unwrap();
+    assert!(after.has_opted_out(upper, 0, Email) && !after.has_opted_out(upper, 0, Sms));
+}
+
+/// The tables of the first release, with a notification that has failed once.
 #[cfg(feature = "disk")]
 const FIRST: &str = "
     CREATE TABLE notification_queue (
@@ -441,12 +532,12 @@ async fn a_folder_of_the_first_release_opens_whole(url: &str) {
     for _ in 0..2 {
         let queue = open(&place, &clock).await;
         look(&*queue).await;
-        let mut letters = take(&*queue, Email).await;
-        letters.sort_unstable_by_key(|letter| letter.id);
+        let mut messages = take(&*queue, Email).await;
+        messages.sort_unstable_by_key(|message| message.id);
 
-        let seen: Vec<_> = letters
+        let seen: Vec<_> = messages
             .iter()
-            .map(|letter| (letter.id, letter.content.as_deref()))
+            .map(|message| (message.id, message.content.as_deref()))
             .collect();
         let content = Content {
             template: "m".into(),
@@ -454,6 +545,6 @@ async fn a_folder_of_the_first_release_opens_whole(url: &str) {
         };
 
         assert_eq!(seen, [(7, Some(&content)), (8, None)]);
-        assert_eq!(letters[0].attempt, 2, "one has failed");
+        assert_eq!(messages[0].attempt, 2, "one has failed");
     }
 }

@@ -13,8 +13,8 @@ use std::{
 
 use backends::ErrorKind;
 use notification::{
-    BoxFuture, Category, Center, Channel::Email, Letter, Notice, Opening, Outcome, People, Provider, Queue,
-    Recording, Route, ServerQueue, Staff, Verdict,
+    BoxFuture, Category, Center, Channel::Email, Notification, Outcome, OutgoingMessage, Provider, Queue,
+    Recipients, Recording, Route, ServerQueue, ServerQueueOptions, Verdict, WorkerConfig,
 };
 use testkit::Trials;
 
@@ -42,8 +42,8 @@ pub(crate) fn trials() -> Trials {
 /// Short, since tests wait for its end. The owner keeps the queue as long as no other process wants it.
 const LEASE: Duration = Duration::from_millis(500);
 
-fn mails(count: usize) -> Vec<Notice> {
-    vec![Notice::new(ADA).route(Route::all(Email.into())); count]
+fn mails(count: usize) -> Vec<Notification> {
+    vec![Notification::new(ADA).route(Route::all(Email.into())); count]
 }
 
 fn categories() -> [Category; 1] {
@@ -68,15 +68,15 @@ impl Provider for Freezing {
         "freezing"
     }
 
-    fn staff(&self) -> Staff {
-        Staff {
+    fn staff(&self) -> WorkerConfig {
+        WorkerConfig {
             general: 1,
             reserved: 0,
             lot: 5,
         }
     }
 
-    fn try_send(&self, _: &Letter) -> Option<Outcome> {
+    fn try_send(&self, _: &OutgoingMessage) -> Option<Outcome> {
         if self.sent.fetch_add(1, Ordering::SeqCst) == 0 {
             self.is_frozen.send(()).unwrap();
             self.thaw.lock().unwrap().recv().unwrap();
@@ -84,7 +84,7 @@ impl Provider for Freezing {
         Some(Outcome::Sent)
     }
 
-    fn send<'a>(&'a self, _: &'a Letter) -> BoxFuture<'a, Outcome> {
+    fn send<'a>(&'a self, _: &'a OutgoingMessage) -> BoxFuture<'a, Outcome> {
         unreachable!("all is sent at once")
     }
 }
@@ -104,16 +104,20 @@ async fn a_process_that_was_frozen_sends_nothing_more_and_changes_nothing(place:
 
     let process = async move {
         // Its connections have to run on its own runtime, and freeze with it.
-        let queue = same_place.opening().await.lease(LEASE).open().await.unwrap();
-        let people = Arc::new(People::open(categories(), Arc::new(queue.clone())).await.unwrap());
-        let ada = people.find_or_add("ada").await.unwrap();
-        let center = Center::builder(Arc::clone(&people)).queue(Arc::new(queue.clone()));
+        let queue = same_place.options().await.lease(LEASE).open().await.unwrap();
+        let recipients = Arc::new(
+            Recipients::open(categories(), Arc::new(queue.clone()))
+                .await
+                .unwrap(),
+        );
+        let ada = recipients.find_or_add("ada").await.unwrap();
+        let center = Center::builder(Arc::clone(&recipients)).queue(Arc::new(queue.clone()));
         let center = center.provider(Email, freezing, vec![]).start().unwrap();
         center.send_all(&mails(5)).await.unwrap();
         tokio::time::timeout(LONG, queue.lost()).await.unwrap();
 
         let kinds = [
-            people.opt_in(ada, 0, Email.into()).await.unwrap_err().kind(),
+            recipients.opt_in(ada, 0, Email.into()).await.unwrap_err().kind(),
             center.send_all(&mails(1)).await.unwrap_err().kind(),
             queue.counts().await.unwrap_err().kind(),
             queue.take(Email, false, 1).await.unwrap_err().kind(),
@@ -130,21 +134,21 @@ async fn a_process_that_was_frozen_sends_nothing_more_and_changes_nothing(place:
 
     frozen.recv_timeout(LONG).unwrap();
 
-    let second = place.opening().await.lease(LEASE).stand_by().await.unwrap();
-    let people = People::open(categories(), Arc::new(second.clone()))
+    let second = place.options().await.lease(LEASE).stand_by().await.unwrap();
+    let recipients = Recipients::open(categories(), Arc::new(second.clone()))
         .await
         .unwrap();
-    let ada = people.find("ada").unwrap();
-    people.opt_out(ada, 0, Email.into()).await.unwrap();
+    let ada = recipients.find("ada").unwrap();
+    recipients.opt_out(ada, 0, Email.into()).await.unwrap();
 
-    let letters = take(&second, Email).await;
+    let messages = take(&second, Email).await;
     assert!(
-        letters.len() == 5 && letters.iter().all(|letter| letter.repeat),
-        "{letters:?}"
+        messages.len() == 5 && messages.iter().all(|message| message.repeat),
+        "{messages:?}"
     );
 
-    for letter in &letters {
-        settle(&second, letter, Verdict::Sent).await;
+    for message in &messages {
+        settle(&second, message, Verdict::Sent).await;
     }
 
     thaw.send(()).unwrap();
@@ -156,42 +160,46 @@ async fn a_process_that_was_frozen_sends_nothing_more_and_changes_nothing(place:
         "only what was just being handed over"
     );
 
-    drop((people, second));
+    drop((recipients, second));
 
-    let third = place.opening().await.stand_by().await.unwrap();
+    let third = place.options().await.stand_by().await.unwrap();
     assert_eq!(third.counts().await.unwrap().open, 0);
 
-    let people = People::open(categories(), Arc::new(third)).await.unwrap();
-    assert!(people.choices().has_opted_out(ada, 0, Email));
+    let recipients = Recipients::open(categories(), Arc::new(third)).await.unwrap();
+    assert!(recipients.preferences().has_opted_out(ada, 0, Email));
 }
 
 /// Like a service that starts anew after an error.
 async fn a_process_that_drops_its_center_can_open_the_queue_anew(place: &Place) {
     for round in 0..2 {
         // Nothing here waits for the end of this lease.
-        let opening = place.opening().await.lease(10 * LONG);
-        let queue = tokio::time::timeout(LONG, opening.stand_by())
+        let options = place.options().await.lease(10 * LONG);
+        let queue = tokio::time::timeout(LONG, options.stand_by())
             .await
             .unwrap()
             .unwrap();
 
         assert_eq!(queue.counts().await.unwrap().open, 0, "round {round}");
-        let people = Arc::new(People::open(categories(), Arc::new(queue.clone())).await.unwrap());
-        let recording = Arc::new(Recording::new().keeping(1));
-        let center = Center::builder(people).queue(Arc::new(queue));
+        let recipients = Arc::new(
+            Recipients::open(categories(), Arc::new(queue.clone()))
+                .await
+                .unwrap(),
+        );
+        let recording = Arc::new(Recording::new().keep_last(1));
+        let center = Center::builder(recipients).queue(Arc::new(queue));
         let center = center
             .provider(Email, Arc::clone(&recording) as Arc<dyn Provider>, vec![])
             .start()
             .unwrap();
 
         center.send_all(&mails(1)).await.unwrap();
-        until("it is sent", || recording.letters().len() == 1).await;
+        until("it is sent", || recording.messages().len() == 1).await;
 
         // A process that waits is told which one owns the queue.
         let here = format!("process {}", std::process::id());
         assert!(
             place
-                .opening()
+                .options()
                 .await
                 .holder()
                 .await
@@ -210,23 +218,23 @@ where
     R: FnOnce() -> S + Send + 'static,
 {
     queue.put(&mails(3)).await.unwrap();
-    let letter = queue.take(Email, false, 1).await.unwrap().remove(0);
+    let message = queue.take(Email, false, 1).await.unwrap().remove(0);
     let restart = stop();
     until("the owner of the queue is unknown", || !queue.may_send()).await;
 
     let restarting = tokio::task::spawn_blocking(restart);
-    let (server, ()) = tokio::join!(restarting, settle(&queue, &letter, Verdict::Sent));
+    let (server, ()) = tokio::join!(restarting, settle(&queue, &message, Verdict::Sent));
     until("the lease is renewed", || queue.may_send()).await;
     queue.put(&mails(1)).await.unwrap();
     server.unwrap()
 }
 
-async fn only_the_last_three_are_left(opening: Opening) {
-    let queue = opening.stand_by().await.unwrap();
-    let letters = take(&queue, Email).await;
+async fn only_the_last_three_are_left(options: ServerQueueOptions) {
+    let queue = options.stand_by().await.unwrap();
+    let messages = take(&queue, Email).await;
     assert!(
-        letters.len() == 3 && letters.iter().all(|letter| !letter.repeat),
-        "{letters:?}"
+        messages.len() == 3 && messages.iter().all(|message| !message.repeat),
+        "{messages:?}"
     );
 }
 
@@ -246,7 +254,7 @@ mod own_postgres {
             .into()
     }
 
-    async fn open(address: impl fmt::Display) -> Opening {
+    async fn open(address: impl fmt::Display) -> ServerQueueOptions {
         let config = Config::parse(&format!("postgres://{address}?timeout=3s")).unwrap();
         ServerQueue::postgres(Postgres::connect(&config).await.unwrap(), "main")
             .unwrap()
@@ -300,7 +308,7 @@ mod own_redis {
         RedisServer::builder(program).start().unwrap()
     }
 
-    async fn open(address: impl fmt::Display) -> Opening {
+    async fn open(address: impl fmt::Display) -> ServerQueueOptions {
         let config = Config::parse(&format!("redis://{address}?timeout=3s")).unwrap();
         ServerQueue::redis(Redis::connect(&config).await.unwrap(), "main")
             .unwrap()
@@ -312,7 +320,7 @@ mod own_redis {
         let proxy = FaultProxy::start(server.addr()).unwrap();
         let first = open(proxy.addr()).await.open().await.unwrap();
         let ids = first.put(&mails(3)).await.unwrap();
-        let letter = first.take(Email, false, 1).await.unwrap().remove(0);
+        let message = first.take(Email, false, 1).await.unwrap().remove(0);
 
         proxy.accept_only();
         let error = first.put(&mails(1)).await.unwrap_err();
@@ -336,8 +344,8 @@ mod own_redis {
         proxy.heal();
         tokio::time::timeout(LONG, first.lost()).await.unwrap();
 
-        let settled = notification::Settled {
-            handle: letter.handle,
+        let settled = notification::backend::Settled {
+            handle: message.handle,
             channel: Email,
             verdict: Verdict::Sent,
         };
@@ -347,8 +355,11 @@ mod own_redis {
             ErrorKind::Closed
         );
 
-        let letters = take(&second, Email).await;
-        let mut seen: Vec<_> = letters.iter().map(|letter| (letter.id, letter.repeat)).collect();
+        let messages = take(&second, Email).await;
+        let mut seen: Vec<_> = messages
+            .iter()
+            .map(|message| (message.id, message.repeat))
+            .collect();
         seen.sort_unstable();
         assert_eq!(seen, [(ids[0].id, true), (ids[1].id, false), (ids[2].id, false)]);
     }
@@ -381,11 +392,11 @@ mod own_redis {
         assert_eq!(error.retry(), Retry::Ambiguous, "{error}");
         proxy.heal();
 
-        let letters = tokio::time::timeout(LONG, queue.take(Email, false, 9))
+        let messages = tokio::time::timeout(LONG, queue.take(Email, false, 9))
             .await
             .unwrap()
             .unwrap();
-        assert_eq!((letters.len(), letters[0].repeat), (1, false));
+        assert_eq!((messages.len(), messages[0].repeat), (1, false));
         assert_eq!(queue.counts().await.unwrap().accepted, 1);
     }
 
@@ -425,16 +436,18 @@ mod own_redis {
 
         // A lease without an end is released all the same.
         let queue = open(&address).await.lease(Duration::MAX).open().await.unwrap();
-        let people = People::open(categories(), Arc::new(queue.clone())).await.unwrap();
-        people.find_or_add("ada").await.unwrap();
+        let recipients = Recipients::open(categories(), Arc::new(queue.clone()))
+            .await
+            .unwrap();
+        recipients.find_or_add("ada").await.unwrap();
         queue.put(&mails(2)).await.unwrap();
 
-        for (letter, verdict) in take(&queue, Email)
+        for (message, verdict) in take(&queue, Email)
             .await
             .iter()
             .zip([Verdict::Sent, Verdict::Dead("no".into())])
         {
-            settle(&queue, letter, verdict).await;
+            settle(&queue, message, verdict).await;
         }
 
         queue.secret([1; 32]).await.unwrap();
@@ -476,8 +489,8 @@ mod own_kafka {
     async fn while_the_broker_is_frozen_nothing_leaves_and_then_all_goes_on(program: &str) {
         let mut broker = KafkaServer::start(program, ALONE, &[]).unwrap();
         let config = Config::parse(&format!("kafka://{}?timeout=3s", broker.addr())).unwrap();
-        let opening = ServerQueue::kafka(Kafka::connect_later(&config).unwrap(), "main").unwrap();
-        let queue = opening.lease(Duration::from_secs(3)).stand_by().await.unwrap();
+        let options = ServerQueue::kafka(Kafka::connect_later(&config).unwrap(), "main").unwrap();
+        let queue = options.lease(Duration::from_secs(3)).stand_by().await.unwrap();
         queue.put(&mails(3)).await.unwrap();
         broker.server().freeze().unwrap();
 
@@ -498,10 +511,10 @@ mod own_kafka {
             .unwrap();
         settle(&queue, &first[0], Verdict::Sent).await;
 
-        let letters = take(&queue, Email).await;
+        let messages = take(&queue, Email).await;
         assert!(
-            letters.len() == 3 && letters.iter().all(|letter| !letter.repeat),
-            "{letters:?}"
+            messages.len() == 3 && messages.iter().all(|message| !message.repeat),
+            "{messages:?}"
         );
         until("the lease is renewed", || queue.may_send()).await;
     }

@@ -22,6 +22,7 @@ struct State {
     refuses: usize,
     recipients: AtomicUsize,
     refused: AtomicUsize,
+    logins: AtomicUsize,
     connections: AtomicUsize,
     mails: Mutex<Vec<String>>,
     /// The answer to the next command of a kind, which is given once.
@@ -67,6 +68,10 @@ impl Sink {
         self.0.mails.lock().unwrap().clone()
     }
 
+    pub(super) fn logins(&self) -> usize {
+        self.0.logins.load(Ordering::SeqCst)
+    }
+
     pub(super) fn refused(&self) -> usize {
         self.0.refused.load(Ordering::SeqCst)
     }
@@ -98,6 +103,11 @@ impl State {
             let answer = match command {
                 _ if refusal.is_some() => refusal.unwrap().1.to_owned(),
                 "EHLO" => "250-sink\r\n250 8BITMIME".to_owned(),
+                "STAR" => "454 4.7.0 TLS is not available now".to_owned(),
+                "AUTH" => {
+                    self.logins.fetch_add(1, Ordering::SeqCst);
+                    "235 2.7.0 welcome".to_owned()
+                }
                 "RCPT" => self.recipient(&line),
                 "DATA" => {
                     stream.write_all(b"354 go on\r\n").await?;

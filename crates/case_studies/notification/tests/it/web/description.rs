@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use notification::{Channel::Email, Letter, Outcome};
+use notification::{Channel::Email, Outcome, OutgoingMessage};
 use serde_json::{Value, json};
 
 use super::{sends, serve};
@@ -24,8 +24,8 @@ fn validator(description: &Value, schema: &Value) -> jsonschema::Validator {
 
 #[tokio::test]
 async fn every_operation_answers_as_it_is_described() {
-    let refuses = |letter: &Letter| {
-        let is_refused = letter.content.as_ref().and_then(|content| content.field("text")) == Some("no");
+    let refuses = |message: &OutgoingMessage| {
+        let is_refused = message.content.as_ref().and_then(|content| content.field("text")) == Some("no");
         Some(if is_refused {
             Outcome::Refused { why: "554".into() }
         } else {
@@ -42,7 +42,7 @@ async fn every_operation_answers_as_it_is_described() {
 
     let link = service
         .links
-        .unsubscribe(service.center.people().find("ada").unwrap(), 0, Email);
+        .unsubscribe(service.center.recipients().find("ada").unwrap(), 0, Email);
     let repeated = json!({ "to": "ada", "text": "Hi", "repeat": "daily 09:00" });
     let id = service.json("POST", "/notifications", &repeated).await.1["id"].to_string();
     let whole = json!({ "name": "ada", "reach": {}, "opt_outs": { "sms": ["news"] } });
@@ -50,6 +50,7 @@ async fn every_operation_answers_as_it_is_described() {
     let bodies = [
         json!({ "to": "ada", "text": "Hi", "channels": ["email"], "at": "2199-01-01T09:00" }),
         repeated,
+        json!({ "to": ["ada", "ben"], "text": "Hi" }),
         json!({ "email": "ada@example.com" }),
         whole,
         json!({ "address": "ada@example.com" }),
@@ -100,12 +101,12 @@ async fn every_operation_answers_as_it_is_described() {
                 let bodies = if operation["requestBody"].is_object() {
                     &bodies[..]
                 } else {
-                    &bodies[..1]
+                    &[Value::Null]
                 };
 
                 for body in bodies {
                     let (status, text) = service
-                        .ask(&method.to_uppercase(), &path, "", &body.to_string())
+                        .request(&method.to_uppercase(), &path, "", &body.to_string())
                         .await;
                     let what = format!("{method} {path}: {status} {text}");
                     let response = resolved(&description, &operation["responses"][status.to_string()]);
@@ -129,10 +130,10 @@ async fn every_operation_answers_as_it_is_described() {
                     match response["content"].get(kind) {
                         None => assert_eq!(text, "", "{what}"),
                         Some(content) => {
-                            let answer = serde_json::from_str(&text).unwrap();
+                            let response = serde_json::from_str(&text).unwrap();
                             let validator = validator(&description, &content["schema"]);
                             let errors: Vec<_> = validator
-                                .iter_errors(&answer)
+                                .iter_errors(&response)
                                 .map(|error| error.to_string())
                                 .collect();
 
@@ -183,6 +184,11 @@ async fn what_a_notification_may_have_is_described() {
         (json!({ "channels": [] }), false),
         (json!({ "template": "message" }), false),
         (json!({ "colour": "red" }), false),
+        (json!({ "to": ["ada", "ben@example.com"] }), true),
+        (json!({ "to": [] }), false),
+        (json!({ "fields": { "name": "Ada" } }), false),
+        (json!({ "within_s": 0 }), false),
+        (json!({ "tenant": 1_u64 << 32 }), false),
     ] {
         let mut order = json!({ "to": "ada", "text": "Hi" });
         order
@@ -190,11 +196,11 @@ async fn what_a_notification_may_have_is_described() {
             .unwrap()
             .extend(more.as_object().unwrap().clone());
 
-        let (status, answer) = service.json("POST", "/notifications", &order).await;
+        let (status, response) = service.json("POST", "/notifications", &order).await;
         assert_eq!(
             (status == 202, validator.is_valid(&order)),
             (is_valid, is_valid),
-            "{order}: {answer}"
+            "{order}: {response}"
         );
     }
 }

@@ -1,82 +1,88 @@
-//! The reason of a failure, for a log.
+//! Removes personal data from the reason that a provider gives for a failure, before that is logged. Servers
+//! often repeat the address or a part of the text.
 
 use hashbrown::HashSet;
 
-use crate::{people::People, provider::Letter};
+use crate::{provider::OutgoingMessage, recipients::Recipients};
 
 /// Replaces words that are left out.
 const HIDDEN: &str = "..";
 
 /// The reason that a provider gave, without words that may be part of an address or of the message.
-pub(super) fn of(people: &People, letter: &Letter, why: &str) -> String {
-    let profile = people.profile(letter.to).unwrap_or_default();
+pub(super) fn reason(recipients: &Recipients, message: &OutgoingMessage, text: &str) -> String {
+    let profile = recipients.profile(message.to).unwrap_or_default();
     let push = profile.push.as_ref().map(|push| &*push.endpoint);
     let addresses = [profile.email.as_deref(), profile.phone.as_deref(), push];
 
-    let content = letter
+    let content = message
         .content
         .iter()
         .flat_map(|content| &content.fields)
         .map(|(_, value)| &**value);
-    without(addresses.into_iter().flatten(), content, why)
+    redact(addresses.into_iter().flatten(), content, text)
 }
 
-fn without<'a>(
+fn redact<'a>(
     addresses: impl Iterator<Item = &'a str>,
     content: impl Iterator<Item = &'a str>,
-    why: &str,
+    text: &str,
 ) -> String {
-    /// The most words of a reason, since servers may send long ones.
-    const MOST: usize = 50;
+    /// Servers may give long reasons.
+    const MAX_WORDS: usize = 50;
 
-    let mut private: HashSet<String> = addresses.flat_map(parts).collect();
+    let mut private: HashSet<String> = addresses.flat_map(alphanumeric_runs).collect();
     // Short words reveal nothing, and a reason without its "not" would say the opposite.
     private.extend(
         content
-            .flat_map(parts)
+            .flat_map(alphanumeric_runs)
             .filter(|part| part.len() > 3 || part.bytes().any(|b| b.is_ascii_digit())),
     );
 
-    let is_private = |word: &str| {
-        let digits = word.bytes().filter(u8::is_ascii_digit).count();
-        word.contains('@')
-            || word.contains("://")
-            || digits > 4
-            || parts(word).any(|part| private.contains(&part))
-    };
-
-    let words = why
+    let words = text
         .split(|c: char| c.is_whitespace() || c.is_control())
         .filter(|word| !word.is_empty());
-    let mut reason = String::new();
+
+    let mut redacted = String::new();
 
     // The status of an answer is its first number. It stays, even if the message has the same number.
     let mut has_status = false;
-    for word in words.take(MOST) {
-        let is_status = !has_status && word.bytes().filter(u8::is_ascii_digit).count() == 3;
+    for word in words.take(MAX_WORDS) {
+        let is_status = !has_status && count_digits(word) == 3;
         has_status |= is_status;
 
-        let word = if is_status || !is_private(word) {
+        let word = if is_status || !is_private(word, &private) {
             word
         } else {
             HIDDEN
         };
 
-        if word == HIDDEN && reason.ends_with(HIDDEN) {
+        if word == HIDDEN && redacted.ends_with(HIDDEN) {
             continue;
         }
 
-        if !reason.is_empty() {
-            reason.push(' ');
+        if !redacted.is_empty() {
+            redacted.push(' ');
         }
-        reason.push_str(word);
+        redacted.push_str(word);
     }
 
-    reason
+    redacted
+}
+
+/// Whether a word looks like an address or a long number, or has one of the `private` runs.
+fn is_private(word: &str, private: &HashSet<String>) -> bool {
+    word.contains('@')
+        || word.contains("://")
+        || count_digits(word) > 4
+        || alphanumeric_runs(word).any(|run| private.contains(&run))
+}
+
+fn count_digits(word: &str) -> usize {
+    word.bytes().filter(u8::is_ascii_digit).count()
 }
 
 /// The sequences of letters and digits in a text, in lower case.
-fn parts(text: &str) -> impl Iterator<Item = String> {
+fn alphanumeric_runs(text: &str) -> impl Iterator<Item = String> {
     text.split(|c: char| !c.is_alphanumeric())
         .filter(|part| !part.is_empty())
         .map(str::to_lowercase)
@@ -91,7 +97,7 @@ mod tests {
         let addresses = ["ada.lovelace@example.com", "+49 30 1234"];
         let content = ["Your code", "It is 3141, and not for others."];
 
-        for (why, expected) in [
+        for (text, expected) in [
             (
                 "permanent error (550): 5.7.1 relay not permitted",
                 "permanent error (550): 5.7.1 relay not permitted",
@@ -110,7 +116,7 @@ mod tests {
             ),
             ("no answer within 30s", "no answer within 30s"),
         ] {
-            assert_eq!(without(addresses.into_iter(), content.into_iter(), why), expected);
+            assert_eq!(redact(addresses.into_iter(), content.into_iter(), text), expected);
         }
     }
 }

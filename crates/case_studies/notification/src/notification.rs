@@ -1,66 +1,12 @@
-//! A notice: its recipient, channels, time and content.
+//! A notification: its recipient, channels, time and content.
 
 use std::{sync::Arc, time::Duration};
 
-use super::{
+use crate::{
     content::Content,
-    moment::{Moment, Plan},
+    named::named,
+    schedule::{Plan, Schedule},
 };
-
-/// Defines an enum whose variants are written and parsed by name.
-macro_rules! named {
-    ($(#[$doc:meta])* $name:ident, $what:literal { $($(#[$variant_doc:meta])* $variant:ident = $text:literal,)+ }) => {
-        $(#[$doc])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        #[repr(u8)]
-        pub enum $name { $($(#[$variant_doc])* $variant,)+ }
-
-        impl $name {
-            /// All variants, in their order.
-            pub const ALL: [Self; [$($text),+].len()] = [$(Self::$variant),+];
-
-            /// The name, as users write it.
-            #[must_use]
-            pub const fn as_str(self) -> &'static str {
-                match self { $(Self::$variant => $text,)+ }
-            }
-        }
-
-        impl std::fmt::Display for $name {
-            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.pad(self.as_str())
-            }
-        }
-
-        impl std::str::FromStr for $name {
-            type Err = backends::Error;
-
-            fn from_str(text: &str) -> backends::Result<Self> {
-                let known = Self::ALL.into_iter().find(|known| backends::text::is_name(text, known.as_str()));
-                known.ok_or_else(|| {
-                    let all = Self::ALL.map(Self::as_str).join(", ");
-                    $crate::invalid("parse", format!(concat!("{:?} is not a valid ", $what, "; the choices are {}"), text, all))
-                })
-            }
-        }
-
-        #[cfg(feature = "http")]
-        impl serde::Serialize for $name {
-            fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-                to.serialize_str(self.as_str())
-            }
-        }
-
-        #[cfg(feature = "http")]
-        impl<'de> serde::Deserialize<'de> for $name {
-            fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-                let text = std::borrow::Cow::<'de, str>::deserialize(from)?;
-                text.parse().map_err(serde::de::Error::custom)
-            }
-        }
-    };
-}
-pub(super) use named;
 
 named! {
     /// A way to reach a recipient.
@@ -75,11 +21,11 @@ named! {
 }
 
 named! {
-    /// How urgent a notice is. Each priority has a queue of its own, its lane.
+    /// How urgent a notification is. Each priority has a queue of its own, its lane.
     Priority, "priority" {
         /// Goes before everything else, has workers of its own, and is sent in quiet hours, too.
         Critical = "critical",
-        /// Goes before less urgent notices that are due at the same time.
+        /// Goes before less urgent notifications that are due at the same time.
         High = "high",
         /// The default.
         Normal = "normal",
@@ -88,9 +34,9 @@ named! {
     }
 }
 
-/// A recipient, by number. [`People`](super::People) assigns the numbers, unless the service does.
+/// A recipient, by number. [`Recipients`](crate::Recipients) assigns the numbers, unless the service does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Person(pub u32);
+pub struct RecipientId(pub u32);
 
 /// A set of channels.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -120,6 +66,11 @@ impl Channels {
         self.0 == 0
     }
 
+    /// One bit for each channel, the lowest for the first.
+    pub(crate) const fn bits(self) -> u8 {
+        self.0
+    }
+
     /// The channels of the set, in the order of [`Channel::ALL`].
     pub fn iter(self) -> impl Iterator<Item = Channel> {
         Channel::ALL
@@ -140,12 +91,19 @@ impl FromIterator<Channel> for Channels {
     }
 }
 
-/// The channels of a notice, and whether it uses all of them or the first that succeeds.
+/// The channels of a notification, and whether it uses all of them or the first that succeeds.
+///
+/// ```
+/// use std::time::Duration;
+/// use notification::{Channel, Route};
+///
+/// let push_or_else_sms = Route::first(&[Channel::Push, Channel::Sms], Duration::from_secs(60));
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Route {
     order: [Option<Channel>; 3],
-    /// In milliseconds; zero if all channels are used at once.
-    patience: u32,
+    /// Zero if all channels are used at once.
+    fallback_ms: u32,
 }
 
 impl Route {
@@ -156,28 +114,27 @@ impl Route {
     }
 
     /// Sends over the first channel of `order` that succeeds. The next one is tried when a channel fails for
-    /// good, or has not succeeded within `patience`, which is counted in milliseconds.
+    /// good, or has not succeeded within `fallback_after`, which is counted in milliseconds.
     #[must_use]
-    pub fn first(order: &[Channel], patience: Duration) -> Self {
-        let patience = u32::try_from(patience.as_millis()).unwrap_or(u32::MAX).max(1);
-        Self::new(order.iter().copied(), patience)
+    pub fn first(order: &[Channel], fallback_after: Duration) -> Self {
+        let fallback_ms = u32::try_from(fallback_after.as_millis()).unwrap_or(u32::MAX);
+        Self::new(order.iter().copied(), fallback_ms.max(1))
     }
 
-    fn new(channels: impl Iterator<Item = Channel>, patience: u32) -> Self {
+    fn new(channels: impl Iterator<Item = Channel>, fallback_ms: u32) -> Self {
         let mut order = [None; 3];
         let mut seen = Channels::NONE;
+        let mut len = 0;
 
-        let mut places = order.iter_mut();
         for channel in channels {
             if !seen.contains(channel) {
                 seen = seen.with(channel);
-                if let Some(place) = places.next() {
-                    *place = Some(channel);
-                }
+                order[len] = Some(channel);
+                len += 1;
             }
         }
 
-        Self { order, patience }
+        Self { order, fallback_ms }
     }
 
     /// The channels, in their order.
@@ -187,8 +144,8 @@ impl Route {
 
     /// How long a channel may take before the next one is tried, too; `None` if all are used at once.
     #[must_use]
-    pub fn patience(self) -> Option<Duration> {
-        (self.patience > 0).then(|| Duration::from_millis(self.patience.into()))
+    pub fn fallback_after(self) -> Option<Duration> {
+        (self.fallback_ms > 0).then(|| Duration::from_millis(self.fallback_ms.into()))
     }
 }
 
@@ -197,41 +154,42 @@ impl Route {
 ///
 /// ```
 /// use std::time::Duration;
-/// use notification::{Content, Notice, Person, Priority};
+/// use notification::{Content, Notification, RecipientId, Priority};
 ///
-/// let code = Notice::new(Person(7))
+/// let code = Notification::new(RecipientId(7))
 ///     .priority(Priority::Critical)
 ///     .within(Duration::from_secs(300))
 ///     .content(Content::message("Your code", "It is 314159, for five minutes."));
 /// ```
 #[derive(Clone, Debug)]
-pub struct Notice {
+pub struct Notification {
     /// The recipient.
-    pub to: Person,
-    /// The index of its category among the [categories](super::People::categories). Recipients may opt out of
-    /// a category.
+    pub to: RecipientId,
+    /// The index of its category among the [categories](crate::Recipients::categories). Recipients may opt
+    /// out of a category.
     pub category: u8,
     /// How urgent it is.
     pub priority: Priority,
     /// The channels it is sent over.
     pub route: Route,
     /// The earliest time to send it. Without one, it is due at once.
-    pub at: Option<Moment>,
-    /// How long after its due time it is still sent; `None` for the [lifetime](super::Settings::lifetime)
+    pub at: Option<Schedule>,
+    /// How long after its due time it is still sent; `None` for the [lifetime](crate::Settings::lifetime)
     /// that the queue sets.
     pub lifetime: Option<Duration>,
     /// The tenant that sends it. Tenants within one priority take turns, however much one of them sends.
     pub tenant: u32,
-    /// The idempotency key: notices with the same key are accepted as one, however often they are put.
+    /// The idempotency key: notifications with the same key are accepted as one, however often they are put.
     pub key: Option<Box<str>>,
     /// What it says.
     pub content: Option<Arc<Content>>,
 }
 
-impl Notice {
-    /// Creates a notice of the first category, with normal priority, over all channels at once, due now.
+impl Notification {
+    /// Creates a notification of the first category, with normal priority, over all channels at once, due
+    /// now.
     #[must_use]
-    pub fn new(to: Person) -> Self {
+    pub fn new(to: RecipientId) -> Self {
         Self {
             to,
             category: 0,
@@ -263,17 +221,17 @@ impl Notice {
         Self { route, ..self }
     }
 
-    /// Sends the notice at `moment`, not before.
+    /// Sends the notification at `schedule`, not before.
     #[must_use]
-    pub fn at(self, moment: Moment) -> Self {
+    pub fn at(self, schedule: Schedule) -> Self {
         Self {
-            at: Some(moment),
+            at: Some(schedule),
             ..self
         }
     }
 
-    /// Sends the notice only within `lifetime` after its due time: a code for five minutes is useless after
-    /// ten. The default is the [lifetime](super::Settings::lifetime) that the queue sets.
+    /// Sends the notification only within `lifetime` after its due time: a code for five minutes is useless
+    /// after ten. The default is the [lifetime](crate::Settings::lifetime) that the queue sets.
     #[must_use]
     pub fn within(self, lifetime: Duration) -> Self {
         Self {
@@ -282,13 +240,13 @@ impl Notice {
         }
     }
 
-    /// Sends the notice on behalf of `tenant`.
+    /// Sends the notification on behalf of `tenant`.
     #[must_use]
     pub fn tenant(self, tenant: u32) -> Self {
         Self { tenant, ..self }
     }
 
-    /// Sets the idempotency key: the queue accepts one notice per key.
+    /// Sets the idempotency key: the queue accepts one notification per key.
     #[must_use]
     pub fn key(self, key: impl Into<Box<str>>) -> Self {
         Self {
@@ -297,13 +255,15 @@ impl Notice {
         }
     }
 
-    pub(super) fn is_of_digest(&self) -> bool {
-        self.at
-            .as_ref()
-            .is_some_and(|moment| matches!(moment.plan, Some(Plan::Digest(_))))
+    /// For how long its digest is collected; `None` if it is not an item of a digest.
+    pub(crate) fn digest_period(&self) -> Option<Duration> {
+        match self.at.as_ref()?.plan? {
+            Plan::Digest(period) => Some(period),
+            _ => None,
+        }
     }
 
-    /// Sets what the notice says.
+    /// Sets what the notification says.
     #[must_use]
     pub fn content(self, content: impl Into<Arc<Content>>) -> Self {
         Self {
@@ -315,21 +275,25 @@ impl Notice {
 
 #[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
 impl Route {
+    /// The stored form: two bits for each position in the order, with the index of its channel plus one, and
+    /// from the ninth bit on `fallback_ms`.
     pub(super) fn to_bits(self) -> i64 {
-        let place = |at: usize| self.order[at].map_or(0, |channel| channel as i64 + 1) << (2 * at);
-        i64::from(self.patience) << 8 | place(0) | place(1) | place(2)
+        let mut bits = i64::from(self.fallback_ms) << 8;
+        for (position, channel) in self.order.into_iter().enumerate() {
+            bits |= channel.map_or(0, |channel| channel as i64 + 1) << (2 * position);
+        }
+        bits
     }
 
     pub(super) fn from_bits(bits: i64) -> Self {
-        let place = |at: usize| {
-            let place = usize::try_from(bits >> (2 * at) & 3).unwrap_or_default();
-            Channel::ALL.get(place.wrapping_sub(1)).copied()
-        };
+        let order = std::array::from_fn(|position| {
+            let code = (bits >> (2 * position) & 0b11) as usize;
+            Channel::ALL.get(code.checked_sub(1)?).copied()
+        });
 
-        let patience = u32::try_from(bits >> 8).unwrap_or_default();
         Self {
-            order: [place(0), place(1), place(2)],
-            patience,
+            order,
+            fallback_ms: u32::try_from(bits >> 8).unwrap_or_default(),
         }
     }
 }
@@ -357,8 +321,8 @@ mod tests {
 
         let route = Route::first(&[Push, Sms, Push, Email], Duration::from_secs(30));
         assert_eq!(route.order().collect::<Vec<_>>(), [Push, Sms, Email]);
-        assert_eq!(route.patience(), Some(Duration::from_secs(30)));
-        assert_eq!(Route::all(Channels::from(Sms)).patience(), None);
+        assert_eq!(route.fallback_after(), Some(Duration::from_secs(30)));
+        assert_eq!(Route::all(Channels::from(Sms)).fallback_after(), None);
         #[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
         assert_eq!(Route::from_bits(route.to_bits()), route);
     }

@@ -1,4 +1,7 @@
 //! A small HTTP client for providers. A connection has one request at a time, and is kept for the next one.
+//!
+//! Unlike general clients, it tells a request that was not sent from one that may have arrived. Only the
+//! second kind is marked as a repeat when it is sent again.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -27,7 +30,7 @@ use tokio_rustls::{
     rustls::{ClientConfig, RootCertStore, crypto::ring, pki_types::ServerName},
 };
 
-use super::{idn, invalid, provider::Outcome};
+use crate::{idn, invalid, provider::Outcome};
 
 type Connection = SendRequest<Full<Bytes>>;
 
@@ -37,19 +40,21 @@ pub(super) struct Client {
     idle: Mutex<HashMap<Box<str>, Vec<Connection>>>,
 }
 
-/// The answer of a provider.
+/// The response of a provider.
 #[derive(Debug)]
 pub(super) struct Reply {
     pub(super) status: u16,
+    /// From the header `Retry-After`.
     pub(super) after: Option<Duration>,
+    /// The status, and the first line of an error.
     pub(super) why: Box<str>,
 }
 
-/// The reason why no answer came.
+/// The reason why no response came.
 #[derive(Debug)]
 pub(super) enum RequestError {
     /// The request was not sent.
-    Unsent(Box<str>),
+    NotSent(Box<str>),
     /// The request may have arrived.
     Unknown(Box<str>),
 }
@@ -79,7 +84,7 @@ impl Client {
         body: Vec<u8>,
     ) -> Result<Reply, RequestError> {
         let (Some(scheme), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
-            return Err(RequestError::Unsent("the address has no host".into()));
+            return Err(RequestError::NotSent("the address has no host".into()));
         };
 
         let origin = format!("{scheme}://{authority}");
@@ -87,7 +92,7 @@ impl Client {
         let request = request.method("POST").uri(path).header(HOST, authority.as_str());
         let mut request = request
             .body(Full::new(Bytes::from(body)))
-            .map_err(|error| RequestError::Unsent(error.to_string().into()))?;
+            .map_err(|error| RequestError::NotSent(error.to_string().into()))?;
 
         loop {
             let idle = self.idle.lock().get_mut(&*origin).and_then(Vec::pop);
@@ -98,7 +103,7 @@ impl Client {
                 None => self
                     .connect(uri, scheme == "https")
                     .await
-                    .map_err(RequestError::Unsent)?,
+                    .map_err(RequestError::NotSent)?,
             };
 
             if connection.ready().await.is_err() && was_idle {
@@ -110,33 +115,33 @@ impl Client {
                 Err(mut error) => match error.take_message() {
                     // The server closed the idle connection before it read the request.
                     Some(unsent) if was_idle => request = unsent,
-                    Some(_) => return Err(RequestError::Unsent(error.into_error().to_string().into())),
+                    Some(_) => return Err(RequestError::NotSent(error.into_error().to_string().into())),
                     None => return Err(RequestError::Unknown(error.into_error().to_string().into())),
                 },
             }
         }
     }
 
+    /// Reads a response, and keeps its connection for the next request.
     async fn read(
         &self,
         origin: String,
         connection: Connection,
         response: Response<Incoming>,
     ) -> Result<Reply, RequestError> {
-        /// A longer answer is ignored, and its connection is not kept.
-        const MOST: usize = 4 << 10;
-
-        const KEPT: usize = 32;
+        /// A longer body is ignored, and its connection is not kept.
+        const MAX_BODY_BYTES: usize = 4 << 10;
+        const MAX_IDLE_PER_ORIGIN: usize = 32;
 
         let status = response.status().as_u16();
         let after = response
             .headers()
             .get(RETRY_AFTER)
             .and_then(|after| after.to_str().ok());
-        let after = after.and_then(|after| pause(after, WallClock.now()));
+        let after = after.and_then(|after| parse_retry_after(after, WallClock.now()));
 
         let mut why = format!("HTTP {status}");
-        if let Ok(body) = Limited::new(response.into_body(), MOST).collect().await {
+        if let Ok(body) = Limited::new(response.into_body(), MAX_BODY_BYTES).collect().await {
             let text = String::from_utf8_lossy(&body.to_bytes()).into_owned();
             let line = text.lines().next().unwrap_or_default();
             if status >= 300 && !line.is_empty() {
@@ -146,7 +151,7 @@ impl Client {
 
             let mut idle = self.idle.lock();
             let idle = idle.entry(origin.into()).or_default();
-            if idle.len() < KEPT {
+            if idle.len() < MAX_IDLE_PER_ORIGIN {
                 idle.push(connection);
             }
         }
@@ -159,7 +164,7 @@ impl Client {
     }
 
     async fn connect(&self, uri: &Uri, encrypted: bool) -> Result<Connection, Box<str>> {
-        const PATIENCE: Duration = Duration::from_secs(10);
+        const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
         let host = uri
             .host()
@@ -170,36 +175,40 @@ impl Client {
 
         let port = uri.port_u16().unwrap_or(if encrypted { 443 } else { 80 });
         let connecting = async {
-            let stream = TcpStream::connect((host.as_str(), port)).await.map_err(text)?;
-            stream.set_nodelay(true).map_err(text)?;
+            let stream = TcpStream::connect((host.as_str(), port))
+                .await
+                .map_err(describe)?;
+            stream.set_nodelay(true).map_err(describe)?;
 
             if !encrypted {
-                return open(stream).await;
+                return start_http(stream).await;
             }
 
-            let name = ServerName::try_from(host.clone()).map_err(text)?;
-            open(self.tls.connect(name, stream).await.map_err(text)?).await
+            let name = ServerName::try_from(host.clone()).map_err(describe)?;
+            start_http(self.tls.connect(name, stream).await.map_err(describe)?).await
         };
 
-        timeout(PATIENCE, connecting)
+        timeout(CONNECT_TIMEOUT, connecting)
             .await
-            .map_err(|_| format!("no connection within {PATIENCE:?}"))?
+            .map_err(|_| format!("no connection within {CONNECT_TIMEOUT:?}"))?
     }
 }
 
-async fn open(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Result<Connection, Box<str>> {
-    let (requests, connection) = handshake(TokioIo::new(stream)).await.map_err(text)?;
+async fn start_http(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+) -> Result<Connection, Box<str>> {
+    let (requests, connection) = handshake(TokioIo::new(stream)).await.map_err(describe)?;
     // Ends when `requests` is dropped.
     tokio::spawn(async { connection.await.ok() });
     Ok(requests)
 }
 
-fn text(error: impl fmt::Display) -> Box<str> {
+fn describe(error: impl fmt::Display) -> Box<str> {
     error.to_string().into()
 }
 
 /// The value of `Retry-After`: seconds, or a date.
-fn pause(text: &str, now: Time) -> Option<Duration> {
+fn parse_retry_after(text: &str, now: Time) -> Option<Duration> {
     if let Ok(seconds) = text.trim().parse() {
         return Some(Duration::from_secs(seconds));
     }
@@ -208,14 +217,14 @@ fn pause(text: &str, now: Time) -> Option<Duration> {
     Some(at.since(now))
 }
 
-/// The outcome that an answer means for the message, for providers without rules of their own.
-pub(super) fn outcome(answer: Result<Reply, RequestError>) -> Outcome {
-    match answer {
-        Err(RequestError::Unsent(why)) => Outcome::Later { after: None, why },
+/// The outcome that a response means for the message, for providers without rules of their own.
+pub(super) fn outcome_of(result: Result<Reply, RequestError>) -> Outcome {
+    match result {
+        Err(RequestError::NotSent(why)) => Outcome::Later { after: None, why },
         Err(RequestError::Unknown(why)) => Outcome::Unknown { why },
         Ok(Reply { status, after, why }) => match status {
             200..=299 => Outcome::Sent,
-            // The answer is about this service and its account, not about the message.
+            // The response is about this service and its account, not about the message.
             401..=403 | 407 => Outcome::Later {
                 after,
                 why: format!("the provider denies access: {why}").into(),
@@ -231,17 +240,21 @@ pub(super) fn outcome(answer: Result<Reply, RequestError>) -> Outcome {
 }
 
 /// Reads the address of a provider: HTTP or HTTPS, without a password.
-pub(super) fn address(text: &str) -> Result<Uri> {
+pub(super) fn parse_url(text: &str) -> Result<Uri> {
     let uri = idn::url(text).and_then(|text| text.parse::<Uri>().ok());
-    let is_good = |uri: &Uri| {
-        matches!(uri.scheme_str(), Some("http" | "https"))
-            && uri
-                .authority()
-                .is_some_and(|authority| !authority.as_str().contains('@'))
-    };
+    if let Some(uri) = uri
+        && matches!(uri.scheme_str(), Some("http" | "https"))
+        && uri
+            .authority()
+            .is_some_and(|authority| !authority.as_str().contains('@'))
+    {
+        return Ok(uri);
+    }
 
-    uri.filter(is_good)
-        .ok_or_else(|| invalid("parse", "this is not a URL like https://example.com/path"))
+    Err(invalid(
+        "parse",
+        "this is not a URL like https://example.com/path",
+    ))
 }
 
 backends::impl_debug!(Client {});
@@ -253,20 +266,23 @@ mod tests {
     #[test]
     fn a_provider_says_how_long_to_stay_away_in_seconds_or_by_a_date() {
         let now = Time::ZERO + Duration::from_secs(1_445_412_470);
-        assert_eq!(pause("120", now), Some(Duration::from_secs(120)));
+        assert_eq!(parse_retry_after("120", now), Some(Duration::from_secs(120)));
         assert_eq!(
-            pause("Wed, 21 Oct 2015 07:28:00 GMT", now),
+            parse_retry_after("Wed, 21 Oct 2015 07:28:00 GMT", now),
             Some(Duration::from_secs(10))
         );
-        assert_eq!(pause("Wed, 21 Oct 2015 07:27:00 GMT", now), Some(Duration::ZERO));
-        assert_eq!(pause("soon", now), None);
+        assert_eq!(
+            parse_retry_after("Wed, 21 Oct 2015 07:27:00 GMT", now),
+            Some(Duration::ZERO)
+        );
+        assert_eq!(parse_retry_after("soon", now), None);
     }
 
     #[test]
     fn a_password_in_an_address_is_refused() {
-        assert!(address("https://sms.example/v1").is_ok());
+        assert!(parse_url("https://sms.example/v1").is_ok());
         for wrong in ["https://me:secret@sms.example/", "ftp://sms.example/", "/v1", ""] {
-            let error = address(wrong).unwrap_err().to_string();
+            let error = parse_url(wrong).unwrap_err().to_string();
             assert!(!error.contains("secret"), "{error}");
         }
     }

@@ -1,0 +1,232 @@
+//! E-mail addresses and phone numbers: reads them as people write them, and normalizes them.
+//!
+//! The *normal form* is what messages are sent to: `Ada@example.com`, `+493012345678`. The *key* of an
+//! address is its normal form in lower case. Addresses with the same key count as the same mailbox or phone.
+
+use email_address::EmailAddress;
+
+use crate::notification::Channel;
+
+/// An address in its normal form.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Address {
+    /// E-mail or SMS.
+    pub(crate) channel: Channel,
+    pub(crate) text: String,
+}
+
+impl Address {
+    /// Reads an address for `channel`. An error says what is wrong, without repeating the address.
+    pub(crate) fn parse(channel: Channel, text: &str) -> Result<Self, &'static str> {
+        let text = match channel {
+            Channel::Email => parse_email(text)?,
+            Channel::Sms => parse_phone(text)?,
+            Channel::Push => return Err("a push subscription cannot be typed"),
+        };
+        Ok(Self { channel, text })
+    }
+
+    /// The address that the name of a recipient is, if any. Names like `ada@home` and `0012345678` are none,
+    /// since they may as well be the ids of users.
+    pub(crate) fn in_name(name: &str) -> Option<Self> {
+        if name.contains('@') {
+            let address = Self::parse(Channel::Email, name).ok()?;
+            let (_, domain) = address.text.rsplit_once('@')?;
+            return domain.contains('.').then_some(address);
+        }
+
+        name.contains('+').then(|| Self::parse(Channel::Sms, name).ok())?
+    }
+
+    pub(crate) fn key(&self) -> Box<str> {
+        self.text.to_lowercase().into()
+    }
+}
+
+/// Splits a list like `ada@example.com; "Byron, Ben" <ben@example.com>` into its addresses. Returns `None`
+/// unless every part is an address.
+#[cfg(feature = "http")]
+pub(crate) fn split_list(text: &str) -> Option<Vec<&str>> {
+    let mut is_quoted = false;
+    let parts = text.split(|c| {
+        is_quoted ^= c == '"';
+        !is_quoted && matches!(c, ',' | ';' | '\n')
+    });
+
+    let parts: Vec<&str> = parts.map(str::trim).filter(|part| !part.is_empty()).collect();
+    let is_list = !parts.is_empty() && parts.iter().all(|part| Address::in_name(part).is_some());
+    is_list.then_some(parts)
+}
+
+fn parse_email(text: &str) -> Result<String, &'static str> {
+    /// RFC 5321, section 4.5.3.1.
+    const MAX_LEN: usize = 254;
+
+    let text = without_display_name(trim(text))?;
+    let text = strip_scheme(text, "mailto:");
+    let (user, domain) = text.rsplit_once('@').ok_or("it has no @")?;
+
+    // Needless quotation marks do not make another mailbox.
+    let unquoted = user.strip_prefix('"').and_then(|user| user.strip_suffix('"'));
+    let user = unquoted
+        .filter(|user| EmailAddress::is_valid_local_part(user))
+        .unwrap_or(user);
+
+    if user.contains('@') && unquoted.is_none() {
+        return Err("it has more than one @");
+    }
+    if !EmailAddress::is_valid_local_part(user) || user.contains(char::is_control) {
+        return Err("the part before the @ is not valid");
+    }
+
+    let domain = normalize_domain(domain).ok_or("the part after the @ is not a domain")?;
+    let address = format!("{user}@{domain}");
+    if address.len() > MAX_LEN {
+        return Err("it has more than 254 bytes");
+    }
+    Ok(address)
+}
+
+/// Takes `ada@example.com` out of `Ada <ada@example.com>`.
+fn without_display_name(text: &str) -> Result<&str, &'static str> {
+    let Some((name, address)) = text.strip_suffix('>').and_then(|text| text.rsplit_once('<')) else {
+        return Ok(text);
+    };
+
+    // Another address in the name would be dropped without a word.
+    let name = name.trim();
+    let is_quoted = name.starts_with('"') && name.ends_with('"') && name.matches('"').count() == 2;
+    let has_address = name.contains('@') || name.starts_with('+');
+    if has_address && !is_quoted && name != address {
+        return Err("it has more than one address");
+    }
+    Ok(address.trim())
+}
+
+/// Returns the domain in lower case, and an international one in ASCII.
+fn normalize_domain(domain: &str) -> Option<String> {
+    // An IP address.
+    if domain.starts_with('[') {
+        return EmailAddress::is_valid_domain(domain).then(|| domain.to_owned());
+    }
+
+    let domain = domain.strip_suffix('.').unwrap_or(domain).to_lowercase();
+    #[cfg(feature = "http")]
+    let domain = crate::idn::domain(&domain)?;
+
+    let has_valid_characters = domain
+        .chars()
+        .all(|c| c.is_alphanumeric() || matches!(c, '.' | '-' | '_'));
+    (has_valid_characters && EmailAddress::is_valid_domain(&domain)).then_some(domain)
+}
+
+/// Reads an international number, and returns it as E.164 writes it.
+fn parse_phone(text: &str) -> Result<String, &'static str> {
+    const PUNCTUATION: [char; 8] = ['-', '.', '/', '(', ')', '\u{2010}', '\u{2011}', '\u{2013}'];
+
+    // The zero in `+49 (0)30 ..` is dialled within the country only.
+    let mut number = strip_scheme(trim(text), "tel:").replacen("(0)", "", 1);
+    number.retain(|c| !c.is_whitespace() && !PUNCTUATION.contains(&c));
+
+    let digits = number.strip_prefix('+').or_else(|| number.strip_prefix("00"));
+    if !digits
+        .unwrap_or(&number)
+        .bytes()
+        .all(|byte| byte.is_ascii_digit())
+    {
+        return Err("it has other characters than digits");
+    }
+
+    match digits {
+        Some(digits) if !(6..=15).contains(&digits.len()) => Err("it needs 6 to 15 digits"),
+        Some(digits) if !digits.starts_with('0') => Ok(format!("+{digits}")),
+        _ => Err("it does not begin with + and the code of its country"),
+    }
+}
+
+/// Removes white space, and the invisible characters that come with a copy from an address book.
+fn trim(text: &str) -> &str {
+    text.trim_matches(|c: char| {
+        c.is_whitespace() || matches!(c, '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{feff}')
+    })
+}
+
+fn strip_scheme<'a>(text: &'a str, scheme: &str) -> &'a str {
+    match text.split_at_checked(scheme.len()) {
+        Some((start, rest)) if start.eq_ignore_ascii_case(scheme) => rest,
+        _ => text,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::proptest;
+
+    use super::*;
+
+    #[test]
+    fn every_usual_spelling_has_one_normal_form() {
+        for (text, expected) in [
+            (" Ada@X.Example\t", "Ada@x.example"),
+            ("Ada <ada@x.example>", "ada@x.example"),
+            ("\"Lovelace, Ada @ home\" <ada@x.example>", "ada@x.example"),
+            ("ada@x.example <ada@x.example>", "ada@x.example"),
+            ("MAILTO:ada+news@x.example.", "ada+news@x.example"),
+            ("\"ada\"@x.example", "ada@x.example"),
+            ("root@localhost", "root@localhost"),
+        ] {
+            assert_eq!(parse_email(text).as_deref(), Ok(expected), "{text}");
+        }
+
+        for text in [
+            "+49 30 1234567",
+            "+49 (0)30 123-4567",
+            "0049/30/1234567",
+            "tel:+49.30.1234567",
+            "\u{202a}+49301234567\u{202c}",
+        ] {
+            assert_eq!(parse_phone(text).as_deref(), Ok("+49301234567"), "{text}");
+        }
+    }
+
+    #[test]
+    fn what_is_no_address_is_refused_with_its_cause() {
+        let long = format!("{}@x.example", "a".repeat(65));
+        for (text, cause) in [
+            ("not an address", "no @"),
+            ("a@x.example, b@x.example", "more than one"),
+            ("a@x.example, Ben <b@x.example>", "more than one"),
+            ("a b@x.example", "before"),
+            (&long, "before"),
+            ("a@x..example", "after"),
+            ("a@x,example", "after"),
+            ("a@x.example>\r\nBcc: all", "after"),
+        ] {
+            assert!(parse_email(text).unwrap_err().contains(cause), "{text}");
+        }
+
+        for (text, cause) in [
+            ("call me", "other characters"),
+            ("+49 30 1234567 x12", "other characters"),
+            ("030 1234567", "country"),
+            ("+491", "6 to 15"),
+            ("+49 30 1234567 49 30 1234568", "6 to 15"),
+        ] {
+            assert!(parse_phone(text).unwrap_err().contains(cause), "{text}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(proptest::test_runner::Config {
+            rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+            ..Default::default()
+        })]
+
+        #[test]
+        fn a_normal_form_is_its_own_normal_form(text in "[aBü +<\"(0)]{0,6}@?[aBü1.>]{0,8}") {
+            if let Ok(normal) = parse_email(&text) {
+                assert_eq!(parse_email(&normal), Ok(normal));
+            }
+        }
+    }
+}

@@ -1,0 +1,251 @@
+//! One attempt to send a message: the checks before it, the call of a provider, and the verdict after it.
+//!
+//! An [`Outcome`] is what a provider reports. A [`Verdict`] is what the queue is to do with the message.
+
+use std::{
+    future::poll_fn,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use clock::{Clock, Time};
+use tokio::time::timeout;
+
+use super::recent::RecentEvents;
+use crate::{
+    backoff::{Backoff, mix},
+    notification::{Channel, Priority},
+    preferences::{Gate, GateGuard},
+    provider::{BoxFuture, Guard, Outcome, OutgoingMessage, Provider},
+    queue::{DropReason, Queue, Verdict},
+    recipients::Recipients,
+    telemetry,
+};
+
+/// What the workers of a center share.
+#[derive(Debug)]
+pub(super) struct Dispatcher {
+    pub(super) recipients: Arc<Recipients>,
+    pub(super) queue: Arc<dyn Queue>,
+    pub(super) clock: Arc<dyn Clock>,
+    /// By channel, in the order in which they are tried. Each channel has at least one.
+    pub(super) providers: [Box<[GuardedProvider]>; 3],
+    pub(super) backoff: Backoff,
+    /// How long a provider may take.
+    pub(super) timeout: Duration,
+    pub(super) recent: RecentEvents,
+}
+
+#[derive(Debug)]
+pub(super) struct GuardedProvider {
+    pub(super) provider: Arc<dyn Provider>,
+    pub(super) guards: Vec<Arc<dyn Guard>>,
+}
+
+/// The result of trying one provider.
+pub(super) enum Attempt {
+    /// The message must not be sent now, by any provider.
+    Skipped(Verdict),
+    /// A guard did not admit the message, and may do so after this time.
+    Deferred(Duration),
+    /// The provider was called.
+    Finished(Outcome),
+}
+
+/// The [`Gate`] of one worker, by which opt-outs wait for it. It is released when this is dropped.
+pub(super) struct ReservedGate {
+    recipients: Arc<Recipients>,
+    index: usize,
+}
+
+impl ReservedGate {
+    /// Returns `None` if fewer than `count` gates are free.
+    pub(super) fn reserve(recipients: &Arc<Recipients>, count: usize) -> Option<Vec<Self>> {
+        let indexes = recipients.preferences().reserve_gates(count)?;
+        let gates = indexes.into_iter().map(|index| Self {
+            recipients: Arc::clone(recipients),
+            index,
+        });
+        Some(gates.collect())
+    }
+
+    pub(super) fn get(&self) -> &Gate {
+        self.recipients.preferences().gate(self.index)
+    }
+}
+
+impl Drop for ReservedGate {
+    fn drop(&mut self) {
+        self.recipients.preferences().release_gate(self.index);
+    }
+}
+
+impl Dispatcher {
+    pub(super) fn is_recording(&self, channel: Channel) -> bool {
+        self.providers[channel as usize]
+            .iter()
+            .all(|guarded| guarded.provider.is_recording())
+    }
+
+    /// Tries one provider. `now` is updated only if the call has waited, which saves reading the clock for
+    /// each message.
+    pub(super) async fn attempt(
+        &self,
+        guarded: &GuardedProvider,
+        message: &OutgoingMessage,
+        now: &mut Time,
+        gate: &Gate,
+    ) -> Attempt {
+        let inside_gate = gate.enter();
+        if let Some(verdict) = self.reason_to_skip(message, *now) {
+            return Attempt::Skipped(verdict);
+        }
+
+        let admitted: Result<Vec<_>, _> = guarded.guards.iter().map(|guard| guard.admit()).collect();
+        let callbacks = match admitted {
+            Ok(callbacks) => callbacks,
+            Err(delay) => return Attempt::Deferred(delay),
+        };
+
+        let outcome = match catch_unwind(AssertUnwindSafe(|| guarded.provider.try_send(message))) {
+            Ok(Some(outcome)) => outcome,
+            Ok(None) => {
+                let outcome = self
+                    .wait_for_outcome(guarded.provider.send(message), inside_gate)
+                    .await;
+                *now = self.clock.now();
+                outcome
+            }
+            Err(_) => panicked(),
+        };
+
+        let provider_works = !matches!(outcome, Outcome::Later { .. } | Outcome::Unknown { .. });
+        if !provider_works {
+            telemetry::attempt_failed(guarded.provider.name(), &self.recipients, message, &outcome);
+        }
+        for callback in callbacks.into_iter().flatten() {
+            callback(provider_works);
+        }
+
+        Attempt::Finished(outcome)
+    }
+
+    /// The verdict on a message that must not be sent now.
+    #[inline]
+    fn reason_to_skip(&self, message: &OutgoingMessage, now: Time) -> Option<Verdict> {
+        if !self.queue.may_send() {
+            return Some(Verdict::postponed(now));
+        }
+        if now >= message.expires {
+            return Some(Verdict::Dropped(DropReason::Expired));
+        }
+        if let Some(reason) = self
+            .recipients
+            .drop_reason(message.to, message.category, message.channel)
+        {
+            return Some(Verdict::Dropped(reason));
+        }
+        if message.priority == Priority::Critical {
+            return None;
+        }
+
+        let quiet_end = self.recipients.preferences().quiet_until(message.to, now)?;
+        Some(Verdict::postponed(quiet_end.min(message.expires)))
+    }
+
+    async fn wait_for_outcome(
+        &self,
+        mut sending: BoxFuture<'_, Outcome>,
+        inside_gate: GateGuard<'_>,
+    ) -> Outcome {
+        // The first poll hands the message over, so an opt-out waits no longer than that.
+        let first_poll = poll_fn(|context| Poll::Ready(poll_provider(&mut sending, context))).await;
+        drop(inside_gate);
+        if let Poll::Ready(outcome) = first_poll {
+            return outcome;
+        }
+
+        let outcome = timeout(
+            self.timeout,
+            poll_fn(|context| poll_provider(&mut sending, context)),
+        )
+        .await;
+        outcome.unwrap_or_else(|_| Outcome::Unknown {
+            why: format!("no answer within {:?}", self.timeout).into(),
+        })
+    }
+
+    /// Decides what becomes of a message after an attempt.
+    pub(super) async fn verdict(&self, message: &OutgoingMessage, outcome: Outcome, now: Time) -> Verdict {
+        let (retry_after, reason, may_have_arrived) = match outcome {
+            Outcome::Sent => return Verdict::Sent,
+            Outcome::Refused { why } => return self.give_up(message, &why),
+            Outcome::NoAddress => return Verdict::Dropped(DropReason::Unreachable),
+            Outcome::Gone { why } => {
+                self.mark_unreachable(message, &why).await;
+                return Verdict::Dropped(DropReason::Unreachable);
+            }
+            Outcome::Later { after, why } => (after, why, false),
+            Outcome::Unknown { why } => (None, why, true),
+        };
+
+        let seed = mix(message.id) ^ message.channel as u64;
+        let retry_at = now + self.backoff.pause(message.attempt, retry_after, seed);
+        if retry_at >= message.expires {
+            return self.give_up(message, &reason);
+        }
+
+        Verdict::Again {
+            at: retry_at,
+            failed: true,
+            doubt: may_have_arrived,
+        }
+    }
+
+    /// The verdict after a panic outside of a provider: in a guard, a clock, or the code around them.
+    pub(super) fn verdict_after_panic(&self, message: &OutgoingMessage) -> Verdict {
+        const RETRY_DELAY: Duration = Duration::from_secs(60);
+
+        telemetry::attempt_failed("none", &self.recipients, message, &panicked());
+        Verdict::Again {
+            at: self.clock.now() + self.backoff.most.min(RETRY_DELAY),
+            failed: true,
+            doubt: true,
+        }
+    }
+
+    async fn mark_unreachable(&self, message: &OutgoingMessage, reason: &str) {
+        telemetry::message_lost(&self.recipients, message, reason);
+
+        // If this fails, the provider reports it again with the next message.
+        if let Err(error) = self
+            .recipients
+            .mark_unreachable(message.to, message.channel)
+            .await
+        {
+            telemetry::storage_failed("an address could not be marked as gone", message.channel, &error);
+        }
+    }
+
+    fn give_up(&self, message: &OutgoingMessage, reason: &str) -> Verdict {
+        /// Servers may give long reasons, and each dead letter keeps its own in memory.
+        const MAX_REASON_BYTES: usize = 2_000;
+
+        telemetry::message_dead(&self.recipients, message, reason);
+        Verdict::Dead(crate::truncate(reason, MAX_REASON_BYTES).into())
+    }
+}
+
+/// Polls the future of a provider. If that panics, the worker continues.
+fn poll_provider(sending: &mut BoxFuture<'_, Outcome>, context: &mut Context<'_>) -> Poll<Outcome> {
+    let polled = catch_unwind(AssertUnwindSafe(|| sending.as_mut().poll(context)));
+    polled.unwrap_or_else(|_| Poll::Ready(panicked()))
+}
+
+fn panicked() -> Outcome {
+    Outcome::Unknown {
+        why: "the channel panicked while it sent the message".into(),
+    }
+}

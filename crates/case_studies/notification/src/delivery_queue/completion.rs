@@ -1,0 +1,227 @@
+//! How messages and notifications end: by the verdict of a worker, or by a cancellation.
+//!
+//! A notification is *finished* when none of its messages is in progress. It is *retired* from its slot of
+//! the queue when it has no dead letter either; only its status is remembered then.
+
+use clock::Time;
+
+use super::{Change, Delivery, DeliveryQueue, Handle, Report, Timer, plans};
+use crate::{
+    notification::{Channel, Channels},
+    queue::{DropReason, Settled, State, Verdict},
+    schedule::Plan,
+};
+
+impl DeliveryQueue {
+    /// Applies the verdicts of a worker. `is_recorded` says that its provider only records messages.
+    pub(crate) fn settle(&mut self, now: Time, batch: Vec<Settled>, is_recorded: bool) {
+        for Settled {
+            handle,
+            channel,
+            verdict,
+        } in batch
+        {
+            let handle = Handle::from_bits(handle);
+            if self.is_with_worker(handle, channel) {
+                self.counts.sending[channel as usize] -= 1;
+                self.apply_verdict(now, handle.slot, channel, verdict, is_recorded);
+                self.continue_route(now, handle.slot, channel);
+            }
+        }
+    }
+
+    fn is_with_worker(&self, handle: Handle, channel: Channel) -> bool {
+        self.entries.get(handle.slot as usize).is_some_and(|entry| {
+            entry.generation == handle.generation
+                && entry.deliveries[channel as usize].state == State::Sending
+        })
+    }
+
+    #[inline]
+    fn apply_verdict(&mut self, now: Time, slot: u32, channel: Channel, verdict: Verdict, is_recorded: bool) {
+        let index = channel as usize;
+        let entry = &mut self.entries[slot as usize];
+        let delivery = &mut entry.deliveries[index];
+
+        match verdict {
+            Verdict::Sent => {
+                delivery.count_attempt();
+                delivery.state = State::Sent;
+                delivery.was_recorded = Some(is_recorded);
+                self.counts.sent[index] += 1;
+                self.counts.repeated[index] += u64::from(delivery.may_have_arrived);
+            }
+            Verdict::Again { at, failed, doubt } => {
+                if failed {
+                    delivery.count_attempt();
+                    self.counts.failed[index] += 1;
+                }
+                delivery.may_have_arrived |= doubt;
+                self.retry_later(at, slot, channel);
+            }
+            Verdict::Dead(reason) => {
+                delivery.count_attempt();
+                delivery.state = State::Dead;
+                self.counts.failed[index] += 1;
+
+                let id = entry.id;
+                self.add_dead_letter(id, channel, now, reason);
+            }
+            Verdict::Dropped(reason) => {
+                delivery.state = match reason {
+                    DropReason::OptedOut => State::OptedOut,
+                    DropReason::Unreachable => State::Unreachable,
+                    DropReason::Expired => State::Expired,
+                };
+                self.counts.dropped[index][reason as usize] += 1;
+            }
+        }
+    }
+
+    /// Lets a message wait until `at`, unless it is no longer wanted.
+    fn retry_later(&mut self, at: Time, slot: u32, channel: Channel) {
+        let entry = &mut self.entries[slot as usize];
+
+        // Otherwise all occurrences within quiet hours would leave together at their end.
+        let is_superseded = matches!(entry.plan(), Some(Plan::Occurrence { next }) if next <= at);
+
+        let delivery = &mut entry.deliveries[channel as usize];
+        if entry.is_stopped {
+            delivery.state = State::Cancelled;
+            self.counts.stopped[channel as usize] += 1;
+        } else if is_superseded && delivery.is_untried() {
+            *delivery = Delivery::new(State::Unneeded);
+            self.counts.stopped[channel as usize] += 1;
+        } else {
+            delivery.state = State::Waiting;
+            delivery.retry_at = at;
+            self.counts.waiting[channel as usize] += 1;
+            self.timers.add(Timer::retry(at, slot, channel));
+        }
+    }
+
+    /// Continues a notification after its message on `channel` was settled. On a route with fallbacks, a
+    /// success stops the other channels, and a final failure starts the next one.
+    fn continue_route(&mut self, now: Time, slot: u32, channel: Channel) {
+        let entry = &self.entries[slot as usize];
+        let state = entry.deliveries[channel as usize].state;
+
+        if entry.route.fallback_after().is_some() && !state.is_open() {
+            if state == State::Sent {
+                self.stop(slot, State::Unneeded);
+            } else if !entry.channels_in(State::Held).is_empty() {
+                self.timers.remove(Timer::start(entry.at, slot));
+                self.start(now, now, slot);
+            }
+        }
+
+        self.journal_progress(slot);
+        self.finish_if_done(slot);
+    }
+
+    /// Cancels a notification, and returns the channels on which it was still waiting.
+    pub(crate) fn cancel(&mut self, id: u64) -> Channels {
+        let Some(&slot) = self.slots.get(&id) else {
+            return Channels::NONE;
+        };
+
+        // It may be here for its dead letters alone.
+        if !self.entries[slot as usize].is_open() {
+            return Channels::NONE;
+        }
+
+        let stopped = self.stop(slot, State::Cancelled);
+        self.journal_progress(slot);
+        self.finish_if_done(slot);
+        stopped
+    }
+
+    /// Puts all messages that wait into `final_state`, and returns their channels. Messages that a worker has
+    /// are not tried again.
+    pub(super) fn stop(&mut self, slot: u32, final_state: State) -> Channels {
+        let entry = &mut self.entries[slot as usize];
+        entry.is_stopped = true;
+
+        if entry.at > Time::ZERO {
+            self.timers.remove(Timer::start(entry.at, slot));
+            entry.at = Time::ZERO;
+        }
+
+        let mut stopped = Channels::NONE;
+        for channel in Channel::ALL {
+            let index = channel as usize;
+            let delivery = &mut entry.deliveries[index];
+            match delivery.state {
+                State::Held => {}
+                State::Queued => self.counts.queued[index][entry.priority as usize] -= 1,
+                State::Waiting => {
+                    self.counts.waiting[index] -= 1;
+                    self.timers.remove(Timer::retry(delivery.retry_at, slot, channel));
+                }
+                _ => continue,
+            }
+
+            delivery.state = final_state;
+            stopped = stopped.with(channel);
+
+            // The messages of a notification that is replaced become `Unasked`, and do not count.
+            self.counts.stopped[index] += u64::from(final_state != State::Unasked);
+        }
+
+        stopped
+    }
+
+    /// Finishes a notification if none of its messages is in progress.
+    pub(super) fn finish_if_done(&mut self, slot: u32) {
+        let entry = &self.entries[slot as usize];
+        if entry.is_open() {
+            return;
+        }
+
+        self.counts.open -= 1;
+        self.content_bytes -= entry.content_bytes();
+        if self.is_capacity_awaited && self.is_a_quarter_free() {
+            self.is_capacity_awaited = false;
+            self.wakeups.capacity = true;
+        }
+
+        if entry.channels_in(State::Dead).is_empty() {
+            self.retire(slot);
+        }
+    }
+
+    pub(super) fn retire(&mut self, slot: u32) {
+        let entry = &self.entries[slot as usize];
+        let id = entry.id;
+
+        if self.settings.remembered == 0 {
+            self.journal_change(|| Change::Removed { id });
+        } else {
+            let progress = entry.progress();
+            self.journal_change(|| Change::Completed { id, progress });
+            self.remember(Report::new(id, &progress.deliveries));
+        }
+
+        self.release_slot(slot);
+    }
+
+    /// Remembers a notification that had ended before a restart.
+    pub(crate) fn restore_ended(&mut self, id: u64, deliveries: &[Delivery; 3]) {
+        if let Some(digest) = plans::merged_into(deliveries) {
+            self.merged_into.insert(id, digest);
+        }
+        self.remember(Report::new(id, deliveries));
+    }
+
+    fn remember(&mut self, report: Report) {
+        self.history.push_back(report);
+
+        while self.history.len() > self.settings.remembered
+            && let Some(oldest) = self.history.pop_front()
+        {
+            let id = oldest.status.id;
+            self.merged_into.remove(&id);
+            self.journal_change(|| Change::Forgotten { id });
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! The idempotency keys of accepted notifications, for queues that keep them in memory.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use clock::Time;
+use hashbrown::HashMap;
+
+use crate::queue::Settings;
+
+#[derive(Debug, Default)]
+pub(crate) struct IdempotencyKeys {
+    /// The id of the notification that has each key.
+    ids: HashMap<Arc<str>, u64>,
+    /// Each key with the time at which it was claimed, the oldest first.
+    by_age: VecDeque<(Time, Arc<str>)>,
+}
+
+impl IdempotencyKeys {
+    /// Restores keys, each with its id and the time at which it was claimed.
+    #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
+    pub(crate) fn restore(stored: HashMap<Arc<str>, (u64, Time)>) -> Self {
+        let mut keys = Self::default();
+        for (key, (id, claimed_at)) in stored {
+            keys.ids.insert(Arc::clone(&key), id);
+            keys.by_age.push_back((claimed_at, key));
+        }
+
+        keys.by_age.make_contiguous().sort_unstable();
+        keys
+    }
+
+    /// Returns the id that has `key`. If there is none, `id` has it from now on. Keys beyond the limits of
+    /// `settings` are removed first, and passed to `on_expired`.
+    pub(crate) fn claim(
+        &mut self,
+        now: Time,
+        key: &str,
+        id: u64,
+        settings: &Settings,
+        mut on_expired: impl FnMut(Arc<str>),
+    ) -> Option<u64> {
+        while let Some((claimed_at, _)) = self.by_age.front()
+            && (now.since(*claimed_at) >= settings.keys_for || self.by_age.len() > settings.keys)
+            && let Some((_, expired)) = self.by_age.pop_front()
+        {
+            self.ids.remove(&expired);
+            on_expired(expired);
+        }
+
+        if let Some(known) = self.ids.get(key) {
+            return Some(*known);
+        }
+
+        let key: Arc<str> = key.into();
+        self.ids.insert(Arc::clone(&key), id);
+        self.by_age.push_back((now, key));
+        None
+    }
+}

@@ -1,0 +1,38 @@
+//! The contract of persistent storage for recipients.
+
+use std::{fmt, sync::Arc};
+
+use backends::Result;
+
+use crate::{notification::RecipientId, profile::Profile, provider::BoxFuture};
+
+/// Everything that is stored about a recipient.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RecipientRecord {
+    /// The number of the recipient.
+    pub person: RecipientId,
+    /// The name by which the service knows the recipient.
+    pub name: Arc<str>,
+    /// The addresses, the time zone and the quiet hours.
+    pub profile: Profile,
+    /// The opt-outs and the dead addresses, as bits that a store keeps as they are.
+    #[doc(alias = "preferences")]
+    pub choices: u64,
+}
+
+/// Persistent storage for recipients.
+pub trait RecipientStore: fmt::Debug + Send + Sync + 'static {
+    /// Returns at most `max` recipients with numbers from `from` on, in ascending order.
+    ///
+    /// # Errors
+    ///
+    /// Errors of the backend.
+    fn load(&self, from: RecipientId, max: usize) -> BoxFuture<'_, Result<Vec<RecipientRecord>>>;
+
+    /// Stores `record` instead of the recipient's last one.
+    ///
+    /// # Errors
+    ///
+    /// Errors of the backend.
+    fn save(&self, record: RecipientRecord) -> BoxFuture<'_, Result<()>>;
+}

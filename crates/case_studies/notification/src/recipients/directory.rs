@@ -1,0 +1,155 @@
+//! The names and profiles of all recipients, with indexes by name and by address.
+//!
+//! The index by address uses [keys](Address::key), which are the same for all spellings of an address. A
+//! recipient is listed there under the addresses of the profile, and under the name if that is an address.
+
+use std::sync::Arc;
+
+use hashbrown::HashMap;
+
+use crate::{
+    address::Address,
+    notification::{Channel, RecipientId},
+    preferences::Preferences,
+    profile::Profile,
+};
+
+#[derive(Debug, Default)]
+pub(super) struct Directory {
+    /// By number.
+    entries: Vec<DirectoryEntry>,
+    by_name: HashMap<Arc<str>, RecipientId>,
+    by_address: HashMap<Box<str>, Vec<RecipientId>>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct DirectoryEntry {
+    pub(super) name: Arc<str>,
+    pub(super) profile: Profile,
+}
+
+impl Directory {
+    /// The number that the next recipient gets.
+    pub(super) fn next_id(&self) -> RecipientId {
+        RecipientId(self.entries.len() as u32)
+    }
+
+    pub(super) fn get(&self, id: RecipientId) -> Option<&DirectoryEntry> {
+        self.entries.get(id.0 as usize)
+    }
+
+    pub(super) fn find(&self, name: &str) -> Option<RecipientId> {
+        self.by_name.get(name).copied()
+    }
+
+    /// Finds a recipient by name, and by any spelling of a name that is an address.
+    #[cfg(feature = "http")]
+    pub(super) fn find_any_spelling(&self, name: &str) -> Option<RecipientId> {
+        let exact = self.find(name);
+        let Some(address) = Address::in_name(name) else {
+            return exact;
+        };
+
+        let key = address.key();
+        let listed = self.by_address.get(&key).into_iter().flatten().copied();
+        exact
+            .into_iter()
+            .chain(listed)
+            .find(|id| self.entries[id.0 as usize].is_named_by(&key))
+    }
+
+    /// All recipients that are listed under the address of `id` on `channel`, including that one.
+    pub(super) fn with_same_address(&self, id: RecipientId, channel: Channel) -> &[RecipientId] {
+        let key = self.get(id).and_then(|entry| entry.key_on(channel));
+        key.and_then(|key| self.by_address.get(&key))
+            .map_or(&[], Vec::as_slice)
+    }
+
+    pub(super) fn add(&mut self, name: Arc<str>, profile: Profile, preferences: &Preferences) {
+        let id = self.next_id();
+        self.by_name.insert(Arc::clone(&name), id);
+
+        let entry = DirectoryEntry { name, profile };
+        for key in entry.keys() {
+            self.list(id, key, preferences);
+        }
+        self.entries.push(entry);
+    }
+
+    /// Replaces the profile of a recipient that exists.
+    pub(super) fn set_profile(&mut self, id: RecipientId, profile: Profile, preferences: &Preferences) {
+        let entry = &mut self.entries[id.0 as usize];
+        let old_keys = entry.keys();
+        entry.profile = profile;
+        let new_keys = entry.keys();
+
+        for key in old_keys.iter().filter(|key| !new_keys.contains(key)) {
+            self.unlist(id, key);
+        }
+        for key in new_keys.into_iter().filter(|key| !old_keys.contains(key)) {
+            self.list(id, key, preferences);
+        }
+    }
+
+    /// Lists a recipient under an address. If that is shared now, `preferences` learn of it, which workers
+    /// read without the lock of the directory.
+    fn list(&mut self, id: RecipientId, key: Box<str>, preferences: &Preferences) {
+        let listed = self
+            .by_address
+            .entry(key)
+            .or_insert_with(|| Vec::with_capacity(1));
+
+        // All but the first were marked when they were listed.
+        if let Some(first) = listed.first() {
+            preferences.mark_address_as_shared(*first);
+            preferences.mark_address_as_shared(id);
+        }
+        listed.push(id);
+    }
+
+    fn unlist(&mut self, id: RecipientId, key: &str) {
+        let Some(listed) = self.by_address.get_mut(key) else {
+            return;
+        };
+
+        listed.retain(|other| *other != id);
+        if listed.is_empty() {
+            self.by_address.remove(key);
+        }
+    }
+}
+
+impl DirectoryEntry {
+    /// The keys under which the recipient is listed, each once.
+    fn keys(&self) -> Vec<Box<str>> {
+        let of_name = Address::in_name(&self.name).map(|address| address.key());
+        let of_profile = [Channel::Email, Channel::Sms].map(|channel| self.key_on(channel));
+
+        let mut keys: Vec<_> = of_profile.into_iter().chain([of_name]).flatten().collect();
+        keys.sort_unstable();
+        keys.dedup();
+        keys
+    }
+
+    /// The key of the address to which messages on `channel` go, or else of the name if that is such an
+    /// address.
+    fn key_on(&self, channel: Channel) -> Option<Box<str>> {
+        let address = match self.profile.address(channel) {
+            Some(text) => Address::parse(channel, text).ok(),
+            None => Address::in_name(&self.name).filter(|address| address.channel == channel),
+        };
+        address.map(|address| address.key())
+    }
+
+    /// Whether this is the recipient that the address with this key stands for.
+    #[cfg(feature = "http")]
+    fn is_named_by(&self, key: &str) -> bool {
+        if self.name.to_lowercase() == key {
+            return true;
+        }
+
+        // 0.1.0 added names like `Ada <ada@example.com>` without an address. Nothing reaches these.
+        let is_spelling = Address::in_name(&self.name).is_some_and(|address| *address.key() == *key);
+        is_spelling && !self.profile.channels().is_empty()
+    }
+}

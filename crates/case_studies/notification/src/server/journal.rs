@@ -1,0 +1,208 @@
+//! The journal of a queue on a server: turns the changes of the queue into writes of keys and values.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use backends::{Error, ErrorKind, Result};
+use clock::Time;
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+
+use super::{
+    batch::{Key, WriteBatch},
+    record,
+    writer::LeasedWriter,
+};
+use crate::{
+    delivery_queue::{Change, Entry},
+    idempotency::IdempotencyKeys,
+    journaled_queue::{Inserted, Journal, NewEntry, Written},
+    queue::{Receipt, Settings},
+};
+
+/// The writer to the server, and copies of the values that are looked up: the owner of a queue reads from
+/// the server only once, when it takes over.
+#[derive(Debug)]
+pub(crate) struct ServerJournal {
+    pub(super) writer: LeasedWriter,
+    pub(super) idempotency_keys: Mutex<IdempotencyKeys>,
+    /// Encoded, by number.
+    pub(super) recipients: Mutex<BTreeMap<u32, Box<[u8]>>>,
+    pub(super) secrets: Mutex<HashMap<Arc<str>, Box<[u8]>>>,
+    /// The greatest id that was assigned.
+    pub(super) last_id: AtomicU64,
+}
+
+impl ServerJournal {
+    /// Waits for `written`, but fails as soon as the server accepts no writes.
+    pub(super) async fn wait_for(&self, op: &'static str, written: Written<()>) -> Result<()> {
+        tokio::select! {
+            biased;
+            written = written => written,
+            error = self.writer.failure(op) => Err(error),
+        }
+    }
+
+    /// Fails if the server would never accept these bytes as one value.
+    pub(super) fn check_size(&self, op: &'static str, value: &[u8]) -> Result<()> {
+        let max = self.writer.storage().max_value_bytes();
+        if value.len() <= max {
+            return Ok(());
+        }
+
+        let text = format!(
+            "{} bytes are too many for one value; the maximum is {max}",
+            value.len()
+        );
+        Err(Error::new(ErrorKind::Invalid, self.backend(), op, text))
+    }
+
+    /// Fails if these encoded notifications are too much for one write.
+    fn check_insert(&self, values: &[Vec<u8>]) -> Result<()> {
+        /// The server writes them in one step, and serves no other client meanwhile.
+        const MAX_COUNT: usize = 10_000;
+        /// Servers accept only a few times as much in one request.
+        const MAX_BYTES: usize = 100_000_000;
+
+        let count = values.len();
+        let bytes: usize = values.iter().map(Vec::len).sum();
+        if count > MAX_COUNT || bytes > MAX_BYTES {
+            let text = format!(
+                "{count} notifications of {bytes} bytes in one call; the maximum is {MAX_COUNT} notifications \
+                 and {MAX_BYTES} bytes"
+            );
+            return Err(Error::new(ErrorKind::Invalid, self.backend(), "put", text));
+        }
+
+        values.iter().try_for_each(|value| self.check_size("put", value))
+    }
+
+    /// Stores that `id` was assigned, unless another call has stored a greater one.
+    fn add_last_id(&self, batch: &mut WriteBatch, id: u64) {
+        let last_id = self.last_id.fetch_max(id, Ordering::Relaxed).max(id);
+        batch.set(Key::LastId, last_id.to_le_bytes());
+    }
+
+    fn add_changes(&self, batch: &mut WriteBatch, changes: Vec<Change>) {
+        for change in changes {
+            match change {
+                Change::Stored(entry) => {
+                    batch.set(Key::Notification(entry.id), record::encode_notification(&entry));
+                    self.add_last_id(batch, entry.id);
+                }
+                Change::Updated { id, progress } => {
+                    batch.set(Key::State(id), record::encode_progress(&progress));
+                }
+                Change::Completed { id, progress } => {
+                    batch.remove(Key::Notification(id));
+                    batch.set(Key::State(id), record::encode_progress(&progress));
+                }
+                Change::Forgotten { id } => batch.remove(Key::State(id)),
+                Change::Removed { id } => {
+                    batch.remove(Key::Notification(id));
+                    batch.remove(Key::State(id));
+                }
+                Change::DeadLetterAdded {
+                    id,
+                    channel,
+                    at,
+                    reason,
+                } => {
+                    batch.set(Key::Dead(id, channel), record::encode_dead_letter(at, &reason));
+                }
+                Change::DeadLetterRemoved { id, channel } => batch.remove(Key::Dead(id, channel)),
+            }
+        }
+    }
+}
+
+impl Journal for ServerJournal {
+    fn backend(&self) -> &'static str {
+        self.writer.storage().backend()
+    }
+
+    fn insert(&self, new: Vec<NewEntry>, now: Time, settings: &Settings) -> Written<Inserted> {
+        let values: Vec<_> = new
+            .iter()
+            .map(|new| record::encode_notification(&new.entry))
+            .collect();
+        if let Err(error) = self.check_insert(&values) {
+            return Box::pin(async { Err(error) });
+        }
+
+        // Held until the keys are in the batch, so that a repetition is not acknowledged before the original.
+        let has_keys = new.iter().any(|new| new.idempotency_key.is_some());
+        let mut keys = has_keys.then(|| self.idempotency_keys.lock());
+
+        let mut receipts = Vec::with_capacity(new.len());
+        let written = self.writer.write("put", |batch| {
+            for (
+                NewEntry {
+                    entry,
+                    idempotency_key,
+                },
+                value,
+            ) in new.iter().zip(values)
+            {
+                if let (Some(keys), Some(key)) = (&mut keys, idempotency_key) {
+                    let on_expired = |expired| batch.remove(Key::Idempotency(expired));
+                    if let Some(id) = keys.claim(now, key, entry.id, settings, on_expired) {
+                        receipts.push(Receipt { id, known: true });
+                        continue;
+                    }
+                    batch.set(
+                        Key::Idempotency(Arc::from(&**key)),
+                        record::encode_key_claim(entry.id, now),
+                    );
+                }
+
+                batch.set(Key::Notification(entry.id), value);
+                receipts.push(Receipt {
+                    id: entry.id,
+                    known: false,
+                });
+            }
+
+            self.add_last_id(batch, new.last().map_or(0, |last| last.entry.id));
+        });
+        drop(keys);
+
+        Box::pin(async move { written.await.map(|()| (receipts, new)) })
+    }
+
+    fn record(&self, op: &'static str, changes: Vec<Change>) -> Written<()> {
+        if changes.is_empty() {
+            return Box::pin(async { Ok(()) });
+        }
+        self.writer.write(op, |batch| self.add_changes(batch, changes))
+    }
+
+    fn replace(&self, changes: Vec<Change>, entry: Entry) -> Written<()> {
+        let value = record::encode_notification(&entry);
+        self.writer.write("replace", |batch| {
+            self.add_changes(batch, changes);
+            batch.set(Key::Notification(entry.id), value);
+        })
+    }
+
+    fn check_held(&self, op: &'static str) -> Result<()> {
+        self.writer.check_held(op)
+    }
+
+    fn check_ready(&self, op: &'static str) -> Result<()> {
+        self.writer.check_ready(op)
+    }
+
+    fn failure(&self, op: &'static str) -> impl Future<Output = Error> + Send {
+        self.writer.failure(op)
+    }
+
+    fn is_held(&self) -> bool {
+        self.writer.is_held()
+    }
+}

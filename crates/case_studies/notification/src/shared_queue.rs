@@ -1,0 +1,195 @@
+//! The state machine of a queue behind a lock, and the waiting around it: of workers for messages, of callers
+//! for capacity, and of one task for timers. All queues are built on it.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use backends::Result;
+use clock::{Clock, Time};
+use parking_lot::Mutex;
+use tokio::{sync::Notify, task::yield_now, time::timeout};
+
+use crate::{
+    delivery_queue::{Change, DeliveryQueue},
+    notification::Channel,
+    provider::OutgoingMessage,
+    queue::{Settings, closed},
+    telemetry,
+};
+
+pub(crate) struct SharedQueue {
+    backend: &'static str,
+    clock: Arc<dyn Clock>,
+    queue: Mutex<DeliveryQueue>,
+    /// Wakes a worker that takes any priority, by channel.
+    general_workers: [Notify; 3],
+    /// Wakes a worker that takes only critical messages, by channel.
+    reserved_workers: [Notify; 3],
+    timer_task: Notify,
+    capacity_waiters: Notify,
+    is_closed: AtomicBool,
+}
+
+impl SharedQueue {
+    /// Ids begin after `last_id`, and after the current time in microseconds. So they differ from those of
+    /// earlier processes even if nothing was stored, and no two messages have the same name.
+    pub(crate) fn new(
+        settings: Settings,
+        clock: Arc<dyn Clock>,
+        backend: &'static str,
+        last_id: u64,
+        is_journaled: bool,
+    ) -> Self {
+        let first_id = clock.now().as_micros().max(last_id) + 1;
+        Self {
+            backend,
+            clock,
+            queue: Mutex::new(DeliveryQueue::new(settings, first_id, is_journaled)),
+            general_workers: Default::default(),
+            reserved_workers: Default::default(),
+            timer_task: Notify::new(),
+            capacity_waiters: Notify::new(),
+            is_closed: AtomicBool::new(false),
+        }
+    }
+
+    /// Calls `work` under the lock with the current time, and then wakes the tasks that its changes concern.
+    pub(crate) fn with<T>(&self, work: impl FnOnce(&mut DeliveryQueue, Time) -> T) -> T {
+        let mut queue = self.queue.lock();
+        // The clock is read under the lock, so that the queue sees times in their order.
+        let result = work(&mut queue, self.clock.now());
+        let wakeups = queue.take_wakeups();
+        let evicted = queue.take_evicted();
+        drop(queue);
+
+        for letter in evicted {
+            telemetry::dead_letter_evicted(letter.id, letter.channel, letter.attempts);
+        }
+        for channel in wakeups.general.iter() {
+            self.general_workers[channel as usize].notify_one();
+        }
+        for channel in wakeups.reserved.iter() {
+            self.reserved_workers[channel as usize].notify_one();
+        }
+        if wakeups.timer {
+            self.timer_task.notify_one();
+        }
+        if wakeups.capacity {
+            self.capacity_waiters.notify_waiters();
+        }
+
+        result
+    }
+
+    pub(crate) fn check_open(&self, op: &'static str) -> Result<()> {
+        if self.is_closed() {
+            Err(closed(self.backend, op))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Acquire)
+    }
+
+    /// Waits for messages, and takes up to `max` of them. `store` is called under the lock with the changes
+    /// that have to be stored before they are sent; its result is returned with them.
+    pub(crate) async fn take<T>(
+        &self,
+        channel: Channel,
+        reserved: bool,
+        max: usize,
+        store: impl Fn(Vec<Change>) -> T,
+    ) -> Result<(Vec<OutgoingMessage>, T)> {
+        /// Under load more messages come soon, and yielding is cheaper than being woken for a few.
+        const YIELDS_BEFORE_SLEEP: u32 = 3;
+
+        let workers = if reserved {
+            &self.reserved_workers
+        } else {
+            &self.general_workers
+        };
+        let workers = &workers[channel as usize];
+
+        let mut yields = 0;
+        loop {
+            if self.is_closed() {
+                // Each worker wakes the next one.
+                workers.notify_one();
+                return Err(closed(self.backend, "take"));
+            }
+
+            let mut batch = Vec::new();
+            let mut has_more = false;
+            let stored = self.with(|queue, now| {
+                has_more = queue.take(now, channel, reserved, max, &mut batch);
+                (!batch.is_empty()).then(|| store(queue.take_changes()))
+            });
+
+            if let Some(stored) = stored {
+                if has_more {
+                    workers.notify_one();
+                }
+                return Ok((batch, stored));
+            }
+
+            if yields < YIELDS_BEFORE_SLEEP {
+                yields += 1;
+                yield_now().await;
+            } else {
+                yields = 0;
+                workers.notified().await;
+            }
+        }
+    }
+
+    /// Waits until a quarter of the capacity is free, or the queue is closed.
+    pub(crate) async fn wait_for_capacity(&self) {
+        loop {
+            // Registered before the check, so that no wakeup is missed.
+            let mut notified = std::pin::pin!(self.capacity_waiters.notified());
+            notified.as_mut().enable();
+
+            if self.is_closed() || self.with(|queue, _| queue.poll_capacity()) {
+                return;
+            }
+            notified.await;
+        }
+    }
+
+    /// Handles timers as they expire, until the queue is closed.
+    pub(crate) async fn run_timers(&self) {
+        const TIMERS_PER_LOCK: usize = 1_024;
+        /// A sleeping task would not see that the clock of the machine was set.
+        const MAX_SLEEP: Duration = Duration::from_secs(1);
+
+        while !self.is_closed() {
+            let (next, now) = self.with(|queue, now| (queue.advance(now, TIMERS_PER_LOCK), now));
+            match next {
+                Some(next) if next <= now => yield_now().await,
+                Some(next) => {
+                    let _ = timeout(next.since(now).min(MAX_SLEEP), self.timer_task.notified()).await;
+                }
+                None => self.timer_task.notified().await,
+            }
+        }
+    }
+
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::Release);
+
+        for workers in self.general_workers.iter().chain(&self.reserved_workers) {
+            workers.notify_one();
+        }
+        self.timer_task.notify_one();
+        self.capacity_waiters.notify_waiters();
+    }
+}
+
+backends::impl_debug!(SharedQueue { backend });

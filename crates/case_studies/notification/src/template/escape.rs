@@ -1,0 +1,219 @@
+//! Writes the values of fields into a template, each escaped for where it stands.
+//!
+//! A [`Writer`] gets the template piece by piece. From what it has written so far, it knows whether the next
+//! value is within a URL, and in HTML also whether it is within a tag or an attribute. A value cannot change
+//! that: it never ends an attribute, opens a tag, or adds a parameter to a URL.
+
+use std::fmt::Write;
+
+use service::page::Text;
+
+/// The part of a message that is being written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Format {
+    Subject,
+    Text,
+    Html,
+}
+
+#[derive(Debug)]
+pub(super) struct Writer {
+    format: Format,
+    output: String,
+    context: HtmlContext,
+}
+
+/// Where the output ends within HTML. Other formats stay in `Content`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum HtmlContext {
+    /// Between tags.
+    Content,
+    /// In a tag, outside of the values of its attributes.
+    Tag,
+    /// After the `=` of an attribute.
+    BeforeValue { is_url: bool },
+    /// In the value of an attribute, which begins at the byte `start` of the output.
+    Value {
+        is_url: bool,
+        quote: Option<char>,
+        start: usize,
+    },
+}
+
+/// The attributes whose value is a URL.
+const URL_ATTRIBUTES: [&str; 7] = [
+    "href",
+    "src",
+    "action",
+    "formaction",
+    "background",
+    "poster",
+    "cite",
+];
+
+/// What a value may begin with if it is the whole target of a link. That excludes scripts.
+const SAFE_SCHEMES: [&str; 6] = ["https://", "http://", "mailto:", "tel:", "sms:", "cid:"];
+
+impl Writer {
+    pub(super) const fn new(format: Format) -> Self {
+        Self {
+            format,
+            output: String::new(),
+            context: HtmlContext::Content,
+        }
+    }
+
+    pub(super) fn finish(self) -> String {
+        self.output
+    }
+
+    /// Adds text of the template itself.
+    pub(super) fn push_literal(&mut self, literal: &str) {
+        if self.format != Format::Html {
+            return self.output.push_str(literal);
+        }
+
+        for c in literal.chars() {
+            self.context = self.context_after(c);
+            self.output.push(c);
+        }
+    }
+
+    /// Whether the next value would be text within HTML, and no part of a URL.
+    pub(super) fn is_in_html_content(&self) -> bool {
+        self.format == Format::Html && self.context == HtmlContext::Content && self.url_so_far().is_none()
+    }
+
+    /// Adds the value of a field. With `is_url_encoded`, it is not percent-encoded within a URL.
+    pub(super) fn push_value(&mut self, value: &str, is_url_encoded: bool) {
+        if let HtmlContext::BeforeValue { is_url } = self.context {
+            self.context = HtmlContext::Value {
+                is_url,
+                quote: None,
+                start: self.output.len(),
+            };
+        }
+
+        let mut value = match self.url_so_far() {
+            Some("") if !has_safe_scheme(value.trim()) => "#".to_owned(),
+            Some("") => value.trim().to_owned(),
+            Some(url) if !is_url_encoded => encode_for_url(url, value),
+            _ => value.to_owned(),
+        };
+
+        // The caller makes one line of a subject, with spaces instead of these characters.
+        if self.format != Format::Subject {
+            value.retain(|c| !c.is_control() || matches!(c, '\n' | '\t'));
+        }
+
+        // Writing to a string does not fail.
+        let _ = match (self.format, self.context) {
+            (Format::Subject | Format::Text, _) => self.output.write_str(&value),
+            (Format::Html, HtmlContext::Content | HtmlContext::Value { quote: Some(_), .. }) => {
+                write!(self.output, "{}", Text(value))
+            }
+            // Without quotation marks, a space would begin another attribute.
+            (Format::Html, _) => value.chars().try_for_each(|c| match c {
+                _ if c.is_alphanumeric() => self.output.write_char(c),
+                _ => write!(self.output, "&#{};", u32::from(c)),
+            }),
+        };
+    }
+
+    /// The beginning of the URL within which the output ends, if it does. That is empty at the start of an
+    /// attribute like `href`.
+    fn url_so_far(&self) -> Option<&str> {
+        if let HtmlContext::Value {
+            is_url: true, start, ..
+        } = self.context
+        {
+            return Some(self.output[start..].trim_start());
+        }
+
+        let is_url_character = |c: char| (c.is_ascii_graphic() || c.is_alphanumeric()) && !"<>\"".contains(c);
+        let last_word = self.output.rsplit(|c| !is_url_character(c)).next()?;
+        (last_word.contains("://") || last_word.contains("mailto:")).then_some(last_word)
+    }
+
+    /// The context once `c` is added to the output.
+    fn context_after(&self, c: char) -> HtmlContext {
+        use HtmlContext::{BeforeValue, Content, Tag, Value};
+
+        match (self.context, c) {
+            (Content, '<') => Tag,
+            // The `<` of `a < b` opens no tag.
+            (Tag, _) if self.output.ends_with('<') && !(c.is_ascii_alphabetic() || "/!".contains(c)) => {
+                Content
+            }
+            (Tag | BeforeValue { .. } | Value { quote: None, .. }, '>') => Content,
+            (Tag, '=') => BeforeValue {
+                is_url: self.ends_with_url_attribute(),
+            },
+            (BeforeValue { is_url }, '"' | '\'') => Value {
+                is_url,
+                quote: Some(c),
+                start: self.output.len() + 1,
+            },
+            (BeforeValue { is_url }, _) if !c.is_whitespace() => Value {
+                is_url,
+                quote: None,
+                start: self.output.len(),
+            },
+            (
+                Value {
+                    quote: Some(quote), ..
+                },
+                _,
+            ) if c == quote => Tag,
+            (Value { quote: None, .. }, _) if c.is_whitespace() => Tag,
+            (context, _) => context,
+        }
+    }
+
+    fn ends_with_url_attribute(&self) -> bool {
+        let name = self
+            .output
+            .trim_end()
+            .rsplit(|c: char| !c.is_ascii_alphabetic())
+            .next();
+        name.is_some_and(|name| {
+            URL_ATTRIBUTES
+                .iter()
+                .any(|known| known.eq_ignore_ascii_case(name))
+        })
+    }
+}
+
+fn has_safe_scheme(url: &str) -> bool {
+    SAFE_SCHEMES.iter().any(|scheme| {
+        url.get(..scheme.len())
+            .is_some_and(|start| start.eq_ignore_ascii_case(scheme))
+    })
+}
+
+/// Percent-encodes a value that continues `url`.
+fn encode_for_url(url: &str, value: &str) -> String {
+    let is_in_host = url.split_once("://").is_some_and(|(_, rest)| !rest.contains('/'));
+
+    // Beside letters and digits.
+    let unencoded = if url.contains(['?', '#']) {
+        "-._~"
+    } else if is_in_host {
+        // The value is a host, or all the rest of the URL.
+        "-._~/@+,=:?#&%;"
+    } else {
+        // A path, or the address after `mailto:` or `tel:`.
+        "-._~/@+,="
+    };
+
+    let mut encoded = String::with_capacity(value.len());
+    for byte in value.bytes() {
+        if byte.is_ascii_alphanumeric() || unencoded.as_bytes().contains(&byte) {
+            encoded.push(char::from(byte));
+        } else {
+            // Writing to a string does not fail.
+            let _ = write!(encoded, "%{byte:02X}");
+        }
+    }
+    encoded
+}

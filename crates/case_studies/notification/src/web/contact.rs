@@ -1,0 +1,196 @@
+//! The addresses of a recipient, as a service posts and reads them.
+
+use backends::Result;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use service::quote;
+
+use super::json::parse_members;
+use crate::{
+    address::Address,
+    invalid,
+    notification::Channel,
+    profile::{Profile, Subscription},
+    quiet::Quiet,
+    zone::Zone,
+};
+
+/// The addresses and the quiet hours of a recipient, as a service posts them.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct ContactDetails {
+    /// The e-mail address, like `ada@example.com` or `Ada <ada@example.com>`.
+    pub email: Option<Box<str>>,
+    /// The phone number, with the code of its country, like `+493012345678` or `+49 30 12345678`.
+    pub phone: Option<Box<str>>,
+    /// What `PushSubscription.toJSON()` returns in a browser.
+    pub push: Option<PushSubscription>,
+    /// A time zone like `Europe/Berlin`.
+    pub zone: Option<Box<str>>,
+    /// The quiet hours, by the clocks of `zone`.
+    pub quiet: Option<QuietHours>,
+}
+
+/// The push subscription of a browser.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PushSubscription {
+    /// The address at the push service.
+    pub endpoint: Box<str>,
+    /// The keys of the browser.
+    pub keys: PushKeys,
+}
+
+/// The keys of a [`PushSubscription`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PushKeys {
+    /// The public key, in base64url.
+    pub p256dh: Box<str>,
+    /// The secret that the browser shares with senders, in base64url.
+    pub auth: Box<str>,
+}
+
+/// Quiet hours, from one time of the day to another.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct QuietHours {
+    /// The start, like `22:00`.
+    pub from: Box<str>,
+    /// The end, like `07:00`.
+    pub to: Box<str>,
+}
+
+/// Stands for a key of a browser in responses, since those are secret.
+const HIDDEN: &str = "..";
+
+/// The name and the profile with which a recipient is added. A name that is an address is normalized, and is
+/// the first address of the profile.
+pub(super) fn new_recipient(name: &str) -> (String, Profile) {
+    let mut profile = Profile::default();
+    let Some(address) = Address::in_name(name) else {
+        return (name.to_owned(), profile);
+    };
+
+    set_address(&mut profile, &address);
+    (address.text, profile)
+}
+
+pub(super) fn set_address(profile: &mut Profile, address: &Address) {
+    let text = Some(address.text.as_str().into());
+    match address.channel {
+        Channel::Sms => profile.phone = text,
+        _ => profile.email = text,
+    }
+}
+
+/// Reads an e-mail address or a phone number from a request.
+pub(super) fn parse_address(channel: Channel, text: &str) -> Result<Address> {
+    Address::parse(channel, text).map_err(|cause| {
+        let expected = match channel {
+            Channel::Sms => "a phone number like +493012345678",
+            _ => "an e-mail address like ada@example.com",
+        };
+        invalid("read", format!("{} is not {expected}: {cause}", quote(text)))
+    })
+}
+
+/// Normalizes a posted address. One that the `stored` profile has already stays as it is even if it is not
+/// valid, so that the rest of that profile can be changed.
+fn normalize(channel: Channel, posted: Option<Box<str>>, stored: &Profile) -> Result<Option<Box<str>>> {
+    let Some(posted) = posted else { return Ok(None) };
+
+    match parse_address(channel, &posted) {
+        Ok(address) => Ok(Some(address.text.into())),
+        Err(_) if stored.address(channel) == Some(&*posted) => Ok(Some(posted)),
+        Err(error) => Err(error),
+    }
+}
+
+impl ContactDetails {
+    /// Checks the details, and makes the profile that replaces the `stored` one.
+    pub(super) fn into_profile(self, stored: &Profile) -> Result<Profile> {
+        let zone = self.zone.map_or(Ok(Zone::UTC), |zone| Zone::named(&zone))?;
+        let mut quiet = match self.quiet {
+            Some(hours) => Quiet::new(&hours.from, &hours.to, zone)?,
+            None => Quiet::default(),
+        };
+
+        // The stored quiet hours may have a zone of their own, which responses do not show.
+        if stored.zone == zone && stored.quiet.hours() == quiet.hours() {
+            quiet = stored.quiet;
+        }
+
+        Ok(Profile {
+            email: normalize(Channel::Email, self.email, stored)?,
+            phone: normalize(Channel::Sms, self.phone, stored)?,
+            push: self.push.map(|push| push.into_subscription(stored)).transpose()?,
+            zone,
+            quiet,
+        })
+    }
+
+    /// Applies the members of a `PATCH` to a profile; `null` removes a member.
+    pub(super) fn patch(stored: &Profile, changes: &Map<String, Value>) -> Result<Profile> {
+        let mut members = json!(Self::of(stored)).as_object().cloned().unwrap_or_default();
+        members.extend(changes.clone());
+        parse_members::<Self>(&members)?.into_profile(stored)
+    }
+
+    /// What is shown of a profile: everything but the keys of the browser.
+    pub(super) fn of(profile: &Profile) -> Self {
+        let push = profile.push.as_ref().map(|push| PushSubscription {
+            endpoint: push.endpoint.clone(),
+            keys: PushKeys {
+                p256dh: HIDDEN.into(),
+                auth: HIDDEN.into(),
+            },
+        });
+
+        let quiet = profile.quiet.hours();
+        Self {
+            email: profile.email.clone(),
+            phone: profile.phone.clone(),
+            push,
+            zone: Some(profile.zone.name().into()),
+            quiet: quiet.map(|(from, to)| QuietHours {
+                from: from.into(),
+                to: to.into(),
+            }),
+        }
+    }
+}
+
+impl PushSubscription {
+    /// Hidden keys stand for those of the `stored` profile.
+    fn into_subscription(self, stored: &Profile) -> Result<Subscription> {
+        const MAX_ENDPOINT_LEN: usize = 4_096;
+        const MAX_KEY_LEN: usize = 200;
+
+        let Self {
+            endpoint,
+            keys: PushKeys { p256dh, auth },
+        } = self;
+
+        if *p256dh == *HIDDEN || *auth == *HIDDEN {
+            let text = "\"..\" stands for keys that are known here, and those of this subscription are not";
+            let same = stored.push.clone().filter(|push| push.endpoint == endpoint);
+            return same.ok_or_else(|| invalid("read", text));
+        }
+
+        if endpoint.len() > MAX_ENDPOINT_LEN || p256dh.len().max(auth.len()) > MAX_KEY_LEN {
+            let text =
+                format!("a push endpoint has at most {MAX_ENDPOINT_LEN} bytes, and a key {MAX_KEY_LEN}");
+            return Err(invalid("read", text));
+        }
+        if !url::Url::parse(&endpoint).is_ok_and(|url| matches!(url.scheme(), "https" | "http")) {
+            return Err(invalid(
+                "read",
+                "the push endpoint is not a URL like https://push.example/1",
+            ));
+        }
+        Ok(Subscription {
+            endpoint,
+            p256dh,
+            auth,
+        })
+    }
+}

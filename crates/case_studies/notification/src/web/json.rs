@@ -1,0 +1,185 @@
+//! JSON in requests and responses, and errors as problem documents (RFC 9457).
+
+use axum::{
+    body::{Body, to_bytes},
+    http::{HeaderValue, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use backends::{Error, ErrorKind};
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::{Map, Value, json};
+use service::{Problem, quote, request::has_type};
+
+use crate::{invalid, truncate};
+
+pub(super) type HandlerResult = Result<Response, ErrorResponse>;
+
+pub(super) fn response(status: StatusCode, body: &impl Serialize) -> Response {
+    let json = serde_json::to_string(body).unwrap_or_default();
+    (status, [(header::CONTENT_TYPE, "application/json")], json).into_response()
+}
+
+/// An error response, which [`as_problem`] completes.
+pub(super) fn error(status: StatusCode, text: &str) -> Response {
+    response(status, &json!({ "error": text }))
+}
+
+pub(super) fn not_found(what: &str) -> Response {
+    error(StatusCode::NOT_FOUND, &format!("there is no such {what}"))
+}
+
+/// Parses the body of a request. A byte order mark is skipped.
+pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> backends::Result<T> {
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+    serde_json::from_slice(body).map_err(|error| invalid("read", error.to_string()))
+}
+
+/// Parses the members of an object, all of which are optional in `T`. Unlike serde, an error names the member
+/// that is wrong.
+pub(super) fn parse_members<T: DeserializeOwned>(members: &Map<String, Value>) -> backends::Result<T> {
+    T::deserialize(members).map_err(|error| {
+        for (name, value) in members {
+            if let Err(cause) = T::deserialize(json!({ name: value })) {
+                return invalid("read", format!("{}: {cause}", quote(name)));
+            }
+        }
+        invalid("read", error.to_string())
+    })
+}
+
+/// Refuses a body with members for an operation that takes none: they might be meant to restrict it.
+pub(super) fn refuse_members(body: &[u8]) -> backends::Result<()> {
+    match body.trim_ascii() {
+        b"" | b"null" => Ok(()),
+        body if parse::<Map<String, Value>>(body).is_ok_and(|members| members.is_empty()) => Ok(()),
+        _ => Err(invalid("read", "this operation takes no body")),
+    }
+}
+
+/// An error that is sent as a response.
+pub(super) struct ErrorResponse(Error);
+
+impl From<Error> for ErrorResponse {
+    fn from(error: Error) -> Self {
+        Self(error)
+    }
+}
+
+/// The message of an error, without the operation and the kind that `Display` puts around it.
+pub(crate) fn bare_message(error: &Error) -> String {
+    let whole = error.to_string();
+    let message = whole
+        .strip_suffix(" (invalid)")
+        .filter(|_| !error.backend().is_empty());
+    match message {
+        Some(text) => text
+            .split_once(": ")
+            .map_or(text, |(_, message)| message)
+            .to_owned(),
+        None => whole,
+    }
+}
+
+impl IntoResponse for ErrorResponse {
+    fn into_response(self) -> Response {
+        // Other errors may name servers, files and users, so their text is for the log only.
+        let is_for_client = matches!(
+            self.0.kind(),
+            ErrorKind::Invalid | ErrorKind::Conflict | ErrorKind::Overloaded
+        );
+        let text = is_for_client.then(|| bare_message(&self.0));
+        let problem = Problem::from(self.0);
+        problem.finish(error(
+            problem.status(),
+            text.as_deref().unwrap_or(problem.detail()),
+        ))
+    }
+}
+
+/// Makes a problem document (RFC 9457) of an error response, whatever part of the service it is from. The
+/// members that it has remain, and `error` is there in any case, since clients of earlier releases read it.
+/// Pages remain as they are.
+pub(super) async fn as_problem(response: Response) -> Response {
+    /// An error may quote a whole request, and escape it twice.
+    const MAX_BODY_BYTES: usize = 1 << 20;
+
+    let status = response.status();
+    let is_page = has_type(response.headers(), "text/html");
+    if is_page || !(status.is_client_error() || status.is_server_error()) {
+        return response;
+    }
+
+    let (mut head, body) = response.into_parts();
+    let body = to_bytes(body, MAX_BODY_BYTES).await.unwrap_or_default();
+    let mut members: Map<String, Value> = serde_json::from_slice(&body).unwrap_or_default();
+    let title = status.canonical_reason().unwrap_or("Error");
+
+    // The framework explains some refusals in plain text, and others not at all.
+    let plain_text = str::from_utf8(&body).ok().filter(|text| !text.is_empty());
+    let detail = members
+        .get("detail")
+        .or(members.get("error"))
+        .and_then(Value::as_str);
+    let detail = Value::from(shorten(detail.or(plain_text).unwrap_or(title)));
+
+    for (name, value) in [
+        ("title", title.into()),
+        ("status", status.as_u16().into()),
+        ("error", detail.clone()),
+        ("detail", detail),
+    ] {
+        members.insert(name.to_owned(), value);
+    }
+
+    head.headers.remove(header::CONTENT_LENGTH);
+    head.headers.insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/problem+json"),
+    );
+    Response::from_parts(head, Body::from(Value::from(members).to_string()))
+}
+
+/// Leaves out the middle of a long text. That is where a parser quotes the input, between what is wrong and
+/// what it expects.
+fn shorten(text: &str) -> String {
+    const KEPT_BYTES: usize = 300;
+
+    if text.len() <= 3 * KEPT_BYTES {
+        return text.to_owned();
+    }
+    let end = &text[truncate(text, text.len() - KEPT_BYTES).len()..];
+    format!("{} .. {end}", truncate(text, KEPT_BYTES))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn a_storage_that_is_too_slow_asks_the_client_to_try_again() {
+        let error = Error::new(ErrorKind::Timeout, "redis", "put", "no reply");
+        let response = ErrorResponse(error).into_response();
+        assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(response.headers()[header::RETRY_AFTER], "1");
+    }
+
+    #[tokio::test]
+    async fn the_text_of_a_storage_is_for_the_log_only() {
+        for kind in [ErrorKind::Unavailable, ErrorKind::Config, ErrorKind::Corrupt] {
+            let response = ErrorResponse(Error::new(kind, "redis", "put", "10.0.0.7:6379")).into_response();
+            assert!(
+                response
+                    .extensions()
+                    .get::<Arc<Error>>()
+                    .unwrap()
+                    .to_string()
+                    .contains("10.0.0.7")
+            );
+
+            let body = to_bytes(response.into_body(), 1_000).await.unwrap();
+            assert!(!String::from_utf8_lossy(&body).contains("10.0.0.7"), "{kind:?}");
+        }
+    }
+}

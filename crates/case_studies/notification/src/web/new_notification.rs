@@ -1,0 +1,402 @@
+//! Reads a notification as a service posts it, checks it, and makes a [`Notification`] for each recipient.
+//!
+//! Everything is checked before a recipient is added, so a request that is not valid leaves nothing behind.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use backends::{Error, ErrorKind, Result};
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use hashbrown::HashSet;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, value::RawValue};
+use service::quote;
+
+use super::{
+    contact::{new_recipient, parse_address},
+    json,
+    state::AppState,
+    timing::Timing,
+};
+use crate::{
+    address::split_list,
+    content::Content,
+    invalid,
+    notification::{Channel, Notification, Priority, RecipientId, Route},
+    profile::Profile,
+    recipients::Recipients,
+};
+
+const MAX_RECIPIENTS: usize = 1_000;
+/// The limit for the size of a content, times its recipients.
+const MAX_REQUEST_BYTES: usize = 8 << 20;
+/// The limit for the contents of all notifications in progress, which are in memory.
+const MAX_QUEUE_BYTES: usize = 256 << 20;
+
+/// A notification, as a service posts it.
+///
+/// The service accepts some more than this type can express: `to` may be a list, the values of `fields` may
+/// be numbers and booleans, and there are the members `repeat`, `until` and `digest_s`. The
+/// [overview](crate#as-a-service) describes them.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct NewNotification {
+    /// The name of the recipient, who is added if the name is new. If that is an e-mail address like
+    /// `ada@example.com`, or a phone number like `+493012345678`, messages go there until the recipient gets
+    /// other addresses. Several addresses may be separated by commas.
+    pub to: Box<str>,
+    /// The name of a category; the first one if it is missing.
+    pub category: Option<Box<str>>,
+    /// `critical`, `high`, `normal` or `low`; `normal` if it is missing.
+    pub priority: Option<Priority>,
+    /// `email`, `sms` and `push`; all of them if it is missing.
+    pub channels: Option<Vec<Channel>>,
+    /// Sends over the first of `channels` that succeeds. The next one is tried after this many seconds, or
+    /// once one has failed.
+    pub first_within_s: Option<u32>,
+    /// The subject of a message without a template.
+    pub subject: Option<Box<str>>,
+    /// The text of a message without a template.
+    pub text: Option<Box<str>>,
+    /// The name of a template.
+    pub template: Option<Box<str>>,
+    /// The values of the template's fields.
+    pub fields: BTreeMap<Box<str>, Box<str>>,
+    /// When it is due: `2027-03-28T09:00` by the clocks of `zone`, or of the recipient if that is missing; or
+    /// a time with an offset.
+    pub at: Option<Box<str>>,
+    /// A time zone like `Europe/Berlin`.
+    pub zone: Option<Box<str>>,
+    /// How many seconds after its due time it is still sent.
+    pub within_s: Option<u64>,
+    /// The tenant that sends it.
+    pub tenant: u32,
+    /// The idempotency key. It can also be the header `Idempotency-Key`.
+    pub key: Option<Box<str>>,
+}
+
+/// A posted notification, with all of its members.
+#[derive(Debug)]
+pub(super) struct Posted {
+    /// The member `to`, which has one name unless it is a list.
+    to: Vec<Box<str>>,
+    pub(super) is_list: bool,
+    pub(super) timing: Timing,
+    /// The other members. Those that `to` and `timing` have are empty here.
+    pub(super) rest: NewNotification,
+}
+
+/// A notification for one of the recipients of a request.
+#[derive(Debug)]
+pub(super) struct Addressed {
+    pub(super) notification: Notification,
+    /// The recipient has no address for it yet.
+    pub(super) is_unreachable: bool,
+}
+
+/// A recipient of a request, who may have to be added.
+struct Target {
+    name: String,
+    profile: Profile,
+    id: Option<RecipientId>,
+}
+
+/// The member `fields`, with each value as it is written. A parsed `19.90` would have lost its zero.
+#[derive(Deserialize)]
+struct RawFields {
+    #[serde(default)]
+    fields: BTreeMap<Box<str>, Box<RawValue>>,
+}
+
+impl Posted {
+    pub(super) fn parse(body: &[u8]) -> Result<Self> {
+        let mut members: Map<String, Value> = json::parse(body).map_err(|error| {
+            let cause = json::bare_message(&error);
+            invalid(
+                "read",
+                format!(r#"{cause}; write it like {{"to": "ada", "text": "Hi"}}"#),
+            )
+        })?;
+
+        let to = members.remove("to").unwrap_or_default();
+        let is_list = to.is_array();
+        let to = if is_list { to } else { Value::Array(vec![to]) };
+        let to = serde_json::from_value(to).map_err(|_| {
+            invalid(
+                "read",
+                r#""to" takes the name or the address of a recipient, or a list of them"#,
+            )
+        })?;
+
+        let timing = Timing::take_from(&mut members)?;
+        let has_fields = members.remove("fields").is_some();
+        let mut rest: NewNotification = json::parse_members(&members).map_err(mention_timing_members)?;
+        if has_fields {
+            rest.fields = parse_fields(body)?;
+        }
+
+        Ok(Self {
+            to,
+            is_list,
+            timing,
+            rest,
+        })
+    }
+
+    /// Makes a notification for each recipient, and adds those that are new. A recipient that is named twice
+    /// gets one.
+    pub(super) async fn address(&self, app: &AppState, max_recipients: usize) -> Result<Vec<Addressed>> {
+        let common = self.without_recipient(app)?;
+        let targets = self.targets(app.recipients(), max_recipients.min(MAX_RECIPIENTS))?;
+        check_size(app, &common, targets.len())?;
+
+        let now = app.center.clock().now();
+        let mut addressed = Vec::with_capacity(targets.len());
+        for target in &targets {
+            let mut notification = common.clone();
+            self.timing.apply(target.profile.zone, now, &mut notification)?;
+
+            let is_unreachable = !check_reachable(app, target, &notification)?;
+            addressed.push(Addressed {
+                notification,
+                is_unreachable,
+            });
+        }
+
+        let is_single = targets.len() == 1;
+        for (target, Addressed { notification, .. }) in targets.into_iter().zip(&mut addressed) {
+            notification.to = match target.id {
+                Some(id) => id,
+                None => app.find_or_add(&target.name).await?,
+            };
+
+            let recipient = (!is_single).then_some(notification.to);
+            notification.key = self.rest.key.as_deref().map(|key| stored_key(key, recipient));
+        }
+        Ok(addressed)
+    }
+
+    /// What the notifications of all recipients have in common.
+    fn without_recipient(&self, app: &AppState) -> Result<Notification> {
+        let posted = &self.rest;
+        let category = posted
+            .category
+            .as_deref()
+            .map_or(Ok(0), |name| app.recipients().category(name))?;
+
+        let channels = posted.channels.as_deref().unwrap_or(&Channel::ALL);
+        if channels.is_empty() {
+            return Err(invalid("read", r#""channels" names none"#));
+        }
+        let route = match posted.first_within_s {
+            Some(seconds) => Route::first(channels, Duration::from_secs(seconds.into())),
+            None => Route::all(channels.iter().copied().collect()),
+        };
+
+        Ok(Notification::new(RecipientId(0))
+            .category(category)
+            .priority(posted.priority.unwrap_or(Priority::Normal))
+            .route(route)
+            .tenant(posted.tenant)
+            .content(self.content(app)?))
+    }
+
+    fn content(&self, app: &AppState) -> Result<Content> {
+        let posted = &self.rest;
+        let content = match (&posted.template, &posted.subject, &posted.text) {
+            (Some(template), None, None) => Content {
+                template: template.clone(),
+                fields: posted.fields.clone().into_iter().collect(),
+            },
+            (None, subject, Some(text)) if posted.fields.is_empty() => {
+                Content::message(subject.as_deref().unwrap_or_default(), text)
+            }
+            _ => {
+                return Err(invalid(
+                    "read",
+                    r#"say either "text" and "subject", or "template" and "fields""#,
+                ));
+            }
+        };
+
+        // It is rendered again when it is sent. Now, the sender can still correct an error.
+        let rendered = app.templates.render(&content)?;
+        if !self.timing.is_digest() {
+            return Ok(content);
+        }
+
+        // A digest merges finished messages.
+        let mut item = Content::message(&rendered.subject, &rendered.text);
+        item.fields
+            .push((Content::RENDERED_HTML.into(), rendered.html.into()));
+        Ok(item)
+    }
+
+    fn targets(&self, recipients: &Recipients, max: usize) -> Result<Vec<Target>> {
+        let names: Vec<&str> = self.to.iter().flat_map(|to| names_in(recipients, to)).collect();
+
+        let mut seen = HashSet::new();
+        let mut targets = Vec::new();
+        for name in names {
+            let target = Target::find(recipients, name)?;
+            if seen.insert(target.identity()) {
+                targets.push(target);
+            }
+            if targets.len() > max {
+                return Err(invalid(
+                    "read",
+                    format!(r#""to" names too many recipients; the maximum here is {max}"#),
+                ));
+            }
+        }
+
+        if targets.is_empty() {
+            return Err(invalid("read", r#""to" names no recipient"#));
+        }
+        Ok(targets)
+    }
+}
+
+impl Target {
+    fn find(recipients: &Recipients, name: &str) -> Result<Self> {
+        if let Some(id) = recipients.find_any_spelling(name) {
+            let profile = recipients.profile(id).unwrap_or_default();
+            return Ok(Self {
+                name: name.to_owned(),
+                profile,
+                id: Some(id),
+            });
+        }
+
+        let (name, profile) = new_recipient(name);
+        Recipients::check_name(&name)?;
+        Ok(Self {
+            name,
+            profile,
+            id: None,
+        })
+    }
+
+    /// What two targets have in common if they are the same recipient: the number, or else the new name.
+    fn identity(&self) -> (Option<RecipientId>, String) {
+        let is_address = !self.profile.channels().is_empty();
+        match self.id {
+            Some(id) => (Some(id), String::new()),
+            None if is_address => (None, self.name.to_lowercase()),
+            None => (None, self.name.clone()),
+        }
+    }
+}
+
+/// The recipients in one text of `to`: several if it is a list of addresses, unless a recipient who can be
+/// reached has exactly that name.
+fn names_in<'a>(recipients: &Recipients, to: &'a str) -> Vec<&'a str> {
+    let profile = recipients.find(to).and_then(|id| recipients.profile(id));
+    let is_name = profile.is_some_and(|profile| !profile.channels().is_empty());
+    split_list(to).filter(|_| !is_name).unwrap_or_else(|| vec![to])
+}
+
+/// Whether any channel of the notification can reach the recipient. If none can, that is an error, unless the
+/// notification is for later: the recipient may have an address by then.
+fn check_reachable(app: &AppState, target: &Target, notification: &Notification) -> Result<bool> {
+    let channels = || notification.route.order();
+    if channels().any(|channel| app.center.can_reach(channel, &target.profile)) {
+        return Ok(true);
+    }
+
+    // Such a name was meant as an address, and its own fault is the better message.
+    if target.id.is_none() && target.name.contains('@') {
+        parse_address(Channel::Email, &target.name)?;
+    } else if target.id.is_none() && target.name.starts_with('+') {
+        parse_address(Channel::Sms, &target.name)?;
+    }
+
+    if notification.at.is_some() {
+        return Ok(false);
+    }
+
+    let unserved = channels().find(|channel| target.profile.channels().contains(*channel));
+    let text = match unserved {
+        Some(channel) => format!(
+            "{} cannot be reached: no server is configured for {channel}",
+            quote(&target.name)
+        ),
+        None => {
+            let channels = channels().map(Channel::as_str).collect::<Vec<_>>().join(" or ");
+            format!(
+                "{} has no address for {channels}; name one in \"to\", or save one under /people",
+                quote(&target.name)
+            )
+        }
+    };
+    Err(invalid("read", text))
+}
+
+/// Fails if `copies` of the notification are too much for one request, or for the queue at the moment.
+fn check_size(app: &AppState, notification: &Notification, copies: usize) -> Result<()> {
+    let bytes = copies * notification.content.as_deref().map_or(0, Content::memory_bytes);
+    if bytes > MAX_REQUEST_BYTES {
+        let text =
+            format!("the messages to {copies} recipients would have more than 8 MiB; send them in parts");
+        return Err(invalid("read", text));
+    }
+
+    if app.center.queue().content_bytes() + bytes > MAX_QUEUE_BYTES {
+        let text = "the queue is full, with 256 MiB of messages";
+        return Err(Error::new(ErrorKind::Overloaded, "notification", "put", text));
+    }
+    Ok(())
+}
+
+/// The idempotency key under which the queue knows a notification. Each `recipient` of a list has one of its
+/// own. A long key is replaced by its hash, since the queue keeps up to a million of them.
+fn stored_key(key: &str, recipient: Option<RecipientId>) -> Box<str> {
+    const MAX_LEN: usize = 255;
+
+    let key = match recipient {
+        Some(RecipientId(number)) => format!("{key}\n{number}"),
+        None => key.to_owned(),
+    };
+    if key.len() <= MAX_LEN {
+        return key.into();
+    }
+
+    let hash = ring::digest::digest(&ring::digest::SHA256, key.as_bytes());
+    format!("sha256:{}", BASE64_URL_SAFE_NO_PAD.encode(hash)).into()
+}
+
+/// Reads the member `fields` of a body. Numbers and booleans become the text with which they are written.
+fn parse_fields(body: &[u8]) -> Result<BTreeMap<Box<str>, Box<str>>> {
+    let raw: RawFields = json::parse(body).map_err(|_| invalid("read", r#""fields" takes one object"#))?;
+
+    let mut fields = BTreeMap::new();
+    for (name, raw) in raw.fields {
+        if name.contains("{{") {
+            return Err(invalid(
+                "read",
+                format!("write the name of the field {} without braces", quote(&name)),
+            ));
+        }
+
+        let value = match serde_json::from_str(raw.get()) {
+            Ok(Value::String(text)) => text.into(),
+            Ok(Value::Number(_) | Value::Bool(_)) => raw.get().into(),
+            _ => {
+                return Err(invalid(
+                    "read",
+                    format!("the field {} takes a text, a number or a boolean", quote(&name)),
+                ));
+            }
+        };
+        fields.insert(name, value);
+    }
+    Ok(fields)
+}
+
+/// Completes the list of members in an error about an unknown one.
+fn mention_timing_members(error: Error) -> Error {
+    let message = json::bare_message(&error);
+    if !message.contains(": unknown field") {
+        return error;
+    }
+    invalid("read", format!("{message}, `repeat`, `until`, `digest_s`"))
+}

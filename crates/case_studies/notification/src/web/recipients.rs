@@ -1,0 +1,252 @@
+//! HTTP handlers for the addresses and opt-outs of recipients, below `/people/{name}`. If the name is an
+//! e-mail address or a phone number, any spelling of it finds the recipient.
+
+use std::collections::BTreeMap;
+
+use axum::{
+    body::Bytes,
+    extract::{Path, State},
+    http::{HeaderMap, StatusCode},
+    response::IntoResponse,
+};
+use backends::Result;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use service::Role;
+
+use super::{
+    contact::{ContactDetails, new_recipient},
+    json::{self, HandlerResult},
+    state::AppState,
+};
+use crate::{
+    invalid,
+    notification::{Channel, Channels, RecipientId},
+    profile::Profile,
+    recipients::Recipients,
+    zone::Zone,
+};
+
+/// The response to `GET`, which `PUT` accepts, too.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RecipientView {
+    name: Box<str>,
+    reach: ContactDetails,
+    opt_outs: OptOuts,
+}
+
+/// The names of categories, by channel.
+type OptOuts = BTreeMap<Channel, Vec<Box<str>>>;
+
+/// An opt-out, or its end.
+#[derive(Clone, Copy)]
+struct Choice {
+    category: u8,
+    channel: Channel,
+    is_opted_out: bool,
+}
+
+/// The name of a recipient, the name of a category, and a channel.
+type ChoicePath = Path<(String, String, Channel)>;
+
+pub(super) async fn get(State(app): State<AppState>, Path(name): Path<String>) -> HandlerResult {
+    let recipients = app.recipients();
+    let Some(id) = recipients
+        .find_any_spelling(&name)
+        .or_else(|| recipients.find(&name))
+    else {
+        return Ok(json::not_found("person"));
+    };
+
+    let mut opt_outs = OptOuts::new();
+    for channel in Channel::ALL {
+        let categories = (0..).zip(recipients.categories());
+        let opted_out = categories.filter(|(index, _)| recipients.has_opted_out(id, *index, channel));
+        opt_outs.insert(
+            channel,
+            opted_out.map(|(_, category)| category.name.clone()).collect(),
+        );
+    }
+
+    let view = RecipientView {
+        name: name.into(),
+        reach: ContactDetails::of(&recipients.profile(id).unwrap_or_default()),
+        opt_outs,
+    };
+    Ok(json::response(StatusCode::OK, &view))
+}
+
+/// Replaces the profile. The body has the contact details alone, or all that `GET` returns.
+pub(super) async fn put(
+    State(app): State<AppState>,
+    Path(name): Path<String>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> HandlerResult {
+    let recipients = app.recipients();
+    let members: Map<String, Value> = json::parse(&body)?;
+
+    let (details, choices) = if members.contains_key("reach") {
+        let view: RecipientView = json::parse(&body)?;
+        let known = recipients.find_any_spelling(&name);
+        (view.reach, changed_choices(recipients, known, &view.opt_outs)?)
+    } else {
+        (json::parse_members::<ContactDetails>(&members)?, Vec::new())
+    };
+
+    let profile = details.into_profile(&current_profile(recipients, &name))?;
+    if !choices.is_empty() && !app.may(&headers, Role::Operate) {
+        let text = "changing opt-outs needs a token with the role operate";
+        return Ok(json::error(StatusCode::FORBIDDEN, text));
+    }
+
+    let id = app.find_or_add(&name).await?;
+    save_profile(&app, id, profile.zone, profile.channels(), |_| Ok(profile)).await?;
+    for choice in choices {
+        choice.apply(recipients, id).await?;
+    }
+    Ok(json::response(StatusCode::OK, &json!({ "name": name })))
+}
+
+/// Changes only the members that are named; `null` removes one.
+pub(super) async fn patch(
+    State(app): State<AppState>,
+    Path(name): Path<String>,
+    body: Bytes,
+) -> HandlerResult {
+    const ADDRESS_MEMBERS: [(&str, Channel); 3] = [
+        ("email", Channel::Email),
+        ("phone", Channel::Sms),
+        ("push", Channel::Push),
+    ];
+
+    let changes: Map<String, Value> = json::parse(&body)?;
+
+    // A trial run, so that a request that is refused adds no recipient.
+    let expected = ContactDetails::patch(&current_profile(app.recipients(), &name), &changes)?;
+
+    let named_addresses = ADDRESS_MEMBERS
+        .into_iter()
+        .filter_map(|(member, channel)| changes.contains_key(member).then_some(channel))
+        .collect();
+
+    let id = app.find_or_add(&name).await?;
+    let change = |stored: &Profile| ContactDetails::patch(stored, &changes);
+    let profile = save_profile(&app, id, expected.zone, named_addresses, change).await?;
+
+    let response = json!({ "name": name, "reach": ContactDetails::of(&profile) });
+    Ok(json::response(StatusCode::OK, &response))
+}
+
+pub(super) async fn opt_out(State(app): State<AppState>, path: ChoicePath, body: Bytes) -> HandlerResult {
+    choose(&app, path, &body, true).await
+}
+
+pub(super) async fn opt_in(State(app): State<AppState>, path: ChoicePath, body: Bytes) -> HandlerResult {
+    choose(&app, path, &body, false).await
+}
+
+async fn choose(app: &AppState, path: ChoicePath, body: &[u8], is_opted_out: bool) -> HandlerResult {
+    json::refuse_members(body)?;
+    let Path((name, category, channel)) = path;
+
+    let category = app.recipients().category(&category)?;
+    let choice = Choice {
+        category,
+        channel,
+        is_opted_out,
+    };
+    choice.check(app.recipients())?;
+
+    choice
+        .apply(app.recipients(), app.find_or_add(&name).await?)
+        .await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// The profile of the recipient with this name, or the one with which that recipient would be added.
+fn current_profile(recipients: &Recipients, name: &str) -> Profile {
+    let stored = recipients
+        .find_any_spelling(name)
+        .and_then(|id| recipients.profile(id));
+    stored.unwrap_or_else(|| new_recipient(name).1)
+}
+
+/// Changes a profile, whose time zone will be `new_zone`. The addresses on `revalidated` count as valid
+/// again.
+async fn save_profile(
+    app: &AppState,
+    id: RecipientId,
+    new_zone: Zone,
+    revalidated: Channels,
+    change: impl FnOnce(&Profile) -> Result<Profile>,
+) -> Result<Profile> {
+    let recipients = app.recipients();
+    let stored_zone = || recipients.profile(id).unwrap_or_default().zone;
+    if stored_zone() == new_zone {
+        return recipients.modify(id, revalidated, change).await;
+    }
+
+    // The notifications move first. If the process dies in between, the request that is sent again still
+    // finds the old zone in the profile, and completes the move.
+    let _moving = app.zone_lock.write().await;
+    app.center
+        .queue()
+        .change_zone(id, stored_zone(), new_zone)
+        .await?;
+    recipients.modify(id, revalidated, change).await
+}
+
+/// The choices by which the `wanted` opt-outs differ from those that the recipient has.
+fn changed_choices(
+    recipients: &Recipients,
+    known: Option<RecipientId>,
+    wanted: &OptOuts,
+) -> Result<Vec<Choice>> {
+    for name in wanted.values().flatten() {
+        recipients.category(name)?;
+    }
+
+    let mut choices = Vec::new();
+    for (category, definition) in (0..).zip(recipients.categories()) {
+        for channel in Channel::ALL {
+            let is_opted_out = wanted
+                .get(&channel)
+                .is_some_and(|names| names.contains(&definition.name));
+            let was_opted_out = known.is_some_and(|id| recipients.has_opted_out(id, category, channel));
+
+            if is_opted_out != was_opted_out {
+                let choice = Choice {
+                    category,
+                    channel,
+                    is_opted_out,
+                };
+                choice.check(recipients)?;
+                choices.push(choice);
+            }
+        }
+    }
+    Ok(choices)
+}
+
+impl Choice {
+    fn check(self, recipients: &Recipients) -> Result<()> {
+        let category = &recipients.categories()[usize::from(self.category)];
+        if self.is_opted_out && category.binding {
+            return Err(invalid(
+                "opt out",
+                format!("recipients cannot opt out of {}", category.name),
+            ));
+        }
+        Ok(())
+    }
+
+    async fn apply(self, recipients: &Recipients, id: RecipientId) -> Result<()> {
+        if self.is_opted_out {
+            recipients.opt_out(id, self.category, self.channel.into()).await
+        } else {
+            recipients.opt_in(id, self.category, self.channel.into()).await
+        }
+    }
+}

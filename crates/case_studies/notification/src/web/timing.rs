@@ -1,0 +1,184 @@
+//! When a posted notification is due: the members `at`, `zone`, `within_s`, `repeat`, `until` and `digest_s`.
+
+use std::time::Duration;
+
+use backends::Result;
+use clock::Time;
+use jiff::civil::Date;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+use super::json;
+use crate::{
+    invalid,
+    notification::Notification,
+    queue::Settings,
+    recurrence::Recurrence,
+    schedule::{Plan, Schedule},
+    zone::{Zone, unix_seconds},
+};
+
+/// The members of a [`Timing`].
+const MEMBERS: [&str; 6] = ["at", "zone", "within_s", "repeat", "until", "digest_s"];
+
+/// The members of a posted notification that say when it is sent.
+#[derive(Debug, Deserialize)]
+pub(super) struct Timing {
+    /// A local time like `2027-03-28T09:00`, or a time with an offset.
+    at: Option<Box<str>>,
+    /// The time zone of local times, instead of the recipient's.
+    zone: Option<Box<str>>,
+    /// How many seconds after its due time it is still sent.
+    within_s: Option<u64>,
+    /// Sends it again and again: `daily 09:00`, `weekly mon,thu 09:00`, `monthly 1 09:00` or `every 6h`.
+    repeat: Option<Box<str>>,
+    /// The last day or the last time of `repeat`.
+    until: Option<Box<str>>,
+    /// Collects notifications for this many seconds, and sends them as one.
+    digest_s: Option<u64>,
+}
+
+impl Timing {
+    /// Removes its members from those of a request.
+    pub(super) fn take_from(members: &mut Map<String, Value>) -> Result<Self> {
+        let own = MEMBERS.into_iter().filter_map(|name| members.remove_entry(name));
+        json::parse_members(&own.collect())
+    }
+
+    /// Whether the time zone of a recipient may matter.
+    pub(super) const fn has_local_times(&self) -> bool {
+        self.at.is_some() || self.repeat.is_some()
+    }
+
+    pub(super) const fn is_digest(&self) -> bool {
+        self.digest_s.is_some()
+    }
+
+    /// Sets the schedule and the lifetime of the `notification` to a recipient in `recipient_zone`.
+    pub(super) fn apply(
+        &self,
+
+        recipient_zone: Zone,
+        now: Time,
+        notification: &mut Notification,
+    ) -> Result<()> {
+        if self.within_s == Some(0) {
+            return Err(invalid("read", r#""within_s" takes at least 1 second"#));
+        }
+        notification.lifetime = self.within_s.map(Duration::from_secs);
+
+        let at = self.at.as_deref();
+        let zone_member = self.zone.as_deref().map(Zone::named).transpose()?;
+        let named_zone = at.map_or(Ok(None), Zone::in_brackets)?.or(zone_member);
+        let zone = named_zone.unwrap_or(recipient_zone);
+        let start = at.map(|at| Schedule::parse(at, zone)).transpose()?;
+
+        let schedule = match (&self.repeat, &self.until, self.digest_s, start) {
+            (None, None, None, None) => return Ok(()),
+            (None, None, None, Some(start)) if start.time() <= now => {
+                return send_late(now.since(start.time()), notification);
+            }
+            (None, None, None, Some(start)) => start,
+            (Some(repeat), until, None, start) => {
+                let start = start.unwrap_or(Schedule::at(now));
+                recurring(repeat.parse()?, &start, until.as_deref(), zone, now)?
+            }
+            (None, None, Some(seconds), None) => digest(seconds)?,
+            _ => {
+                let text =
+                    r#""until" needs "repeat", and "digest_s" goes with neither of them nor with "at""#;
+                return Err(invalid("read", text));
+            }
+        };
+
+        notification.at = Some(if named_zone.is_some() {
+            schedule
+        } else {
+            schedule.following_recipient()
+        });
+        Ok(())
+    }
+}
+
+/// Lets a notification whose time has passed leave at once, with what is left of its lifetime.
+fn send_late(delay: Duration, notification: &mut Notification) -> Result<()> {
+    let lifetime = notification.lifetime.unwrap_or(Settings::default().lifetime);
+    if delay >= lifetime {
+        let text = r#""at" is further in the past than "within_s" allows, which is a day if it is missing"#;
+        return Err(invalid("read", text));
+    }
+
+    notification.lifetime = Some(lifetime - delay);
+    Ok(())
+}
+
+fn digest(seconds: u64) -> Result<Schedule> {
+    const MAX_SECONDS: u64 = 366 * 24 * 3_600;
+
+    if !(1..=MAX_SECONDS).contains(&seconds) {
+        return Err(invalid(
+            "read",
+            format!(r#""digest_s" takes from 1 to {MAX_SECONDS} seconds"#),
+        ));
+    }
+    Ok(Schedule::digest(Duration::from_secs(seconds)))
+}
+
+/// The schedule of a recurrence whose rhythm begins at `start`. Times that have passed are left out.
+fn recurring(
+    mut recurrence: Recurrence,
+    start: &Schedule,
+    until: Option<&str>,
+    zone: Zone,
+    now: Time,
+) -> Result<Schedule> {
+    /// A start that has passed by less than this means "now", by the clock of the sender.
+    const GRACE: Duration = Duration::from_secs(60);
+
+    let local_start = match start.plan {
+        Some(Plan::Local(local, _)) => local,
+        _ => zone.local_time(start.time()),
+    };
+    let first_since =
+        |recurrence: Recurrence, from| recurrence.first_since(zone, local_start, start.time(), from);
+
+    if let Some(until) = until {
+        // The end of a `Recurrence` is the first time that it leaves out, while `until` is included.
+        let end = match end_of_day(until, zone) {
+            Some(midnight) => midnight,
+            None => {
+                let last = Schedule::parse(until, zone)?.time();
+                let is_occurrence =
+                    first_since(recurrence, last).map(unix_seconds) == Some(unix_seconds(last));
+                if is_occurrence {
+                    last + Duration::from_secs(1)
+                } else {
+                    last
+                }
+            }
+        };
+        recurrence = recurrence.until(end);
+    }
+
+    let from = if now.since(start.time()) < GRACE {
+        start.time()
+    } else {
+        now
+    };
+    let first = first_since(recurrence, from).ok_or_else(|| {
+        invalid(
+            "read",
+            "nothing would be sent: the end is before the start, or has passed",
+        )
+    })?;
+    Schedule::recurring(recurrence, zone, first)
+}
+
+/// When the day ends in `zone`, if `text` is a date without a time.
+fn end_of_day(text: &str, zone: Zone) -> Option<Time> {
+    let text = text.trim();
+    let is_date = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
+
+    let date: Date = text.parse().ok().filter(|_| is_date)?;
+    zone.resolve(date.tomorrow().ok()?.into())
+}
