@@ -192,9 +192,9 @@ pub(crate) fn read_secret(value: &str) -> anyhow::Result<String> {
     }
 }
 
-/// The key to which browsers subscribe. It is stored in `folder`, as it has to stay the same.
-pub(crate) fn vapid(folder: Option<&Path>) -> anyhow::Result<VapidKey> {
-    let bytes = match folder.map(|folder| folder.join("vapid.key")) {
+/// The key to which browsers subscribe. It is stored in `directory`, as it has to stay the same.
+pub(crate) fn vapid(directory: Option<&Path>) -> anyhow::Result<VapidKey> {
+    let bytes = match directory.map(|directory| directory.join("vapid.key")) {
         Some(path) if path.exists() => fs::read(&path).with_context(|| path.display().to_string())?,
         Some(path) => {
             let new = VapidKey::generate()?;

@@ -147,15 +147,15 @@ impl RunState {
         }
     }
 
-    /// Lets some people opt out and in again.
+    /// Lets some recipients opt out and in again.
     async fn toggle_opt_outs(self: Arc<Self>) {
         for recipient in (0..TOGGLING_RECIPIENTS).cycle() {
             let person = RecipientId(recipient as u32);
             let is_opted_out = &self.ledger.is_opted_out[recipient];
-            let choices = self.people.preferences();
+            let preferences = self.people.preferences();
 
             if self.is_over.load(Ordering::Relaxed)
-                || choices.opt_out(person, 0, Channels::ALL).await.is_err()
+                || preferences.opt_out(person, 0, Channels::ALL).await.is_err()
             {
                 return;
             }
@@ -164,7 +164,7 @@ impl RunState {
             yield_now().await;
             is_opted_out.store(false, Ordering::SeqCst);
 
-            if choices.opt_in(person, 0, Channels::ALL).is_err() {
+            if preferences.opt_in(person, 0, Channels::ALL).is_err() {
                 return;
             }
 

@@ -69,7 +69,7 @@ pub enum Outcome {
         /// The reason, in the provider's words.
         why: Box<str>,
     },
-    /// It is unknown whether the provider has the message: the connection broke, or no answer came.
+    /// It is unknown whether the provider has the message: the connection broke, or no reply came.
     Unknown {
         /// What was observed.
         why: Box<str>,

@@ -189,7 +189,7 @@ impl Push {
             }) => Outcome::Gone {
                 why: format!("HTTP {status}: the subscription has expired").into(),
             },
-            // The push service of Windows answers so when it is called too often.
+            // The push service of Windows responds so when it is called too often.
             Ok(Reply {
                 status: 406,
                 after,

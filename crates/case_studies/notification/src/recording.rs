@@ -39,7 +39,7 @@ pub struct Faults {
     pub later: u32,
     /// The connection breaks after the message has arrived.
     pub unknown: u32,
-    /// No answer comes.
+    /// No reply comes.
     pub hang: u32,
     /// The provider refuses the message for good.
     pub refused: u32,

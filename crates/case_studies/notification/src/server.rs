@@ -280,7 +280,7 @@ impl ServerQueueOptions {
 
     /// Sets how long the owner of the queue may be silent before another process can take over. The default
     /// is 10 seconds, and the minimum is 100 ms. If it is shorter than the request timeout of the
-    /// connection, a slow answer can cost the queue.
+    /// connection, a slow reply can cost the queue.
     pub fn lease(self, lease: Duration) -> Self {
         /// A century, since a longer time could not be added to others.
         const MAX_LEASE: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);

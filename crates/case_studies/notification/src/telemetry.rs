@@ -2,7 +2,7 @@
 //! `tracing` and `metrics`, this compiles to nothing.
 //!
 //! An event identifies a message by the id of the notification and the channel. It has no address and no
-//! text: if a provider repeats them in its answer, they are left out.
+//! text: if a provider repeats them in its reply, they are left out.
 //!
 //! Each function ends with `let _ = ..`, which marks its arguments as used when the features are off.
 

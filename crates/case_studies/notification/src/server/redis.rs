@@ -6,7 +6,7 @@
 //! | key | holds |
 //! |---|---|
 //! | `{main}:notification1:lease` | a hash: `holder`, the name of the process that owns the queue, `at`, when the server last heard of it, and `until`, when another process may take over, in milliseconds since 1970 |
-//! | `{main}:notification1:notifications`, `states`, `dead`, `keys`, `people`, `secrets`, `counters` | a hash for each kind of value, whose fields are the texts of the keys |
+//! | `{main}:notification1:notices`, `states`, `dead`, `keys`, `people`, `secrets`, `counters` | a hash for each kind of value, whose fields are the texts of the keys |
 
 use std::{sync::Arc, time::Duration};
 

@@ -23,7 +23,7 @@ pub(super) trait QueueStorage: fmt::Debug + Send + Sync + 'static {
     /// Takes the queue, unless another process holds a lease on it. Returns whether it did.
     fn claim(&self, lease: Duration) -> BoxFuture<'_, Result<bool>>;
 
-    /// The [`holder`] that owns the queue, if the server can tell.
+    /// The [`holder`] that owns the queue, if the server knows it.
     fn holder(&self) -> BoxFuture<'_, Result<Option<String>>> {
         Box::pin(async { Ok(None) })
     }

@@ -44,7 +44,7 @@ fn redact<'a>(
 
     let mut redacted = String::new();
 
-    // The status of an answer is its first number. It stays, even if the message has the same number.
+    // The status of a reply is its first number. It stays, even if the message has the same number.
     let mut has_status = false;
     for word in words.take(MAX_WORDS) {
         let is_status = !has_status && count_digits(word) == 3;
