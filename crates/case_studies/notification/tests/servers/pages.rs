@@ -94,11 +94,9 @@ fn notifications(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     page.until("document.querySelector('#recurring').innerText.includes('daily 09:00')")?;
     look(&mut page)?;
 
-    // A page whose login has ended goes to the login. One who may only read gets no forms.
-    page.value("fetch('logout', { method: 'POST' }).then(() => true)")?;
-    page.click("#recurring button")?;
+    // One who may only read gets no forms.
+    page.click("header form button")?;
     page.until("document.querySelector('#token') !== null")?;
-
     page.write("#token", "read-read-read-read")?;
     page.click("form button")?;
     page.until("document.querySelector('#recurring')?.innerText.includes('daily 09:00')")?;
@@ -142,5 +140,10 @@ fn notifications(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     page.click("#letters button")?;
     page.until("document.querySelector('#no-dead').checkVisibility()")?;
     page.until("document.querySelector('#recent').innerText.includes('sent')")?;
-    look(&mut page)
+    look(&mut page)?;
+
+    // A page whose login has ended goes to the login.
+    page.value("fetch('logout', { method: 'POST' }).then(() => true)")?;
+    page.click("#send button")?;
+    page.until("document.querySelector('#token') !== null")
 }

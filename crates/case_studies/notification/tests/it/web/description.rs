@@ -170,7 +170,7 @@ async fn what_a_notification_may_have_is_described() {
     for (more, is_valid) in [
         (json!({}), true),
         (
-            json!({ "subject": "Hello", "priority": "high", "channels": ["sms"], "tenant": 7, "key": "k" }),
+            json!({ "subject": "Hello", "priority": "high", "channels": ["email"], "tenant": 7, "key": "k" }),
             true,
         ),
         (
