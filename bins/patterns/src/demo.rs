@@ -1,326 +1,223 @@
-//! `patterns demo`: patterns at work, one after the other, in two lines each.
+//! `patterns demo`: runs four patterns one after the other, and prints a title and one result for each.
 //!
-//! Each run is a child process of this executable with the flags that a user would type. What is shown comes
-//! from its report.
+//! Each run is a child process of this executable, with the flags that a user would type. The figures come
+//! from its JSON report, where they are found by their ids.
 
-use std::{
-    env,
-    fs::{self, File},
-    path::{Path, PathBuf},
-    process::{Child, Command, ExitStatus as Ended, Stdio},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    thread,
-    time::Duration,
-};
+use std::{process::Child, thread};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use bench::{
-    ExitStatus, Report,
+    ExitStatus, ExtendedReport,
     format::{grouped, nanos, quantity},
 };
-use tokio::signal::unix::{SignalKind, signal};
+use clap::{Arg, ArgAction, ArgMatches, Command};
 
-const NEXT: &str = "
-Try next:
-  patterns                                             the list of commands
-  patterns rate-limiter                                a longer run, with its whole report
-  patterns realtime-dashboard --serve 127.0.0.1:8090   a leaderboard as a live page
-";
+use crate::child::{POLL_INTERVAL, Runner};
 
-pub(crate) const HELP: &str = "\
+const EXAMPLES: &str = "\
 Examples:
   patterns demo            takes about half a minute
   patterns demo --short    takes some seconds
 
 ";
 
-/// What the last child has written to its standard error.
-const ERRORS: &str = "errors";
-/// How often a child is looked at.
-const LOOK: Duration = Duration::from_millis(10);
+const NEXT_STEPS: &str = "
+Try next:
+  patterns compare rate-limiter                 the algorithms of a pattern side by side
+  patterns leaderboard --serve 127.0.0.1:8090   a leaderboard as a live page
+  patterns                                      the list of commands
+";
 
-/// Runs the demonstration; a short one does about a tenth of the work.
-pub(crate) fn drive(short: bool) -> anyhow::Result<ExitStatus> {
-    let demo = Demo::new(short)?;
-    let parts: [(&str, Part); 4] = [
-        (
-            "Rate limiter: clients send as fast as they can, far above their quota",
-            Demo::limit,
-        ),
-        (
-            "Circuit breaker: a service becomes slow, fails and recovers",
-            Demo::circuit,
-        ),
-        (
-            "Cache: rows change while they are loaded from a slow database",
-            Demo::cache,
-        ),
-        (
-            "Saga: the process that runs orders is ended by kill -9, and started again",
-            Demo::saga,
-        ),
-    ];
+/// The database is slow, so that loads and writes overtake each other however fast the CPUs are.
+const CACHE_WORKLOAD: &str =
+    "--db-latency 200ms --concurrency 4000 --rows 2k --distribution uniform --capacity 40k --writes 50%";
 
-    for (place, (title, part)) in parts.into_iter().enumerate() {
-        bench::print(&format!("{}. {title}\n", place + 1))?;
-        match part(&demo) {
-            Ok(shown) => bench::print(&format!("   {shown}\n"))?,
-            Err(_) if demo.is_interrupted() => return Ok(ExitStatus::Interrupted),
-            Err(error) => return Err(error),
+/// The process that runs orders is killed once it has logged this many.
+const SAGAS_BEFORE_KILL: usize = 20;
+
+/// Runs one pattern, and returns its result as a sentence.
+type Step = fn(&Demo) -> anyhow::Result<String>;
+
+/// The steps with their titles.
+const STEPS: [(&str, Step); 4] = [
+    (
+        "Rate limiter: clients send as fast as they can, far above their quota",
+        Demo::rate_limiter,
+    ),
+    (
+        "Circuit breaker: a service becomes slow, fails and recovers",
+        Demo::circuit_breaker,
+    ),
+    (
+        "Cache: rows change while they are loaded from a slow database",
+        Demo::cache,
+    ),
+    (
+        "Saga: the process that runs orders is ended by kill -9, and started again",
+        Demo::saga,
+    ),
+];
+
+pub(crate) fn command(name: &'static str) -> Command {
+    let short = Arg::new("short")
+        .long("short")
+        .action(ArgAction::SetTrue)
+        .help("Do a tenth of the work");
+
+    Command::new(name)
+        .about("Four patterns at work, in half a minute: start here")
+        .after_help(format!("{EXAMPLES}{}", ExitStatus::HELP))
+        .arg(short)
+}
+
+pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
+    let demo = Demo {
+        is_short: matches.get_flag("short"),
+        runner: Runner::new()?,
+    };
+
+    for (index, (title, step)) in STEPS.into_iter().enumerate() {
+        bench::print(&format!("{}. {title}\n", index + 1))?;
+
+        let result = step(&demo);
+        if demo.runner.is_interrupted() {
+            return Ok(ExitStatus::Interrupted);
         }
+        bench::print(&format!("   {}\n", result?))?;
     }
 
-    bench::print(NEXT)?;
+    bench::print(NEXT_STEPS)?;
     Ok(ExitStatus::Ok)
 }
 
-type Part = fn(&Demo) -> anyhow::Result<String>;
-
 struct Demo {
-    short: bool,
-    program: PathBuf,
-    /// For reports, and for what a killed process leaves to the next one.
-    folder: PathBuf,
-    interrupted: Arc<AtomicBool>,
+    /// Whether `--short` was given.
+    is_short: bool,
+    runner: Runner,
 }
 
 impl Demo {
-    fn new(short: bool) -> anyhow::Result<Self> {
-        let folder = env::temp_dir().join(format!("patterns-demo-{}", std::process::id()));
-        if folder.exists() {
-            // Of a process that had the same number, and was killed.
-            fs::remove_dir_all(&folder)?;
-        }
+    fn rate_limiter(&self) -> anyhow::Result<String> {
+        let requests = self.requests("20M", "50k");
+        let report = self.report(&["rate-limiter", "--keys", "100k", "--requests", requests])?;
 
-        fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
+        let work = report.work();
+        let p99 = report.latency().and_then(|latency| latency.at(0.99));
+        let denied = report.classes.iter().find(|class| class.name == "denied");
 
-        Ok(Self {
-            short,
-            program: env::current_exe()?,
-            folder,
-            interrupted: listen()?,
-        })
-    }
-
-    fn limit(&self) -> anyhow::Result<String> {
-        let report = self.report(&["rate-limiter", "--requests", self.size("20M", "50k")])?;
-        let p99 = report
-            .latency()
-            .and_then(|latency| latency.at(0.99))
-            .unwrap_or_default();
-
+        // The run would have failed if a client had exceeded its quota.
         Ok(format!(
-            "{} requests at {}/s, p99 {}; {} refused. Clients that got more than their quota: 0 of {}",
-            grouped(report.summary.operations),
-            quantity(report.summary.ops_per_s),
-            nanos(p99 as f64),
-            grouped(count(&report, "denied")),
-            report
-                .config
-                .get("keys")
-                .and_then(|keys| keys.parse().ok())
-                .map_or_else(String::new, grouped),
+            "{} requests at {}/s, p99 {}; {} refused. Clients that got more than their quota: 0 of 100,000",
+            grouped(work.count),
+            quantity(work.per_s),
+            nanos(p99.unwrap_or_default() as f64),
+            grouped(denied.map_or(0, |class| class.count)),
         ))
     }
 
-    fn circuit(&self) -> anyhow::Result<String> {
-        let report = self.report(&["circuit-breaker", "--requests", self.size("10M", "200k")])?;
-        let saved = fact(&report, "calls saved")?;
-        let share = saved
-            .split_once('(')
-            .and_then(|(_, share)| share.split_once(" %"))
-            .map_or(saved, |share| share.0);
+    fn circuit_breaker(&self) -> anyhow::Result<String> {
+        let report = self.report(&["circuit-breaker", "--requests", self.requests("10M", "200k")])?;
 
         Ok(format!(
-            "It opened {} after the first failures, closed {} after the recovery, and kept {share} % of the bad calls away",
-            fact(&report, "time to open, failing")?,
-            fact(&report, "time to recover, failing")?,
+            "It opened {:.1} s after the first failures, closed {:.1} s after the recovery, and prevented \
+             {:.0} % of the bad calls",
+            measure(&report, "time_to_open")?,
+            measure(&report, "time_to_recover")?,
+            100.0 * measure(&report, "bad_calls_prevented")?,
         ))
     }
 
     fn cache(&self) -> anyhow::Result<String> {
-        let stale = |protocol| -> anyhow::Result<String> {
-            // The latency is long, so that loads and writes overtake each other however fast the processors
-            // are.
-            let load = "--db-latency 200ms --concurrency 4000 --rows 2k --distribution uniform --capacity 40k --writes 50% --requests";
-            let flags = ["cache", "--protocol", protocol]
-                .into_iter()
-                .chain(load.split(' '));
-            let report = self.report(&flags.chain([self.size("16k", "8k")]).collect::<Vec<_>>())?;
+        let with_deletes = self.stale_entries("delete-after")?;
+        let with_leases = self.stale_entries("lease")?;
 
-            // Only a protocol that promises it is held to it.
-            let promised = report
-                .invariants
-                .iter()
-                .find(|invariant| invariant.name.starts_with("no stale key"));
-            let figures = promised.map_or_else(
-                || fact(&report, "stale keys left"),
-                |found| Ok(found.detail.as_str()),
-            )?;
-
-            Ok(figures.split(" entries").next().unwrap_or(figures).to_owned())
-        };
-
-        let deleting = stale("delete-after")?;
-        let leasing = stale("lease")?;
         Ok(format!(
-            "Stale entries in the end: {deleting} when a write deletes the entry, the usual way; {leasing} with leases"
+            "Stale entries in the end: {with_deletes} when a write deletes the entry, the usual way; \
+             {with_leases} with leases"
         ))
+    }
+
+    /// The number of stale entries that a cache with this protocol is left with.
+    fn stale_entries(&self, protocol: &str) -> anyhow::Result<String> {
+        let requests = self.requests("16k", "8k");
+        let mut arguments = vec!["cache", "--protocol", protocol, "--requests", requests];
+        arguments.extend(CACHE_WORKLOAD.split(' '));
+
+        let report = self.report(&arguments)?;
+        Ok(grouped(measure(&report, "stale_entries")? as u64))
     }
 
     fn saga(&self) -> anyhow::Result<String> {
-        let folder = self.folder.join("shop");
-        let folder = folder
+        let directory = self.runner.directory().join("shop");
+        let directory = directory
             .to_str()
-            .context("the name of the temporary folder is not Unicode")?;
-        let flags = ["saga", "--folder", folder, "--concurrency", "64", "--requests"];
-        let mut first = self.start(&[&flags[..], &["10M", "--quiet"]].concat())?;
+            .context("the name of the temporary directory is not Unicode")?;
+        let shop = ["saga", "--folder", directory, "--concurrency", "64"];
 
-        let began = || -> anyhow::Result<bool> {
-            let command = Command::new(&self.program)
-                .args(["saga", "list", "--folder", folder])
-                .output()?;
-            Ok(command.stdout.split(|byte| *byte == b'\n').count() > 20)
-        };
-
-        while !began()? {
-            if self.is_interrupted() {
-                first.kill()?;
-            }
-
-            if let Some(ended) = first.try_wait()? {
-                self.check(ended, &flags)?;
-            }
-            thread::sleep(LOOK);
-        }
-
-        // On Unix this is SIGKILL.
+        // The first process has far more orders than it will get to.
+        let mut first = self.runner.command(&shop);
+        let mut first = self.runner.spawn(first.args(["--requests", "10M", "--quiet"]))?;
+        let started = self.wait_for_sagas(&mut first, directory);
         first.kill()?;
         first.wait()?;
-        let report = self.report(&[&flags[..], &[self.size("5k", "100")]].concat())?;
-        let money = report
+        started?;
+
+        let requests = ["--requests", self.requests("5k", "100")];
+        let report = self.report(&[&shop[..], &requests].concat())?;
+        let recovered = report
+            .facts
+            .iter()
+            .find(|fact| fact.name == "finished first, for an earlier run")
+            .context("the report of saga has no recovered orders")?;
+        let payments = report
             .invariants
             .iter()
-            .find(|invariant| invariant.name.starts_with("what was paid"));
+            .find(|invariant| invariant.name.starts_with("what was paid"))
+            .context("the report of saga has no check of payments")?;
 
         Ok(format!(
             "The next process finished the {} orders in progress. No payment lost or repeated: {}",
-            fact(&report, "finished first, for an earlier run")?,
-            money.map_or("", |money| &money.detail)
+            recovered.value, payments.detail
         ))
     }
 
-    fn size(&self, full: &'static str, short: &'static str) -> &'static str {
-        if self.short { short } else { full }
-    }
+    /// Waits until `child` has logged [`SAGAS_BEFORE_KILL`] sagas in `directory`.
+    fn wait_for_sagas(&self, child: &mut Child, directory: &str) -> anyhow::Result<()> {
+        let mut list = self.runner.command(&["saga", "list", "--folder", directory]);
 
-    fn is_interrupted(&self) -> bool {
-        self.interrupted.load(Ordering::Relaxed)
-    }
-
-    /// Runs `patterns` with `flags` to its end. A run whose invariants did not hold is an error.
-    fn report(&self, flags: &[&str]) -> anyhow::Result<Report> {
-        let path = self.folder.join("report.json");
-        let json = path
-            .to_str()
-            .context("the name of the temporary folder is not Unicode")?;
-
-        let mut child = self.start(&[flags, &["--quiet", "--json", json]].concat())?;
-        let ended = loop {
-            if self.is_interrupted() {
-                let _ = child.kill();
+        loop {
+            // The list has a line for each saga.
+            let lines = String::from_utf8_lossy(&list.output()?.stdout).lines().count();
+            if lines >= SAGAS_BEFORE_KILL {
+                return Ok(());
             }
 
-            match child.try_wait()? {
-                Some(ended) => break ended,
-                None => thread::sleep(LOOK),
+            ensure!(!self.runner.is_interrupted(), "interrupted");
+            if let Some(status) = child.try_wait()? {
+                bail!(self.runner.failure(status));
             }
-        };
-
-        self.check(ended, flags)?;
-        read(&path)
-    }
-
-    fn start(&self, flags: &[&str]) -> anyhow::Result<Child> {
-        let errors = File::create(self.folder.join(ERRORS))?;
-        let mut command = Command::new(&self.program);
-        command
-            .args(flags)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(errors);
-
-        command
-            .spawn()
-            .with_context(|| self.program.display().to_string())
-    }
-
-    fn check(&self, ended: Ended, flags: &[&str]) -> anyhow::Result<()> {
-        if ended.success() {
-            return Ok(());
+            thread::sleep(POLL_INTERVAL);
         }
+    }
 
-        if ended.code() == Some(ExitStatus::Interrupted.code().into()) {
-            // Ctrl-C reaches all processes of a terminal, and maybe this one last.
-            self.interrupted.store(true, Ordering::Relaxed);
-        }
+    /// Chooses the number of requests by `--short`.
+    fn requests(&self, full: &'static str, short: &'static str) -> &'static str {
+        if self.is_short { short } else { full }
+    }
 
-        let errors = fs::read_to_string(self.folder.join(ERRORS)).unwrap_or_default();
-        bail!(
-            "patterns {} ended with {ended}: {}",
-            flags.join(" "),
-            errors.trim()
-        )
+    /// Runs `patterns ARGUMENTS` to its end. A run whose invariants did not hold is an error.
+    fn report(&self, arguments: &[&str]) -> anyhow::Result<ExtendedReport> {
+        let command = format!("patterns {}", arguments.join(" "));
+        let report = self.runner.report(arguments, || {}).context(command.clone())?;
+
+        let verdict = &report.verdict;
+        ensure!(verdict.exit_code == 0, "{command}: {}", verdict.text);
+        Ok(report)
     }
 }
 
-impl Drop for Demo {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.folder);
-    }
-}
-
-/// Becomes true when Ctrl-C is pressed.
-fn listen() -> anyhow::Result<Arc<AtomicBool>> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_io()
-        .build()?;
-
-    let mut interrupts = {
-        let _inside = runtime.enter();
-        signal(SignalKind::interrupt())?
-    };
-
-    let interrupted = Arc::new(AtomicBool::new(false));
-    let flag = Arc::clone(&interrupted);
-
-    thread::spawn(move || {
-        if runtime.block_on(interrupts.recv()).is_some() {
-            flag.store(true, Ordering::Relaxed);
-        }
-    });
-
-    Ok(interrupted)
-}
-
-fn read(path: &Path) -> anyhow::Result<Report> {
-    let json = fs::read(path).with_context(|| path.display().to_string())?;
-    serde_json::from_slice(&json).context("the report cannot be read")
-}
-
-fn fact<'a>(report: &'a Report, name: &str) -> anyhow::Result<&'a str> {
-    let fact = report.facts.iter().find(|fact| fact.name == name);
-    fact.map(|fact| fact.value.as_str())
-        .with_context(|| format!("the report of {} does not say: {name}", report.benchmark))
-}
-
-fn count(report: &Report, class: &str) -> u64 {
+fn measure(report: &ExtendedReport, id: &str) -> anyhow::Result<f64> {
     report
-        .classes
-        .iter()
-        .find(|one| one.name == class)
-        .map_or(0, |class| class.count)
+        .measure(id)
+        .with_context(|| format!("the report of {} has no measure {id}", report.benchmark))
 }

@@ -1,29 +1,44 @@
-//! What a package has beside the command: completions for shells, and manual pages.
+//! `patterns generate`: writes the shell completions and manual pages that `scripts/package` puts into an
+//! archive.
 
-use std::{fs, path::Path};
+use std::{fs, path::PathBuf};
 
 use anyhow::Context;
 use bench::ExitStatus;
-use clap::Command;
+use clap::{Arg, ArgMatches, Command, value_parser};
 use clap_complete::Shell;
 
-/// Writes `completions/` and `man/` into `folder`.
-pub(crate) fn generate(mut command: Command, folder: &Path) -> anyhow::Result<ExitStatus> {
-    let completions = folder.join("completions");
-    let man = folder.join("man");
-    for folder in [&completions, &man] {
-        fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
+pub(crate) fn command(name: &'static str) -> Command {
+    let directory = Arg::new("directory")
+        .required(true)
+        .value_name("DIRECTORY")
+        .value_parser(value_parser!(PathBuf));
+
+    Command::new(name)
+        .about("Write completions for shells and manual pages into a directory")
+        .arg(directory)
+        .hide(true)
+}
+
+/// Writes the subdirectories `completions/` and `man/` for `patterns`, the command with all its subcommands.
+pub(crate) fn run(mut patterns: Command, matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
+    let root: &PathBuf = matches.get_one("directory").context("no directory")?;
+    let completions = root.join("completions");
+    let man = root.join("man");
+    for directory in [&completions, &man] {
+        fs::create_dir_all(directory).with_context(|| directory.display().to_string())?;
     }
 
-    // Before the completions, which add a `help` to each command that has others.
-    let pages = command
+    // The pages come first: generating completions adds `help` subcommands, which need no pages.
+    let without_help = patterns
         .clone()
         .mut_subcommands(|command| command.disable_help_subcommand(true));
-    clap_mangen::generate_to(pages, &man).with_context(|| man.display().to_string())?;
+    clap_mangen::generate_to(without_help, &man).with_context(|| man.display().to_string())?;
 
     for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
-        clap_complete::generate_to(shell, &mut command, "patterns", &completions)
+        clap_complete::generate_to(shell, &mut patterns, "patterns", &completions)
             .with_context(|| completions.display().to_string())?;
     }
+
     Ok(ExitStatus::Ok)
 }

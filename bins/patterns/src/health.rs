@@ -1,4 +1,4 @@
-//! The health check of a container, whose image has no other program.
+//! `patterns health`: a minimal HTTP client for the health check of a container, whose image has no `curl`.
 
 use std::{
     io::{Read, Write},
@@ -10,8 +10,11 @@ use anyhow::{Context, bail};
 use bench::ExitStatus;
 use clap::{Arg, ArgMatches, Command};
 
-/// How long connecting, and each part of the answer, may take.
+/// The timeout for connecting, and for each read and write.
 const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The rest of a response is ignored: the reason why a service is not ready is short.
+const MAX_RESPONSE_BYTES: u64 = 64 * 1024;
 
 pub(crate) fn command(name: &'static str) -> Command {
     Command::new(name)
@@ -29,46 +32,57 @@ pub(crate) fn command(name: &'static str) -> Command {
         )
 }
 
-/// Succeeds if the answer has the status 200.
-pub(crate) fn check(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
+/// Succeeds if the response has the status 200. Otherwise the error has the status line and the body.
+pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
     let url = matches.get_one::<String>("url").map_or("", String::as_str);
     let rest = url
         .strip_prefix("http://")
         .with_context(|| format!("{url}: a URL begins with http://"))?;
-    let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-    let path = if path.is_empty() { "/healthz" } else { path };
-
-    let address = if host.rsplit(']').next().is_some_and(|end| end.contains(':')) {
-        host.to_owned()
-    } else {
-        format!("{host}:80")
+    let (host, path) = match rest.find('/') {
+        Some(slash) => rest.split_at(slash),
+        None => (rest, "/healthz"),
     };
 
-    let answer = ask(&address, host, path).with_context(|| url.to_owned())?;
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
+    let response = get(host, path).with_context(|| url.to_owned())?;
+    let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
 
-    let status = head.lines().next().unwrap_or_default();
-    if status.split(' ').nth(1) != Some("200") {
+    // For example `HTTP/1.1 200 OK`.
+    let status_line = head.lines().next().unwrap_or_default();
+    if status_line.split(' ').nth(1) != Some("200") {
         let reason = body.split_whitespace().collect::<Vec<_>>().join(" ");
-        bail!("{url}: {}", [status, &reason].join(" ").trim());
+        bail!("{url}: {}", [status_line, &reason].join(" ").trim());
     }
 
     Ok(ExitStatus::Ok)
 }
 
-fn ask(address: &str, host: &str, path: &str) -> anyhow::Result<String> {
-    let address = address
+/// Sends a GET request, and returns the response with its head.
+fn get(host: &str, path: &str) -> anyhow::Result<String> {
+    let address = with_port(host)
         .to_socket_addrs()?
         .next()
         .context("the host has no address")?;
+
     let mut stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.set_write_timeout(Some(TIMEOUT))?;
-    stream
-        .write_all(format!("GET {path} HTTP/1.0\r\nHost: {host}\r\nConnection: close\r\n\r\n").as_bytes())?;
 
-    let mut answer = Vec::new();
-    // The reason why a service is not ready is short.
-    stream.take(64 << 10).read_to_end(&mut answer)?;
-    Ok(String::from_utf8_lossy(&answer).into_owned())
+    // With HTTP/1.0 the body is not chunked, and ends with the connection.
+    let request = format!("GET {path} HTTP/1.0\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes())?;
+
+    let mut response = Vec::new();
+    stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut response)?;
+    Ok(String::from_utf8_lossy(&response).into_owned())
+}
+
+/// Appends port 80 if `host` has no port.
+fn with_port(host: &str) -> String {
+    // The colons inside the brackets of an IPv6 address do not count.
+    let after_brackets = host.rsplit(']').next().unwrap_or(host);
+    if after_brackets.contains(':') {
+        host.to_owned()
+    } else {
+        format!("{host}:80")
+    }
 }

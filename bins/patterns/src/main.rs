@@ -1,10 +1,15 @@
-//! One command that has every binary of the workspace as a subcommand.
+//! `patterns`: one command that has every binary of the workspace as a subcommand.
+//!
+//! [`programs`] lists these binaries. Each of the other subcommands exists only here, and has a module with
+//! two functions: `command` declares its flags, and `run` executes it.
 
-use std::{env, path::PathBuf, process::ExitCode};
+use std::{env, process::ExitCode};
 
 use bench::ExitStatus;
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap::{ArgMatches, Command};
 
+mod child;
+mod compare;
 mod demo;
 mod generate;
 mod health;
@@ -12,78 +17,67 @@ mod migration;
 mod programs;
 mod streams;
 
-const GENERATE: &str = "generate";
+const COMPARE: &str = "compare";
 const DEMO: &str = "demo";
+const GENERATE: &str = "generate";
 const HEALTH: &str = "health";
 const MIGRATION: &str = "migration";
 const STREAMS: &str = "streams";
 
-const HELP: &str = "\
+const EXAMPLES: &str = "\
 Examples:
   patterns demo                          four patterns at work, in half a minute; no server needed
+  patterns compare rate-limiter          which algorithm to choose, and what it costs
   patterns rate-limiter --requests 1M    a run of the rate limiter, with its report
   patterns cache --help                  all flags of a command, with examples
 
 ";
 
 fn main() -> ExitCode {
-    let mut arguments = env::args_os();
-    let program = arguments.next();
-    let name = arguments.next().map(programs::as_named);
-    let arguments = program.into_iter().chain(name).chain(arguments);
-    let status = bench::matches(command(), arguments).map(|matches| run(&matches));
-    status.unwrap_or_else(|status| status).into()
+    let mut arguments: Vec<_> = env::args_os().collect();
+    if let Some(subcommand) = arguments.get_mut(1) {
+        if let Some(name) = subcommand.to_str().and_then(programs::canonical_name) {
+            *subcommand = name.into();
+        }
+    }
+
+    let status = match bench::matches(command(), arguments) {
+        Ok(matches) => run(&matches),
+        Err(status) => status,
+    };
+    status.into()
 }
 
 fn command() -> Command {
-    let folder = Arg::new("folder")
-        .required(true)
-        .value_name("FOLDER")
-        .value_parser(value_parser!(PathBuf));
-
     Command::new("patterns")
         .version(env!("CARGO_PKG_VERSION"))
         .about("Distributed-system patterns under load: each command runs one, and checks its guarantees")
-        .after_help(format!("{HELP}{}", ExitStatus::HELP))
-        .subcommand(
-            Command::new(DEMO)
-                .about("Four patterns at work, in half a minute: start here")
-                .after_help(format!("{}{}", demo::HELP, ExitStatus::HELP))
-                .arg(
-                    Arg::new("short")
-                        .long("short")
-                        .action(ArgAction::SetTrue)
-                        .help("Do a tenth of the work"),
-                ),
-        )
+        .after_help(format!("{EXAMPLES}{}", ExitStatus::HELP))
+        .subcommand(demo::command(DEMO))
+        .subcommand(compare::command(COMPARE))
         .subcommands(programs::subcommands())
         .subcommand(streams::command(STREAMS))
         .subcommand(health::command(HEALTH))
-        .subcommand(migration::command(MIGRATION).after_help(format!(
-            "{}{}",
-            migration::HELP,
-            ExitStatus::HELP
-        )))
-        .subcommand(
-            Command::new(GENERATE)
-                .about("Write completions for shells and manual pages into a folder")
-                .arg(folder)
-                .hide(true),
-        )
+        .subcommand(migration::command(MIGRATION))
+        .subcommand(generate::command(GENERATE))
 }
 
 fn run(matches: &ArgMatches) -> ExitStatus {
-    match matches.subcommand() {
-        // A closed pipe is a clean end.
-        None => command().print_help().map_or(ExitStatus::Ok, |()| ExitStatus::Ok),
-        Some((GENERATE, matches)) => {
-            let folder = matches.get_one::<PathBuf>("folder").cloned().unwrap_or_default();
-            bench::ended("patterns generate", generate::generate(command(), &folder))
-        }
-        Some((STREAMS, matches)) => bench::ended("patterns streams", streams::run(matches)),
-        Some((HEALTH, matches)) => bench::ended("patterns health", health::check(matches)),
-        Some((MIGRATION, matches)) => bench::ended("patterns migration", migration::print(matches)),
-        Some((DEMO, matches)) => bench::ended("patterns demo", demo::drive(matches.get_flag("short"))),
-        Some((name, matches)) => programs::run(name, matches),
-    }
+    let Some((name, matches)) = matches.subcommand() else {
+        // Printing fails if the reader has closed the pipe, which is a clean end.
+        let _ = command().print_help();
+        return ExitStatus::Ok;
+    };
+
+    let result = match name {
+        COMPARE => compare::run(matches),
+        DEMO => demo::run(matches),
+        GENERATE => generate::run(command(), matches),
+        HEALTH => health::run(matches),
+        MIGRATION => migration::run(matches),
+        STREAMS => streams::run(matches),
+        _ => programs::run(name, matches),
+    };
+
+    bench::ended(&format!("patterns {name}"), result)
 }

@@ -1,10 +1,10 @@
-//! The SQL of the tables in PostgreSQL, for teams that apply all changes of their database by migrations of
-//! their own.
+//! `patterns migration`: prints the SQL that creates the tables of the patterns in PostgreSQL, for teams that
+//! apply every change of their database by their own migrations.
 
 use bench::{ExitStatus, Usage};
 use clap::{Arg, ArgMatches, Command, builder::PossibleValuesParser};
 
-pub(crate) const HELP: &str = "\
+const EXAMPLES: &str = "\
 Examples:
   patterns migration > V7__patterns.sql             the tables of all patterns
   patterns migration --schema shop saga streams     of two of them, in another schema: URLs have ?schema=shop then
@@ -17,8 +17,8 @@ It needs the right to create the schema, or to create tables in it if it exists.
 /// Returns the SQL for a schema.
 type Migration = fn(&str) -> String;
 
-/// The tables that can be printed.
-const TABLES: &[(&str, Migration)] = &[
+/// The migration of each pattern, by its name on the command line. It is empty without the feature `postgres`.
+const MIGRATIONS: &[(&str, Migration)] = &[
     #[cfg(feature = "postgres")]
     ("cache", cache::PostgresSource::<i64, ()>::migration),
     #[cfg(feature = "postgres")]
@@ -41,55 +41,60 @@ const TABLES: &[(&str, Migration)] = &[
 ];
 
 pub(crate) fn command(name: &'static str) -> Command {
-    let names = || TABLES.iter().map(|(name, _)| *name);
-    let tables = Arg::new("tables")
+    let mut patterns = Arg::new("patterns")
         .value_name("PATTERN")
         .num_args(0..)
         .help("Patterns whose tables are printed; all by default");
+
+    // Without the feature, any name is accepted, so that `run` can say what is missing.
+    if !MIGRATIONS.is_empty() {
+        let names = MIGRATIONS.iter().map(|(name, _)| *name);
+        patterns = patterns.value_parser(PossibleValuesParser::new(names));
+    }
+
     let schema = Arg::new("schema")
         .long("schema")
         .value_name("NAME")
-        .default_value("patterns");
+        .default_value("patterns")
+        .help("Schema of the tables: lower-case letters, digits and _");
 
     Command::new(name)
         .about("Print the SQL that creates the tables of patterns in PostgreSQL")
-        .arg(if TABLES.is_empty() {
-            tables
-        } else {
-            tables.value_parser(PossibleValuesParser::new(names()))
-        })
-        .arg(schema.help("Schema of the tables: lower-case letters, digits and _"))
+        .after_help(format!("{EXAMPLES}{}", ExitStatus::HELP))
+        .arg(patterns)
+        .arg(schema)
 }
 
-pub(crate) fn print(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
+pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
     let schema = matches
         .get_one::<String>("schema")
         .map_or("patterns", String::as_str);
-    check(schema).map_err(Usage)?;
+    check_schema(schema).map_err(Usage)?;
 
-    let chosen: Vec<&String> = matches.get_many("tables").into_iter().flatten().collect();
-    let chosen = TABLES
-        .iter()
-        .filter(|(name, _)| chosen.is_empty() || chosen.iter().any(|chosen| *chosen == name));
-    let sql: Vec<String> = chosen
-        .map(|(name, migration)| format!("-- {name}\n{}", migration(schema)))
-        .collect();
+    let chosen: Vec<&String> = matches.get_many("patterns").into_iter().flatten().collect();
+    let mut sections = Vec::new();
+    for (name, migration) in MIGRATIONS {
+        if chosen.is_empty() || chosen.iter().any(|chosen| *chosen == name) {
+            sections.push(format!("-- {name}\n{}", migration(schema)));
+        }
+    }
 
-    bench::print(&sql.join("\n"))?;
+    bench::print(&sections.join("\n"))?;
     Ok(ExitStatus::Ok)
 }
 
-/// Checks the name of a schema as a URL does.
+/// Checks the name of a schema with the parser of connection strings, so that both accept the same names.
 #[cfg(feature = "postgres")]
-fn check(schema: &str) -> Result<(), String> {
+fn check_schema(schema: &str) -> Result<(), String> {
     let quoted = schema.replace('\\', "\\\\").replace('\'', "\\'");
     backends::Config::parse(&format!("schema='{quoted}'"))
         .map(drop)
         .map_err(|error| format!("--schema: {error}"))
 }
 
+/// Refuses every schema, with the command that builds in PostgreSQL.
 #[cfg(not(feature = "postgres"))]
-fn check(_: &str) -> Result<(), String> {
+fn check_schema(_: &str) -> Result<(), String> {
     let command = "cargo run --release --bin patterns --features postgres -- migration";
     Err(format!("postgres is not built in; run: {command}"))
 }

@@ -1,16 +1,23 @@
-//! The binaries of the workspace as subcommands: the same flags, the same exit codes.
+//! The binaries of the workspace as subcommands of `patterns`, with the same flags and exit codes.
+//!
+//! Each binary is a library with a type `Args`, its flags, and a function `drive`, which runs it.
 
-use std::ffi::OsString;
-
+use anyhow::bail;
 use bench::{ExitStatus, Usage};
 use clap::{ArgMatches, Command, CommandFactory, FromArgMatches};
 
-/// One of them.
-pub(crate) struct Program {
+/// Second names of binaries: the alias, then the name.
+const ALIASES: [(&str, &str); 1] = [("leaderboard", "realtime-dashboard")];
+
+/// A binary of the workspace.
+struct Program {
+    /// Declares its name and flags.
     command: fn() -> Command,
+    /// Runs it with the parsed flags.
     drive: fn(&ArgMatches) -> anyhow::Result<ExitStatus>,
 }
 
+/// Defines `PROGRAMS` from the names of the libraries.
 macro_rules! programs {
     ($($library:ident,)*) => {
         const PROGRAMS: &[Program] = &[$(Program {
@@ -23,7 +30,7 @@ macro_rules! programs {
     };
 }
 
-// In the order in which they are listed. Each is a dependency, too.
+// In the order of `patterns --help`. Each is a dependency in Cargo.toml, too.
 programs! {
     rate_limiter_bin,
     leaky_bucket_bin,
@@ -41,74 +48,87 @@ programs! {
     bench_bin,
 }
 
-/// What each is called with.
+/// A subcommand for each binary.
 pub(crate) fn subcommands() -> impl Iterator<Item = Command> {
     PROGRAMS.iter().map(|program| as_subcommand((program.command)()))
 }
 
-/// The name of a command for what a user has typed in its place: `rate_limiter`, as its crate is called, is
-/// `rate-limiter`.
-pub(crate) fn as_named(typed: OsString) -> OsString {
-    let name = typed.to_string_lossy().to_lowercase().replace('_', "-");
-    let is_known = PROGRAMS
-        .iter()
-        .any(|program| (program.command)().get_name() == name);
-    if is_known { name.into() } else { typed }
-}
-
-/// Runs the one that is called `name`.
-pub(crate) fn run(name: &str, matches: &ArgMatches) -> ExitStatus {
-    match PROGRAMS
-        .iter()
-        .find(|program| (program.command)().get_name() == name)
-    {
-        Some(program) => bench::ended(&format!("patterns {name}"), (program.drive)(matches)),
-        None => ExitStatus::Usage,
+/// The name of the binary that a user means by `typed`, which may be an alias or the name of its crate:
+/// `rate_limiter` is `rate-limiter`. `None` if there is no such binary.
+pub(crate) fn canonical_name(typed: &str) -> Option<String> {
+    let name = typed.to_lowercase().replace('_', "-");
+    match ALIASES.iter().find(|(alias, _)| *alias == name) {
+        Some((_, name)) => Some((*name).to_owned()),
+        None => find(&name).map(|_| name),
     }
 }
 
-/// With examples that can be pasted.
-fn as_subcommand(command: Command) -> Command {
-    let name = command.get_name().to_owned();
-    with_prefix(command, &name)
+/// Runs the binary `name`.
+pub(crate) fn run(name: &str, matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
+    let Some(program) = find(name) else {
+        bail!(Usage("no such command".to_owned()));
+    };
+    (program.drive)(matches)
 }
 
-fn with_prefix(command: Command, name: &str) -> Command {
-    let text = command
-        .get_after_help()
-        .map(|text| prefixed(&text.to_string(), name));
-    let command = command.mut_subcommands(|command| with_prefix(command, name));
+fn find(name: &str) -> Option<&'static Program> {
+    PROGRAMS
+        .iter()
+        .find(|program| (program.command)().get_name() == name)
+}
 
-    match text {
-        Some(text) => command.after_help(text),
+/// Gives the command of a binary its aliases, and examples that begin with `patterns`.
+fn as_subcommand(mut command: Command) -> Command {
+    let binary = command.get_name().to_owned();
+    for (alias, name) in ALIASES {
+        if name == binary {
+            command = command.visible_alias(alias);
+        }
+    }
+
+    with_prefixed_examples(command, &binary)
+}
+
+/// Applies [`prefix_examples`] to the help of `command` and of its subcommands.
+fn with_prefixed_examples(command: Command, binary: &str) -> Command {
+    let command = command.mut_subcommands(|subcommand| with_prefixed_examples(subcommand, binary));
+
+    match command.get_after_help().map(ToString::to_string) {
+        Some(help) => command.after_help(prefix_examples(&help, binary)),
         None => command,
     }
 }
 
-/// Puts `patterns` before the examples of the binary `name`, and below each what is said of it: so most fit
-/// on a line.
-fn prefixed(help: &str, name: &str) -> String {
+/// Puts `patterns` before each example in the help of `binary`, so that it can be pasted. That makes the line
+/// longer, so its explanation moves to the next line.
+///
+/// A section of examples begins with a heading like `Examples:`, and ends at an empty line. In it, three or
+/// more spaces separate a command from its explanation.
+fn prefix_examples(help: &str, binary: &str) -> String {
+    let command_start = format!("  {binary}");
     let mut lines = Vec::new();
     let mut in_examples = false;
+
     for line in help.lines() {
-        in_examples = line.starts_with("Examples") && line.ends_with(':') || in_examples && !line.is_empty();
-        let call = line
-            .strip_prefix("  ")
-            .filter(|call| in_examples && call.starts_with(name));
+        if line.is_empty() {
+            in_examples = false;
+        }
 
-        let (call, about) = match call {
-            Some(call) => call
-                .split_once("   ")
-                .map_or((Some(call), ""), |(call, about)| (Some(call), about)),
-            None => (None, line),
-        };
+        if !in_examples {
+            in_examples = line.starts_with("Examples") && line.ends_with(':');
+            lines.push(line.to_owned());
+            continue;
+        }
 
-        lines.extend(call.map(|call| format!("  patterns {}", call.trim_end())));
+        let mut explanation = line.trim();
+        if line.starts_with(&command_start) {
+            let (command, rest) = explanation.split_once("   ").unwrap_or((explanation, ""));
+            lines.push(format!("  patterns {command}"));
+            explanation = rest.trim_start();
+        }
 
-        match about.trim_start() {
-            "" if call.is_some() => {}
-            about if in_examples && !line.starts_with("Examples") => lines.push(format!("      {about}")),
-            _ => lines.push(line.to_owned()),
+        if !explanation.is_empty() {
+            lines.push(format!("      {explanation}"));
         }
     }
 
@@ -120,14 +140,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_is_found_by_the_name_of_its_crate() {
+    fn a_command_is_found_by_its_alias_and_by_the_name_of_its_crate() {
         for (typed, name) in [
-            ("rate_limiter", "rate-limiter"),
-            ("Cache", "cache"),
-            ("--Help", "--Help"),
-            ("rate_limit", "rate_limit"),
+            ("rate_limiter", Some("rate-limiter")),
+            ("Cache", Some("cache")),
+            ("leaderboard", Some("realtime-dashboard")),
+            ("--Help", None),
+            ("rate_limit", None),
         ] {
-            assert_eq!(as_named(typed.into()), name);
+            assert_eq!(canonical_name(typed).as_deref(), name);
         }
     }
 
@@ -154,6 +175,6 @@ Examples:
 Times:
   cache  x";
 
-        assert_eq!(prefixed(help, "cache"), expected);
+        assert_eq!(prefix_examples(help, "cache"), expected);
     }
 }

@@ -1,6 +1,9 @@
-//! The groups and the dead letters of a stream, for operators.
+//! `patterns streams`: shows the consumer groups of a stream, and manages its dead letters.
+//!
+//! A *dead letter* is a record that a consumer group has given up on. It is kept in a second stream, by
+//! default `STREAM.dead`, with its origin and the reason. To *redrive* it is to send it back to that group.
 
-use std::{fmt::Write as _, sync::Arc};
+use std::{collections::BTreeSet, fmt::Write as _, sync::Arc};
 
 use anyhow::{Context, ensure};
 use backends::{Backend, Storage};
@@ -9,7 +12,10 @@ use clap::{ArgGroup, ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use serde_json::json;
 use streams::{DeadLetter, DeadLetters, Group, Place, Stream};
 
-const HELP: &str = "\
+/// A column is not padded beyond this width, so that one long key does not push all other rows apart.
+const MAX_COLUMN_WIDTH: usize = 60;
+
+const EXAMPLES: &str = "\
 Examples:
   patterns streams --backend redis://127.0.0.1 groups orders                    groups, their lag and their consumers
   patterns streams --backend redis://127.0.0.1 dead orders                      dead letters, with origin and reason
@@ -17,13 +23,13 @@ Examples:
   patterns streams --backend ./data redrive orders --group mails                sends back those of a group
   patterns streams --backend ./data drop orders --all                           deletes all
 
-A stream that does not exist is created. A stream in a folder cannot be opened while its service runs.
+A stream that does not exist is created. A stream in a directory cannot be opened while its service runs.
 
 ";
 
 #[derive(Debug, Args)]
 struct Arguments {
-    /// Where the stream is: a folder, or the URL of a Redis, Kafka or PostgreSQL server
+    /// Where the stream is: a directory, or the URL of a Redis, Kafka or PostgreSQL server
     #[arg(long, value_name = "STORAGE")]
     backend: String,
 
@@ -52,7 +58,7 @@ enum Action {
         #[command(flatten)]
         selection: Selection,
 
-        /// The most letters to list
+        /// Maximum number of letters to list
         #[arg(long, value_name = "N", default_value_t = 100)]
         limit: usize,
 
@@ -91,7 +97,8 @@ struct Selection {
     reason: Option<String>,
 }
 
-/// A change applies to all letters only if the command says so.
+/// The letters to send back or delete. Either a filter or `--all` is required, so that a forgotten flag does
+/// not affect all letters.
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("which").args(["all", "id", "group", "reason"]).required(true).multiple(true)))]
 struct Change {
@@ -108,7 +115,7 @@ type AnyStream = Arc<dyn streams::DynStream>;
 pub(crate) fn command(name: &'static str) -> Command {
     Arguments::augment_args(Command::new(name))
         .about("Show the groups of a stream; list, send back or delete its dead letters")
-        .after_help(format!("{HELP}{}", ExitStatus::HELP))
+        .after_help(format!("{EXAMPLES}{}", ExitStatus::HELP))
 }
 
 pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
@@ -121,72 +128,60 @@ pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
     Ok(ExitStatus::Ok)
 }
 
-/// Returns the text to print.
+/// Executes the action, and returns the text to print.
 async fn execute(arguments: &Arguments) -> anyhow::Result<String> {
     let backend = Backend::open_with_env(&arguments.backend, |name| std::env::var(name).ok())
         .await
         .context("--backend")?;
+    let partitions = arguments.partitions;
 
-    let selection = match &arguments.action {
+    match &arguments.action {
         Action::Groups { stream, json } => {
-            let groups = open(&backend, stream, arguments.partitions)
-                .await?
-                .groups()
-                .await?;
+            let stream = open(&backend, stream, partitions).await?;
+            let groups = stream.groups().await?;
 
-            return Ok(if *json {
-                groups.iter().map(group_json).collect()
+            if *json {
+                Ok(groups.iter().map(group_json).collect())
             } else {
-                group_table(&groups)
-            });
+                Ok(group_table(&groups))
+            }
         }
-        Action::Dead { selection, .. } => selection,
-        Action::Redrive(change) | Action::Drop(change) => &change.selection,
-    };
-
-    let dead_name = selection
-        .dead_letters
-        .clone()
-        .unwrap_or_else(|| format!("{}.dead", selection.stream));
-    let stream = open(&backend, &selection.stream, arguments.partitions).await?;
-    let dead = open(&backend, &dead_name, arguments.partitions).await?;
-    let letters = DeadLetters::new(&dead, &stream);
-    let filter = |letter: &DeadLetter| selection.matches(letter);
-
-    let (count, verb) = match &arguments.action {
         Action::Dead {
-            limit, json: true, ..
+            selection,
+            limit,
+            json,
         } => {
-            return Ok(letters
-                .list(*limit, filter)
-                .await?
-                .iter()
-                .map(letter_json)
-                .collect());
-        }
-        Action::Dead { limit, .. } => {
-            return Ok(letter_table(
-                &letters.list(limit.saturating_add(1), filter).await?,
-                *limit,
-            ));
-        }
-        Action::Drop(_) => (letters.discard(filter).await?, "deleted"),
-        _ => (letters.redrive(filter).await?.back, "sent back"),
-    };
+            let (dead, source) = selection.open(&backend, partitions).await?;
+            let letters = DeadLetters::new(&dead, &source);
 
-    let ids = selection
-        .id
-        .iter()
-        .collect::<std::collections::BTreeSet<_>>()
-        .len() as u64;
+            if *json {
+                let listed = letters.list(*limit, |letter| selection.matches(letter)).await?;
+                Ok(listed.iter().map(letter_json).collect())
+            } else {
+                // One more than the limit shows whether the list is complete.
+                let max = limit.saturating_add(1);
+                let listed = letters.list(max, |letter| selection.matches(letter)).await?;
+                Ok(letter_table(&listed, *limit))
+            }
+        }
+        Action::Redrive(Change { selection, .. }) => {
+            let (dead, source) = selection.open(&backend, partitions).await?;
+            let letters = DeadLetters::new(&dead, &source);
 
-    ensure!(
-        count >= ids,
-        "{verb}: {count} of {ids}; no dead letter in {dead_name} matches the other ids"
-    );
-    Ok(format!("{verb}: {count}\n"))
+            let redriven = letters.redrive(|letter| selection.matches(letter)).await?;
+            selection.summary("sent back", redriven.back)
+        }
+        Action::Drop(Change { selection, .. }) => {
+            let (dead, source) = selection.open(&backend, partitions).await?;
+            let letters = DeadLetters::new(&dead, &source);
+
+            let deleted = letters.discard(|letter| selection.matches(letter)).await?;
+            selection.summary("deleted", deleted)
+        }
+    }
 }
 
+/// Opens the stream `name`, and creates it if it is missing. Only Redis and PostgreSQL use `partitions`.
 async fn open(backend: &Backend, name: &str, partitions: Option<u32>) -> anyhow::Result<AnyStream> {
     Ok(match (backend.storages(), partitions) {
         ([Storage::Redis(redis)], Some(partitions)) => {
@@ -201,16 +196,47 @@ async fn open(backend: &Backend, name: &str, partitions: Option<u32>) -> anyhow:
 }
 
 impl Selection {
+    /// Opens the stream of the dead letters, and the stream that they came from.
+    async fn open(
+        &self,
+        backend: &Backend,
+        partitions: Option<u32>,
+    ) -> anyhow::Result<(AnyStream, AnyStream)> {
+        let source = open(backend, &self.stream, partitions).await?;
+        let dead = open(backend, &self.dead_stream_name(), partitions).await?;
+        Ok((dead, source))
+    }
+
+    fn dead_stream_name(&self) -> String {
+        match &self.dead_letters {
+            Some(name) => name.clone(),
+            None => format!("{}.dead", self.stream),
+        }
+    }
+
+    /// Whether the letter passes all filters that were given.
     fn matches(&self, letter: &DeadLetter) -> bool {
-        (self.id.is_empty() || self.id.contains(&letter.id))
-            && self
-                .group
-                .as_ref()
-                .is_none_or(|group| *group == letter.origin.group)
-            && self
-                .reason
-                .as_ref()
-                .is_none_or(|text| letter.origin.reason.contains(text))
+        let origin = &letter.origin;
+        let has_id = self.id.is_empty() || self.id.contains(&letter.id);
+        let has_group = self.group.as_ref().is_none_or(|group| *group == origin.group);
+        let has_reason = self
+            .reason
+            .as_ref()
+            .is_none_or(|text| origin.reason.contains(text));
+
+        has_id && has_group && has_reason
+    }
+
+    /// Reports that `count` letters were changed, like `deleted: 3`. Fails if `--id` has named more than that.
+    fn summary(&self, verb: &str, count: u64) -> anyhow::Result<String> {
+        let distinct_ids = self.id.iter().collect::<BTreeSet<_>>().len() as u64;
+        ensure!(
+            count >= distinct_ids,
+            "{verb}: {count} of {distinct_ids}; no dead letter in {} matches the other ids",
+            self.dead_stream_name()
+        );
+
+        Ok(format!("{verb}: {count}\n"))
     }
 }
 
@@ -232,23 +258,9 @@ fn group_json(group: &Group) -> String {
     )
 }
 
+/// A table of the first `limit` letters, with a note if there are more.
 fn letter_table(letters: &[DeadLetter], limit: usize) -> String {
-    let rows = letters.iter().take(limit).map(
-        |DeadLetter {
-             id, origin, record, ..
-         }| {
-            [
-                id.to_string(),
-                origin.group.clone(),
-                origin.place.to_string(),
-                origin.attempts.to_string(),
-                record
-                    .key()
-                    .map_or_else(|| "-".to_owned(), |key| String::from_utf8_lossy(key).into_owned()),
-                origin.reason.clone(),
-            ]
-        },
-    );
+    let rows = letters.iter().take(limit).map(letter_row);
 
     let mut text = table(["ID", "GROUP", "PLACE", "ATTEMPTS", "KEY", "REASON"], rows);
     if letters.len() > limit {
@@ -257,18 +269,33 @@ fn letter_table(letters: &[DeadLetter], limit: usize) -> String {
     text
 }
 
-fn letter_json(
-    DeadLetter {
-        id, origin, record, ..
-    }: &DeadLetter,
-) -> String {
+fn letter_row(letter: &DeadLetter) -> [String; 6] {
+    let origin = &letter.origin;
+    let key = match letter.record.key() {
+        Some(key) => String::from_utf8_lossy(key).into_owned(),
+        None => "-".to_owned(),
+    };
+
+    [
+        letter.id.to_string(),
+        origin.group.clone(),
+        origin.place.to_string(),
+        origin.attempts.to_string(),
+        key,
+        origin.reason.clone(),
+    ]
+}
+
+fn letter_json(letter: &DeadLetter) -> String {
+    let origin = &letter.origin;
+    let record = &letter.record;
     let headers: serde_json::Map<_, _> = record
         .headers()
         .map(|(name, value)| (name.to_owned(), bytes_json(value)))
         .collect();
 
-    let letter = json!({
-        "id": id.to_string(),
+    let object = json!({
+        "id": letter.id.to_string(),
         "stream": origin.stream,
         "group": origin.group,
         "place": origin.place.to_string(),
@@ -279,7 +306,7 @@ fn letter_json(
         "payload": bytes_json(record.payload()),
     });
 
-    format!("{letter}\n")
+    format!("{object}\n")
 }
 
 /// A string if the bytes are UTF-8, otherwise an array of numbers.
@@ -304,8 +331,7 @@ fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; 
     for row in &rows {
         let mut line = String::new();
         for (cell, width) in row.iter().zip(widths) {
-            // One long key must not push all other rows apart.
-            let _ = write!(line, "{cell:width$}  ", width = width.min(60));
+            let _ = write!(line, "{cell:width$}  ", width = width.min(MAX_COLUMN_WIDTH));
         }
 
         text.push_str(line.trim_end());

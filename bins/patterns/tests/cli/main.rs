@@ -1,20 +1,44 @@
-//! The one command as a user meets it.
+//! The command `patterns` as a user meets it.
+
+#![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
 use std::{
-    env, fs,
+    fs,
     io::{BufRead, BufReader, Write},
     net::TcpListener,
-    process::{Command, Stdio},
+    process::{Command, ExitCode, Stdio},
     thread,
 };
 
 use anyhow::Context;
 use streams::{Backend, Consumer, Delivery, Error, Options, Record, Stream};
-use testkit::{Binary, Scratch};
+use testkit::{Binary, Scratch, Trials, tests};
+
+mod compare;
 
 const PATTERNS: Binary = Binary::new(env!("CARGO_BIN_EXE_patterns"));
 
-/// The names of the list that it shows.
+fn main() -> ExitCode {
+    let commands = tests![
+        without_arguments_it_lists_what_there_is,
+        every_binary_of_the_workspace_is_there,
+        every_subcommand_has_the_help_of_its_binary_with_examples_to_paste,
+        flags_exit_codes_and_reports_are_those_of_the_binaries,
+        the_demonstration_shows_four_patterns_in_two_lines_each,
+        ctrl_c_ends_the_demonstration_and_leaves_nothing,
+        a_package_gets_completions_and_manual_pages,
+        the_health_check_of_a_container_passes_only_if_the_service_says_ok,
+        an_operator_lists_sends_back_and_deletes_dead_letters,
+        leaderboard_is_a_name_of_realtime_dashboard,
+    ];
+
+    let mut trials = Trials::default();
+    trials.add("commands", commands.into());
+    trials.add("compare", compare::trials());
+    trials.main()
+}
+
+/// The names of the subcommands that `patterns` lists.
 fn names() -> Vec<String> {
     let ended = PATTERNS.run("");
     assert_eq!((ended.code, ended.stderr.as_str()), (Some(0), ""));
@@ -32,7 +56,6 @@ fn names() -> Vec<String> {
         .collect()
 }
 
-#[test]
 fn without_arguments_it_lists_what_there_is() {
     let names = names();
     for name in ["rate-limiter", "cache", "cache-filter", "pubsub", "bench"] {
@@ -46,14 +69,13 @@ fn without_arguments_it_lists_what_there_is() {
 }
 
 /// The `patterns` command includes every binary of the workspace.
-#[test]
 fn every_binary_of_the_workspace_is_there() {
     let names = names();
     let bins = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
     for entry in fs::read_dir(bins).unwrap() {
-        let folder = entry.unwrap();
-        let name = folder.file_name().into_string().unwrap();
-        if folder.path().join("src/main.rs").is_file() && name != "patterns" {
+        let directory = entry.unwrap();
+        let name = directory.file_name().into_string().unwrap();
+        if directory.path().join("src/main.rs").is_file() && name != "patterns" {
             assert!(
                 names.contains(&name),
                 "{name} is not in the table of bins/patterns/src/programs.rs"
@@ -62,7 +84,6 @@ fn every_binary_of_the_workspace_is_there() {
     }
 }
 
-#[test]
 fn every_subcommand_has_the_help_of_its_binary_with_examples_to_paste() {
     for name in names().iter().filter(|name| *name != "help") {
         let ended = PATTERNS.run(&format!("{name} --help"));
@@ -84,7 +105,6 @@ fn every_subcommand_has_the_help_of_its_binary_with_examples_to_paste() {
     }
 }
 
-#[test]
 fn flags_exit_codes_and_reports_are_those_of_the_binaries() {
     let (code, report, _) = PATTERNS.report("rate-limiter --requests 10k --keys 100");
     assert_eq!(
@@ -110,7 +130,14 @@ fn flags_exit_codes_and_reports_are_those_of_the_binaries() {
     PATTERNS.refuses("rate-limter", 2, "rate-limiter");
 }
 
-#[test]
+fn leaderboard_is_a_name_of_realtime_dashboard() {
+    let (code, report, _) = PATTERNS.report("leaderboard --requests 1k --participants 100");
+    assert_eq!(
+        (code, report["benchmark"].as_str()),
+        (0, Some("realtime-dashboard"))
+    );
+}
+
 fn the_demonstration_shows_four_patterns_in_two_lines_each() {
     let ended = PATTERNS.run("demo --short");
     assert_eq!(
@@ -130,9 +157,9 @@ fn the_demonstration_shows_four_patterns_in_two_lines_each() {
 
     assert_eq!(shown.len(), 8, "{}", ended.stdout);
 
-    for (place, part) in shown.chunks(2).enumerate() {
+    for (index, part) in shown.chunks(2).enumerate() {
         assert!(
-            part[0].starts_with(&format!("{}. ", place + 1)),
+            part[0].starts_with(&format!("{}. ", index + 1)),
             "{}",
             ended.stdout
         );
@@ -141,39 +168,42 @@ fn the_demonstration_shows_four_patterns_in_two_lines_each() {
 
     // Only the cache without leases has stale entries.
     assert!(
-        !shown[5].contains(": 0 of ") && shown[5].contains("; 0 of "),
+        !shown[5].contains(": 0 when") && shown[5].ends_with("; 0 with leases"),
         "{}",
         ended.stdout
     );
 }
 
-#[test]
 fn ctrl_c_ends_the_demonstration_and_leaves_nothing() {
-    let mut demo = PATTERNS.command("demo").stdout(Stdio::piped()).spawn().unwrap();
+    let temporary = Scratch::new().unwrap();
+    let mut demo = PATTERNS.command("demo");
+    let mut demo = demo
+        .env("TMPDIR", temporary.path())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut line = String::new();
     BufReader::new(demo.stdout.as_mut().unwrap())
         .read_line(&mut line)
         .unwrap();
 
-    let pid = demo.id().to_string();
-    assert!(
-        Command::new("kill")
-            .args(["-INT", &pid])
-            .status()
-            .unwrap()
-            .success()
-    );
+    interrupt(demo.id());
 
     assert_eq!(demo.wait().unwrap().code(), Some(130));
-    assert!(!env::temp_dir().join(format!("patterns-demo-{pid}")).exists());
+    assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0);
 }
 
-#[test]
+/// Sends the signal of Ctrl-C.
+fn interrupt(pid: u32) {
+    let status = Command::new("kill").args(["-INT", &pid.to_string()]).status();
+    assert!(status.unwrap().success());
+}
+
 fn a_package_gets_completions_and_manual_pages() {
     let scratch = Scratch::new().unwrap();
-    let folder = scratch.path();
+    let directory = scratch.path();
     assert_eq!(
-        PATTERNS.run(&format!("generate {}", folder.display())).code,
+        PATTERNS.run(&format!("generate {}", directory.display())).code,
         Some(0)
     );
 
@@ -183,40 +213,39 @@ fn a_package_gets_completions_and_manual_pages() {
         "completions/patterns.fish",
         "man/patterns.1",
     ] {
-        let text = fs::read_to_string(folder.join(file)).unwrap();
+        let text = fs::read_to_string(directory.join(file)).unwrap();
         assert!(text.contains("limiter"), "{file}");
     }
 
-    assert!(folder.join("man/patterns-cache-filter.1").is_file());
-    assert!(!folder.join("man/patterns-help.1").exists());
+    assert!(directory.join("man/patterns-cache-filter.1").is_file());
+    assert!(!directory.join("man/patterns-help.1").exists());
 }
 
-#[test]
 fn the_health_check_of_a_container_passes_only_if_the_service_says_ok() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
 
-    let answers = [
+    let responses = [
         "200 OK\r\n\r\nok",
-        "503 Service Unavailable\r\n\r\nwaiting for the folder",
+        "503 Service Unavailable\r\n\r\nwaiting for the directory",
         "",
     ];
 
     let service = thread::spawn(move || {
-        answers.map(|answer| {
+        responses.map(|response| {
             let mut stream = listener.accept().unwrap().0;
             let lines = BufReader::new(&stream).lines().map_while(Result::ok);
             let request: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
 
-            if !answer.is_empty() {
-                write!(stream, "HTTP/1.1 {answer}").unwrap();
+            if !response.is_empty() {
+                write!(stream, "HTTP/1.1 {response}").unwrap();
             }
             request[0].clone()
         })
     });
 
     assert_eq!(PATTERNS.run(&format!("health {url}")).code, Some(0));
-    PATTERNS.refuses(&format!("health {url}/readyz"), 1, "waiting for the folder");
+    PATTERNS.refuses(&format!("health {url}/readyz"), 1, "waiting for the directory");
     PATTERNS.refuses(&format!("health {url}"), 1, &url);
 
     let requests = service.join().unwrap();
@@ -227,9 +256,9 @@ fn the_health_check_of_a_container_passes_only_if_the_service_says_ok() {
     PATTERNS.refuses("health https://127.0.0.1/", 1, "http://");
 }
 
-/// Leaves a stream in a folder whose group `mails` has given up three records.
-async fn write_dead_letters(folder: &str) -> anyhow::Result<()> {
-    let backend = Backend::open(folder).await?;
+/// Leaves a stream in a directory whose group `mails` has given up three records.
+async fn write_dead_letters(directory: &str) -> anyhow::Result<()> {
+    let backend = Backend::open(directory).await?;
     let orders = streams::open(&backend, "orders").await?;
     orders
         .append(
@@ -257,19 +286,18 @@ async fn write_dead_letters(folder: &str) -> anyhow::Result<()> {
     Ok(mails.run_until(stop, refuse).await?)
 }
 
-#[test]
 fn an_operator_lists_sends_back_and_deletes_dead_letters() {
     let scratch = Scratch::new().unwrap();
-    let folder = scratch.path().to_str().unwrap();
+    let directory = scratch.path().to_str().unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .unwrap();
 
-    runtime.block_on(write_dead_letters(folder)).unwrap();
+    runtime.block_on(write_dead_letters(directory)).unwrap();
     drop(runtime);
 
-    let command = |arguments: &str| format!("streams --backend {folder} {arguments}");
+    let command = |arguments: &str| format!("streams --backend {directory} {arguments}");
     let run = |arguments: &str| {
         let ended = PATTERNS.run(&command(arguments));
         assert_eq!(ended.code, Some(0), "{arguments}: {}", ended.stderr);

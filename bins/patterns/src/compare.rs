@@ -1,0 +1,101 @@
+//! `patterns compare`: runs the choices of a pattern under one workload, and shows them side by side.
+//!
+//! A *variant* is one choice, such as an algorithm. A *case* is a variant on a backend, and becomes a row of
+//! the table. A *round* runs each case once; taking turns spreads the noise of the machine over all cases.
+//!
+//! | step | module |
+//! |---|---|
+//! | what each pattern compares, as data | [`catalog`], with the types of [`pattern`] |
+//! | which cases can run on this machine, and their command lines | [`plan`], [`backend`], [`servers`] |
+//! | running the rounds, each run in a child process | [`rounds`], [`progress`] |
+//! | the medians of the reports, which `--json` writes | [`results`] |
+//! | showing them | [`columns`], [`findings`], [`text`], [`page`] |
+
+use std::{fs, path::Path};
+
+use anyhow::{Context, bail};
+use bench::ExitStatus;
+use clap::{ArgMatches, Args as _, Command, FromArgMatches};
+
+use crate::child::Runner;
+
+mod args;
+mod backend;
+mod catalog;
+mod columns;
+mod findings;
+mod page;
+mod pattern;
+mod plan;
+mod progress;
+mod results;
+mod rounds;
+mod servers;
+mod text;
+
+use args::Args;
+use plan::Plan;
+use progress::Progress;
+use results::Results;
+
+pub(crate) fn command(name: &'static str) -> Command {
+    Args::augment_args(Command::new(name))
+        .about("Compare the algorithms and backends of a pattern on this machine, in one table")
+        .after_help(args::help())
+}
+
+pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
+    let args = Args::from_arg_matches(matches)?;
+    let plans = Plan::for_all_patterns(&args)?;
+
+    if plans.iter().all(|plan| plan.cases.is_empty()) {
+        let left_out = plans.iter().flat_map(|plan| &plan.left_out);
+        let reasons: Vec<_> = left_out.map(ToString::to_string).collect();
+        bail!("nothing to compare: {}", reasons.join("; "));
+    }
+
+    // Find out now, and not after the runs, if a file cannot be written.
+    for path in [&args.json, &args.report].into_iter().flatten() {
+        check_writable(path).with_context(|| path.display().to_string())?;
+    }
+
+    let runner = Runner::new()?;
+    let mut progress = Progress::new(plans.iter().map(Plan::runs).sum(), args.quiet);
+    let mut results = Results::new(args.seed);
+
+    for plan in &plans {
+        let comparison = rounds::run(plan, &runner, &mut progress);
+        progress.clear();
+        bench::print(&text::render(&comparison))?;
+        results.comparisons.push(comparison);
+
+        if runner.is_interrupted() {
+            results.interrupted = true;
+            break;
+        }
+    }
+
+    bench::print(&text::footer(&results))?;
+    if let Some(path) = &args.json {
+        write(path, &serde_json::to_string_pretty(&results)?)?;
+    }
+    if let Some(path) = &args.report {
+        write(path, &page::render(&results))?;
+    }
+
+    Ok(results.exit_status())
+}
+
+/// Creates the file and its directory if they are missing. An existing file keeps its content.
+fn check_writable(path: &Path) -> std::io::Result<()> {
+    if let Some(directory) = path.parent() {
+        fs::create_dir_all(directory)?;
+    }
+
+    fs::File::options().create(true).append(true).open(path)?;
+    Ok(())
+}
+
+fn write(path: &Path, content: &str) -> anyhow::Result<()> {
+    fs::write(path, content).with_context(|| path.display().to_string())
+}

@@ -1,0 +1,119 @@
+//! The flags and the help of `patterns compare`.
+
+use std::{fmt::Write as _, path::PathBuf, time::Duration};
+
+use bench::{
+    ExitStatus,
+    format::{parse_count, parse_duration},
+};
+use clap::value_parser;
+
+use super::{backend::BackendList, catalog::PATTERNS};
+
+const EXAMPLES: &str = "\
+Examples:
+  patterns compare rate-limiter
+      which algorithm lets which bursts through, and how fast it is
+  patterns compare rate-limiter --only token-bucket --backend memory,redis,redis-cluster
+      what Redis and Redis Cluster cost; private servers are started for the runs
+  patterns compare cache --report out/cache.html
+      the result as one HTML page with plots, too
+  patterns compare saga --backend disk,postgres://127.0.0.1/test
+      on a server of your own, which is put under full load
+  patterns compare rate-limiter -- --keys 1M --distribution uniform
+      with your workload
+  patterns compare all --requests 10M
+      the main variants of every pattern on every available backend. This takes hours with all servers,
+      although durable queues and logs, and limits in a database, get a hundredth of the requests
+";
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    /// Patterns to compare, or all
+    #[arg(value_name = "PATTERN", required = true)]
+    pub(super) patterns: Vec<String>,
+
+    /// Backends, separated by commas: memory, disk, redis, redis-cluster, kafka, kafka-cluster, scylla,
+    /// scylla-cluster, postgres, the URL of a server, or all [default: memory for a pattern with variants,
+    /// otherwise all]
+    #[arg(long, value_name = "LIST")]
+    pub(super) backend: Option<String>,
+
+    /// Run only these variants, separated by commas
+    #[arg(long, value_name = "VARIANTS", value_delimiter = ',')]
+    pub(super) only: Vec<String>,
+
+    /// Number of requests in each run, like 250k or 10M
+    #[arg(long, value_name = "N", value_parser = positive_count)]
+    pub(super) requests: Option<u64>,
+
+    /// Length of each run, like 5s [default: 1.2s to 3s, so that a pattern takes about a minute]
+    #[arg(long, value_name = "TIME", value_parser = positive_duration, conflicts_with = "requests")]
+    pub(super) duration: Option<Duration>,
+
+    /// Number of runs of each row, whose median is shown [default: 3; 2 for long tables; 1 for all]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=1000))]
+    pub(super) rounds: Option<u32>,
+
+    /// Seed of the inputs of every run
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    pub(super) seed: u64,
+
+    /// Number of masters of a private Redis Cluster; each has one replica
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u8).range(3..=32))]
+    pub(super) masters: u8,
+
+    /// Write the result as one HTML page with plots
+    #[arg(long, value_name = "FILE")]
+    pub(super) report: Option<PathBuf>,
+
+    /// Write the result as JSON
+    #[arg(long, value_name = "FILE")]
+    pub(super) json: Option<PathBuf>,
+
+    /// Show no progress
+    #[arg(long)]
+    pub(super) quiet: bool,
+
+    /// Flags of the pattern's own command, for every run; they replace those of the workload
+    #[arg(value_name = "FLAGS", last = true)]
+    pub(super) flags: Vec<String>,
+}
+
+impl Args {
+    /// Parses `--backend`. The argument parser does not, because its errors would quote the password of a
+    /// URL.
+    pub(super) fn backends(&self) -> Result<Option<BackendList>, String> {
+        let parsed = self.backend.as_deref().map(str::parse).transpose();
+        parsed.map_err(|error| format!("--backend: {error}"))
+    }
+}
+
+/// The text below the flags: the patterns with their variants, and examples.
+pub(super) fn help() -> String {
+    let mut help = String::from("Patterns, and what is compared:\n");
+    for pattern in PATTERNS {
+        let choices = if pattern.has_variants() {
+            pattern.variant_names().join(", ")
+        } else {
+            "backends".to_owned()
+        };
+        let _ = writeln!(help, "  {:<20}{choices}", pattern.name);
+    }
+
+    format!("{help}\n{EXAMPLES}\n{}", ExitStatus::HELP)
+}
+
+fn positive_count(text: &str) -> Result<u64, String> {
+    match parse_count(text)? {
+        0 => Err("it takes at least 1".to_owned()),
+        count => Ok(count),
+    }
+}
+
+fn positive_duration(text: &str) -> Result<Duration, String> {
+    match parse_duration(text)? {
+        Duration::ZERO => Err("it takes more than 0s".to_owned()),
+        duration => Ok(duration),
+    }
+}

@@ -1,0 +1,195 @@
+//! The backends of a comparison, and the syntax of `--backend memory,redis,postgres://host/db`.
+
+use std::str::FromStr;
+
+use backends::Config;
+
+/// A kind of storage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Memory,
+    Disk,
+    Redis,
+    RedisCluster,
+    Kafka,
+    KafkaCluster,
+    Scylla,
+    ScyllaCluster,
+    Postgres,
+}
+
+impl Kind {
+    pub(super) const ALL: &[Self] = &[
+        Self::Memory,
+        Self::Disk,
+        Self::Redis,
+        Self::RedisCluster,
+        Self::Kafka,
+        Self::KafkaCluster,
+        Self::Scylla,
+        Self::ScyllaCluster,
+        Self::Postgres,
+    ];
+
+    /// The name on command lines, which `scripts/backends` uses as well.
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Memory => "memory",
+            Self::Disk => "disk",
+            Self::Redis => "redis",
+            Self::RedisCluster => "redis-cluster",
+            Self::Kafka => "kafka",
+            Self::KafkaCluster => "kafka-cluster",
+            Self::Scylla => "scylla",
+            Self::ScyllaCluster => "scylla-cluster",
+            Self::Postgres => "postgres",
+        }
+    }
+
+    pub(super) fn from_name(name: &str) -> Option<Self> {
+        Self::ALL
+            .iter()
+            .copied()
+            .find(|kind| kind.name().eq_ignore_ascii_case(name))
+    }
+
+    /// For a cluster, the kind of a single server of the same product.
+    pub(super) const fn single_server(self) -> Option<Self> {
+        match self {
+            Self::RedisCluster => Some(Self::Redis),
+            Self::KafkaCluster => Some(Self::Kafka),
+            Self::ScyllaCluster => Some(Self::Scylla),
+            _ => None,
+        }
+    }
+
+    /// Whether it is a database that can hold the rows behind a cache.
+    pub(super) const fn is_database(self) -> bool {
+        matches!(self, Self::Scylla | Self::ScyllaCluster | Self::Postgres)
+    }
+
+    /// The Cargo feature of its driver, if this executable was built without it.
+    pub(super) const fn missing_feature(self) -> Option<&'static str> {
+        match self {
+            Self::Kafka | Self::KafkaCluster if !cfg!(feature = "kafka") => Some("kafka"),
+            Self::Scylla | Self::ScyllaCluster if !cfg!(feature = "scylla") => Some("scylla"),
+            Self::Postgres if !cfg!(feature = "postgres") => Some("postgres"),
+            _ => None,
+        }
+    }
+}
+
+/// One entry of `--backend`.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Backend {
+    pub(super) kind: Kind,
+    /// The URL, if the user has given one. It may contain a password, so it is never shown.
+    pub(super) url: Option<String>,
+    /// What the table shows: the name of the kind, or the URL without its login.
+    pub(super) label: String,
+}
+
+impl From<Kind> for Backend {
+    fn from(kind: Kind) -> Self {
+        Self {
+            kind,
+            url: None,
+            label: kind.name().to_owned(),
+        }
+    }
+}
+
+impl FromStr for Backend {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if !text.contains("://") {
+            // The text is not quoted, since it may be a part of a mistyped URL with a password.
+            let names: Vec<_> = Kind::ALL.iter().map(|kind| kind.name()).collect();
+            let unknown = format!("an entry is neither a URL nor one of {}", names.join(", "));
+            return Kind::from_name(text).map(Self::from).ok_or(unknown);
+        }
+
+        let config = Config::parse(text).map_err(|error| error.to_string())?;
+        let kind = Kind::from_name(config.scheme().as_str());
+
+        Ok(Self {
+            kind: kind.ok_or_else(|| format!("{config} cannot be compared"))?,
+            url: Some(text.to_owned()),
+            label: config.to_string(),
+        })
+    }
+}
+
+/// The value of `--backend`.
+pub(super) enum BackendList {
+    /// Every backend that a pattern has.
+    All,
+    /// These backends, in this order.
+    Listed(Vec<Backend>),
+}
+
+impl FromStr for BackendList {
+    type Err = String;
+
+    fn from_str(list: &str) -> Result<Self, String> {
+        if list.eq_ignore_ascii_case("all") {
+            return Ok(Self::All);
+        }
+
+        let mut backends: Vec<Backend> = Vec::new();
+        for entry in split_entries(list) {
+            let backend: Backend = entry.parse()?;
+            if backends.iter().any(|earlier| earlier.label == backend.label) {
+                return Err(format!("{} is listed twice", backend.label));
+            }
+            backends.push(backend);
+        }
+
+        Ok(Self::Listed(backends))
+    }
+}
+
+/// Splits at commas, except at those between the hosts of a URL: what follows a URL belongs to it, unless it
+/// is another URL or the name of a backend.
+fn split_entries(list: &str) -> Vec<String> {
+    let mut entries: Vec<String> = Vec::new();
+    for part in list.split(',').map(str::trim) {
+        let begins_entry = part.contains("://") || Kind::from_name(part).is_some();
+
+        match entries.last_mut() {
+            Some(url) if url.contains("://") && !begins_entry => {
+                url.push(',');
+                url.push_str(part);
+            }
+            _ => entries.push(part.to_owned()),
+        }
+    }
+
+    entries
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commas_separate_backends_but_not_the_hosts_of_a_url() {
+        assert_eq!(
+            split_entries("memory,kafka://a:1,b:2,Redis,redis-cluster://c,d"),
+            ["memory", "kafka://a:1,b:2", "Redis", "redis-cluster://c,d"]
+        );
+    }
+
+    #[test]
+    fn neither_labels_nor_errors_show_a_password() {
+        let backend: Backend = "redis://ann:secret@host:1".parse().unwrap();
+        assert_eq!(backend.kind, Kind::Redis);
+        assert_eq!(backend.label, "redis://host:1");
+
+        for wrong in ["redsi://ann:secret@host", "ann:secret@host", "memory,memory", ""] {
+            let error = wrong.parse::<BackendList>().err().unwrap();
+            assert!(!error.contains("secret"), "{error}");
+        }
+    }
+}

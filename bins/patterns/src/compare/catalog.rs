@@ -1,0 +1,459 @@
+//! What `patterns compare` runs and shows for each pattern: the workload, the variants with their flags, the
+//! backends, and the pattern's own measures by their ids in the JSON report of its command.
+//!
+//! Concurrency and batch sizes are absent, because each command chooses what loads its backend.
+
+use super::{
+    backend::Kind::{
+        self, Disk, Kafka, KafkaCluster, Memory, Postgres, Redis, RedisCluster, Scylla, ScyllaCluster,
+    },
+    pattern::{BackendFlags, Length, Measure, Pattern, Unit, Variant},
+};
+
+/// In the order of `compare all`.
+pub(super) const PATTERNS: &[Pattern] = &[
+    RATE_LIMITER,
+    LEAKY_BUCKET,
+    CIRCUIT_BREAKER,
+    CACHE,
+    CACHE_FILTER,
+    PUBSUB,
+    HINTED_HANDOFF,
+    SAGA,
+    CQRS,
+    URL_SHORTENER,
+    NOTIFICATION,
+    REALTIME_DASHBOARD,
+    STOCK_EXCHANGE,
+];
+
+const BROKERS: &[Kind] = &[Memory, Redis, RedisCluster, Kafka, KafkaCluster];
+const CACHES: &[Kind] = &[Memory, Redis, RedisCluster];
+const DATABASES: &[Kind] = &[Scylla, ScyllaCluster, Postgres];
+const CACHES_AND_DATABASES: &[Kind] = &[Memory, Redis, RedisCluster, Scylla, ScyllaCluster, Postgres];
+const ALL_BUT_MEMORY: &[Kind] = &[
+    Disk,
+    Redis,
+    RedisCluster,
+    Kafka,
+    KafkaCluster,
+    Scylla,
+    ScyllaCluster,
+    Postgres,
+];
+const ALL_BUT_KAFKA: &[Kind] = &[Memory, Disk, Redis, RedisCluster, Scylla, ScyllaCluster, Postgres];
+
+/// The values for the fields that a pattern below does not set.
+const DEFAULTS: Pattern = Pattern {
+    name: "",
+    subcommand: None,
+    about: "",
+    workload: "",
+    stress: "",
+    variants: &[Variant::new("", "", "").main()],
+    backends: &[Memory],
+    slow_backends: &[],
+    backend_flags: BackendFlags::KindAndUrl {
+        directory: "--folder",
+    },
+    length: Length::Duration,
+    measures: &[],
+};
+
+const RATE_LIMITER: Pattern = Pattern {
+    name: "rate-limiter",
+    about: "Clients send as fast as they can, and each has the same quota.",
+    workload: "--quota 100/s --keys 100k",
+    variants: &[
+        Variant::new(
+            "token-bucket",
+            "--algorithm token-bucket",
+            "for an API with bursts: an idle client may send a burst at once, then gets the rate",
+        )
+        .main(),
+        Variant::new(
+            "gcra",
+            "--algorithm gcra",
+            "admits the same requests as the token bucket",
+        ),
+        Variant::new(
+            "leaky-bucket",
+            "--algorithm leaky-bucket",
+            "admits the same requests as the token bucket",
+        ),
+        Variant::new(
+            "leaky-bucket-queue",
+            "--algorithm leaky-bucket-queue",
+            "to smooth bursts: admitted requests are told how long to wait, and leave evenly",
+        ),
+        Variant::new(
+            "fixed-window",
+            "--algorithm fixed-window",
+            "for a quota per calendar period; up to twice the quota passes around a boundary",
+        ),
+        Variant::new(
+            "sliding-window-counter",
+            "--algorithm sliding-window-counter",
+            "approximates the log in constant memory",
+        ),
+        Variant::new(
+            "sliding-window-log",
+            "--algorithm sliding-window-log",
+            "for a strict \"never more than N in any period\"; its memory grows with the quota",
+        )
+        .main(),
+    ],
+    backends: &[Memory, Redis, RedisCluster, Scylla, Postgres],
+    slow_backends: DATABASES,
+    measures: &[Measure {
+        id: "worst_burst",
+        heading: "worst burst",
+        unit: Unit::Count,
+        about: "the most requests of the busiest client that were admitted within one period of its quota",
+    }],
+    ..DEFAULTS
+};
+
+const LEAKY_BUCKET: Pattern = Pattern {
+    name: "leaky-bucket",
+    about: "Publishers send bursts into a stream, and the entries leave it at a constant rate.",
+    workload: "--rate 20k",
+    backends: &[Memory, Redis, RedisCluster, Kafka, KafkaCluster, Postgres],
+    slow_backends: Kind::ALL,
+    length: Length::RequestsPerSecond(20_000),
+    measures: &[
+        Measure {
+            id: "rate_used",
+            heading: "rate used",
+            unit: Unit::Share,
+            about: "the share of the permitted rate that was used while entries waited",
+        },
+        Measure {
+            id: "worst_burst",
+            heading: "worst burst",
+            unit: Unit::Count,
+            about: "the most entries that left within 10 ms",
+        },
+    ],
+    ..DEFAULTS
+};
+
+// A trigger cannot be switched off, so the variants put the other triggers out of reach.
+const CIRCUIT_BREAKER: Pattern = Pattern {
+    name: "circuit-breaker",
+    about: "In 100 simulated seconds, a service becomes slow, fails, flaps and recovers.",
+    variants: &[
+        Variant::new("none", "--mode disabled", "no circuit breaker, as the baseline"),
+        Variant::new(
+            "consecutive",
+            "--consecutive 5 --failures 100 --slow-after 1h",
+            "opens after 5 failures in a row: reacts first to an outage, but not to a slow service",
+        ),
+        Variant::new(
+            "failure-rate",
+            "--consecutive 1G --slow-after 1h",
+            "opens when half of the recent calls have failed: a few failures in a row do not trip it",
+        ),
+        Variant::new(
+            "slow-calls",
+            "--consecutive 1G --failures 100",
+            "opens when half of the recent calls were slow",
+        ),
+        Variant::new(
+            "combined",
+            "",
+            "50 failures in a row, the failure rate or slow calls: for a service that fails in any way",
+        )
+        .main(),
+    ],
+    length: Length::RequestsPerSecond(1_000_000),
+    measures: &[
+        Measure {
+            id: "bad_calls_prevented",
+            heading: "bad calls prevented",
+            unit: Unit::Share,
+            about: "of the calls that would have failed or been late, those that the circuit rejected",
+        },
+        Measure {
+            id: "good_calls_rejected",
+            heading: "good calls rejected",
+            unit: Unit::Share,
+            about: "of the calls that would have succeeded, those that the circuit rejected",
+        },
+        Measure {
+            id: "time_to_open",
+            heading: "opens after",
+            unit: Unit::Seconds,
+            about: "the simulated time from the start of an outage until the circuit opens",
+        },
+    ],
+    ..DEFAULTS
+};
+
+const CACHE: Pattern = Pattern {
+    name: "cache",
+    about: "Reads and writes of rows go through a cache; afterwards each entry is compared with its row.",
+    workload: "--rows 100k",
+    // With a slow database and many requests in flight, loads and writes of a row overtake each other.
+    stress: "--writes 10% --db-latency 2ms --concurrency 512",
+    variants: &[
+        Variant::new(
+            "lease",
+            "--protocol lease",
+            "the default: a write revokes the lease of a load in progress, so no entry stays stale",
+        )
+        .only_on(CACHES)
+        .main(),
+        Variant::new(
+            "lease-lru",
+            "--policy lru",
+            "leases, with eviction by LRU instead of S3-FIFO",
+        )
+        .only_on(&[Memory]),
+        Variant::new(
+            "delete-after",
+            "--protocol delete-after",
+            "the usual way: write, then delete the entry; a late load can store the old row",
+        )
+        .only_on(CACHES),
+        Variant::new(
+            "delete-first",
+            "--protocol delete-first",
+            "delete the entry, then write; any load in between stores the old row",
+        )
+        .only_on(CACHES),
+        Variant::new(
+            "tiered",
+            "--backend tiered",
+            "leases, with copies in memory in front of Redis",
+        )
+        .only_on(&[Redis])
+        .main(),
+        Variant::new(
+            "wait-replica",
+            "--ack replicas:1",
+            "a write waits until a replica has its invalidation (WAIT), so it survives a failover",
+        )
+        .only_on(&[RedisCluster])
+        .main(),
+        Variant::new(
+            "wait-fsync",
+            "--ack fsync:local",
+            "a write waits until its invalidation is on disk (WAITAOF), so it survives a restart",
+        )
+        .only_on(&[RedisCluster])
+        .with_fsync()
+        .main(),
+        Variant::new(
+            "database",
+            "",
+            "leases, with the rows in this database and the entries in Redis",
+        )
+        .only_on(DATABASES)
+        .main(),
+    ],
+    backends: CACHES_AND_DATABASES,
+    backend_flags: BackendFlags::CacheAndDatabase,
+    measures: &[
+        Measure {
+            id: "hit_rate",
+            heading: "hit rate",
+            unit: Unit::Share,
+            about: "the reads that the cache answered; in memory it has room for a tenth of the rows",
+        },
+        Measure {
+            id: "stale_reads",
+            heading: "stale reads",
+            unit: Unit::Count,
+            about: "reads that returned a row older than a write which had already returned",
+        },
+        Measure {
+            id: "stale_entries",
+            heading: "stale entries",
+            unit: Unit::Count,
+            about: "entries that were older than their row after the run",
+        },
+    ],
+    ..DEFAULTS
+};
+
+const CACHE_FILTER: Pattern = Pattern {
+    name: "cache-filter",
+    about: "Most reads ask for absent rows, and a filter answers them before the cache and the database do.",
+    workload: "--items 100k",
+    variants: &[
+        Variant::new("none", "--filter none", "no filter, as the baseline").only_on(CACHES),
+        Variant::new(
+            "bloom",
+            "--filter bloom",
+            "the default: takes new keys at any time",
+        )
+        .only_on(CACHES)
+        .main(),
+        Variant::new(
+            "blocked",
+            "--filter blocked",
+            "a Bloom filter that reads one cache line for a key",
+        )
+        .only_on(CACHES),
+        Variant::new(
+            "split",
+            "--filter split",
+            "a blocked filter that tests its bits by vector instructions",
+        )
+        .only_on(CACHES),
+        Variant::new("counting", "--filter counting", "for keys that are removed again").only_on(CACHES),
+        Variant::new("fuse8", "--filter fuse8", "for a fixed set of keys").only_on(CACHES),
+        Variant::new(
+            "fuse16",
+            "--filter fuse16",
+            "for a fixed set, with the fewest false positives",
+        )
+        .only_on(CACHES),
+        Variant::new(
+            "ribbon",
+            "--filter ribbon",
+            "for a fixed set, in the least memory for its rate",
+        )
+        .only_on(CACHES)
+        .main(),
+        Variant::new(
+            "rfilter",
+            "--filter rfilter",
+            "sets one bit for a key, as a baseline",
+        )
+        .only_on(CACHES),
+        Variant::new(
+            "hosted",
+            "--filter hosted",
+            "a Bloom filter on Redis, which processes share",
+        )
+        .only_on(&[Redis, RedisCluster]),
+        Variant::new(
+            "bloom-database",
+            "--filter bloom",
+            "a Bloom filter, with the rows in this database and the entries in Redis",
+        )
+        .only_on(DATABASES)
+        .main(),
+    ],
+    backends: CACHES_AND_DATABASES,
+    backend_flags: BackendFlags::CacheAndDatabase,
+    measures: &[
+        Measure {
+            id: "false_positive_rate",
+            heading: "false positives",
+            unit: Unit::Share,
+            about: "the reads of absent rows that the filter let through",
+        },
+        Measure {
+            id: "filter_memory",
+            heading: "filter size",
+            unit: Unit::Bytes,
+            about: "the memory of the filter alone",
+        },
+    ],
+    ..DEFAULTS
+};
+
+const PUBSUB: Pattern = Pattern {
+    name: "pubsub",
+    about: "Publishers send as fast as they can to subscribers with wildcard patterns.",
+    backends: BROKERS,
+    measures: &[Measure {
+        id: "lost",
+        heading: "lost",
+        unit: Unit::Count,
+        about: "messages that a subscriber was too slow for; it was told of each",
+    }],
+    ..DEFAULTS
+};
+
+const HINTED_HANDOFF: Pattern = Pattern {
+    name: "hinted-handoff",
+    about: "Requests go to targets that have outages; meanwhile they are stored as hints, and replayed later.",
+    backends: &[Disk, Redis, RedisCluster, Kafka, KafkaCluster, Postgres],
+    slow_backends: Kind::ALL,
+    backend_flags: BackendFlags::KindAndUrl { directory: "--state" },
+    measures: &[
+        Measure {
+            id: "hints",
+            heading: "hints",
+            unit: Unit::Count,
+            about: "requests that were stored during an outage",
+        },
+        Measure {
+            id: "duplicates",
+            heading: "duplicates",
+            unit: Unit::Count,
+            about: "requests that arrived again, and were not handled twice",
+        },
+    ],
+    ..DEFAULTS
+};
+
+const SAGA: Pattern = Pattern {
+    name: "saga",
+    about: "Orders take stock and money in several steps; some are refused, and are compensated.",
+    backends: Kind::ALL,
+    slow_backends: ALL_BUT_MEMORY,
+    measures: &[Measure {
+        id: "compensated",
+        heading: "compensated",
+        unit: Unit::Share,
+        about: "the orders whose steps were undone",
+    }],
+    ..DEFAULTS
+};
+
+const CQRS: Pattern = Pattern {
+    name: "cqrs",
+    about: "Commands on accounts and orders append events, and read models follow them.",
+    backends: ALL_BUT_KAFKA,
+    slow_backends: ALL_BUT_MEMORY,
+    measures: &[Measure {
+        id: "read_model_lag",
+        heading: "read model lag",
+        unit: Unit::Seconds,
+        about: "how long the read models took to catch up after the last command",
+    }],
+    ..DEFAULTS
+};
+
+const URL_SHORTENER: Pattern = Pattern {
+    name: "url-shortener",
+    subcommand: Some("bench"),
+    about: "Short links are created, and each is checked afterwards.",
+    workload: "--work create",
+    backends: ALL_BUT_KAFKA,
+    slow_backends: ALL_BUT_MEMORY,
+    backend_flags: BackendFlags::UrlOnly { directory: "--data" },
+    ..DEFAULTS
+};
+
+const NOTIFICATION: Pattern = Pattern {
+    name: "notification",
+    subcommand: Some("bench"),
+    about: "Notifications go out on three channels while recipients opt out and in again.",
+    workload: "--people 10k",
+    backends: &[Memory, Disk, Redis, RedisCluster, Kafka, KafkaCluster, Postgres],
+    slow_backends: ALL_BUT_MEMORY,
+    backend_flags: BackendFlags::UrlOnly {
+        directory: "--folder",
+    },
+    ..DEFAULTS
+};
+
+const REALTIME_DASHBOARD: Pattern = Pattern {
+    name: "realtime-dashboard",
+    about: "Participants score points, and each leaderboard that is shown is compared with a recount.",
+    backends: BROKERS,
+    ..DEFAULTS
+};
+
+const STOCK_EXCHANGE: Pattern = Pattern {
+    name: "stock-exchange",
+    about: "Traders send orders through a message bus to the matching engine.",
+    backends: BROKERS,
+    ..DEFAULTS
+};

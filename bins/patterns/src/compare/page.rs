@@ -1,0 +1,246 @@
+//! Formats the results as one HTML page without scripts or external files: for each comparison its table,
+//! the findings, a plot of each column, and the commands.
+//!
+//! A plot is a list with a track for each row, laid out by `page.css`, so it fits any width of screen.
+
+use std::fmt::Write as _;
+
+use super::{
+    columns::{Column, Figure},
+    findings::{self, Section},
+    results::{Comparison, Outcome, Results, Row},
+};
+
+const STYLE: &str = include_str!("page.css");
+
+/// Text that the page quotes from servers must not be able to load anything.
+const CONTENT_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; img-src data:";
+
+/// If the largest value of a plot is this many times the smallest, small bars would vanish. The plot then has
+/// dots on a logarithmic axis.
+const MAX_LINEAR_RANGE: f64 = 50.0;
+
+pub(super) fn render(results: &Results) -> String {
+    let names: Vec<_> = results
+        .comparisons
+        .iter()
+        .map(|comparison| comparison.pattern)
+        .collect();
+    let title = match names.len() {
+        ..=3 => format!("{} compared", names.join(", ")),
+        count => format!("{count} patterns compared"),
+    };
+
+    let mut body = format!(
+        "<h1>{title}</h1>\n<p class=\"soft\">{}</p>\n",
+        escape(&findings::setting(results))
+    );
+    for warning in findings::warnings(results) {
+        let _ = writeln!(body, "<p class=\"warning\">{}</p>", escape(&warning));
+    }
+    for comparison in &results.comparisons {
+        body += &article(comparison);
+    }
+
+    format!(
+        "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
+         <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
+         <meta http-equiv=\"Content-Security-Policy\" content=\"{CONTENT_POLICY}\">\n\
+         <link rel=\"icon\" href=\"data:,\">\n<title>{title}</title>\n<style>\n{STYLE}</style>\n</head>\n\
+         <body>\n<main>\n{body}</main>\n</body>\n</html>\n"
+    )
+}
+
+fn article(comparison: &Comparison) -> String {
+    let columns = Column::all_of(comparison);
+    let mut html = format!(
+        "<article>\n<h2>{}</h2>\n<p>{}</p>\n",
+        comparison.pattern, comparison.definition.about
+    );
+
+    if !comparison.rows.is_empty() {
+        let _ = writeln!(
+            html,
+            "<p class=\"soft\">{}</p>",
+            escape(&findings::method(comparison))
+        );
+        html += &table(comparison, &columns);
+    }
+
+    html += "<div class=\"plots\">\n";
+    for column in &columns {
+        if !matches!(column.figure, Figure::Noise | Figure::Batch) {
+            html += &plot(comparison, column);
+        }
+    }
+    html += "</div>\n";
+
+    for section in findings::sections(comparison) {
+        html += &list(&section);
+    }
+
+    let legend = columns
+        .iter()
+        .map(|column| (column.heading.clone(), column.about.to_owned()));
+    let commands = comparison
+        .rows
+        .iter()
+        .map(|row| (row.name(), row.command.clone()));
+    html += &collapsed_list("Columns", &legend.collect::<Vec<_>>());
+    html += &collapsed_list("The command of each row", &commands.collect::<Vec<_>>());
+
+    html + "</article>\n"
+}
+
+fn table(comparison: &Comparison, columns: &[Column]) -> String {
+    let mut html = format!(
+        "<div class=\"scroll\" role=\"region\" aria-label=\"{}\" tabindex=\"0\">\n<table>\n<thead><tr><td></td>",
+        comparison.pattern
+    );
+    for column in columns {
+        let _ = write!(
+            html,
+            "<th scope=\"col\" title=\"{}\">{}</th>",
+            escape(column.about),
+            escape(&column.heading)
+        );
+    }
+    html += "<th scope=\"col\">invariants</th></tr></thead>\n<tbody>\n";
+
+    for row in &comparison.rows {
+        let _ = write!(html, "<tr><th scope=\"row\">{}</th>", row_label(comparison, row));
+        for column in columns {
+            let _ = write!(html, "<td>{}</td>", column.cell(row));
+        }
+
+        let class = match row.outcome {
+            Outcome::Held { .. } => "good",
+            Outcome::NotRun => "soft",
+            Outcome::Broken { .. } | Outcome::Failed { .. } => "bad",
+        };
+        let _ = writeln!(html, "<td class=\"{class}\">{}</td></tr>", row.verdict());
+    }
+
+    html + "</tbody>\n</table>\n</div>\n"
+}
+
+/// The variant, and the backend in its colour. The backend is omitted if all rows have the same.
+fn row_label(comparison: &Comparison, row: &Row) -> String {
+    if !row.variant.is_empty() && comparison.backends().len() == 1 {
+        return row.variant.to_owned();
+    }
+
+    let backend = escape(&row.backend);
+    format!(
+        "{} <span class=\"backend {}\">{backend}</span>",
+        row.variant,
+        row.kind.name()
+    )
+}
+
+/// The plot of one column; empty if there is nothing to compare in it.
+fn plot(comparison: &Comparison, column: &Column) -> String {
+    let points: Vec<_> = comparison
+        .rows
+        .iter()
+        .filter_map(|row| Some((row, column.value(row)?)))
+        .collect();
+    let values: Vec<_> = points.iter().map(|(_, value)| *value).collect();
+    if values.len() < 2 || values.iter().all(|value| *value == 0.0) {
+        return String::new();
+    }
+
+    let axis = Axis::spanning(&values);
+    let (class, scale) = match axis {
+        Axis::Linear { .. } => ("bars", ""),
+        Axis::Logarithmic { .. } => ("dots", "; logarithmic, each line is 10 times the last"),
+    };
+
+    let mut html = format!(
+        "<figure class=\"{class}\" style=\"--steps:{}\">\n<figcaption><h3>{}</h3><p class=\"soft\">{}{scale}</p></figcaption>\n<ul>\n",
+        axis.steps(),
+        escape(&column.heading),
+        escape(column.about)
+    );
+    for (row, value) in points {
+        let _ = writeln!(
+            html,
+            "<li><span>{}</span><span class=\"track {}\"><i style=\"width:{:.1}%\"></i></span><b>{}</b></li>",
+            row_label(comparison, row),
+            row.kind.name(),
+            100.0 * axis.position(value),
+            column.format(value)
+        );
+    }
+
+    html + "</ul>\n</figure>\n"
+}
+
+#[derive(Clone, Copy)]
+enum Axis {
+    /// From 0 to `max`.
+    Linear { max: f64 },
+    /// From 10 to the power of `first` to 10 to the power of `last`.
+    Logarithmic { first: f64, last: f64 },
+}
+
+impl Axis {
+    fn spanning(values: &[f64]) -> Self {
+        let min = values.iter().copied().fold(f64::INFINITY, f64::min);
+        let max = values.iter().copied().fold(0.0, f64::max);
+
+        if min > 0.0 && max / min > MAX_LINEAR_RANGE {
+            Self::Logarithmic {
+                first: min.log10().floor(),
+                last: max.log10().ceil(),
+            }
+        } else {
+            Self::Linear { max }
+        }
+    }
+
+    /// The number of intervals between grid lines.
+    fn steps(self) -> f64 {
+        match self {
+            Self::Linear { .. } => 1.0,
+            Self::Logarithmic { first, last } => last - first,
+        }
+    }
+
+    /// Where a value lies, from 0 to 1.
+    fn position(self, value: f64) -> f64 {
+        match self {
+            Self::Linear { max } => value / max,
+            Self::Logarithmic { first, last } => (value.log10() - first) / (last - first),
+        }
+    }
+}
+
+fn list(section: &Section) -> String {
+    format!("<h3>{}</h3>\n{}", section.heading, definitions(&section.entries))
+}
+
+fn collapsed_list(heading: &str, entries: &[(String, String)]) -> String {
+    if entries.is_empty() {
+        return String::new();
+    }
+    format!(
+        "<details>\n<summary>{heading}</summary>\n{}</details>\n",
+        definitions(entries)
+    )
+}
+
+fn definitions(entries: &[(String, String)]) -> String {
+    let mut html = String::from("<dl>\n");
+    for (term, explanation) in entries {
+        let _ = writeln!(html, "<dt>{}</dt><dd>{}</dd>", escape(term), escape(explanation));
+    }
+    html + "</dl>\n"
+}
+
+fn escape(text: &str) -> String {
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
+        .replace('"', "&quot;")
+}

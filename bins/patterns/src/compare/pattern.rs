@@ -1,0 +1,130 @@
+//! The types that describe what `patterns compare` runs and shows for a pattern. The values are in
+//! [`catalog`](super::catalog).
+
+use super::backend::Kind;
+
+/// The comparison of one pattern.
+pub(super) struct Pattern {
+    /// The subcommand of `patterns`.
+    pub(super) name: &'static str,
+    /// The subcommand below it that runs the load test, if there is one.
+    pub(super) subcommand: Option<&'static str>,
+    /// What the runs do, as a sentence for the reader of the result.
+    pub(super) about: &'static str,
+    /// The flags of every run, as pairs of a name and a value.
+    pub(super) workload: &'static str,
+    /// Further pairs that bring out the differences between variants, at the cost of speed. `compare all`
+    /// omits them.
+    pub(super) stress: &'static str,
+    /// The choices. A pattern that compares only backends has one, without a name.
+    pub(super) variants: &'static [Variant],
+    /// The backends that the command supports.
+    pub(super) backends: &'static [Kind],
+    /// The backends on which `compare all --requests N` runs a hundredth of N, because N would take hours.
+    pub(super) slow_backends: &'static [Kind],
+    pub(super) backend_flags: BackendFlags,
+    pub(super) length: Length,
+    /// The pattern's own columns.
+    pub(super) measures: &'static [Measure],
+}
+
+impl Pattern {
+    /// Whether there is more to choose than the backend.
+    pub(super) const fn has_variants(&self) -> bool {
+        self.variants.len() > 1
+    }
+
+    pub(super) fn variant_names(&self) -> Vec<&'static str> {
+        self.variants.iter().map(|variant| variant.name).collect()
+    }
+}
+
+/// One choice within a pattern, such as an algorithm.
+pub(super) struct Variant {
+    pub(super) name: &'static str,
+    /// Pairs of a flag and its value. They replace flags of the same name in the workload.
+    pub(super) flags: &'static str,
+    /// When to choose it.
+    pub(super) advice: &'static str,
+    /// The backends on which it exists, as far as the pattern supports them.
+    pub(super) backends: &'static [Kind],
+    /// Whether `compare all` runs it.
+    pub(super) is_main: bool,
+    /// Whether a private Redis must write each change to disk for it.
+    pub(super) needs_fsync: bool,
+}
+
+impl Variant {
+    pub(super) const fn new(name: &'static str, flags: &'static str, advice: &'static str) -> Self {
+        Self {
+            name,
+            flags,
+            advice,
+            backends: Kind::ALL,
+            is_main: false,
+            needs_fsync: false,
+        }
+    }
+
+    pub(super) const fn only_on(self, backends: &'static [Kind]) -> Self {
+        Self { backends, ..self }
+    }
+
+    pub(super) const fn main(self) -> Self {
+        Self {
+            is_main: true,
+            ..self
+        }
+    }
+
+    pub(super) const fn with_fsync(self) -> Self {
+        Self {
+            needs_fsync: true,
+            ..self
+        }
+    }
+}
+
+/// How the command of a pattern is pointed at a backend.
+#[derive(Clone, Copy)]
+pub(super) enum BackendFlags {
+    /// `--backend KIND --url URL`, and the given flag for a directory on disk.
+    KindAndUrl { directory: &'static str },
+    /// `--url URL` alone, and the given flag for a directory on disk.
+    UrlOnly { directory: &'static str },
+    /// `--backend KIND --url URL` for the cache. A database is `--db KIND --db-url URL`, with a Redis as the
+    /// cache in front of it.
+    CacheAndDatabase,
+}
+
+/// How a run is given its length if the user names no number of requests.
+#[derive(Clone, Copy)]
+pub(super) enum Length {
+    /// By `--duration`.
+    Duration,
+    /// By `--requests`, with this many for each second, because the command has no useful `--duration`.
+    RequestsPerSecond(u64),
+}
+
+/// A figure of the pattern's own, which its report has among `measures`.
+pub(super) struct Measure {
+    /// The id in the report.
+    pub(super) id: &'static str,
+    /// The heading of the column.
+    pub(super) heading: &'static str,
+    pub(super) unit: Unit,
+    /// What it means, for the legend.
+    pub(super) about: &'static str,
+}
+
+/// How a number is formatted.
+#[derive(Clone, Copy)]
+pub(super) enum Unit {
+    Count,
+    PerSecond,
+    /// From 0 to 1, shown in percent.
+    Share,
+    Bytes,
+    Nanoseconds,
+    Seconds,
+}

@@ -1,0 +1,469 @@
+//! Turns the flags of `patterns compare` into a plan for each pattern: the cases to run, each a variant on a
+//! backend, with their command lines; and the backends that are left out.
+
+use std::time::Duration;
+
+use backends::Config;
+use bench::{Usage, format::seconds};
+
+use super::{
+    args::Args,
+    backend::{Backend, BackendList, Kind},
+    catalog::PATTERNS,
+    pattern::{BackendFlags, Length, Pattern, Variant},
+    results::LeftOut,
+    servers::{Source, Storage, script_url},
+};
+use crate::programs;
+
+/// The time that all runs of a pattern measure by default. Starting and checking them takes about as long.
+const MEASURING_TIME: Duration = Duration::from_secs(30);
+/// A default run is longer than the period of the rate limiter's quota, so that it has a boundary.
+const MIN_RUN: Duration = Duration::from_millis(1200);
+const MAX_RUN: Duration = Duration::from_secs(3);
+/// With more cases than this, the default is two rounds instead of three.
+const LONG_TABLE: usize = 12;
+
+/// The runs of one pattern.
+pub(super) struct Plan {
+    pub(super) pattern: &'static Pattern,
+    pub(super) cases: Vec<Case>,
+    pub(super) left_out: Vec<LeftOut>,
+    pub(super) rounds: u32,
+    /// The requests of a run; if `None`, the duration applies.
+    requests: Option<u64>,
+    duration: Duration,
+    seed: u64,
+    /// Whether the pattern was selected by `all`.
+    is_overview: bool,
+    /// The flags after `--`.
+    user_flags: Vec<String>,
+}
+
+/// A variant on a backend.
+pub(super) struct Case {
+    pub(super) variant: &'static Variant,
+    pub(super) backend: Backend,
+    pub(super) source: Source,
+    /// The Redis that is the cache, if the backend is the database behind a cache.
+    pub(super) cache: Option<(Kind, Source)>,
+}
+
+/// Where the state of one run is.
+pub(super) struct Addresses {
+    pub(super) url: Option<String>,
+    pub(super) cache_url: Option<String>,
+    pub(super) directory: String,
+}
+
+impl Addresses {
+    /// The addresses for a run on started storage. Each round gets a new directory.
+    pub(super) fn new(storage: &Storage, cache: Option<&Storage>, round: u32) -> Self {
+        let directory = storage.directory().map(|parent| parent.join(round.to_string()));
+
+        Self {
+            url: storage.url(),
+            cache_url: cache.and_then(Storage::url),
+            directory: directory.unwrap_or_default().to_string_lossy().into_owned(),
+        }
+    }
+}
+
+impl Plan {
+    /// The plans of the patterns that `args` names.
+    pub(super) fn for_all_patterns(args: &Args) -> Result<Vec<Self>, Usage> {
+        if args.json.is_some() && args.json == args.report {
+            return Err(Usage("--json and --report name the same file".to_owned()));
+        }
+
+        let is_overview = args.patterns == ["all"];
+        let patterns: Vec<_> = if is_overview {
+            PATTERNS.iter().collect()
+        } else {
+            let found = args.patterns.iter().map(|name| find_pattern(name));
+            found.collect::<Result<_, _>>()?
+        };
+        check_variants(&args.only, &patterns)?;
+
+        let backends = args.backends().map_err(Usage)?;
+        let plans = patterns
+            .into_iter()
+            .map(|pattern| Self::new(pattern, args, backends.as_ref(), is_overview));
+        Ok(plans.collect())
+    }
+
+    fn new(
+        pattern: &'static Pattern,
+        args: &Args,
+        backends: Option<&BackendList>,
+        is_overview: bool,
+    ) -> Self {
+        // `--only` does not concern a pattern that has none of the variants.
+        let is_named = |variant: &&Variant| args.only.iter().any(|name| name == variant.name);
+        let mut variants: Vec<_> = pattern.variants.iter().filter(is_named).collect();
+        if variants.is_empty() {
+            variants.extend(
+                pattern
+                    .variants
+                    .iter()
+                    .filter(|variant| variant.is_main || !is_overview),
+            );
+        }
+
+        let backends = match backends {
+            Some(BackendList::Listed(backends)) => backends.clone(),
+            None if pattern.has_variants() && !is_overview => vec![Kind::Memory.into()],
+            Some(BackendList::All) | None => pattern.backends.iter().copied().map(Backend::from).collect(),
+        };
+
+        let mut cases = Vec::new();
+        let mut left_out = Vec::new();
+        for backend in &backends {
+            match cases_on(backend, pattern, &variants, args.masters.into()) {
+                Ok(found) => cases.extend(found),
+                Err(reason) => left_out.push(LeftOut {
+                    backend: backend.label.clone(),
+                    reason,
+                }),
+            }
+        }
+
+        let rounds = args.rounds.unwrap_or(match cases.len() {
+            _ if is_overview => 1,
+            ..=LONG_TABLE => 3,
+            _ => 2,
+        });
+
+        Self {
+            pattern,
+            duration: args
+                .duration
+                .unwrap_or_else(|| default_duration(cases.len(), rounds)),
+            cases,
+            left_out,
+            rounds,
+            requests: args.requests,
+            seed: args.seed,
+            is_overview,
+            user_flags: args.flags.clone(),
+        }
+    }
+
+    /// The number of runs.
+    pub(super) fn runs(&self) -> usize {
+        self.cases.len() * self.rounds as usize
+    }
+
+    /// The flags that all cases share, as they are shown.
+    pub(super) fn shown_workload(&self) -> String {
+        shown(&override_flags(self.workload(), &self.user_flags))
+    }
+
+    /// The command that repeats a case, on the servers of `scripts/backends` unless the user has named one.
+    pub(super) fn shown_command(&self, case: &Case) -> String {
+        let addresses = Addresses {
+            url: case.backend.url.clone(),
+            cache_url: None,
+            directory: format!("out/{}", self.pattern.name),
+        };
+        format!("patterns {}", shown(&self.arguments(case, &addresses)))
+    }
+
+    /// The arguments of `patterns` for a run of `case`.
+    pub(super) fn arguments(&self, case: &Case, addresses: &Addresses) -> Vec<String> {
+        let mut flags = backend_flags(self.pattern.backend_flags, case, addresses);
+        flags.extend(self.workload());
+        flags.extend(self.length_flag(case.backend.kind));
+        if self.seed != 1 {
+            flags.extend(words(&format!("--seed {}", self.seed)));
+        }
+
+        // The variant comes last: a user's flag must not turn it into another one under the same name.
+        let flags = override_flags(flags, &self.user_flags);
+        let flags = override_flags(flags, &words(case.variant.flags));
+
+        let mut arguments = vec![self.pattern.name.to_owned()];
+        arguments.extend(self.pattern.subcommand.map(str::to_owned));
+        arguments.extend(flags);
+        arguments
+    }
+
+    fn workload(&self) -> Vec<String> {
+        let mut flags = words(self.pattern.workload);
+        // A real database takes the place of the simulated slow one, and all rows must share a workload.
+        let has_database = self.cases.iter().any(|case| case.cache.is_some());
+        if !self.is_overview && !has_database {
+            flags.extend(words(self.pattern.stress));
+        }
+        flags
+    }
+
+    /// `--requests N` or `--duration TIME`.
+    fn length_flag(&self, kind: Kind) -> Vec<String> {
+        let is_reduced = self.is_overview && self.pattern.slow_backends.contains(&kind);
+        let requests = match (self.requests, self.pattern.length) {
+            (Some(requests), _) if is_reduced => requests.div_ceil(100),
+            (Some(requests), _) => requests,
+            (None, Length::RequestsPerSecond(rate)) => {
+                (rate as f64 * self.duration.as_secs_f64()).ceil() as u64
+            }
+            (None, Length::Duration) => return words(&format!("--duration {}", seconds(self.duration))),
+        };
+
+        words(&format!("--requests {}", short_count(requests)))
+    }
+}
+
+fn find_pattern(typed: &str) -> Result<&'static Pattern, Usage> {
+    let name = programs::canonical_name(typed).unwrap_or_default();
+    PATTERNS
+        .iter()
+        .find(|pattern| pattern.name == name)
+        .ok_or_else(|| {
+            let names: Vec<_> = PATTERNS.iter().map(|pattern| pattern.name).collect();
+            Usage(format!(
+                "no pattern {typed:?}; write all alone, or any of {}",
+                names.join(", ")
+            ))
+        })
+}
+
+/// Checks that each name of `--only` is a variant of one of the patterns.
+fn check_variants(only: &[String], patterns: &[&Pattern]) -> Result<(), Usage> {
+    let with_variants = patterns.iter().filter(|pattern| pattern.has_variants());
+    let known: Vec<_> = with_variants
+        .flat_map(|pattern| pattern.variant_names())
+        .collect();
+
+    match only.iter().find(|name| !known.contains(&name.as_str())) {
+        None => Ok(()),
+        Some(_) if known.is_empty() => Err(Usage("--only: there are no variants; use --backend".to_owned())),
+        Some(name) => Err(Usage(format!(
+            "--only: no variant {name:?}; there are {}",
+            known.join(", ")
+        ))),
+    }
+}
+
+/// The cases of `variants` on one backend, or the reason why there are none.
+fn cases_on(
+    backend: &Backend,
+    pattern: &Pattern,
+    variants: &[&'static Variant],
+    masters: usize,
+) -> Result<Vec<Case>, String> {
+    let kind = backend.kind;
+    if !pattern.backends.contains(&kind) {
+        let names: Vec<_> = pattern.backends.iter().map(|kind| kind.name()).collect();
+        return Err(format!("{} is compared on {}", pattern.name, names.join(", ")));
+    }
+
+    let source = Source::find(backend, masters)?;
+    let mut cache = None;
+    if matches!(pattern.backend_flags, BackendFlags::CacheAndDatabase) && kind.is_database() {
+        // A clustered database gets a clustered cache.
+        let cache_kind = match kind.single_server() {
+            Some(_) => Kind::RedisCluster,
+            None => Kind::Redis,
+        };
+        cache = Some((cache_kind, Source::find(&cache_kind.into(), masters)?));
+    }
+
+    let cases: Vec<_> = variants
+        .iter()
+        .filter(|variant| variant.backends.contains(&kind))
+        .map(|variant| Case {
+            variant,
+            backend: backend.clone(),
+            source: source.clone(),
+            cache: cache.clone(),
+        })
+        .collect();
+
+    if cases.is_empty() {
+        return Err("the variants of --only need another --backend".to_owned());
+    }
+    Ok(cases)
+}
+
+/// Divides [`MEASURING_TIME`] among the runs, in tenths of a second.
+fn default_duration(cases: usize, rounds: u32) -> Duration {
+    let runs = (cases as u64 * u64::from(rounds)).max(1);
+    let tenths = MEASURING_TIME.as_secs() * 10 / runs;
+    Duration::from_millis(tenths * 100).clamp(MIN_RUN, MAX_RUN)
+}
+
+/// The flags that point a command at the backend of `case`.
+fn backend_flags(style: BackendFlags, case: &Case, addresses: &Addresses) -> Vec<String> {
+    let kind = case.backend.kind;
+    let name = Some(kind.name().to_owned());
+    let url = addresses.url.clone();
+
+    let flags = match (style, &case.cache) {
+        _ if kind == Kind::Memory => vec![],
+        (BackendFlags::KindAndUrl { directory } | BackendFlags::UrlOnly { directory }, _)
+            if kind == Kind::Disk =>
+        {
+            vec![(directory, Some(addresses.directory.clone()))]
+        }
+        (BackendFlags::UrlOnly { .. }, _) => vec![("--url", url.or_else(|| Some(script_url(kind))))],
+        (_, Some((cache_kind, _))) => vec![
+            ("--backend", Some(cache_kind.name().to_owned())),
+            ("--url", addresses.cache_url.clone()),
+            ("--db", name),
+            ("--db-url", url),
+        ],
+        (_, None) => vec![("--backend", name), ("--url", url)],
+    };
+
+    // Without a URL, a command uses the server of `scripts/backends`.
+    let with_values = flags
+        .into_iter()
+        .filter_map(|(flag, value)| Some([flag.to_owned(), value?]));
+    with_values.flatten().collect()
+}
+
+/// Appends `overrides` to `flags`, from which it removes the flags of the same names with their values.
+fn override_flags(flags: Vec<String>, overrides: &[String]) -> Vec<String> {
+    let overridden: Vec<_> = overrides.iter().filter_map(|word| flag_name(word)).collect();
+
+    let mut merged = Vec::new();
+    let mut is_kept = true;
+    for word in flags {
+        // A value shares the fate of the flag before it.
+        if let Some(name) = flag_name(&word) {
+            is_kept = !overridden.contains(&name);
+        }
+        if is_kept {
+            merged.push(word);
+        }
+    }
+
+    merged.extend_from_slice(overrides);
+    merged
+}
+
+/// `keys` for `--keys` and for `--keys=1M`; `None` for a value.
+fn flag_name(word: &str) -> Option<&str> {
+    word.strip_prefix("--")?.split('=').next()
+}
+
+fn words(text: &str) -> Vec<String> {
+    text.split_whitespace().map(str::to_owned).collect()
+}
+
+/// Writes 10,000,000 as `10M`, and 20,000 as `20k`.
+fn short_count(count: u64) -> String {
+    match count {
+        _ if count.is_multiple_of(1_000_000) => format!("{}M", count / 1_000_000),
+        _ if count.is_multiple_of(1_000) => format!("{}k", count / 1_000),
+        _ => count.to_string(),
+    }
+}
+
+/// Joins arguments so that they can be pasted into a shell. URLs lose their logins and options.
+fn shown(arguments: &[String]) -> String {
+    let shown: Vec<_> = arguments
+        .iter()
+        .map(|word| quoted(&without_login(word)))
+        .collect();
+    shown.join(" ")
+}
+
+fn without_login(word: &str) -> String {
+    if let Some((flag, value)) = word.split_once('=').filter(|_| word.starts_with("--")) {
+        return format!("{flag}={}", without_login(value));
+    }
+
+    // PostgreSQL also takes strings of keywords, like `host=db password=secret`.
+    if word.contains("://") || word.contains("password") {
+        return Config::parse(word).map_or_else(|_| "URL".to_owned(), |config| config.to_string());
+    }
+    word.to_owned()
+}
+
+fn quoted(word: &str) -> String {
+    if word.contains(|c: char| c.is_whitespace() || "'\"\\$`*?<>|&;()".contains(c)) {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    } else {
+        word.to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_later_flag_replaces_an_earlier_one_with_its_value() {
+        let merged = override_flags(words("--quota 1/s --keys 5 --a 1"), &words("--keys=7 --b --a 2"));
+        assert_eq!(merged, words("--quota 1/s --keys=7 --b --a 2"));
+    }
+
+    #[test]
+    fn a_shown_command_can_be_pasted_and_has_no_password() {
+        let arguments = [
+            "--quota",
+            "9/s burst 2",
+            "--url=redis://ann:secret@h:1",
+            "x://secret",
+        ];
+        assert_eq!(
+            shown(&arguments.map(str::to_owned)),
+            "--quota '9/s burst 2' --url=redis://h:1 URL"
+        );
+    }
+
+    /// A flag that a command has renamed or dropped would otherwise show only on the server that needs it.
+    #[test]
+    fn the_commands_accept_every_case_of_the_catalog() {
+        let addresses = Addresses {
+            url: None,
+            cache_url: None,
+            directory: "data".to_owned(),
+        };
+
+        for pattern in PATTERNS {
+            let plan = Plan {
+                pattern,
+                cases: Vec::new(),
+                left_out: Vec::new(),
+                rounds: 1,
+                requests: None,
+                duration: MIN_RUN,
+                seed: 7,
+                is_overview: false,
+                user_flags: Vec::new(),
+            };
+
+            let mut command = crate::command();
+            for variant in pattern.variants {
+                for kind in pattern
+                    .backends
+                    .iter()
+                    .filter(|kind| variant.backends.contains(kind))
+                {
+                    let has_cache = matches!(pattern.backend_flags, BackendFlags::CacheAndDatabase);
+                    let case = Case {
+                        variant,
+                        backend: (*kind).into(),
+                        source: Source::Script,
+                        cache: (has_cache && kind.is_database()).then_some((Kind::Redis, Source::Script)),
+                    };
+
+                    let arguments = [words("patterns"), plan.arguments(&case, &addresses)].concat();
+                    if let Err(error) = command.try_get_matches_from_mut(&arguments) {
+                        panic!("{arguments:?}: {error}");
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn every_load_test_has_a_comparison() {
+        for command in programs::subcommands().filter(|command| command.get_name() != "bench") {
+            assert!(find_pattern(command.get_name()).is_ok(), "{}", command.get_name());
+        }
+    }
+}

@@ -1,0 +1,251 @@
+//! The result of `patterns compare`: a comparison for each pattern, with a row for each variant on each
+//! backend. `--json` writes these types, and `scripts/tables` reads them.
+
+use std::{collections::BTreeMap, fmt};
+
+use bench::{ExitStatus, ExtendedReport, Machine, Origin};
+use serde::{Serialize, Serializer};
+
+use super::{backend::Kind, pattern::Pattern};
+
+/// The version of the JSON format. It increases when a member is removed or changes its meaning.
+const SCHEMA: u32 = 1;
+
+/// The id of the measure that is taken from the first round, since later rounds add their data to its data.
+pub(super) const SERVER_MEMORY: &str = "server_memory";
+
+#[derive(Serialize)]
+pub(super) struct Results {
+    schema: u32,
+    /// The start in UTC.
+    pub(super) began: String,
+    commit: Option<String>,
+    /// The build profile: `dist`, `release` or `debug`.
+    pub(super) profile: String,
+    pub(super) machine: Machine,
+    pub(super) seed: u64,
+    pub(super) interrupted: bool,
+    pub(super) comparisons: Vec<Comparison>,
+}
+
+/// The table of one pattern.
+#[derive(Serialize)]
+pub(super) struct Comparison {
+    #[serde(skip)]
+    pub(super) definition: &'static Pattern,
+    pub(super) pattern: &'static str,
+    /// The flags that all rows share.
+    pub(super) workload: String,
+    /// Grouped by backend.
+    pub(super) rows: Vec<Row>,
+    pub(super) left_out: Vec<LeftOut>,
+}
+
+/// A backend without rows.
+#[derive(Clone, Serialize)]
+pub(super) struct LeftOut {
+    pub(super) backend: String,
+    /// Why, and how to get it.
+    pub(super) reason: String,
+}
+
+/// A variant on a backend.
+#[derive(Serialize)]
+pub(super) struct Row {
+    /// Empty for a pattern that compares only backends.
+    pub(super) variant: &'static str,
+    #[serde(skip)]
+    pub(super) advice: &'static str,
+    /// The name of the kind, or a URL without its login.
+    pub(super) backend: String,
+    #[serde(serialize_with = "serialize_kind")]
+    pub(super) kind: Kind,
+    /// What the backend was, in words.
+    pub(super) storage: String,
+    /// The command that repeats one run.
+    pub(super) command: String,
+    #[serde(flatten)]
+    pub(super) outcome: Outcome,
+}
+
+/// How the runs of a row ended. Only correct runs have figures.
+#[derive(Serialize)]
+#[serde(tag = "outcome", rename_all = "snake_case")]
+pub(super) enum Outcome {
+    /// All invariants held in every round.
+    Held { figures: Figures },
+    /// An invariant broke in a round.
+    Broken { reason: String },
+    /// A run or its server failed.
+    Failed { reason: String },
+    /// Ctrl-C came before the end of the first run.
+    NotRun,
+}
+
+/// The medians over the rounds of a row.
+#[derive(Serialize)]
+pub(super) struct Figures {
+    pub(super) rounds: usize,
+    /// What is counted, such as `decisions`.
+    pub(super) unit: String,
+    /// The number of units in a run.
+    pub(super) count: u64,
+    /// The throughput in units a second, with that of the slowest and of the fastest round.
+    pub(super) per_s: f64,
+    pub(super) min_per_s: f64,
+    pub(super) max_per_s: f64,
+    /// The number of calls in flight.
+    pub(super) concurrency: usize,
+    /// The number of units in a call. The latencies are those of a call.
+    pub(super) batch: u64,
+    pub(super) p50_ns: Option<f64>,
+    pub(super) p99_ns: Option<f64>,
+    /// The share of calls that failed, in the worst round.
+    pub(super) error_rate: f64,
+    /// The measures of the reports, by their ids.
+    pub(super) measures: BTreeMap<String, f64>,
+}
+
+impl Results {
+    /// Results without comparisons, of a command that starts now.
+    pub(super) fn new(seed: u64) -> Self {
+        let origin = Origin::this();
+
+        Self {
+            schema: SCHEMA,
+            began: origin.began,
+            commit: origin.commit,
+            profile: origin.profile,
+            machine: Machine::this(),
+            seed,
+            interrupted: false,
+            comparisons: Vec::new(),
+        }
+    }
+
+    /// The gravest status of any row. A backend that was left out is no error.
+    pub(super) fn exit_status(&self) -> ExitStatus {
+        if self.interrupted {
+            return ExitStatus::Interrupted;
+        }
+
+        let rows = self.comparisons.iter().flat_map(|comparison| &comparison.rows);
+        let statuses = rows.map(|row| match row.outcome {
+            Outcome::Held { .. } | Outcome::NotRun => ExitStatus::Ok,
+            Outcome::Failed { .. } => ExitStatus::Failed,
+            Outcome::Broken { .. } => ExitStatus::Invariant,
+        });
+        statuses.max().unwrap_or(ExitStatus::Ok)
+    }
+}
+
+impl Comparison {
+    /// The first row of each backend.
+    pub(super) fn backends(&self) -> Vec<&Row> {
+        let mut rows: Vec<_> = self.rows.iter().collect();
+        rows.dedup_by_key(|row| row.backend.clone());
+        rows
+    }
+}
+
+impl Row {
+    pub(super) const fn figures(&self) -> Option<&Figures> {
+        match &self.outcome {
+            Outcome::Held { figures } => Some(figures),
+            _ => None,
+        }
+    }
+
+    /// `gcra on redis`, or the backend alone.
+    pub(super) fn name(&self) -> String {
+        match self.variant {
+            "" => self.backend.clone(),
+            variant => format!("{variant} on {}", self.backend),
+        }
+    }
+
+    /// The cell in the column of the invariants.
+    pub(super) const fn verdict(&self) -> &'static str {
+        match self.outcome {
+            Outcome::Held { .. } => "held",
+            Outcome::Broken { .. } => "BROKEN",
+            Outcome::Failed { .. } => "run failed",
+            Outcome::NotRun => "not run",
+        }
+    }
+}
+
+impl Figures {
+    /// Summarises the reports of a row, one for each round. `None` if there are none.
+    pub(super) fn from_reports(reports: &[ExtendedReport]) -> Option<Self> {
+        let first = reports.first()?;
+        let throughputs: Vec<_> = reports.iter().map(|report| report.work().per_s).collect();
+        let counts = reports.iter().map(|report| report.work().count as f64);
+        let error_rates = reports.iter().map(|report| report.summary.error_rate);
+
+        let mut measures = BTreeMap::new();
+        for measure in first.measures() {
+            let id: &str = &measure.id;
+            let rounds = if id == SERVER_MEMORY {
+                &reports[..1]
+            } else {
+                reports
+            };
+            let values = rounds.iter().filter_map(|report| report.measure(id));
+            measures.extend(median(values).map(|value| (id.to_owned(), value)));
+        }
+
+        Some(Self {
+            rounds: reports.len(),
+            unit: first.work().unit.clone(),
+            count: median(counts)? as u64,
+            per_s: median(throughputs.iter().copied())?,
+            min_per_s: throughputs.iter().copied().reduce(f64::min)?,
+            max_per_s: throughputs.iter().copied().reduce(f64::max)?,
+            concurrency: first.summary.concurrency,
+            batch: first.work().batch,
+            p50_ns: median_latency(reports, 0.5),
+            p99_ns: median_latency(reports, 0.99),
+            error_rate: error_rates.reduce(f64::max)?,
+            measures,
+        })
+    }
+}
+
+impl fmt::Display for LeftOut {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.backend, self.reason)
+    }
+}
+
+/// The middle value, or the mean of the two in the middle. `None` if there are no values.
+pub(super) fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
+    let mut sorted: Vec<_> = values.into_iter().collect();
+    sorted.sort_by(f64::total_cmp);
+
+    let upper = *sorted.get(sorted.len() / 2)?;
+    let lower = sorted[(sorted.len() - 1) / 2];
+    Some(f64::midpoint(lower, upper))
+}
+
+fn median_latency(reports: &[ExtendedReport], quantile: f64) -> Option<f64> {
+    let latencies = reports.iter().filter_map(|report| report.latency()?.at(quantile));
+    median(latencies.map(|nanos| nanos as f64))
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn serialize_kind<S: Serializer>(kind: &Kind, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(kind.name())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_median_ignores_an_outlier() {
+        assert_eq!(median([900.0, 1.0, 2.0]), Some(2.0));
+        assert_eq!(median([4.0, 1.0, 900.0, 2.0]), Some(3.0));
+        assert_eq!(median([]), None);
+    }
+}

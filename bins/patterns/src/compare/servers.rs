@@ -1,0 +1,223 @@
+//! Finds or starts the server behind a backend of a comparison.
+//!
+//! A comparison puts a server under full load, so it never uses one just because it listens on the usual
+//! port. It uses a server whose URL the user has given, a private Redis that it starts itself, or a server
+//! that `scripts/backends` has started, in this order.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+};
+
+use anyhow::Context;
+use clap::ValueEnum;
+use launcher::{RedisCluster, RedisServer, Scratch};
+use serde::Deserialize;
+
+use super::backend::{Backend, Kind};
+
+/// Where the storage of a backend comes from.
+#[derive(Clone)]
+pub(super) enum Source {
+    /// The memory of the run's process.
+    Memory,
+    /// A temporary directory.
+    Disk,
+    /// The user's server at this URL.
+    User(String),
+    /// A server that `scripts/backends` has started, at its usual address.
+    Script,
+    /// A Redis that is started from this program.
+    PrivateRedis(PathBuf),
+    /// A Redis Cluster that is started from this program. Each master has one replica.
+    PrivateCluster { program: PathBuf, masters: usize },
+}
+
+/// A started [`Source`]. Dropping it ends a private server, and removes a temporary directory.
+pub(super) enum Storage {
+    /// Memory, or a server at the address that the commands use by default.
+    Default,
+    Directory(Scratch),
+    Url(String),
+    Redis(Box<RedisServer>),
+    Cluster(RedisCluster),
+}
+
+impl Source {
+    /// Finds the source for `backend`. The error tells the user how to get one.
+    pub(super) fn find(backend: &Backend, masters: usize) -> Result<Self, String> {
+        let kind = backend.kind;
+        if let Some(feature) = kind.missing_feature() {
+            return Err(format!("not built in; install with --features {feature}"));
+        }
+        if let Some(url) = &backend.url {
+            return Ok(Self::User(url.clone()));
+        }
+
+        let is_redis = matches!(kind, Kind::Redis | Kind::RedisCluster);
+        let program = if is_redis { redis_program() } else { None };
+
+        match (kind, program) {
+            (Kind::Memory, _) => Ok(Self::Memory),
+            (Kind::Disk, _) => Ok(Self::Disk),
+            (Kind::Redis, Some(program)) => Ok(Self::PrivateRedis(program)),
+            (_, Some(program)) => Ok(Self::PrivateCluster { program, masters }),
+            _ if is_started_by_script(kind) => Ok(Self::Script),
+            _ if is_redis => Err("no redis-server or valkey-server >= 7.2; install one, or run \
+                                  `scripts/backends fetch redis` in a checkout, or give a URL to --backend"
+                .to_owned()),
+            _ => Err(format!(
+                "no server; run `scripts/backends up {}` in a checkout, or give a URL to --backend",
+                kind.name()
+            )),
+        }
+    }
+
+    /// Says what the figures were measured on.
+    pub(super) fn describe(&self) -> String {
+        match self {
+            Self::Memory => "the memory of the process".to_owned(),
+            Self::Disk => "a temporary directory".to_owned(),
+            Self::User(_) => "your server".to_owned(),
+            Self::Script => "the server of scripts/backends".to_owned(),
+            Self::PrivateRedis(_) => "a private server on this machine, without persistence".to_owned(),
+            Self::PrivateCluster { masters, .. } => {
+                format!("{masters} private masters with a replica each on this machine, without persistence")
+            }
+        }
+    }
+
+    /// Starts a private server or creates a directory. With `fsync`, a private Redis writes each change to
+    /// disk before it replies.
+    pub(super) fn start(&self, fsync: bool) -> anyhow::Result<Storage> {
+        let (option, value) = if fsync {
+            ("--appendfsync", "always")
+        } else {
+            ("--appendonly", "no")
+        };
+
+        Ok(match self {
+            Self::Memory | Self::Script => Storage::Default,
+            Self::Disk => Storage::Directory(Scratch::new().context("no temporary directory")?),
+            Self::User(url) => Storage::Url(url.clone()),
+            Self::PrivateRedis(program) => {
+                let builder = RedisServer::builder(program).arg(option).arg(value);
+                Storage::Redis(Box::new(builder.start().context("Redis did not start")?))
+            }
+            Self::PrivateCluster { program, masters } => {
+                let builder = RedisCluster::builder(program).masters(*masters).replicas(1);
+                let cluster = builder.arg(option).arg(value).start();
+                Storage::Cluster(cluster.context("Redis Cluster did not start")?)
+            }
+        })
+    }
+}
+
+impl Storage {
+    /// The URL to pass to a command; `None` if it needs none.
+    pub(super) fn url(&self) -> Option<String> {
+        match self {
+            Self::Default | Self::Directory(_) => None,
+            Self::Url(url) => Some(url.clone()),
+            Self::Redis(server) => Some(server.url()),
+            Self::Cluster(cluster) => Some(cluster.url()),
+        }
+    }
+
+    pub(super) fn directory(&self) -> Option<&Path> {
+        match self {
+            Self::Directory(directory) => Some(directory.path()),
+            _ => None,
+        }
+    }
+}
+
+/// The URL at which `scripts/backends` starts a server of this kind; for CQL with a keyspace.
+pub(super) fn script_url(kind: Kind) -> String {
+    let url = binkit::Backend::from_str(kind.name(), false).map_or("", binkit::Backend::url);
+    match kind {
+        Kind::Scylla | Kind::ScyllaCluster => format!("{url}/compare"),
+        _ => url.to_owned(),
+    }
+}
+
+fn redis_program() -> Option<PathBuf> {
+    let program = RedisServer::find("redis").or_else(|_| RedisServer::find("valkey"));
+    program.ok().map(PathBuf::from)
+}
+
+/// The file `run/KIND.json`, which `scripts/backends up KIND` writes, and `down` removes.
+#[derive(Deserialize)]
+struct ScriptRecord {
+    ready: bool,
+    /// The processes by their names; containers have none.
+    servers: BTreeMap<String, ScriptProcess>,
+}
+
+#[derive(Deserialize)]
+struct ScriptProcess {
+    pid: u32,
+    /// See [`process_identity`].
+    identity: String,
+}
+
+impl ScriptRecord {
+    /// A record may outlive its processes, and another server may have taken their ports since.
+    fn is_live(&self) -> bool {
+        let mut processes = self.servers.values();
+        self.ready
+            && processes.all(|process| process_identity(process.pid).as_ref() == Some(&process.identity))
+    }
+}
+
+/// Whether `scripts/backends` has started this kind of server, and the same processes still run.
+fn is_started_by_script(kind: Kind) -> bool {
+    let homes = [launcher::backends_home(), PathBuf::from(".backends")];
+    let mut records = homes.iter().filter_map(|home| read_record(home, kind));
+    records.any(|record| record.is_live())
+}
+
+fn read_record(home: &Path, kind: Kind) -> Option<ScriptRecord> {
+    let json = fs::read(home.join(format!("run/{}.json", kind.name()))).ok()?;
+    serde_json::from_slice(&json).ok()
+}
+
+/// `BOOT_ID/START_TIME`, which tells a process from a later one with the same pid. `None` if it has ended.
+fn process_identity(pid: u32) -> Option<String> {
+    /// The index of `starttime` among the fields of `/proc/PID/stat` that follow the name in parentheses.
+    const START_TIME: usize = 19;
+
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let (_, after_name) = stat.rsplit_once(')')?;
+    let fields: Vec<_> = after_name.split_whitespace().collect();
+    let is_zombie = fields.first() == Some(&"Z");
+    let start_time = fields.get(START_TIME).filter(|_| !is_zombie)?;
+
+    let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    Some(format!("{}/{start_time}", boot_id.trim()))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_record_counts_only_while_its_process_runs() {
+        let pid = std::process::id();
+        let is_live = |ready: bool, identity: &str| {
+            let record =
+                json!({ "ready": ready, "servers": { "kafka": { "pid": pid, "identity": identity } } });
+            serde_json::from_value::<ScriptRecord>(record).unwrap().is_live()
+        };
+
+        assert!(!is_live(true, "another-boot/1"));
+        if cfg!(target_os = "linux") {
+            let identity = process_identity(pid).unwrap();
+            assert!(is_live(true, &identity));
+            assert!(!is_live(false, &identity));
+        }
+    }
+}

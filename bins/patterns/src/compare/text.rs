@@ -1,0 +1,101 @@
+//! Formats a comparison for the terminal: a table, the findings, and a legend.
+
+use std::fmt::Write as _;
+
+use super::{
+    columns::Column,
+    findings::{self, Section},
+    results::{Comparison, Results},
+};
+
+pub(super) fn render(comparison: &Comparison) -> String {
+    let mut text = format!("{}: {}\n", comparison.pattern, comparison.definition.about);
+    let columns = Column::all_of(comparison);
+
+    if !comparison.rows.is_empty() {
+        let _ = writeln!(text, "{}\n", findings::method(comparison));
+        text += &table(comparison, &columns);
+    }
+
+    for section in findings::sections(comparison) {
+        text += &list(&section);
+    }
+
+    if !columns.is_empty() {
+        let entries = columns
+            .iter()
+            .map(|column| (column.heading.clone(), column.about.to_owned()));
+        text += &list(&Section {
+            heading: "Columns",
+            entries: entries.collect(),
+        });
+    }
+
+    text + "\n"
+}
+
+/// The lines after the last comparison.
+pub(super) fn footer(results: &Results) -> String {
+    let mut lines = findings::warnings(results);
+    lines.push(findings::setting(results));
+    lines.join("\n") + "\n"
+}
+
+fn table(comparison: &Comparison, columns: &[Column]) -> String {
+    let rows = &comparison.rows;
+    let mut aligned = vec![align_left("backend", rows.iter().map(|row| row.backend.clone()))];
+    if comparison.definition.has_variants() {
+        aligned.push(align_left(
+            "variant",
+            rows.iter().map(|row| row.variant.to_owned()),
+        ));
+    }
+    for column in columns {
+        aligned.push(align_right(
+            &column.heading,
+            rows.iter().map(|row| column.cell(row)),
+        ));
+    }
+    aligned.push(align_left(
+        "invariants",
+        rows.iter().map(|row| row.verdict().to_owned()),
+    ));
+
+    // Line 0 has the headings.
+    let mut text = String::new();
+    for line in 0..=rows.len() {
+        let cells: Vec<_> = aligned.iter().map(|column| column[line].as_str()).collect();
+        let _ = writeln!(text, "{}", cells.join("  ").trim_end());
+    }
+    text
+}
+
+/// The heading and the cells of a column, padded to one width.
+fn align_left(heading: &str, cells: impl Iterator<Item = String>) -> Vec<String> {
+    let (lines, width) = with_width(heading, cells);
+    lines.iter().map(|line| format!("{line:<width$}")).collect()
+}
+
+fn align_right(heading: &str, cells: impl Iterator<Item = String>) -> Vec<String> {
+    let (lines, width) = with_width(heading, cells);
+    lines.iter().map(|line| format!("{line:>width$}")).collect()
+}
+
+fn with_width(heading: &str, cells: impl Iterator<Item = String>) -> (Vec<String>, usize) {
+    let lines: Vec<_> = [heading.to_owned()].into_iter().chain(cells).collect();
+    let width = lines.iter().map(|line| line.chars().count()).max();
+    (lines, width.unwrap_or(0))
+}
+
+fn list(section: &Section) -> String {
+    let width = section.entries.iter().map(|(term, _)| term.chars().count()).max();
+    let width = width.unwrap_or(0);
+
+    let mut text = format!("\n{}\n", section.heading);
+    for (term, explanation) in &section.entries {
+        // A reason may quote a server, which must not control the terminal.
+        let explanation = explanation.replace(char::is_control, " ");
+        let _ = writeln!(text, "  {term:<width$}  {explanation}");
+    }
+    text
+}

@@ -1,0 +1,266 @@
+//! `patterns compare`. Every server here is private: the command or the test has started it.
+
+use std::{
+    fs,
+    io::{BufRead, BufReader},
+    process::Stdio,
+};
+
+use serde_json::Value;
+use testkit::{Backend, Browser, Ended, RedisServer, Scratch, Test, Trials, tests};
+
+use crate::{PATTERNS, interrupt};
+
+pub(crate) fn trials() -> Trials {
+    let mut trials = Trials::default();
+    let in_memory = tests![
+        every_pattern_has_its_figures_and_its_own_measures,
+        rounds_take_turns_and_a_missing_backend_is_named,
+        a_broken_invariant_shows_no_figure_and_sets_the_exit_code,
+        wrong_flags_are_refused_with_what_is_right,
+    ];
+    trials.add("memory", in_memory.into());
+
+    let with_redis = tests![
+        |test, program| test(program);
+        a_private_redis_and_a_named_one_are_measured,
+        ctrl_c_ends_private_servers_and_shows_the_runs_so_far,
+    ];
+    let setup = Test::setup().at(RedisServer::find("redis"));
+    trials.add("servers", with_redis.on(Backend::Redis, setup).into());
+
+    let page = tests![|test, browser| test(browser); the_page_fits_wide_and_narrow_screens];
+    trials.add("page", page.on(Backend::Chromium, Test::setup()).into());
+    trials
+}
+
+/// Runs `patterns compare ARGUMENTS`, and returns its output and its JSON.
+fn compare(arguments: &str) -> (Ended, Value) {
+    let scratch = Scratch::new().unwrap();
+    let path = scratch.path().join("result.json");
+    let ended = PATTERNS.run(&format!("compare --json {} {arguments}", path.display()));
+
+    let json = fs::read(path).unwrap_or_else(|_| panic!("no JSON: {}", ended.stderr));
+    (ended, serde_json::from_slice(&json).unwrap())
+}
+
+/// The rows of the first comparison.
+fn rows(result: &Value) -> &[Value] {
+    result["comparisons"][0]["rows"].as_array().unwrap()
+}
+
+fn every_pattern_has_its_figures_and_its_own_measures() {
+    let (ended, result) = compare("all --backend memory,disk --requests 5k --quiet");
+    assert_eq!(
+        (ended.code, ended.stderr.as_str()),
+        (Some(0), ""),
+        "{}",
+        ended.stdout
+    );
+
+    let comparisons = result["comparisons"].as_array().unwrap();
+    assert_eq!(comparisons.len(), 13);
+    for comparison in comparisons {
+        let figures = &comparison["rows"][0]["figures"];
+        assert!(figures["per_s"].as_f64() > Some(0.0), "{comparison}");
+        assert!(
+            figures["p50_ns"].as_f64() <= figures["p99_ns"].as_f64(),
+            "{comparison}"
+        );
+    }
+
+    // A column appears only if the reports have its measure.
+    let headings: Vec<_> = ended
+        .stdout
+        .lines()
+        .filter(|line| line.starts_with("backend "))
+        .collect();
+    for heading in [
+        "decisions/s",
+        "worst burst",
+        "bad calls prevented",
+        "hit rate",
+        "stale entries",
+        "false positives",
+        "lost",
+        "duplicates",
+        "compensated",
+        "read model lag",
+    ] {
+        assert!(headings.concat().contains(heading), "{heading}: {headings:#?}");
+    }
+}
+
+fn rounds_take_turns_and_a_missing_backend_is_named() {
+    let (ended, result) = compare(
+        "rate_limiter --only gcra,fixed-window --backend memory,kafka --rounds 2 --requests 5k --seed 7 -- --keys 10",
+    );
+    assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+
+    let variants: Vec<_> = ended
+        .stderr
+        .lines()
+        .filter_map(|line| line.split(' ').nth(5))
+        .collect();
+    assert_eq!(variants, ["gcra", "fixed-window", "gcra", "fixed-window"]);
+    assert!(
+        ended
+            .stdout
+            .contains("kafka  rate-limiter is compared on memory, redis"),
+        "{}",
+        ended.stdout
+    );
+
+    let row = &rows(&result)[0];
+    assert_eq!(row["figures"]["rounds"], 2);
+    assert_eq!(row["figures"]["count"], 5000);
+    assert_eq!(
+        row["command"],
+        "patterns rate-limiter --quota 100/s --requests 5k --seed 7 --keys 10 --algorithm gcra"
+    );
+}
+
+fn a_broken_invariant_shows_no_figure_and_sets_the_exit_code() {
+    let (ended, result) = compare("cache-filter --only bloom --requests 2k -- --items 1k --lose-keys 20%");
+    assert_eq!(ended.code, Some(6), "{}", ended.stdout);
+
+    let row = &rows(&result)[0];
+    assert_eq!(row["outcome"], "broken");
+    assert_eq!(row["figures"], Value::Null);
+
+    let line = ended
+        .stdout
+        .lines()
+        .find(|line| line.starts_with("memory "))
+        .unwrap();
+    assert!(
+        line.ends_with("BROKEN") && !line.contains(|c: char| c.is_ascii_digit()),
+        "{line}"
+    );
+    assert!(ended.stdout.contains("invariant broken: "), "{}", ended.stdout);
+}
+
+fn wrong_flags_are_refused_with_what_is_right() {
+    PATTERNS.refuses("compare limiter", 2, "rate-limiter, leaky-bucket");
+    PATTERNS.refuses("compare cache --only lru", 2, "lease-lru");
+    PATTERNS.refuses("compare cache --backend memory,redsi", 2, "redis-cluster");
+    PATTERNS.refuses("compare cache --requests 0", 2, "at least 1");
+    PATTERNS.refuses("compare circuit-breaker --backend disk", 1, "nothing to compare");
+
+    let (ended, result) = compare("rate-limiter --only gcra -- --kees 5");
+    assert_eq!(ended.code, Some(1));
+    assert_eq!(rows(&result)[0]["outcome"], "failed");
+    assert!(ended.stdout.contains("--kees"), "{}", ended.stdout);
+}
+
+fn a_private_redis_and_a_named_one_are_measured(program: &str) {
+    let server = RedisServer::builder(program).start().unwrap();
+    server
+        .ask(&["ACL", "SETUSER", "ann", "on", ">secret", "~*", "&*", "+@all"])
+        .unwrap();
+
+    let (ended, result) = compare(&format!(
+        "rate-limiter --only gcra --backend redis,redis://ann:secret@{} --rounds 1 --requests 2k",
+        server.addr()
+    ));
+    assert_eq!(ended.code, Some(0), "{}{}", ended.stdout, ended.stderr);
+    assert!(
+        ended.stdout.contains("the throughput of redis"),
+        "{}",
+        ended.stdout
+    );
+
+    let [private, named] = rows(&result) else {
+        panic!("{result}");
+    };
+    assert!(
+        private["storage"].as_str().unwrap().contains("private"),
+        "{private}"
+    );
+    assert!(
+        private["figures"]["measures"]["server_memory"].as_f64() > Some(0.0),
+        "{private}"
+    );
+    assert_eq!(named["backend"], server.url());
+
+    let statistics = server.ask(&["INFO", "commandstats"]).unwrap().text();
+    assert!(statistics.contains("cmdstat_eval"), "{statistics}");
+
+    let output = format!("{}{}{result}", ended.stdout, ended.stderr);
+    assert!(!output.contains("secret"), "{output}");
+}
+
+fn ctrl_c_ends_private_servers_and_shows_the_runs_so_far(_program: &str) {
+    // A private server has its directory here, which is removed only after the server has ended.
+    let temporary = Scratch::new().unwrap();
+    let mut child = PATTERNS
+        .command("compare rate-limiter --only gcra --backend redis --requests 1k --rounds 1000")
+        .env("TMPDIR", temporary.path())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+
+    let mut progress = BufReader::new(child.stderr.take().unwrap()).lines();
+    assert!(progress.nth(1).unwrap().unwrap().starts_with("run 2 of 1000"));
+    assert_eq!(
+        fs::read_dir(temporary.path()).unwrap().count(),
+        2,
+        "the runner's and the server's"
+    );
+    interrupt(child.id());
+
+    let output = child.wait_with_output().unwrap();
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(output.status.code(), Some(130));
+    assert!(
+        stdout.contains("held") && stdout.contains("Interrupted"),
+        "{stdout}"
+    );
+    assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0);
+}
+
+fn the_page_fits_wide_and_narrow_screens(program: &str) {
+    let scratch = Scratch::new().unwrap();
+    let path = scratch.path().join("page.html");
+
+    let (ended, _) = compare(&format!(
+        "rate-limiter --rounds 1 --requests 5k --report {} -- --keys 100",
+        path.display()
+    ));
+    assert_eq!(ended.code, Some(0), "{}", ended.stdout);
+
+    // The cache refuses the flag, and its message quotes the markup.
+    let failed_path = scratch.path().join("failed.html");
+    let (failed, _) = compare(&format!(
+        "cache --only lease --report {} -- --rows <b>x",
+        failed_path.display()
+    ));
+    assert_eq!(failed.code, Some(1));
+
+    Browser::with(program, |browser| {
+        for width in [1_280, 380] {
+            let mut page = browser.open(&format!("file://{}", path.display()), width)?;
+            page.until("document.querySelectorAll('tbody tr').length === 7")?;
+            page.click("details:last-of-type summary")?;
+            page.check()?;
+
+            // In the plot of the throughput, every row has a visible bar.
+            let bars = "[...document.querySelector('figure').querySelectorAll('i')]";
+            assert_eq!(
+                page.value(&format!("{bars}.filter(bar => bar.offsetWidth > 0).length"))?,
+                7
+            );
+
+            page.go(&format!("file://{}", failed_path.display()))?;
+            page.until("document.body.innerText.includes('<b>x')")?;
+            assert_eq!(
+                page.value("document.querySelector('.bad').innerText")?,
+                "run failed"
+            );
+            page.check()?;
+        }
+        Ok(())
+    })
+    .unwrap();
+}
