@@ -1,3 +1,7 @@
 patterns compare rate-limiter --only token-bucket --backend memory,redis,redis-cluster --requests 5k --rounds 1 --json "$out/a.json" --report "$out/a.html"
 patterns leaderboard --requests 1k --participants 100
+cp -r README.md docs "$out"
 scripts/tables --root "$out" "$out/a.json"
+grep -q '^| rate-limiter | Redis Cluster | 5,' "$out/docs/performance.md"
+# The committed table of the peers is that of its data.
+cmp docs/figures/peers.svg "$out/docs/figures/peers.svg"
