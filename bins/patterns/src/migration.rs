@@ -17,7 +17,8 @@ It needs the right to create the schema, or to create tables in it if it exists.
 /// Returns the SQL for a schema.
 type Migration = fn(&str) -> String;
 
-/// The migration of each pattern, by its name on the command line. It is empty without the feature `postgres`.
+/// The migration of each pattern, by its name on the command line. It is empty without the feature
+/// `postgres`.
 const MIGRATIONS: &[(&str, Migration)] = &[
     #[cfg(feature = "postgres")]
     ("cache", cache::PostgresSource::<i64, ()>::migration),

@@ -227,7 +227,8 @@ impl Selection {
         has_id && has_group && has_reason
     }
 
-    /// Reports that `count` letters were changed, like `deleted: 3`. Fails if `--id` has named more than that.
+    /// Reports that `count` letters were changed, like `deleted: 3`. Fails if `--id` has named more than
+    /// that.
     fn summary(&self, verb: &str, count: u64) -> anyhow::Result<String> {
         let distinct_ids = self.id.iter().collect::<BTreeSet<_>>().len() as u64;
         ensure!(

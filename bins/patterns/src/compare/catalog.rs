@@ -105,12 +105,20 @@ const RATE_LIMITER: Pattern = Pattern {
     ],
     backends: &[Memory, Redis, RedisCluster, Scylla, Postgres],
     slow_backends: DATABASES,
-    measures: &[Measure {
-        id: "worst_burst",
-        heading: "worst burst",
-        unit: Unit::Count,
-        about: "the most requests of the busiest client that were admitted within one period of its quota",
-    }],
+    measures: &[
+        Measure {
+            id: "worst_burst",
+            heading: "worst burst",
+            unit: Unit::Count,
+            about: "the most requests of one client that went ahead within a period of the quota",
+        },
+        Measure {
+            id: "worst_short_burst",
+            heading: "in 1/10",
+            unit: Unit::Count,
+            about: "the most that went ahead within a tenth of that period",
+        },
+    ],
     ..DEFAULTS
 };
 
