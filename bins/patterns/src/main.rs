@@ -35,10 +35,10 @@ Examples:
 
 fn main() -> ExitCode {
     let mut arguments: Vec<_> = env::args_os().collect();
-    if let Some(subcommand) = arguments.get_mut(1) {
-        if let Some(name) = subcommand.to_str().and_then(programs::canonical_name) {
-            *subcommand = name.into();
-        }
+    if let Some(subcommand) = arguments.get_mut(1)
+        && let Some(name) = subcommand.to_str().and_then(programs::canonical_name)
+    {
+        *subcommand = name.into();
     }
 
     let status = match bench::matches(command(), arguments) {
