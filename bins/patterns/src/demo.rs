@@ -165,14 +165,10 @@ impl Demo {
         let requests = ["--requests", self.requests("5k", "100")];
         let report = self.report(&[&shop[..], &requests].concat())?;
         let recovered = report
-            .facts
-            .iter()
-            .find(|fact| fact.name == "finished first, for an earlier run")
+            .fact("finished_from_earlier_run")
             .context("the report of saga has no recovered orders")?;
         let payments = report
-            .invariants
-            .iter()
-            .find(|invariant| invariant.name.starts_with("what was paid"))
+            .invariant("payments_match_stock")
             .context("the report of saga has no check of payments")?;
 
         Ok(format!(

@@ -10,7 +10,7 @@ use cqrs::{EventStore as _, NewEvents, StreamId};
 use notification::ServerQueue;
 use rate_limiter::{Limit, RateLimiter};
 use saga::{
-    Ended, Engine, Key, PostgresLog, Saga, SagaLog as _, StepResult, no_undo, step,
+    Engine, Key, PostgresLog, Saga, SagaLog as _, SagaOutcome, StepResult, no_undo, step,
     tokio_postgres_0_7::PostgresBarrier,
 };
 use streams::{Consumer, Options, PostgresStream, Record, Stream as _};
@@ -104,7 +104,10 @@ async fn run(program: &str) -> Result<(), Failed> {
 
     let log = PostgresLog::open(app, "orders")?;
     let engine = Engine::new(Saga::new([step("charge", charge, no_undo)]), (), log.clone())?;
-    assert!(matches!(engine.execute("order-1", 0).await?, Ended::Completed(_)));
+    assert!(matches!(
+        engine.execute("order-1", 0).await?,
+        SagaOutcome::Completed(_)
+    ));
     log.forget(u64::MAX, 10).await?;
     Ok(())
 }

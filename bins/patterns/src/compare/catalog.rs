@@ -110,13 +110,13 @@ const RATE_LIMITER: Pattern = Pattern {
             id: "worst_burst",
             heading: "worst burst",
             unit: Unit::Count,
-            about: "the most requests of one client that went ahead within a period of the quota",
+            about: "most requests of a client let through in a period of the quota; latency blurs it",
         },
         Measure {
             id: "worst_short_burst",
-            heading: "in 1/10",
+            heading: "short burst",
             unit: Unit::Count,
-            about: "the most that went ahead within a tenth of that period",
+            about: "most requests of a client let through in a tenth of that period",
         },
     ],
     ..DEFAULTS
@@ -124,7 +124,7 @@ const RATE_LIMITER: Pattern = Pattern {
 
 const LEAKY_BUCKET: Pattern = Pattern {
     name: "leaky-bucket",
-    about: "Publishers send bursts into a stream, and the entries leave it at a constant rate.",
+    about: "Publishers send bursts into a stream as fast as they can, and the entries leave at a constant rate.",
     workload: "--rate 20k",
     backends: &[Memory, Redis, RedisCluster, Kafka, KafkaCluster, Postgres],
     slow_backends: Kind::ALL,

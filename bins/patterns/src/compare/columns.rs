@@ -69,13 +69,13 @@ impl Column {
                 "99 of 100 calls took no longer",
             ),
             Self::new(
-                "client",
+                "client memory",
                 Figure::Measure("client_memory"),
                 Unit::Bytes,
                 "peak memory of the process, with the load generator and its checks",
             ),
             Self::new(
-                "server",
+                "server memory",
                 Figure::Measure(SERVER_MEMORY),
                 Unit::Bytes,
                 "memory in use on all Redis nodes after the first round",

@@ -154,10 +154,19 @@ fn advice(comparison: &Comparison) -> Vec<(String, String)> {
     advice
 }
 
+/// What each backend was. A variant that needs other settings of the server has an entry of its own.
 fn storages(comparison: &Comparison) -> Vec<(String, String)> {
-    let backends = comparison.backends().into_iter();
-    backends
+    let mut storages = Vec::new();
+    for first in comparison
+        .backends()
+        .into_iter()
         .filter(|row| row.backend != "memory")
-        .map(|row| (row.backend.clone(), row.storage.clone()))
-        .collect()
+    {
+        storages.push((first.backend.clone(), first.storage.clone()));
+
+        let rows = comparison.rows.iter();
+        let exceptions = rows.filter(|row| row.backend == first.backend && row.storage != first.storage);
+        storages.extend(exceptions.map(|row| (row.name(), row.storage.clone())));
+    }
+    storages
 }

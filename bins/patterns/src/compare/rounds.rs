@@ -114,7 +114,7 @@ impl<'a> CaseState<'a> {
             advice: case.variant.advice,
             backend: case.backend.label.clone(),
             kind: case.backend.kind,
-            storage: case.source.describe(),
+            storage: case.source.describe(case.variant.needs_fsync),
             command: plan.shown_command(case),
             outcome,
         }

@@ -74,16 +74,22 @@ impl Source {
         }
     }
 
-    /// Says what the figures were measured on.
-    pub(super) fn describe(&self) -> String {
+    /// Says what the figures were measured on, if the source is [started](Self::start) with `fsync`.
+    pub(super) fn describe(&self, fsync: bool) -> String {
+        let persistence = if fsync {
+            "with fsync after each write"
+        } else {
+            "without persistence"
+        };
+
         match self {
             Self::Memory => "the memory of the process".to_owned(),
             Self::Disk => "a temporary directory".to_owned(),
             Self::User(_) => "your server".to_owned(),
             Self::Script => "the server of scripts/backends".to_owned(),
-            Self::PrivateRedis(_) => "a private server on this machine, without persistence".to_owned(),
+            Self::PrivateRedis(_) => format!("a private server on this machine, {persistence}"),
             Self::PrivateCluster { masters, .. } => {
-                format!("{masters} private masters with a replica each on this machine, without persistence")
+                format!("{masters} private masters with a replica each on this machine, {persistence}")
             }
         }
     }

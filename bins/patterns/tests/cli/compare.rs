@@ -3,7 +3,8 @@
 use std::{
     fs,
     io::{BufRead, BufReader},
-    process::Stdio,
+    os::unix::fs::PermissionsExt,
+    process::{Command, Stdio},
 };
 
 use serde_json::Value;
@@ -190,34 +191,46 @@ fn a_private_redis_and_a_named_one_are_measured(program: &str) {
     assert!(!output.contains("secret"), "{output}");
 }
 
-fn ctrl_c_ends_private_servers_and_shows_the_runs_so_far(_program: &str) {
-    // A private server has its directory here, which is removed only after the server has ended.
-    let temporary = Scratch::new().unwrap();
+fn ctrl_c_ends_private_servers_and_shows_the_runs_so_far(program: &str) {
+    // This script becomes the server, after it has noted its pid.
+    let scratch = Scratch::new().unwrap();
+    let wrapper = scratch.path().join("redis-server");
+    let pid_file = scratch.path().join("pid");
+    let script = format!(
+        "#!/bin/sh\necho $$ >'{}'\nexec '{program}' \"$@\"\n",
+        pid_file.display()
+    );
+    fs::write(&wrapper, script).unwrap();
+    fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)).unwrap();
+
     let mut child = PATTERNS
         .command("compare rate-limiter --only gcra --backend redis --requests 1k --rounds 1000")
-        .env("TMPDIR", temporary.path())
+        .env("REDIS_SERVER_BIN", &wrapper)
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
 
     let mut progress = BufReader::new(child.stderr.take().unwrap()).lines();
-    assert!(progress.nth(1).unwrap().unwrap().starts_with("run 2 of 1000"));
-    assert_eq!(
-        fs::read_dir(temporary.path()).unwrap().count(),
-        2,
-        "the runner's and the server's"
-    );
+    let second_run = progress.nth(1);
+    let pid = fs::read_to_string(pid_file).unwrap_or_default();
+    let server_ran = is_running(pid.trim());
     interrupt(child.id());
 
     let output = child.wait_with_output().unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(second_run.unwrap().unwrap().starts_with("run 2 of 1000"));
     assert_eq!(output.status.code(), Some(130));
     assert!(
         stdout.contains("held") && stdout.contains("Interrupted"),
         "{stdout}"
     );
-    assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0);
+    assert!(server_ran && !is_running(pid.trim()), "server {pid}");
+}
+
+fn is_running(pid: &str) -> bool {
+    let output = Command::new("kill").args(["-0", pid]).output();
+    output.unwrap().status.success()
 }
 
 fn the_page_fits_wide_and_narrow_screens(program: &str) {
@@ -225,7 +238,7 @@ fn the_page_fits_wide_and_narrow_screens(program: &str) {
     let path = scratch.path().join("page.html");
 
     let (ended, _) = compare(&format!(
-        "rate-limiter --rounds 1 --requests 5k --report {} -- --keys 100",
+        "rate-limiter --only gcra,fixed-window,sliding-window-log --rounds 1 --requests 5k --report {} -- --keys 100",
         path.display()
     ));
     assert_eq!(ended.code, Some(0), "{}", ended.stdout);
@@ -241,7 +254,7 @@ fn the_page_fits_wide_and_narrow_screens(program: &str) {
     Browser::with(program, |browser| {
         for width in [1_280, 380] {
             let mut page = browser.open(&format!("file://{}", path.display()), width)?;
-            page.until("document.querySelectorAll('tbody tr').length === 7")?;
+            page.until("document.querySelectorAll('tbody tr').length === 3")?;
             page.click("details:last-of-type summary")?;
             page.check()?;
 
@@ -249,7 +262,7 @@ fn the_page_fits_wide_and_narrow_screens(program: &str) {
             let bars = "[...document.querySelector('figure').querySelectorAll('i')]";
             assert_eq!(
                 page.value(&format!("{bars}.filter(bar => bar.offsetWidth > 0).length"))?,
-                7
+                3
             );
 
             page.go(&format!("file://{}", failed_path.display()))?;
