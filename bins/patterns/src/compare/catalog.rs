@@ -30,7 +30,6 @@ pub(super) const PATTERNS: &[Pattern] = &[
 const BROKERS: &[Kind] = &[Memory, Redis, RedisCluster, Kafka, KafkaCluster];
 const CACHES: &[Kind] = &[Memory, Redis, RedisCluster];
 const DATABASES: &[Kind] = &[Scylla, ScyllaCluster, Postgres];
-const CACHES_AND_DATABASES: &[Kind] = &[Memory, Redis, RedisCluster, Scylla, ScyllaCluster, Postgres];
 const ALL_BUT_MEMORY: &[Kind] = &[
     Disk,
     Redis,
@@ -128,7 +127,11 @@ const LEAKY_BUCKET: Pattern = Pattern {
     workload: "--rate 20k",
     backends: &[Memory, Redis, RedisCluster, Kafka, KafkaCluster, Postgres],
     slow_backends: Kind::ALL,
-    length: Length::RequestsPerSecond(20_000),
+    // Each publisher sends four entries.
+    length: Length::Count {
+        flag: "--publishers",
+        per_second: 5_000,
+    },
     measures: &[
         Measure {
             id: "rate_used",
@@ -174,7 +177,10 @@ const CIRCUIT_BREAKER: Pattern = Pattern {
         )
         .main(),
     ],
-    length: Length::RequestsPerSecond(1_000_000),
+    length: Length::Count {
+        flag: "--requests",
+        per_second: 1_000_000,
+    },
     measures: &[
         Measure {
             id: "bad_calls_prevented",
@@ -260,7 +266,7 @@ const CACHE: Pattern = Pattern {
         .only_on(DATABASES)
         .main(),
     ],
-    backends: CACHES_AND_DATABASES,
+    backends: &[Memory, Redis, RedisCluster, Scylla, ScyllaCluster, Postgres],
     backend_flags: BackendFlags::CacheAndDatabase,
     measures: &[
         Measure {
@@ -345,7 +351,7 @@ const CACHE_FILTER: Pattern = Pattern {
         .only_on(DATABASES)
         .main(),
     ],
-    backends: CACHES_AND_DATABASES,
+    backends: &[Memory, Redis, RedisCluster, Scylla, ScyllaCluster],
     backend_flags: BackendFlags::CacheAndDatabase,
     measures: &[
         Measure {

@@ -97,13 +97,14 @@ pub(super) enum BackendFlags {
     CacheAndDatabase,
 }
 
-/// How a run is given its length if the user names no number of requests.
+/// How a run is given its length.
 #[derive(Clone, Copy)]
 pub(super) enum Length {
-    /// By `--duration`.
+    /// By `--duration`, or by `--requests` if the user has named their number.
     Duration,
-    /// By `--requests`, with this many for each second, because the command has no useful `--duration`.
-    RequestsPerSecond(u64),
+    /// Always by a count after `flag`, because the command has no useful `--duration`. Each second of a
+    /// duration stands for a count of `per_second`.
+    Count { flag: &'static str, per_second: u64 },
 }
 
 /// A figure of the pattern's own, which its report has among `measures`.

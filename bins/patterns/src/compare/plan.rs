@@ -198,19 +198,27 @@ impl Plan {
         flags
     }
 
-    /// `--requests N` or `--duration TIME`.
+    /// The flag that ends a run, like `--requests 10M` or `--duration 3s`.
     fn length_flag(&self, kind: Kind) -> Vec<String> {
         let is_reduced = self.is_overview && self.pattern.slow_backends.contains(&kind);
-        let requests = match (self.requests, self.pattern.length) {
-            (Some(requests), _) if is_reduced => requests.div_ceil(100),
-            (Some(requests), _) => requests,
-            (None, Length::RequestsPerSecond(rate)) => {
-                (rate as f64 * self.duration.as_secs_f64()).ceil() as u64
+        let requests = self.requests.map(|requests| {
+            if is_reduced {
+                requests.div_ceil(100)
+            } else {
+                requests
             }
-            (None, Length::Duration) => return words(&format!("--duration {}", seconds(self.duration))),
+        });
+
+        let flag = match (self.pattern.length, requests) {
+            (Length::Duration, None) => format!("--duration {}", seconds(self.duration)),
+            (Length::Duration, Some(requests)) => format!("--requests {}", short_count(requests)),
+            (Length::Count { flag, per_second }, _) => {
+                let for_duration = (per_second as f64 * self.duration.as_secs_f64()).ceil() as u64;
+                format!("{flag} {}", short_count(requests.unwrap_or(for_duration)))
+            }
         };
 
-        words(&format!("--requests {}", short_count(requests)))
+        words(&flag)
     }
 }
 
