@@ -10,6 +10,9 @@ use clap::value_parser;
 
 use super::{backend::BackendList, catalog::PATTERNS};
 
+/// The seed that every command uses without `--seed`.
+pub(super) const DEFAULT_SEED: u64 = 1;
+
 const EXAMPLES: &str = "\
 Examples:
   patterns compare rate-limiter
@@ -56,7 +59,7 @@ pub(super) struct Args {
     pub(super) rounds: Option<u32>,
 
     /// Seed of the inputs of every run
-    #[arg(long, value_name = "N", default_value_t = 1)]
+    #[arg(long, value_name = "N", default_value_t = DEFAULT_SEED)]
     pub(super) seed: u64,
 
     /// Number of masters of a private Redis Cluster; each has one replica

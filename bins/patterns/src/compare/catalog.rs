@@ -56,6 +56,7 @@ const DEFAULTS: Pattern = Pattern {
         directory: "--folder",
     },
     length: Length::Duration,
+    is_seeded: true,
     measures: &[],
 };
 
@@ -127,6 +128,7 @@ const LEAKY_BUCKET: Pattern = Pattern {
     workload: "--rate 20k",
     backends: &[Memory, Redis, RedisCluster, Kafka, KafkaCluster, Postgres],
     slow_backends: Kind::ALL,
+    is_seeded: false,
     // Each publisher sends four entries.
     length: Length::Count {
         flag: "--publishers",

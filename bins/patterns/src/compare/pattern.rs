@@ -24,6 +24,8 @@ pub(super) struct Pattern {
     pub(super) slow_backends: &'static [Kind],
     pub(super) backend_flags: BackendFlags,
     pub(super) length: Length,
+    /// Whether the command has random inputs, and so takes `--seed`.
+    pub(super) is_seeded: bool,
     /// The pattern's own columns.
     pub(super) measures: &'static [Measure],
 }

@@ -7,7 +7,7 @@ use backends::Config;
 use bench::{Usage, format::seconds};
 
 use super::{
-    args::Args,
+    args::{Args, DEFAULT_SEED},
     backend::{Backend, BackendList, Kind},
     catalog::PATTERNS,
     pattern::{BackendFlags, Length, Pattern, Variant},
@@ -174,7 +174,7 @@ impl Plan {
         let mut flags = backend_flags(self.pattern.backend_flags, case, addresses);
         flags.extend(self.workload());
         flags.extend(self.length_flag(case.backend.kind));
-        if self.seed != 1 {
+        if self.pattern.is_seeded && self.seed != DEFAULT_SEED {
             flags.extend(words(&format!("--seed {}", self.seed)));
         }
 

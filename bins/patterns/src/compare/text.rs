@@ -8,6 +8,9 @@ use super::{
     results::{Comparison, Results},
 };
 
+/// A heading is broken before its last word, which keeps the table narrow.
+const HEADING_LINES: usize = 2;
+
 pub(super) fn render(comparison: &Comparison) -> String {
     let mut text = format!("{}: {}\n", comparison.pattern, comparison.definition.about);
     let columns = Column::all_of(comparison);
@@ -61,11 +64,15 @@ fn table(comparison: &Comparison, columns: &[Column]) -> String {
         rows.iter().map(|row| row.verdict().to_owned()),
     ));
 
-    // Line 0 has the headings.
     let mut text = String::new();
-    for line in 0..=rows.len() {
+    for line in 0..HEADING_LINES + rows.len() {
         let cells: Vec<_> = aligned.iter().map(|column| column[line].as_str()).collect();
-        let _ = writeln!(text, "{}", cells.join("  ").trim_end());
+        let joined = cells.join("  ");
+
+        // The first line is empty if all headings are single words.
+        if !joined.trim().is_empty() {
+            let _ = writeln!(text, "{}", joined.trim_end());
+        }
     }
     text
 }
@@ -81,8 +88,13 @@ fn align_right(heading: &str, cells: impl Iterator<Item = String>) -> Vec<String
     lines.iter().map(|line| format!("{line:>width$}")).collect()
 }
 
+/// The lines of a column, and the width of the longest.
 fn with_width(heading: &str, cells: impl Iterator<Item = String>) -> (Vec<String>, usize) {
-    let lines: Vec<_> = [heading.to_owned()].into_iter().chain(cells).collect();
+    let (upper, lower) = heading.rsplit_once(' ').unwrap_or(("", heading));
+    let lines: Vec<_> = [upper.to_owned(), lower.to_owned()]
+        .into_iter()
+        .chain(cells)
+        .collect();
     let width = lines.iter().map(|line| line.chars().count()).max();
     (lines, width.unwrap_or(0))
 }

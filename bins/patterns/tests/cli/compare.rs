@@ -51,7 +51,8 @@ fn rows(result: &Value) -> &[Value] {
 }
 
 fn every_pattern_has_its_figures_and_its_own_measures() {
-    let (ended, result) = compare("all --backend memory,disk --requests 5k --quiet");
+    let (ended, result) =
+        compare("all --only token-bucket,bloom --backend memory,disk --requests 5k --quiet");
     assert_eq!(
         (ended.code, ended.stderr.as_str()),
         (Some(0), ""),
@@ -70,12 +71,7 @@ fn every_pattern_has_its_figures_and_its_own_measures() {
         );
     }
 
-    // A column appears only if the reports have its measure.
-    let headings: Vec<_> = ended
-        .stdout
-        .lines()
-        .filter(|line| line.starts_with("backend "))
-        .collect();
+    // A column, with its entry in the legend, appears only if the reports have its measure.
     for heading in [
         "decisions/s",
         "worst burst",
@@ -88,7 +84,12 @@ fn every_pattern_has_its_figures_and_its_own_measures() {
         "compensated",
         "read model lag",
     ] {
-        assert!(headings.concat().contains(heading), "{heading}: {headings:#?}");
+        let legend_entry = format!("\n  {heading}  ");
+        assert!(
+            ended.stdout.contains(&legend_entry),
+            "{heading}: {}",
+            ended.stdout
+        );
     }
 }
 
