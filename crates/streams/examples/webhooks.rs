@@ -38,7 +38,7 @@ async fn main() -> anyhow::Result<()> {
     let options = Options::new()
         .parallel(64)
         .attempts(17)
-        .pauses(Duration::from_secs(5), DAY)
+        .retry_backoff(Duration::from_secs(5), DAY)
         .drain(Duration::from_secs(15))
         .dead_letters(streams::open(&backend, "webhooks.dead").await?);
 

@@ -7,9 +7,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tokio::time::timeout;
 
-use backends::conformance::{done, kind_of};
+use backends::conformance::{done as expect_ok, kind_of};
 
-use crate::{Capability, Consumer, Delivery, ErrorKind, Options, Place, Record, Stream};
+use crate::{Capability, Consumer, Delivery, EntryId, ErrorKind, Options, Record, Stream};
 
 mod deaths;
 mod entries;
@@ -55,10 +55,15 @@ impl Fixture {
     }
 
     /// Appends one record for each key. The payloads are their numbers.
-    async fn append(&self, keys: impl IntoIterator<Item = String>) -> Vec<Place> {
+    async fn append(&self, keys: impl IntoIterator<Item = String>) -> Vec<EntryId> {
         let record = |(number, key): (usize, String)| Record::new(number.to_string()).with_key(key);
         let records = keys.into_iter().enumerate().map(record).collect();
-        self.stream.append(records).await.into_iter().map(done).collect()
+        self.stream
+            .append(records)
+            .await
+            .into_iter()
+            .map(expect_ok)
+            .collect()
     }
 
     async fn join(&self, group: &str) -> Consumer {
@@ -66,7 +71,7 @@ impl Fixture {
     }
 
     async fn join_with(&self, group: &str, options: Options) -> Consumer {
-        done(Consumer::join(&self.stream, group, options).await)
+        expect_ok(Consumer::join(&self.stream, group, options).await)
     }
 }
 
@@ -82,7 +87,7 @@ async fn take_all(consumer: &Consumer, count: usize) -> Vec<Delivery> {
 
 /// Short pauses keep the cases short.
 fn options() -> Options {
-    Options::new().pauses(Duration::from_millis(5), Duration::from_millis(50))
+    Options::new().retry_backoff(Duration::from_millis(5), Duration::from_millis(50))
 }
 
 /// Takes `keys` keys in turn.
@@ -91,9 +96,9 @@ fn keys(count: usize, keys: usize) -> impl Iterator<Item = String> {
 }
 
 /// Takes the next entries, and panics if none come.
-async fn take(consumer: &Consumer, most: usize) -> Vec<Delivery> {
-    match timeout(Duration::from_secs(40), consumer.take(most)).await {
-        Ok(taken) => done(taken),
+async fn take(consumer: &Consumer, max: usize) -> Vec<Delivery> {
+    match timeout(Duration::from_secs(40), consumer.take(max)).await {
+        Ok(taken) => expect_ok(taken),
         Err(_) => panic!("nothing came within 40 s: {consumer:?}"),
     }
 }

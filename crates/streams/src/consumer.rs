@@ -1,30 +1,28 @@
+//! [`Consumer`]: what an application calls to take and acknowledge entries.
+//!
+//! Its methods never call the backend. They work on a queue in memory, and wake the *driver*: a background
+//! task that fetches entries into that queue, stores the acknowledgements and renews the lease.
+
 use std::{
     pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use backends::{Error, ErrorKind, Result, Retry};
-use clock::Time;
-use parking_lot::Mutex;
+
 use tokio::{
-    sync::Notify,
     task::AbortHandle,
     time::{Instant, timeout_at},
 };
 
 use crate::{
     Delivery, Options, Stream,
-    algorithm::{
-        attempts::Outcome,
-        delivery_queue::{DeliveryQueue, TakeMode},
-    },
+    algorithm::{attempts::Outcome, delivery_queue::TakeMode},
+    consumer_state::{ConsumerState, Lifecycle},
     dead::shorten,
     driver::Driver,
-    telemetry::{EntryOutcome, Telemetry},
+    telemetry::EntryOutcome,
 };
 
 /// A member of a consumer group: takes entries and acknowledges them.
@@ -37,8 +35,8 @@ use crate::{
 /// call `take` from several tasks, or handle the entries that it returns concurrently. Dropping the consumer
 /// leaves the group at once; other members receive the entries that are not acknowledged.
 ///
-/// Each entry may be handled for as long as [`Options::handling`] says. Of the entries that one call
-/// returned, only the current one uses up time: the limit restarts with each answer.
+/// Each entry may be handled for as long as [`Options::ack_timeout`] says. Of the entries that one call
+/// returned, only the current one uses up time: the limit restarts with each outcome.
 ///
 /// ```
 /// use streams::{Consumer, Memory, Options, Record, Stream};
@@ -69,6 +67,7 @@ pub struct Stats {
     /// Entries that were delivered.
     pub delivered: u64,
     /// Redelivered entries among them.
+    #[doc(alias = "redelivered")]
     pub again: u64,
     /// Entries that were acknowledged.
     pub acked: u64,
@@ -82,62 +81,12 @@ pub struct Stats {
     /// topic.
     pub lost: u64,
     /// Calls of the backend that failed.
+    #[doc(alias = "errors")]
     pub troubles: u64,
 }
 
-/// The state that a consumer shares with its driver.
-pub(crate) struct ConsumerState {
-    pub(crate) backend: &'static str,
-    /// Members get their partitions by renewing a lease. Otherwise the servers assign them, at any time.
-    pub(crate) has_leases: bool,
-    pub(crate) group: Box<str>,
-    pub(crate) handling: Duration,
-    /// How many entries [`Consumer::run`] handles at the same time.
-    pub(crate) parallel: usize,
-    pub(crate) queue: Mutex<DeliveryQueue>,
-    /// Notified when there may be entries to take.
-    pub(crate) ready: Notify,
-    /// Notified when the driver has something to do.
-    pub(crate) work: Notify,
-    /// Notified when acknowledgements were stored.
-    pub(crate) settled: Notify,
-    /// Notified when entries were taken away from their handlers.
-    pub(crate) interrupted: Notify,
-    /// Number of calls of [`Consumer::flush`], and of those that are done.
-    pub(crate) flushes_requested: AtomicU64,
-    pub(crate) flushes_done: AtomicU64,
-    pub(crate) lifecycle: Mutex<Lifecycle>,
-    pub(crate) counts: Counts,
-    pub(crate) telemetry: Telemetry,
-    origin: Instant,
-}
-
-/// How far a consumer is in closing.
-#[derive(Debug)]
-pub(crate) enum Lifecycle {
-    Running,
-    /// It was asked to end. A consumer that is dropped does not wait for its handlers.
-    Closing {
-        is_dropped: bool,
-    },
-    /// It has ended, with this result for [`Consumer::close`].
-    Closed(Result<()>),
-}
-
-#[derive(Debug, Default)]
-pub(crate) struct Counts {
-    pub(crate) delivered: AtomicU64,
-    pub(crate) again: AtomicU64,
-    pub(crate) acked: AtomicU64,
-    pub(crate) failed: AtomicU64,
-    pub(crate) late: AtomicU64,
-    pub(crate) dead: AtomicU64,
-    pub(crate) lost: AtomicU64,
-    pub(crate) troubles: AtomicU64,
-}
-
 /// The driver is woken at least once per this many acknowledgements.
-const ACKS: usize = 256;
+const ACKS_PER_WAKEUP: usize = 256;
 
 impl Consumer {
     /// Joins a group of `stream`. Needs a Tokio runtime with time, on which a background task keeps the
@@ -145,8 +94,8 @@ impl Consumer {
     ///
     /// # Errors
     ///
-    /// The errors of [`Stream::join`]; `Invalid` if the name has characters other than letters, digits, dots,
-    /// dashes, colons and underscores.
+    /// The errors of [`Stream::join`]; [`Invalid`](backends::ErrorKind::Invalid) if the name has characters
+    /// other than letters, digits, dots, dashes, colons and underscores.
     ///
     /// # Cancel safety
     ///
@@ -156,99 +105,70 @@ impl Consumer {
         crate::dead::check_name(backend, "group", group)?;
         let member = stream.join(group, options.lease).await?;
 
-        let shared = Arc::new(ConsumerState {
-            backend,
-            has_leases: stream.capability().leases,
-            group: group.into(),
-            handling: options.rules().handling,
-            parallel: options.parallel,
-            queue: Mutex::new(DeliveryQueue::new(options.rules())),
-            ready: Notify::new(),
-            work: Notify::new(),
-            settled: Notify::new(),
-            interrupted: Notify::new(),
-            flushes_requested: AtomicU64::new(0),
-            flushes_done: AtomicU64::new(0),
-            lifecycle: Mutex::new(Lifecycle::Running),
-            counts: Counts::default(),
-            telemetry: Telemetry::new(backend, stream.name(), group),
-            origin: Instant::now(),
-        });
+        let shared = Arc::new(ConsumerState::new(stream, group, &options));
 
         let driver = Driver::new(Arc::clone(&shared), member, stream.name(), options);
         let driver = tokio::spawn(driver.run()).abort_handle();
         Ok(Self { shared, driver })
     }
 
-    /// Waits for entries, and takes up to `most` of them.
+    /// Waits for entries, and takes up to `max` of them.
     ///
     /// # Errors
     ///
-    /// `Closed` when the consumer or its stream was closed.
+    /// [`Closed`](backends::ErrorKind::Closed) when the consumer or its stream was closed.
     ///
     /// # Cancel safety
     ///
     /// Cancel safe: a dropped call has taken nothing.
-    pub async fn take(&self, most: usize) -> Result<Vec<Delivery>> {
-        self.take_for(most, self.shared.handling).await
+    pub async fn take(&self, max: usize) -> Result<Vec<Delivery>> {
+        self.take_with_timeout(max, self.shared.ack_timeout).await
     }
 
-    /// The same with another time limit. Cancel safe.
-    pub(crate) async fn take_for(&self, most: usize, handling: Duration) -> Result<Vec<Delivery>> {
-        self.take_with(
-            most,
-            TakeMode {
-                handling,
-                is_in_order: true,
-            },
-        )
-        .await
+    /// Takes entries with their own ack timeout. Cancel safe.
+    pub(crate) async fn take_with_timeout(&self, max: usize, ack_timeout: Duration) -> Result<Vec<Delivery>> {
+        self.take_with(max, TakeMode::in_order(ack_timeout)).await
     }
 
-    /// The same for any way of handling the entries. Cancel safe.
-    pub(crate) async fn take_with(&self, most: usize, mode: TakeMode) -> Result<Vec<Delivery>> {
+    /// Waits for entries, and takes them in this mode. Cancel safe.
+    pub(crate) async fn take_with(&self, max: usize, mode: TakeMode) -> Result<Vec<Delivery>> {
         loop {
-            let taken = self.try_take_with(most, mode);
+            let taken = self.try_take_with(max, mode);
             if !taken.is_empty() {
                 return Ok(taken);
             }
 
-            let mut ready = pin!(self.shared.ready.notified());
-            ready.as_mut().enable();
+            // Registered before the checks, so that no notification is missed in between.
+            let mut entries_ready = pin!(self.shared.entries_ready.notified());
+            entries_ready.as_mut().enable();
 
-            if self.shared.is_over() {
+            if self.shared.is_closing_or_closed() {
                 return Err(self.closed("take"));
             }
 
             if !self.shared.queue.lock().is_ready() {
-                ready.await;
+                entries_ready.await;
             }
         }
     }
 
-    /// Takes up to `most` entries, without waiting.
-    pub fn try_take(&self, most: usize) -> Vec<Delivery> {
-        self.try_take_with(
-            most,
-            TakeMode {
-                handling: self.shared.handling,
-                is_in_order: true,
-            },
-        )
+    /// Takes up to `max` entries, without waiting.
+    pub fn try_take(&self, max: usize) -> Vec<Delivery> {
+        self.try_take_with(max, TakeMode::in_order(self.shared.ack_timeout))
     }
 
-    fn try_take_with(&self, most: usize, mode: TakeMode) -> Vec<Delivery> {
+    fn try_take_with(&self, max: usize, mode: TakeMode) -> Vec<Delivery> {
         let mut queue = self.shared.queue.lock();
         if !queue.is_ready() {
             return Vec::new();
         }
 
-        let taken = queue.take(self.shared.now(), most, mode);
-        let has_work = queue.room() > 0 || queue.can_start_retries();
+        let taken = queue.take(self.shared.now(), max, mode);
+        let has_work = queue.fetch_capacity() > 0 || queue.can_start_retries();
         drop(queue);
 
         if has_work {
-            self.shared.work.notify_one();
+            self.shared.driver_wakeup.notify_one();
         }
 
         let counts = &self.shared.counts;
@@ -265,18 +185,20 @@ impl Consumer {
     /// [`flush`](Self::flush) waits until acknowledgements are stored.
     ///
     /// Returns `false` if the acknowledgement is too late: the entry was handled for longer than
-    /// [`Options::handling`] says, or its partition moved to another consumer. The entry is then handled
+    /// [`Options::ack_timeout`] says, or its partition moved to another consumer. The entry is then handled
     /// again, here or there. [`Stats::late`] counts these, and [`try_ack`](Self::try_ack) returns an error
     /// for them.
     pub fn ack(&self, delivery: &Delivery) -> bool {
         self.ack_all([delivery]) == 1
     }
 
-    /// The same as [`ack`](Self::ack), for callers that must not overlook a late acknowledgement.
+    /// Acknowledges an entry as [`ack`](Self::ack) does, for callers that must not overlook a late
+    /// acknowledgement.
     ///
     /// # Errors
     ///
-    /// `Conflict` if the acknowledgement is too late and the entry is handled again.
+    /// [`Conflict`](backends::ErrorKind::Conflict) if the acknowledgement is too late and the entry is
+    /// handled again.
     pub fn try_ack(&self, delivery: &Delivery) -> Result<()> {
         if self.ack(delivery) {
             return Ok(());
@@ -284,7 +206,7 @@ impl Consumer {
 
         let text = format!(
             "the entry {} of the group {} is handled again: it took longer than {:?}, or its partition has another consumer",
-            delivery.place, self.shared.group, self.shared.handling
+            delivery.id, self.shared.group, self.shared.ack_timeout
         );
         Err(Error::new(ErrorKind::Conflict, self.shared.backend, "ack", text).with_retry(Retry::Never))
     }
@@ -292,10 +214,10 @@ impl Consumer {
     /// Acknowledges many entries, and returns how many of them were in time.
     pub fn ack_all<'a>(&self, deliveries: impl IntoIterator<Item = &'a Delivery>) -> usize {
         let mut queue = self.shared.queue.lock();
-        let had_done = queue.has_done();
-        let before = queue.unsettled();
-        let mut count = 0;
+        let had_acks = queue.has_acks();
+        let before = queue.unstored_acks();
 
+        let mut count = 0;
         let mut late = 0;
         for delivery in deliveries {
             if queue.ack(delivery.ticket) {
@@ -306,18 +228,18 @@ impl Consumer {
         }
 
         let is_ready = queue.is_ready();
-        let unsettled = queue.unsettled();
+        let unsettled = queue.unstored_acks();
         let has_retries = queue.can_start_retries();
         drop(queue);
 
         // The driver stores all acknowledgements that have come by the time it wakes up, so it is not woken
         // for each.
-        if !had_done || has_retries || unsettled / ACKS > before / ACKS {
-            self.shared.work.notify_one();
+        if !had_acks || has_retries || unsettled / ACKS_PER_WAKEUP > before / ACKS_PER_WAKEUP {
+            self.shared.driver_wakeup.notify_one();
         }
 
         if is_ready {
-            self.shared.ready.notify_waiters();
+            self.shared.entries_ready.notify_waiters();
         }
 
         self.shared
@@ -354,7 +276,7 @@ impl Consumer {
     ///
     /// Returns `false` if this consumer no longer holds the entry.
     pub fn retry_after(&self, delivery: &Delivery, delay: Duration) -> bool {
-        // Without any delay, a handler that always postpones would keep a processor busy.
+        // Without any delay, a handler that always postpones would keep a CPU busy.
         self.end_attempt(
             delivery,
             Outcome::Postponed(delay.max(Duration::from_millis(1))),
@@ -371,20 +293,20 @@ impl Consumer {
             .fail(delivery.ticket, self.shared.now(), outcome, reason)
             .is_some();
 
-        self.shared.work.notify_one();
+        self.shared.driver_wakeup.notify_one();
 
         if is_held && !matches!(outcome, Outcome::Postponed(_)) {
             self.shared.counts.failed.fetch_add(1, Ordering::Relaxed);
             self.shared
                 .telemetry
-                .failed(delivery.place, delivery.attempt, reason);
+                .failed(delivery.id, delivery.attempt, reason);
         }
 
         is_held
     }
 
     /// Restarts the time limit of an entry, as a heartbeat of its handler: it may be handled for another
-    /// [`Options::handling`]. The entries that were taken with it wait meanwhile.
+    /// [`Options::ack_timeout`]. The entries that were taken with it wait meanwhile.
     ///
     /// Returns `false` if this consumer no longer holds the entry.
     pub fn extend(&self, delivery: &Delivery) -> bool {
@@ -395,27 +317,32 @@ impl Consumer {
     }
 
     /// Starts the time limit of these entries.
-    pub(crate) fn pass_on(&self, deliveries: &[Delivery]) {
+    pub(crate) fn start_timeouts(&self, deliveries: &[Delivery]) {
         let tickets: Vec<_> = deliveries.iter().map(|delivery| delivery.ticket).collect();
-        self.shared.queue.lock().pass_on(&tickets, self.shared.now());
+        self.shared
+            .queue
+            .lock()
+            .start_timeouts(&tickets, self.shared.now());
     }
 
-    /// Waits until all earlier acknowledgements and failures are stored.
+    /// Waits until all earlier acknowledgements and failures are stored. While the backend fails, it keeps
+    /// waiting. It does not wait for entries of partitions that the consumer has lost, which their new owner
+    /// handles again.
     ///
     /// # Errors
     ///
-    /// `Closed` when the consumer ended before that.
+    /// [`Closed`](backends::ErrorKind::Closed) when the consumer ended before that.
     ///
     /// # Cancel safety
     ///
     /// Cancel safe: the acknowledgements are stored nevertheless.
     pub async fn flush(&self) -> Result<()> {
         let wanted = self.shared.flushes_requested.fetch_add(1, Ordering::AcqRel) + 1;
-        self.shared.work.notify_one();
+        self.shared.driver_wakeup.notify_one();
 
         loop {
-            let mut settled = pin!(self.shared.settled.notified());
-            settled.as_mut().enable();
+            let mut acks_stored = pin!(self.shared.acks_stored.notified());
+            acks_stored.as_mut().enable();
 
             if self.shared.flushes_done.load(Ordering::Acquire) >= wanted {
                 return Ok(());
@@ -424,34 +351,24 @@ impl Consumer {
             if matches!(*self.shared.lifecycle.lock(), Lifecycle::Closed(_)) {
                 return Err(self.closed("flush"));
             }
-            settled.await;
+            acks_stored.await;
         }
     }
 
     /// The counters so far.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        let get = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        let Counts {
-            delivered,
-            again,
-            acked,
-            failed,
-            late,
-            dead,
-            lost,
-            troubles,
-        } = &self.shared.counts;
+        let counts = &self.shared.counts;
 
         Stats {
-            delivered: get(delivered),
-            again: get(again),
-            acked: get(acked),
-            failed: get(failed),
-            late: get(late),
-            dead: get(dead),
-            lost: get(lost),
-            troubles: get(troubles),
+            delivered: counts.delivered.load(Ordering::Relaxed),
+            again: counts.again.load(Ordering::Relaxed),
+            acked: counts.acked.load(Ordering::Relaxed),
+            failed: counts.failed.load(Ordering::Relaxed),
+            late: counts.late.load(Ordering::Relaxed),
+            dead: counts.dead.load(Ordering::Relaxed),
+            lost: counts.lost.load(Ordering::Relaxed),
+            troubles: counts.troubles.load(Ordering::Relaxed),
         }
     }
 
@@ -460,9 +377,10 @@ impl Consumer {
     ///
     /// # Errors
     ///
-    /// `Timeout` if entries were still being handled, or acknowledgements could not be stored. Other members
-    /// receive these entries again. `Closed` if the consumer had ended before, because its stream was closed
-    /// or its group removed.
+    /// [`Timeout`](backends::ErrorKind::Timeout) if entries were still being handled, or acknowledgements
+    /// could not be stored. Other members receive these entries again.
+    /// [`Closed`](backends::ErrorKind::Closed) if the consumer had ended before, because its stream was
+    /// closed or its group removed.
     ///
     /// # Cancel safety
     ///
@@ -471,16 +389,16 @@ impl Consumer {
         self.shared.stop(false);
 
         loop {
-            let mut settled = pin!(self.shared.settled.notified());
-            settled.as_mut().enable();
+            let mut acks_stored = pin!(self.shared.acks_stored.notified());
+            acks_stored.as_mut().enable();
 
             if let Lifecycle::Closed(result) = &*self.shared.lifecycle.lock() {
                 return result.as_ref().copied().map_err(Error::for_another);
             }
 
             // The driver's task may have been aborted, for example with its runtime.
-            let look = Instant::now() + Duration::from_secs(1);
-            if timeout_at(look, settled).await.is_err() && self.driver.is_finished() {
+            let next_check = Instant::now() + Duration::from_secs(1);
+            if timeout_at(next_check, acks_stored).await.is_err() && self.driver.is_finished() {
                 self.shared.ended(Err(self.shared.unclean_end()));
             }
         }
@@ -509,69 +427,6 @@ impl Consumer {
 impl Drop for Consumer {
     fn drop(&mut self) {
         self.shared.stop(true);
-    }
-}
-
-impl ConsumerState {
-    /// The current time, as the queue counts it.
-    pub(crate) fn now(&self) -> Time {
-        self.time(Instant::now())
-    }
-
-    pub(crate) fn time(&self, at: Instant) -> Time {
-        Time::ZERO + at.duration_since(self.origin)
-    }
-
-    pub(crate) fn instant(&self, at: Time) -> Instant {
-        self.origin + at.since(Time::ZERO)
-    }
-
-    /// Asks the driver to end.
-    fn stop(&self, is_dropped: bool) {
-        let mut lifecycle = self.lifecycle.lock();
-        match &mut *lifecycle {
-            Lifecycle::Running => *lifecycle = Lifecycle::Closing { is_dropped },
-            Lifecycle::Closing {
-                is_dropped: was_dropped,
-            } => *was_dropped |= is_dropped,
-            Lifecycle::Closed(_) => return,
-        }
-
-        drop(lifecycle);
-
-        self.work.notify_one();
-        self.ready.notify_waiters();
-    }
-
-    /// Notes that the driver has ended.
-    pub(crate) fn ended(&self, result: Result<()>) {
-        let mut lifecycle = self.lifecycle.lock();
-        if !matches!(*lifecycle, Lifecycle::Closed(_)) {
-            *lifecycle = Lifecycle::Closed(result);
-        }
-
-        drop(lifecycle);
-
-        self.queue.lock().end();
-        self.ready.notify_waiters();
-        self.settled.notify_waiters();
-        self.interrupted.notify_waiters();
-    }
-
-    /// The error of a consumer whose entries are delivered again.
-    pub(crate) fn unclean_end(&self) -> Error {
-        let text = "entries were still being handled, or acknowledgements could not be stored";
-        Error::new(ErrorKind::Timeout, self.backend, "close", text)
-    }
-
-    /// Counts and reports a failed call of the backend.
-    pub(crate) fn report_trouble(&self, error: &Error) {
-        self.counts.troubles.fetch_add(1, Ordering::Relaxed);
-        self.telemetry.trouble(error);
-    }
-
-    fn is_over(&self) -> bool {
-        !matches!(*self.lifecycle.lock(), Lifecycle::Running)
     }
 }
 

@@ -2,22 +2,19 @@
 //!
 //! The group `redrive` of their stream keeps them: a letter is there until that group has acknowledged it.
 
-use std::{sync::Arc, time::Duration};
-
 use backends::{Error, ErrorKind, Result};
-use tokio::time::Instant;
 
-use crate::{DynStream, Place, Record, algorithm::delivery_queue::DeadEntry};
+use crate::{EntryId, Record, algorithm::delivery_queue::DeadEntry};
 
 mod letters;
 mod reader;
+mod writer;
 
 pub use letters::{DeadLetter, DeadLetters, Redriven, redrive};
+pub(crate) use writer::{DeadLetterWriter, WriteOutcome};
 
 /// The group that keeps the letters.
 const GROUP: &str = "redrive";
-/// How long a writer pauses after its stream has refused a letter.
-const WRITE_BACKOFF: Duration = Duration::from_millis(500);
 
 /// Prefix of the headers that a dead letter has in addition to those of its record.
 pub(crate) const PREFIX: &str = "dead-";
@@ -28,7 +25,7 @@ const ATTEMPTS: &str = "dead-attempts";
 const REASON: &str = "dead-reason";
 /// The header of a record that was sent back: `STREAM/GROUP`, for the only group that has to handle it.
 const RECIPIENT: &str = "dead-recipient";
-const LONGEST_REASON: usize = 1_000;
+const MAX_REASON_BYTES: usize = 1_000;
 
 /// The origin of a dead letter, from its headers, whose names begin with `dead-`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,8 +34,9 @@ pub struct Origin {
     pub stream: String,
     /// The group that could not handle it.
     pub group: String,
-    /// Its place in that stream.
-    pub place: Place,
+    /// Its id in that stream.
+    #[doc(alias = "id")]
+    pub place: EntryId,
     /// How often it was delivered.
     pub attempts: u32,
     /// The reason of the last failure, up to 1,000 bytes.
@@ -68,7 +66,7 @@ impl Origin {
 /// The beginning of a reason. An error may quote large input, and a letter with all of it might exceed the
 /// limit of its stream.
 pub(crate) fn shorten(reason: &str) -> &str {
-    let mut end = reason.len().min(LONGEST_REASON);
+    let mut end = reason.len().min(MAX_REASON_BYTES);
     while !reason.is_char_boundary(end) {
         end -= 1;
     }
@@ -82,7 +80,7 @@ fn letter(dead: &DeadEntry, stream: &str, group: &str) -> Record {
     record
         .with_header(STREAM, stream.to_owned())
         .with_header(FAILED_GROUP, group.to_owned())
-        .with_header(PLACE, dead.place().to_string())
+        .with_header(PLACE, dead.id().to_string())
         .with_header(ATTEMPTS, dead.attempts().to_string())
         .with_header(REASON, String::from(&*dead.reason))
 }
@@ -105,56 +103,6 @@ pub(crate) fn for_group(record: Record, stream: &str, group: &str) -> Option<Rec
         .and_then(|rest| rest.strip_prefix(b"/"));
     let is_ours = recipient.is_none_or(|recipient| recipient == group.as_bytes());
     is_ours.then(|| record.without_headers(RECIPIENT))
-}
-
-/// Appends the dead letters of a consumer.
-pub(crate) struct DeadLetterWriter {
-    stream: Arc<dyn DynStream>,
-    has_group: bool,
-    next_write: Instant,
-}
-
-impl DeadLetterWriter {
-    pub(crate) fn new(stream: Arc<dyn DynStream>) -> Self {
-        // Servers without leases keep records for a time, not for groups.
-        let has_group = !stream.capability().leases;
-        Self {
-            stream,
-            has_group,
-            next_write: Instant::now(),
-        }
-    }
-
-    /// Whether the pause after a refused letter is over.
-    pub(crate) fn is_ready(&self) -> bool {
-        Instant::now() >= self.next_write
-    }
-
-    /// Creates the group that keeps the letters. Without it, they would be deleted as soon as any other group
-    /// has read them.
-    pub(crate) async fn create_group(&mut self) -> Result<()> {
-        if !self.has_group {
-            self.stream.join(GROUP, WRITE_BACKOFF).await?.leave().await?;
-            self.has_group = true;
-        }
-        Ok(())
-    }
-
-    /// Appends a letter for each entry that `group` of `stream` has given up.
-    pub(crate) async fn write(
-        &mut self,
-        entries: &[DeadEntry],
-        stream: &str,
-        group: &str,
-    ) -> Vec<Result<Place>> {
-        let letters = entries.iter().map(|entry| letter(entry, stream, group)).collect();
-        let results = self.stream.append(letters).await;
-
-        if results.iter().any(Result::is_err) {
-            self.next_write = Instant::now() + WRITE_BACKOFF;
-        }
-        results
-    }
 }
 
 /// Checks the name of a group or a stream, which becomes a part of keys, topics and headers.

@@ -1,6 +1,8 @@
+//! An entry as a handler receives it, with the ticket by which its consumer finds it again.
+
 use std::{ops::Deref, sync::Arc};
 
-use crate::{Place, Record};
+use crate::{EntryId, Record};
 
 /// An entry for a consumer to handle. It dereferences to its [`Record`]. Acknowledge it, or report its
 /// failure, to the [`Consumer`](crate::Consumer) that returned it.
@@ -8,14 +10,15 @@ use crate::{Place, Record};
 #[must_use = "a delivery that is not acknowledged is repeated"]
 pub struct Delivery {
     pub(crate) record: Record,
-    pub(crate) place: Place,
+    pub(crate) id: EntryId,
     pub(crate) attempt: u32,
     pub(crate) ticket: Ticket,
-    /// Shared by the deliveries of a batch. When all of them are dropped, no answer can come any more.
+    /// Shared by the deliveries of a batch. When all of them are dropped, no outcome can come any more.
     pub(crate) _handler: Arc<()>,
 }
 
-/// Identifies a delivery: a slot, and how often the slot was used.
+/// Identifies a delivery: a slot in the consumer's table of entries in flight, and how often that slot was
+/// used. So the ticket of a delivery that has timed out does not match a later one in its slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ticket {
     pub(crate) slot: u32,
@@ -29,10 +32,10 @@ impl Delivery {
         &self.record
     }
 
-    /// Its place in the stream, the same for each delivery.
+    /// Its id in the stream, the same for each delivery.
     #[must_use]
-    pub fn place(&self) -> Place {
-        self.place
+    pub fn id(&self) -> EntryId {
+        self.id
     }
 
     /// The number of this attempt, from 1. It continues across restarts. A consumer that crashed after it had

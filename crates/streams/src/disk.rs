@@ -1,4 +1,13 @@
-//! Streams in a local folder. Feature `disk`.
+//! Streams in a local directory, in SQLite. Feature `disk`.
+//!
+//! | table | has a row for |
+//! |---|---|
+//! | `streams_entry` | each record, by stream and position |
+//! | `streams_group` | each consumer group, with its encoded [`Progress`]: which positions it has handled |
+//! | `streams_handled` | each message that a [`DiskLedger`] knows |
+//!
+//! A stream has one partition, and belongs to one process. So the members of a group and their leases are in
+//! memory. A write of the progress also deletes the records that all groups have handled.
 
 use std::{
     sync::{
@@ -12,33 +21,36 @@ use backends::{
     Disk, Error, ErrorKind, Result,
     rusqlite_0_39::rusqlite::{self, Connection, params},
 };
-use bytes::Bytes;
+
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::{
-    Ask, Attempts, BoxFuture, Capability, Entry, Fetched, Hold, Member, Place, Record, Share, Stream,
+    Capability, EntryId, Record, Stream,
     algorithm::progress::Progress,
+    backend::{Assignor, Member},
     dead::check_name,
     groups::{self, CAPACITY, in_use, removed},
     notifier::Notifier,
-    record::headers::{decode, encode},
+    record::headers,
     store::{closed, fail_all},
     telemetry,
 };
 
 mod ledger;
 mod lock;
+mod member;
 
 pub use ledger::DiskLedger;
 use lock::Lock;
+use member::DiskMember;
 
 const BACKEND: &str = "disk";
 
 /// The name of a row that belongs to no group. It keeps the end of a stream whose groups were all removed.
-const END: &str = "";
+const END_MARKER: &str = "";
 
-const STEPS: &[&str] = &[
+const MIGRATIONS: &[&str] = &[
     "CREATE TABLE streams_entry (
         stream TEXT NOT NULL, position INTEGER NOT NULL, key BLOB NOT NULL, payload BLOB NOT NULL, headers BLOB NOT NULL,
         PRIMARY KEY (stream, position)
@@ -52,7 +64,7 @@ const STEPS: &[&str] = &[
     CREATE UNIQUE INDEX streams_handled_id ON streams_handled (inbox, publisher, sequence);",
 ];
 
-/// A stream in a local folder. Appended records survive `kill -9` and a power cut.
+/// A stream in a local directory. Appended records survive `kill -9` and a power cut.
 ///
 /// It belongs to one process at a time. Another process that opens it waits for up to 10 s until the first
 /// one has ended. It has one partition: of several members of a group, one works and the others stand by. A
@@ -74,19 +86,21 @@ struct Inner {
     /// The position of the next record.
     next: AtomicU64,
     groups: Mutex<Vec<Group>>,
-    members: AtomicU64,
+    last_member_id: AtomicU64,
     notifier: Notifier,
     origin: Instant,
     is_closed: AtomicBool,
     _lock: Arc<Lock>,
 }
 
+/// A consumer group. A removed one keeps its index.
 struct Group {
     name: Box<str>,
-    share: Share,
+    assignor: Assignor,
     progress: Progress,
     /// The next position that the owner of the partition reads.
     next: u64,
+    /// The id of the member that owns the partition; 0 for none.
     owner: u64,
     is_removed: bool,
 }
@@ -97,8 +111,9 @@ impl DiskStream {
     ///
     /// # Errors
     ///
-    /// The errors of the disk; `Unavailable` if another process uses the stream and does not end; `Invalid`
-    /// if the name has characters other than letters, digits, dots, dashes, colons and underscores.
+    /// The errors of the disk; [`Unavailable`](backends::ErrorKind::Unavailable) if another process uses the
+    /// stream and does not end; [`Invalid`](backends::ErrorKind::Invalid) if the name has characters other
+    /// than letters, digits, dots, dashes, colons and underscores.
     ///
     /// # Cancel safety
     ///
@@ -110,7 +125,7 @@ impl DiskStream {
             return Ok(Self(opened));
         }
 
-        disk.migrate("streams", STEPS).await?;
+        disk.migrate("streams", MIGRATIONS).await?;
         let stream = name.to_owned();
 
         let (mut end, stored) = disk
@@ -125,7 +140,7 @@ impl DiskStream {
                     connection.prepare("SELECT name, progress FROM streams_group WHERE stream = ?1")?;
                 let groups = groups.query_map([&stream], |row| Ok((row.get(0)?, row.get(1)?)))?;
                 let groups: Vec<(String, Vec<u8>)> = groups.collect::<rusqlite::Result<_>>()?;
-                Ok((end.map_or(0, |end| number(end) + 1), groups))
+                Ok((end.map_or(0, |end| from_sql_int(end) + 1), groups))
             })
             .await?;
 
@@ -137,22 +152,22 @@ impl DiskStream {
             })?;
 
             // Records that all groups have handled are deleted, and their positions are not reused.
-            end = end.max(progress.low());
-            if name != END {
+            end = end.max(progress.low_watermark());
+            if name != END_MARKER {
                 groups.push(Group::new(&name, progress));
             }
         }
 
-        groups
-            .iter_mut()
-            .for_each(|group| group.progress.limit_suspects(end));
+        for group in &mut groups {
+            group.progress.limit_suspects(end);
+        }
 
         let new = Arc::new(Inner {
             disk,
             name: name.into(),
             next: AtomicU64::new(end),
             groups: Mutex::new(groups),
-            members: AtomicU64::new(0),
+            last_member_id: AtomicU64::new(0),
             notifier: Notifier::default(),
             origin: Instant::now(),
             is_closed: AtomicBool::new(false),
@@ -172,11 +187,9 @@ impl DiskStream {
     ///
     /// A dropped call may have deleted it.
     pub async fn remove(&self) -> Result<()> {
-        self.0
-            .groups
-            .lock()
-            .iter_mut()
-            .for_each(|group| group.is_removed = true);
+        for group in self.0.groups.lock().iter_mut() {
+            group.is_removed = true;
+        }
 
         let stream = self.0.name.to_string();
         let remove = move |connection: &Connection| {
@@ -192,10 +205,10 @@ impl DiskStream {
 
 impl Group {
     fn new(name: &str, progress: Progress) -> Self {
-        let next = progress.low();
+        let next = progress.low_watermark();
         Self {
             name: name.into(),
-            share: Share::new(1),
+            assignor: Assignor::new(1),
             progress,
             next,
             owner: 0,
@@ -209,7 +222,7 @@ impl Inner {
         self.is_closed.load(Ordering::Acquire)
     }
 
-    fn open(&self, op: &'static str) -> Result<()> {
+    fn check_open(&self, op: &'static str) -> Result<()> {
         if self.is_closed.load(Ordering::Acquire) {
             Err(closed(BACKEND, op))
         } else {
@@ -231,12 +244,33 @@ impl Inner {
 
         Ok(first
             .await?
-            .map_or_else(|| self.next.load(Ordering::Acquire), number))
+            .map_or_else(|| self.next.load(Ordering::Acquire), from_sql_int))
+    }
+
+    /// The index of a group. A new one starts with the oldest record.
+    async fn find_or_create_group(&self, name: &str) -> Result<usize> {
+        let existing = group_index(&self.groups.lock(), name);
+        if let Some(index) = existing {
+            return Ok(index);
+        }
+
+        let first = self.first("join").await?;
+        let index = {
+            let mut groups = self.groups.lock();
+            // Another call may have created the group meanwhile.
+            group_index(&groups, name).unwrap_or_else(|| {
+                groups.push(Group::new(name, Progress::new(first)));
+                groups.len() - 1
+            })
+        };
+
+        self.save(index).await?;
+        Ok(index)
     }
 
     /// Stores the progress of a group, and deletes records that all groups have handled.
     async fn save(&self, group: usize) -> Result<()> {
-        let (name, progress, low) = {
+        let (name, progress, low_watermark) = {
             let groups = self.groups.lock();
             if groups[group].is_removed {
                 return Err(removed(BACKEND, "ack"));
@@ -245,7 +279,7 @@ impl Inner {
             (
                 groups[group].name.to_string(),
                 groups[group].progress.encode(),
-                low(&groups),
+                low_watermark(&groups),
             )
         };
 
@@ -259,7 +293,7 @@ impl Inner {
 
             connection
                 .prepare_cached("DELETE FROM streams_entry WHERE stream = ?1 AND position < ?2")?
-                .execute(params![stream, signed(low)])
+                .execute(params![stream, to_sql_int(low_watermark)])
                 .map(drop)
         };
 
@@ -268,12 +302,15 @@ impl Inner {
 }
 
 /// The position before which all groups have handled everything.
-fn low(groups: &[Group]) -> u64 {
+fn low_watermark(groups: &[Group]) -> u64 {
     let groups = groups.iter().filter(|group| !group.is_removed);
-    groups.map(|group| group.progress.low()).min().unwrap_or(0)
+    groups
+        .map(|group| group.progress.low_watermark())
+        .min()
+        .unwrap_or(0)
 }
 
-fn place_of(groups: &[Group], name: &str) -> Option<usize> {
+fn group_index(groups: &[Group], name: &str) -> Option<usize> {
     groups
         .iter()
         .position(|group| !group.is_removed && *group.name == *name)
@@ -288,9 +325,9 @@ impl Stream for DiskStream {
         &self.0.name
     }
 
-    async fn append(&self, records: Vec<Record>) -> Vec<Result<Place>> {
+    async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
         let count = records.len();
-        if let Err(error) = self.0.open("append") {
+        if let Err(error) = self.0.check_open("append") {
             return fail_all(&error, count);
         }
 
@@ -305,8 +342,14 @@ impl Stream for DiskStream {
             for (position, record) in (first..).zip(&records) {
                 let key: &[u8] = record.key().map_or(&[], |key| key);
                 let payload = &record.payload()[..];
-                let headers = encode(record);
-                insert.execute(params![&*shared.name, signed(position), key, payload, headers])?;
+                let headers = headers::encode(record);
+                insert.execute(params![
+                    &*shared.name,
+                    to_sql_int(position),
+                    key,
+                    payload,
+                    headers
+                ])?;
             }
 
             Ok(first)
@@ -318,7 +361,7 @@ impl Stream for DiskStream {
                 telemetry::appended(BACKEND, &self.0.name, count);
                 (first..)
                     .take(count)
-                    .map(|position| Ok(Place::numbered(0, position)))
+                    .map(|position| Ok(EntryId::at_offset(0, position)))
                     .collect()
             }
             Err(error) => fail_all(&error, count),
@@ -326,42 +369,19 @@ impl Stream for DiskStream {
     }
 
     async fn join(&self, group: &str, lease: Duration) -> Result<Box<dyn Member>> {
-        self.0.open("join")?;
-        let place = |name: &str| place_of(&self.0.groups.lock(), name);
-        let place = match place(group) {
-            Some(place) => place,
-            None => {
-                let first = self.0.first("join").await?;
-                // Another call may have created the group meanwhile.
-                let place = place(group).unwrap_or_else(|| {
-                    let mut groups = self.0.groups.lock();
-                    groups.push(Group::new(group, Progress::new(first)));
-                    groups.len() - 1
-                });
+        self.0.check_open("join")?;
+        let index = self.0.find_or_create_group(group).await?;
 
-                self.0.save(place).await?;
-                place
-            }
-        };
-
-        Ok(Box::new(DiskMember {
-            group: place,
-            id: self.0.members.fetch_add(1, Ordering::Relaxed) + 1,
-            lease,
-            seen: 0,
-            is_owner: false,
-            is_dirty: false,
-            shared: Arc::clone(&self.0),
-        }))
+        Ok(Box::new(DiskMember::new(Arc::clone(&self.0), index, lease)))
     }
 
     async fn waiting(&self, group: &str) -> Result<u64> {
-        self.0.open("waiting")?;
+        self.0.check_open("waiting")?;
         let end = || self.0.next.load(Ordering::Acquire);
 
         let open = {
             let groups = self.0.groups.lock();
-            place_of(&groups, group).map(|place| groups[place].progress.open(end()))
+            group_index(&groups, group).map(|index| groups[index].progress.count_pending(end()))
         };
 
         let open = match open {
@@ -372,23 +392,17 @@ impl Stream for DiskStream {
     }
 
     async fn groups(&self) -> Result<Vec<crate::Group>> {
-        self.0.open("groups")?;
+        self.0.check_open("groups")?;
         let now = self.0.now();
         let end = self.0.next.load(Ordering::Acquire);
         let groups = self.0.groups.lock();
 
-        let there = groups.iter().filter(|group| !group.is_removed);
-        let mut all: Vec<_> = there
-            .map(
-                |Group {
-                     name,
-                     progress,
-                     share,
-                     ..
-                 }| {
-                    crate::Group::new(&**name, progress.open(end), share.count_members(now))
-                },
-            )
+        let existing = groups.iter().filter(|group| !group.is_removed);
+        let mut all: Vec<_> = existing
+            .map(|group| {
+                let waiting = group.progress.count_pending(end);
+                crate::Group::new(&*group.name, waiting, group.assignor.count_members(now))
+            })
             .collect();
 
         all.sort_unstable_by(|one, other| one.name.cmp(&other.name));
@@ -396,20 +410,24 @@ impl Stream for DiskStream {
     }
 
     async fn remove_group(&self, name: &str) -> Result<bool> {
-        self.0.open("remove_group")?;
+        self.0.check_open("remove_group")?;
 
-        let (place, low, is_last) = {
+        let (index, low_watermark, is_last) = {
             let mut groups = self.0.groups.lock();
-            let Some(place) = place_of(&groups, name) else {
+            let Some(index) = group_index(&groups, name) else {
                 return Ok(false);
             };
 
-            if groups[place].share.count_members(self.0.now()) > 0 {
+            if groups[index].assignor.count_members(self.0.now()) > 0 {
                 return Err(in_use(BACKEND, name));
             }
 
-            groups[place].is_removed = true;
-            (place, low(&groups), groups.iter().all(|group| group.is_removed))
+            groups[index].is_removed = true;
+            (
+                index,
+                low_watermark(&groups),
+                groups.iter().all(|group| group.is_removed),
+            )
         };
 
         let end = Progress::new(self.0.next.load(Ordering::Acquire)).encode();
@@ -425,24 +443,24 @@ impl Stream for DiskStream {
             if is_last {
                 let keep =
                     "INSERT OR REPLACE INTO streams_group (stream, name, progress) VALUES (?1, ?2, ?3)";
-                connection.execute(keep, params![stream, END, end])?;
+                connection.execute(keep, params![stream, END_MARKER, end])?;
             }
 
             let handled = "DELETE FROM streams_entry WHERE stream = ?1 AND position < ?2";
             connection
-                .execute(handled, params![stream, signed(low)])
+                .execute(handled, params![stream, to_sql_int(low_watermark)])
                 .map(drop)
         };
 
         let removed = self.0.disk.write("remove_group", remove).await;
         if removed.is_err() {
-            self.0.groups.lock()[place].is_removed = false;
+            self.0.groups.lock()[index].is_removed = false;
         }
         removed.map(|()| true)
     }
 
     async fn health(&self) -> Result<()> {
-        self.0.open("health")?;
+        self.0.check_open("health")?;
         self.0.disk.health().await?;
         groups::check(self, CAPACITY).await
     }
@@ -454,215 +472,13 @@ impl Stream for DiskStream {
     }
 }
 
-struct DiskMember {
-    shared: Arc<Inner>,
-    group: usize,
-    id: u64,
-    lease: Duration,
-    seen: u64,
-    /// This member owns the partition.
-    is_owner: bool,
-    /// The progress has changed since it was stored.
-    is_dirty: bool,
-}
-
-impl DiskMember {
-    /// Stores the progress if it has changed.
-    async fn save(&mut self) -> Result<()> {
-        if self.is_dirty {
-            self.shared.save(self.group).await?;
-            self.is_dirty = false;
-        }
-        Ok(())
-    }
-
-    /// Returns the fetched entries to the group, if this member still owns them.
-    async fn give_back(&mut self) -> Result<()> {
-        {
-            let group = &mut self.shared.groups.lock()[self.group];
-            if group.owner == self.id && !group.is_removed {
-                group.progress.give_back();
-                group.owner = 0;
-                self.is_dirty = true;
-            }
-        }
-
-        self.save().await
-    }
-
-    /// Reads the next entries, if there are any.
-    async fn fetch(&self, room: usize) -> Result<Vec<Entry>> {
-        loop {
-            let from = {
-                let group = &self.shared.groups.lock()[self.group];
-                if group.owner != self.id || group.next >= self.shared.next.load(Ordering::Acquire) {
-                    return Ok(Vec::new());
-                }
-                group.next
-            };
-
-            let stream = self.shared.name.to_string();
-            let read = move |connection: &Connection| {
-                let mut select = connection.prepare_cached(
-                    "SELECT position, key, payload, headers FROM streams_entry
-                     WHERE stream = ?1 AND position >= ?2 ORDER BY position LIMIT ?3",
-                )?;
-
-                let rows = select.query_map(params![stream, signed(from), signed(room as u64)], |row| {
-                    let key: Vec<u8> = row.get(1)?;
-                    let payload: Vec<u8> = row.get(2)?;
-                    let record = Record::new(payload).with_key(key);
-                    Ok((
-                        number(row.get(0)?),
-                        decode(record, &Bytes::from(row.get::<_, Vec<u8>>(3)?)),
-                    ))
-                })?;
-
-                rows.collect::<rusqlite::Result<Vec<_>>>()
-            };
-
-            let rows = self.shared.disk.read("take", read).await?;
-            let mut groups = self.shared.groups.lock();
-
-            let group = &mut groups[self.group];
-            if group.owner != self.id || group.next != from || rows.is_empty() {
-                return Ok(Vec::new());
-            }
-
-            let mut entries = Vec::with_capacity(rows.len());
-            for (position, record) in rows {
-                // Missing positions belong to appends that failed.
-                group.progress.skip(group.next, position);
-                group.next = position + 1;
-
-                if !group.progress.is_done(position) {
-                    let tries = group.progress.tries(position);
-                    entries.push(Entry {
-                        place: Place::numbered(0, position),
-                        record,
-                        tries,
-                    });
-                }
-            }
-
-            group.progress.hand_out(group.next);
-            if !entries.is_empty() {
-                return Ok(entries);
-            }
-        }
-    }
-}
-
-impl Member for DiskMember {
-    fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Hold>> {
-        Box::pin(async move {
-            self.shared.open("beat")?;
-            if !given_up.is_empty() {
-                self.give_back().await?;
-            }
-
-            let now = self.shared.now();
-            let mut groups = self.shared.groups.lock();
-
-            let group = &mut groups[self.group];
-            if group.is_removed {
-                return Err(removed(BACKEND, "beat"));
-            }
-
-            let was_member = group.share.has(self.id);
-            let mut hold = group
-                .share
-                .beat(now, self.id, self.lease.as_nanos() as u64, given_up);
-
-            if !was_member && self.is_owner {
-                // Another member may have had the partition. The next answer returns it as a new one.
-                hold = Hold::default();
-            }
-
-            let is_owner = !hold.partitions.is_empty();
-            if is_owner && !self.is_owner {
-                (group.owner, group.next) = (self.id, group.progress.low());
-                group.progress.take_over();
-                // Stored before the first entry is read: if an entry ends the process, the next one has to
-                // count that attempt.
-                group.progress.attend();
-                self.is_dirty = true;
-            }
-
-            self.is_owner = is_owner;
-            Ok(hold)
-        })
-    }
-
-    fn exchange<'a>(&'a mut self, ask: &'a Ask) -> BoxFuture<'a, Result<Fetched>> {
-        Box::pin(async move {
-            {
-                let progress = &mut self.shared.groups.lock()[self.group].progress;
-                ask.done
-                    .iter()
-                    .for_each(|place| _ = progress.finish(place.position.1));
-                ask.again
-                    .iter()
-                    .for_each(|(place, tries)| progress.try_again(place.position.1, *tries));
-            }
-
-            self.is_dirty |= !ask.done.is_empty() || !ask.again.is_empty();
-            self.save().await?;
-            self.shared.open("take")?;
-            self.seen = self.shared.notifier.count();
-
-            let room = if ask.leaving.is_empty() { ask.room } else { 0 };
-            let entries = if room > 0 {
-                self.fetch(room).await?
-            } else {
-                Vec::new()
-            };
-
-            Ok(Fetched {
-                entries,
-                ..Fetched::default()
-            })
-        })
-    }
-
-    fn wait(&mut self) -> BoxFuture<'_, ()> {
-        Box::pin(self.shared.notifier.wait(self.seen))
-    }
-
-    fn leave(&mut self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            let saved = self.give_back().await;
-            self.shared.groups.lock()[self.group].share.leave(self.id);
-            saved
-        })
-    }
-
-    fn save_attempts(&mut self, attempts: &[(Place, Attempts)]) {
-        let group = &mut self.shared.groups.lock()[self.group];
-        if group.owner == self.id {
-            attempts
-                .iter()
-                .for_each(|(place, attempts)| group.progress.set_attempts(place.position.1, *attempts));
-            self.is_dirty = true;
-        }
-    }
-
-    fn attempts(&self, place: Place) -> Option<Attempts> {
-        self.shared.groups.lock()[self.group]
-            .progress
-            .attempts(place.position.1)
-    }
-}
-
-fn signed(number: u64) -> i64 {
+fn to_sql_int(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-fn number(signed: i64) -> u64 {
-    u64::try_from(signed).unwrap_or(0)
+fn from_sql_int(stored: i64) -> u64 {
+    u64::try_from(stored).unwrap_or(0)
 }
-
-backends::impl_debug!(DiskMember { id });
 
 backends::impl_debug!(DiskStream {
     name: 0.name,

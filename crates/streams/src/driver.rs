@@ -1,8 +1,17 @@
-//! The background task of a consumer. Each turn renews the lease if that is due, writes dead letters, stores
-//! acknowledgements and attempts, fetches entries, and hands over partitions that other members should have.
+//! The background task of a consumer. It moves entries from the backend (a [`Member`] of the group) into the
+//! queue that it shares with the consumer, and acknowledgements the other way.
+//!
+//! Each turn of its loop does these steps:
+//!
+//! 1. It renews the lease if that is due, and learns which partitions the member owns.
+//! 2. It ends the pauses before retries that are over, and fails entries whose handlers took too long.
+//! 3. It writes the entries that were given up to the dead letters.
+//! 4. It *exchanges* with the backend: one call stores acknowledgements and attempts, and fetches entries.
+//! 5. It releases *revoked* partitions, which other members should have, once their handlers have ended.
 
 use std::{
     collections::HashSet,
+    future::pending,
     mem,
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -16,12 +25,14 @@ use tokio::{
 };
 
 use crate::{
-    Ask, Attempts, Entry, Member, Options, Place,
-    algorithm::delivery_queue::LATE,
-    consumer::{ConsumerState, Lifecycle},
-    dead::{self, DeadLetterWriter},
+    EntryId, Options,
+    algorithm::delivery_queue::TIMEOUT_REASON,
+    backend::{Assignment, Attempts, Entry, FetchRequest, Member},
+    consumer_state::{ConsumerState, Lifecycle},
+    dead::{self, DeadLetterWriter, WriteOutcome},
 };
 
+const HEARTBEATS_PER_LEASE: u32 = 4;
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), MAX_BACKOFF);
 /// How often a member without partitions asks for them, if the servers assign them.
@@ -38,17 +49,21 @@ pub(crate) struct Driver {
     stream: Box<str>,
     options: Options,
     dead_letters: Option<DeadLetterWriter>,
+    /// The number of `flush` calls when the latest write of dead letters began.
+    flushes_before_write: u64,
+    /// The number of `flush` calls whose dead letters have had their write.
+    flushes_with_letters: u64,
     /// The next request. Acknowledgements stay in it until they are stored.
-    request: Ask,
+    request: FetchRequest,
     /// The member has attempts that no exchange has stored yet.
     has_unstored_attempts: bool,
     /// Partitions that other members should have, each with the deadline for its handlers.
     revoked: Vec<(u32, Instant)>,
     /// Revoked partitions without handlers, which the next heartbeat gives up.
     released: Vec<u32>,
-    /// The number of answers when the deadlines in `revoked` were set.
-    answers: u64,
-    /// Until this time, the lease is valid even if the backend does not answer.
+    /// How many deliveries had ended when the deadlines in `revoked` were set.
+    completed_count: u64,
+    /// Until this time, the lease is valid even if the backend does not respond.
     lease_end: Instant,
     next_heartbeat: Instant,
     /// When the lingering acknowledgements have to be stored.
@@ -72,12 +87,14 @@ impl Driver {
             member,
             stream: stream.into(),
             dead_letters: options.dead_letters.clone().map(DeadLetterWriter::new),
+            flushes_before_write: 0,
+            flushes_with_letters: 0,
             options,
-            request: Ask::default(),
+            request: FetchRequest::default(),
             has_unstored_attempts: false,
             revoked: Vec::new(),
             released: Vec::new(),
-            answers: 0,
+            completed_count: 0,
             lease_end: now,
             next_heartbeat: now,
             linger_deadline: None,
@@ -86,6 +103,7 @@ impl Driver {
         }
     }
 
+    /// Runs until the consumer or its stream is closed.
     pub(crate) async fn run(mut self) {
         let mut closed = None;
         while closed.is_none() && !self.is_time_to_leave() {
@@ -94,7 +112,7 @@ impl Driver {
                 Ok(false) => self.wait_for_work().await,
                 Err(error) if error.kind() == ErrorKind::Closed => closed = Some(error),
                 Err(error) => {
-                    self.shared.report_trouble(&error);
+                    self.shared.report_error(&error);
                     sleep(self.backoff.get_or_insert(BACKOFF).pause()).await;
                 }
             }
@@ -131,27 +149,30 @@ impl Driver {
         let mut queue = self.shared.queue.lock();
 
         if self.close_deadline.is_none() {
-            queue.keep(&[]);
+            queue.set_assigned(&[]);
         }
 
         let deadline = *self.close_deadline.get_or_insert(now + self.options.drain);
 
         // Dead letters that their stream refuses are left to the next consumer.
-        let has_letters =
-            queue.has_dead() && self.dead_letters.as_ref().is_some_and(DeadLetterWriter::is_ready);
-        let is_stored = queue.unsettled() == 0 && !has_letters;
+        let has_letters = queue.has_dead()
+            && self
+                .dead_letters
+                .as_ref()
+                .is_some_and(|writer| !writer.is_backing_off());
+        let is_stored = queue.unstored_acks() == 0 && !has_letters;
         now >= deadline || is_stored && (is_dropped || queue.is_idle())
     }
 
     /// Stores what is known about each entry that reached a handler, and leaves the group. Returns whether
-    /// all of them were answered, and all is stored.
+    /// all of them were finished, and all is stored.
     async fn leave(&mut self) -> bool {
         let (was_interrupted, changes) = {
             let mut queue = self.shared.queue.lock();
-            queue.keep(&[]);
+            queue.set_assigned(&[]);
             let was_interrupted = queue.interrupt(|_| true);
-            let changes = queue.take_changes();
-            self.request.done.append(&mut queue.take_done());
+            let changes = queue.take_changed_attempts();
+            self.request.done.append(&mut queue.take_acks());
 
             // Later acknowledgements can no longer be stored.
             queue.end();
@@ -161,10 +182,10 @@ impl Driver {
         self.shared.interrupted.notify_waiters();
         self.save_attempts(changes);
 
-        let mut last = Ask {
+        let mut last = FetchRequest {
             done: mem::take(&mut self.request.done),
             flush: true,
-            ..Ask::default()
+            ..FetchRequest::default()
         };
 
         if !last.done.is_empty()
@@ -175,11 +196,7 @@ impl Driver {
         }
 
         // These entries come again, and must not look as if no handler had seen them.
-        self.save_attempts(
-            last.done
-                .iter()
-                .map(|place| (*place, Attempts::from_deliveries(1))),
-        );
+        self.save_attempts(last.done.iter().map(|id| (*id, Attempts::from_deliveries(1))));
 
         let left = self.member.leave().await;
         left.is_ok() && !was_interrupted && last.done.is_empty()
@@ -192,20 +209,27 @@ impl Driver {
             return Ok(());
         }
 
-        let assignment = self.member.beat(&self.released).await.inspect_err(|_| {
-            if now >= self.lease_end {
-                self.shared.queue.lock().pause(true);
-            }
-        })?;
+        let result = self.member.beat(&self.released).await;
+        if result.is_err() && now >= self.lease_end {
+            // Other members may own the partitions by now.
+            self.shared.queue.lock().pause(true);
+        }
+        let assignment = result?;
 
         self.released.clear();
         self.lease_end = now + self.options.lease;
-        self.next_heartbeat = now + self.options.lease / 4;
+        self.next_heartbeat = now + self.options.lease / HEARTBEATS_PER_LEASE;
 
         if assignment.partitions.is_empty() && !self.shared.has_leases {
             self.next_heartbeat = self.next_heartbeat.min(now + ASSIGNMENT_POLL);
         }
 
+        self.apply_assignment(assignment, now);
+        Ok(())
+    }
+
+    /// Stops delivering the entries of partitions that are revoked or lost, and resumes the others.
+    fn apply_assignment(&mut self, assignment: Assignment, now: Instant) {
         // A revoked partition is given up even if the backend no longer asks for it: its fetched entries were
         // dropped, and only a new owner fetches them again.
         self.revoked
@@ -223,90 +247,119 @@ impl Driver {
         if self.close_deadline.is_none() {
             let mut kept = assignment.partitions.clone();
             kept.retain(|partition| !self.request.leaving.contains(partition));
-            queue.keep(&kept);
+            queue.set_assigned(&kept);
         }
 
-        if queue.lose_others(&assignment.partitions) {
+        if queue.drop_lost_partitions(&assignment.partitions) {
             self.shared.interrupted.notify_waiters();
         }
 
-        if queue.pause(false) && queue.is_ready() {
-            self.shared.ready.notify_waiters();
+        let was_paused = queue.pause(false);
+        if was_paused && queue.is_ready() {
+            self.shared.entries_ready.notify_waiters();
         }
-        Ok(())
     }
 
     /// Ends the pauses that are over, and fails the entries that have exceeded their time limit.
     fn advance_time(&self) {
         let mut queue = self.shared.queue.lock();
         let count = queue.tick(self.shared.now());
-        let timed_out = queue.take_late();
+        let timed_out = queue.take_timed_out();
         let is_ready = queue.is_ready();
         drop(queue);
 
-        // A last chance may have come to need a taker, or one that had reserved the takers may be gone.
+        // The end of a pause can change whether waiting handlers get an entry.
         if is_ready {
-            self.shared.ready.notify_waiters();
+            self.shared.entries_ready.notify_waiters();
         }
 
         self.shared.counts.failed.fetch_add(count, Ordering::Relaxed);
-        for (place, attempt) in timed_out {
-            self.shared.telemetry.failed(place, attempt, LATE);
+        for (id, attempt) in timed_out {
+            self.shared.telemetry.failed(id, attempt, TIMEOUT_REASON);
         }
     }
 
-    /// Moves entries to the dead letters. If that fails, the entries stay, and block only their own keys.
+    /// Moves entries to the dead letters. While that fails or hangs, the entries stay in the queue, and block
+    /// only their own keys.
     async fn write_dead_letters(&mut self) {
+        self.finish_dead_letters();
+
         let Some(writer) = &mut self.dead_letters else {
             return;
         };
-
-        let entries = self.shared.queue.lock().dead();
-        if entries.is_empty() || !writer.is_ready() {
+        if writer.is_writing() {
             return;
         }
 
-        if let Err(error) = writer.create_group().await {
-            self.shared.report_trouble(&error);
+        // Read before the entries, so that these are all that the flushes wait for.
+        let flushes = self.shared.flushes_requested.load(Ordering::Acquire);
+        let entries = self.shared.queue.lock().dead();
+        if entries.is_empty() || writer.is_backing_off() {
+            return;
         }
 
-        let results = writer.write(&entries, &self.stream, &self.shared.group).await;
-        let are_written: Vec<bool> = results.iter().map(Result::is_ok).collect();
+        self.flushes_before_write = flushes;
+        let max_wait = self.options.lease / HEARTBEATS_PER_LEASE;
+        writer
+            .write(entries, &self.stream, &self.shared.group, max_wait)
+            .await;
+        self.finish_dead_letters();
+    }
+
+    /// Acknowledges the entries whose letters were appended, if a write has ended.
+    fn finish_dead_letters(&mut self) {
+        let outcome = self
+            .dead_letters
+            .as_mut()
+            .and_then(DeadLetterWriter::take_outcome);
+        let Some(WriteOutcome { entries, errors, .. }) = outcome else {
+            return;
+        };
+        self.flushes_with_letters = self.flushes_before_write;
 
         let mut queue = self.shared.queue.lock();
-        queue.settle_dead(&are_written);
-        self.request.done.append(&mut queue.take_done());
+        for (entry, is_written) in &entries {
+            queue.finish_dead(entry.id(), *is_written);
+        }
+        self.request.done.append(&mut queue.take_acks());
         drop(queue);
-        self.shared.ready.notify_waiters();
+        self.shared.entries_ready.notify_waiters();
 
-        for (entry, _) in entries
-            .iter()
-            .zip(&are_written)
-            .filter(|(_, is_written)| **is_written)
-        {
+        for (entry, _) in entries.iter().filter(|(_, is_written)| *is_written) {
             self.shared
                 .telemetry
-                .dead_lettered(entry.place(), entry.attempts(), &entry.reason);
+                .dead_lettered(entry.id(), entry.attempts(), &entry.reason);
             self.shared.counts.dead.fetch_add(1, Ordering::Relaxed);
         }
+        for error in &errors {
+            self.shared.report_error(error);
+        }
+    }
 
-        if let Some(error) = results.into_iter().find_map(Result::err) {
-            self.shared.report_trouble(&error);
+    /// How many calls of `flush` the next exchange can complete. Later ones wait for dead letters.
+    fn completable_flushes(&self) -> u64 {
+        if self
+            .dead_letters
+            .as_ref()
+            .is_some_and(DeadLetterWriter::is_writing)
+        {
+            self.flushes_with_letters
+        } else {
+            self.shared.flushes_requested.load(Ordering::Acquire)
         }
     }
 
     /// Stores acknowledgements and attempts, and fetches entries. Returns whether there is more to do at
     /// once.
     async fn exchange(&mut self) -> Result<bool> {
-        let flushes = self.shared.flushes_requested.load(Ordering::Acquire);
+        let flushes = self.completable_flushes();
         let is_flush = flushes > self.shared.flushes_done.load(Ordering::Acquire);
         self.prepare_request(is_flush);
 
-        let Ask {
-            done, again, room, ..
-        } = &self.request;
-
-        if done.is_empty() && again.is_empty() && *room == 0 && !is_flush && !self.has_unstored_attempts {
+        let has_acks = !self.request.done.is_empty();
+        let has_attempts = !self.request.again.is_empty() || self.has_unstored_attempts;
+        let wants_entries = self.request.room > 0;
+        if !has_acks && !has_attempts && !wants_entries && !is_flush {
             return Ok(false);
         }
 
@@ -318,7 +371,7 @@ impl Driver {
         let has_more = !fetched.entries.is_empty() || !self.request.again.is_empty();
 
         let mut queue = self.shared.queue.lock();
-        queue.settled(acks.len() - self.request.done.len());
+        queue.acks_stored(acks.len() - self.request.done.len());
         queue.retries_stored();
         drop(queue);
 
@@ -328,30 +381,33 @@ impl Driver {
 
         if is_flush && self.request.done.is_empty() {
             self.shared.flushes_done.store(flushes, Ordering::Release);
-            self.shared.settled.notify_waiters();
+            self.shared.acks_stored.notify_waiters();
         }
         Ok(has_more)
     }
 
+    /// Fills the next request from the queue. Acknowledgements may *linger*, to be stored together later.
     fn prepare_request(&mut self, is_flush: bool) {
         let is_closing = self.close_deadline.is_some();
         let may_linger =
             !self.options.linger.is_zero() && !is_flush && !is_closing && self.revoked.is_empty();
         let mut queue = self.shared.queue.lock();
 
-        let lingers = may_linger && queue.unsettled() < MAX_UNSTORED_ACKS && {
+        let mut lingers = may_linger && queue.unstored_acks() < MAX_UNSTORED_ACKS;
+        if lingers && queue.has_acks() {
             let now = Instant::now();
-            !queue.has_done() || now < *self.linger_deadline.get_or_insert(now + self.options.linger)
-        };
+            let deadline = *self.linger_deadline.get_or_insert(now + self.options.linger);
+            lingers = now < deadline;
+        }
 
         if !lingers {
             self.linger_deadline = None;
-            self.request.done.append(&mut queue.take_done());
+            self.request.done.append(&mut queue.take_acks());
         }
 
         self.request.again = queue.start_retries();
-        self.request.room = if is_closing { 0 } else { queue.room() };
-        let changes = queue.take_changes();
+        self.request.room = if is_closing { 0 } else { queue.fetch_capacity() };
+        let changes = queue.take_changed_attempts();
         drop(queue);
 
         self.save_attempts(changes);
@@ -359,7 +415,7 @@ impl Driver {
     }
 
     /// Passes attempts to the member, with their due times by the clock of the group.
-    fn save_attempts(&mut self, changes: impl IntoIterator<Item = (Place, Attempts)>) {
+    fn save_attempts(&mut self, changes: impl IntoIterator<Item = (EntryId, Attempts)>) {
         let mut changes: Vec<_> = changes.into_iter().collect();
         if changes.is_empty() {
             return;
@@ -390,9 +446,9 @@ impl Driver {
     }
 
     /// Adds entries to the queue, except those that were acknowledged while they were fetched again.
-    fn enqueue(&self, mut entries: Vec<Entry>, acks: &[Place]) {
+    fn enqueue(&self, mut entries: Vec<Entry>, acks: &[EntryId]) {
         if !acks.is_empty() && entries.iter().any(|entry| entry.tries > 0) {
-            let acks: HashSet<&Place> = acks.iter().collect();
+            let acks: HashSet<&EntryId> = acks.iter().collect();
             entries.retain(|entry| !acks.contains(&entry.place));
         }
 
@@ -411,7 +467,7 @@ impl Driver {
             drop(queue);
 
             if is_ready {
-                self.shared.ready.notify_waiters();
+                self.shared.entries_ready.notify_waiters();
             }
 
             if entries.as_slice().is_empty() {
@@ -430,11 +486,13 @@ impl Driver {
         let now = Instant::now();
         let mut queue = self.shared.queue.lock();
 
-        if mem::replace(&mut self.answers, queue.answers()) != self.answers {
-            // Entries that were taken together are handled one after the other, and each has its own time.
-            self.revoked
-                .iter_mut()
-                .for_each(|(_, deadline)| *deadline = now + self.options.drain);
+        // Entries that were taken together are handled one after the other, so each handler that ends
+        // restarts the deadlines.
+        if self.completed_count != queue.completed_count() {
+            self.completed_count = queue.completed_count();
+            for (_, deadline) in &mut self.revoked {
+                *deadline = now + self.options.drain;
+            }
         }
 
         for &(partition, deadline) in &self.revoked {
@@ -445,14 +503,14 @@ impl Driver {
 
         let free = self
             .revoked
-            .extract_if(.., |(partition, _)| queue.is_free(*partition));
+            .extract_if(.., |(partition, _)| queue.is_partition_idle(*partition));
         self.released.extend(free.map(|(partition, _)| partition));
 
         if self.released.is_empty() {
             return false;
         }
 
-        let changes = queue.take_changes();
+        let changes = queue.take_changed_attempts();
         drop(queue);
         self.save_attempts(changes);
         self.next_heartbeat = now;
@@ -471,9 +529,18 @@ impl Driver {
         let until = deadlines.fold(next_tick.min(self.next_heartbeat), Instant::min);
 
         select! {
-            () = self.shared.work.notified() => {}
+            () = self.shared.driver_wakeup.notified() => {}
             () = self.member.wait(), if self.request.room > 0 => {}
+            () = write_finished(&mut self.dead_letters) => {}
             () = sleep_until(until) => {}
         }
+    }
+}
+
+/// Returns when a write of dead letters has ended, and never if there is none.
+async fn write_finished(writer: &mut Option<DeadLetterWriter>) {
+    match writer {
+        Some(writer) => writer.finished().await,
+        None => pending().await,
     }
 }

@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 
-use crate::{Record, Share, algorithm::progress::Progress, record::headers};
+use crate::{Record, algorithm::progress::Progress, backend::Assignor, record::headers};
 
 /// The stored progress of a group is refused, or continues at the same entry once it is stored again.
 pub fn progress(bytes: &[u8]) {
@@ -15,20 +15,22 @@ pub fn progress(bytes: &[u8]) {
         return;
     };
 
-    let low = progress.low();
+    let low = progress.low_watermark();
     assert_eq!(
-        Progress::decode(&progress.encode()).map(|again| again.low()),
+        Progress::decode(&progress.encode()).map(|again| again.low_watermark()),
         Some(low)
     );
 
-    assert!(progress.finish(low), "the first open entry was done");
-    assert!(progress.low() > low);
+    assert!(progress.mark_done(low), "the first open entry was done");
+    assert!(progress.low_watermark() > low);
 }
 
 /// The stored members of a group are refused, or are stored again without a change.
 pub fn share(bytes: &[u8]) {
-    let Some(share) = Share::decode(bytes) else { return };
-    assert_eq!(Share::decode(&share.encode()), Some(share));
+    let Some(assignor) = Assignor::decode(bytes) else {
+        return;
+    };
+    assert_eq!(Assignor::decode(&assignor.encode()), Some(assignor));
 }
 
 /// The headers that are read from any bytes are stored again without a change.
@@ -47,8 +49,8 @@ mod tests {
     #[test]
     fn any_progress_is_refused_or_continues_at_an_open_entry() {
         let mut sample = Progress::new(127);
-        sample.finish(200);
-        sample.try_again(130, 2);
+        sample.mark_done(200);
+        sample.record_redelivery(130, 2);
 
         let at_the_end = b"\x01\x01\xff\xff\xff\xff\xff\xff\xff\xc0\x01\xff\xff\xff\xff\xff\xff\xff\xff";
         let full_word = b"\x01\x01\0\0\0\0\0\0\0\0\x02\xff\xff\xff\xff\xff\xff\xff\xff\0\0\0\0\0\0\0\x01";
@@ -57,9 +59,9 @@ mod tests {
 
     #[test]
     fn any_members_are_refused_or_stored_again_without_a_change() {
-        let mut sample = Share::new(3);
-        sample.beat(5, 1, 10, &[]);
-        sample.beat(6, 2, 10, &[]);
+        let mut sample = Assignor::new(3);
+        sample.heartbeat(5, 1, 10, &[]);
+        sample.heartbeat(6, 2, 10, &[]);
         check_mutations(&[sample.encode()], share);
     }
 

@@ -1,4 +1,5 @@
-//! The groups of a stream, and the check for a group that keeps too many records.
+//! The consumer groups of a stream as an operator sees them, and the health check for a group that keeps too
+//! many records.
 
 use backends::{Error, ErrorKind, Result, Retry};
 
@@ -35,15 +36,15 @@ impl Group {
 /// group at all.
 pub(crate) async fn check(stream: &impl Stream, capacity: usize) -> Result<()> {
     let groups = stream.groups().await?;
-    let most = (capacity as u64).div_ceil(2);
+    let max = (capacity as u64).div_ceil(2);
 
     let text = if groups.is_empty() {
         let waiting = stream.waiting("").await?;
-        (waiting >= most).then(|| format!("{waiting} records are kept, and no group reads them"))
+        (waiting >= max).then(|| format!("{waiting} records are kept, and no group reads them"))
     } else {
         let unused = groups
             .into_iter()
-            .filter(|group| group.consumers == 0 && group.waiting >= most);
+            .filter(|group| group.consumers == 0 && group.waiting >= max);
         unused.max_by_key(|group| group.waiting).map(|Group { name, waiting, .. }| {
             format!("{waiting} records are kept for the group {name}, which has no consumers: start one, or remove it")
         })

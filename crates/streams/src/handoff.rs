@@ -1,4 +1,8 @@
 //! Hinted handoff: messages for an unavailable target are stored, and delivered when it is back.
+//!
+//! [`Handoff::send`] delivers a message to its [`Target`] at once if it can; that is a *live* message.
+//! Otherwise it appends the message to a stream, as a *hint*. A background task *replays* the hints. A *run*
+//! is the lifetime of one [`Handoff`]. It counts its own hints by key, and inherits those of earlier runs.
 
 use std::{
     fmt,
@@ -27,7 +31,7 @@ use live::LatencyMeans;
 
 /// The receiver of messages: another service, a node, a queue.
 pub trait Target: fmt::Debug + Send + Sync + 'static {
-    /// Delivers a message. A message may come more than once, because an answer may get lost. An
+    /// Delivers a message. A message may come more than once, because a response may get lost. An
     /// [`Inbox`](crate::Inbox) at the target handles it once.
     ///
     /// # Errors
@@ -88,7 +92,7 @@ pub struct HandoffBuilder {
     bytes: u64,
     window: Duration,
     expiry: Duration,
-    wall: Arc<dyn Clock>,
+    clock: Arc<dyn Clock>,
 }
 
 /// Counters of a [`Handoff`].
@@ -128,14 +132,14 @@ struct Inner<T> {
     counts: Counts,
 }
 
-/// Every message reads it.
+/// What decides whether a message has to wait. Every message reads it.
 #[derive(Debug, Default)]
 struct State {
-    is_away: AtomicBool,
+    is_target_down: AtomicBool,
     /// Number of hints.
-    open: AtomicU64,
+    pending: AtomicU64,
     /// Number of those from earlier runs. Until they are delivered, their keys are unknown.
-    old: AtomicU64,
+    inherited: AtomicU64,
 }
 
 /// Aligned to cache lines of its own, so that writes of a replay to neighbouring fields do not slow down live
@@ -167,14 +171,17 @@ struct Counts {
 const GROUP: &str = "handoff";
 /// Prefix of the headers of hints.
 const PREFIX: &str = "hint-";
-const AT: &str = "hint-at";
-const LASTS: &str = "hint-lasts";
-const RUN: &str = "hint-run";
+/// When the hint was written, in milliseconds since 1970.
+const CREATED_HEADER: &str = "hint-at";
+/// How long it is valid, in milliseconds.
+const TTL_HEADER: &str = "hint-lasts";
+/// The run that wrote it, and its number in that run.
+const RUN_HEADER: &str = "hint-run";
 const SHARDS: u64 = 64;
 /// Acknowledgements of hints are stored together, to reduce the load that a replay puts on the disk.
 const LINGER: Duration = Duration::from_millis(50);
 /// Hints that are read ahead.
-const AHEAD: usize = 1_024;
+const PREFETCH: usize = 1_024;
 
 impl Default for HandoffBuilder {
     fn default() -> Self {
@@ -182,20 +189,21 @@ impl Default for HandoffBuilder {
             bytes: 1 << 30,
             window: Duration::from_secs(3 * 3600),
             expiry: Duration::from_secs(24 * 3600),
-            wall: Arc::new(WallClock),
+            clock: Arc::new(WallClock),
         }
     }
 }
 
 impl HandoffBuilder {
     /// Maximum number of bytes of waiting hints; 1 GiB by default. Further messages are refused as
-    /// `Overloaded`.
-    pub fn bytes(self, bytes: u64) -> Self {
+    /// [`Overloaded`](backends::ErrorKind::Overloaded).
+    pub fn max_bytes(self, bytes: u64) -> Self {
         Self { bytes, ..self }
     }
 
     /// How long after the oldest hint further ones are written; 3 h by default. Later messages are refused as
-    /// `Unavailable`. The age is stored in the hint, so neither a restart nor a flapping target resets it.
+    /// [`Unavailable`](backends::ErrorKind::Unavailable). The age is stored in the hint, so neither a restart
+    /// nor a flapping target resets it.
     pub fn window(self, window: Duration) -> Self {
         Self { window, ..self }
     }
@@ -209,7 +217,7 @@ impl HandoffBuilder {
     /// The clock for window and expiry. Its time has to continue after a restart, as the system clock does.
     pub fn clock(self, clock: impl Clock) -> Self {
         Self {
-            wall: Arc::new(clock),
+            clock: Arc::new(clock),
             ..self
         }
     }
@@ -227,16 +235,17 @@ impl HandoffBuilder {
     pub async fn build<T: Target>(self, target: T, hints: impl Stream + 'static) -> Result<Handoff<T>> {
         // The replay retries by itself, so the consumer adds no pauses. No other member competes for these
         // entries, so a short lease is safe and shortens a start after a crash.
+        // Hints whose acknowledgements still linger in a crash are delivered again, as after a lost response.
         let options = Options::new()
-            .handling(Duration::from_secs(3_600))
-            .drain(Duration::ZERO);
-        let options = options.lease(Duration::from_secs(1));
+            .ack_timeout(Duration::from_secs(3_600))
+            .drain(Duration::ZERO)
+            .lease(Duration::from_secs(1))
+            .linger(LINGER)
+            .prefetch(PREFETCH);
 
-        // Hints that are read again after a crash are delivered again, as after a lost answer.
-        let options = options.linger(LINGER).ahead(AHEAD);
         let consumer = Consumer::join(&hints, GROUP, options).await?;
-        let old = hints.waiting(GROUP).await?;
-        let now = self.wall.now().as_nanos();
+        let inherited = hints.waiting(GROUP).await?;
+        let now = self.clock.now().as_nanos();
 
         let shared = Arc::new(Inner {
             target,
@@ -246,9 +255,9 @@ impl HandoffBuilder {
             counted: Mutex::default(),
             keys: (0..SHARDS).map(|_| Mutex::default()).collect(),
             state: CachePadded(State {
-                is_away: AtomicBool::new(false),
-                open: old.into(),
-                old: old.into(),
+                is_target_down: AtomicBool::new(false),
+                pending: inherited.into(),
+                inherited: inherited.into(),
             }),
             oldest: AtomicU64::new(0),
             drained: Notify::new(),
@@ -274,63 +283,64 @@ impl<T: Target> Handoff<T> {
     ///
     /// # Errors
     ///
-    /// The error of the target if it refuses the message; `Overloaded` and `Unavailable` if it is unavailable
-    /// and no more hints are accepted; the errors of the stream of hints. After an
-    /// [`Ambiguous`](Retry::Ambiguous) error the message may be delivered nevertheless.
+    /// The error of the target if it refuses the message; [`Overloaded`](backends::ErrorKind::Overloaded) and
+    /// [`Unavailable`](backends::ErrorKind::Unavailable) if it is unavailable and no more hints are accepted;
+    /// the errors of the stream of hints. After an [`Ambiguous`](Retry::Ambiguous) error the message may be
+    /// delivered nevertheless.
     ///
     /// # Cancel safety
     ///
     /// A dropped call may have delivered the message, or may still do so.
     pub async fn send(&self, record: Record) -> Result<Sent> {
         let shared = &self.shared;
-        let lane = record.lane();
-        let reservation = match shared.reserve_if_waiting(lane) {
+        let key_hash = record.key_hash();
+        let reservation = match shared.reserve_if_waiting(key_hash) {
             Some(reservation) => reservation,
             None => {
-                let began = shared
+                let start = shared
                     .latencies
                     .begin(shared.counts.delivered.load(Ordering::Relaxed));
 
                 match shared.target.deliver(&record).await {
                     Ok(()) => {
-                        shared.latencies.end(began);
+                        shared.latencies.end(start);
                         shared.counts.delivered.fetch_add(1, Ordering::Relaxed);
                         return Ok(Sent::Delivered);
                     }
                     Err(error) if error.retry() == Retry::Never => return Err(error),
                     Err(_) => {
-                        shared.state.is_away.store(true, Ordering::Release);
-                        shared.reserve(lane)
+                        shared.state.is_target_down.store(true, Ordering::Release);
+                        shared.reserve(key_hash)
                     }
                 }
             }
         };
 
-        let kept = shared.store_hint(record, reservation).await;
-        if kept.is_err() {
+        let stored = shared.store_hint(record, reservation).await;
+        if stored.is_err() {
             shared.counts.rejected.fetch_add(1, Ordering::Relaxed);
             telemetry::hint(shared.hints.name(), "rejected");
         }
 
-        kept.map(|()| Sent::Hinted)
+        stored.map(|()| Sent::Hinted)
     }
 
     /// Whether the last delivery found the target unavailable.
     #[must_use]
-    pub fn is_away(&self) -> bool {
-        self.shared.state.is_away.load(Ordering::Acquire)
+    pub fn is_target_down(&self) -> bool {
+        self.shared.state.is_target_down.load(Ordering::Acquire)
     }
 
     /// Whether hints are being delivered.
     #[must_use]
     pub fn is_replaying(&self) -> bool {
-        self.shared.latencies.is_busy()
+        self.shared.latencies.is_replaying()
     }
 
     /// Number of waiting hints.
     #[must_use]
     pub fn waiting(&self) -> u64 {
-        self.shared.state.open.load(Ordering::Acquire)
+        self.shared.state.pending.load(Ordering::Acquire)
     }
 
     /// Waits until there are no hints. Cancel safe.
@@ -351,25 +361,16 @@ impl<T: Target> Handoff<T> {
     /// The counters so far.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        let get = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        let Counts {
-            delivered,
-            hinted,
-            replayed,
-            expired,
-            refused,
-            rejected,
-            bytes,
-        } = &self.shared.counts;
+        let counts = &self.shared.counts;
 
         Stats {
-            delivered: get(delivered),
-            hinted: get(hinted),
-            replayed: get(replayed),
-            expired: get(expired),
-            refused: get(refused),
-            rejected: get(rejected),
-            bytes: get(bytes),
+            delivered: counts.delivered.load(Ordering::Relaxed),
+            hinted: counts.hinted.load(Ordering::Relaxed),
+            replayed: counts.replayed.load(Ordering::Relaxed),
+            expired: counts.expired.load(Ordering::Relaxed),
+            refused: counts.refused.load(Ordering::Relaxed),
+            rejected: counts.rejected.load(Ordering::Relaxed),
+            bytes: counts.bytes.load(Ordering::Relaxed),
         }
     }
 
@@ -386,29 +387,30 @@ impl<T> Drop for Handoff<T> {
     }
 }
 
-/// A reserved position after the existing hints of a key, and room for a hint. Both are released on drop,
+/// A reserved position after the existing hints of a key, and space for a hint. Both are released on drop,
 /// unless the message was stored.
 struct KeyReservation<'a, T> {
     shared: &'a Inner<T>,
     number: u64,
-    lane: u64,
+    /// 0 for a message without a key.
+    key_hash: u64,
     bytes: u64,
     is_kept: bool,
 }
 
 impl<'a, T> KeyReservation<'a, T> {
-    fn new(shared: &'a Inner<T>, lane: u64) -> Self {
+    fn new(shared: &'a Inner<T>, key_hash: u64) -> Self {
         let number = shared.counted.lock().add();
         Self {
             shared,
             number,
-            lane,
+            key_hash,
             bytes: 0,
             is_kept: false,
         }
     }
 
-    /// Reserves room, and returns how much other hints have.
+    /// Reserves space, and returns how much other hints have.
     fn reserve_bytes(&mut self, bytes: u64) -> u64 {
         self.bytes += bytes;
         self.shared.counts.bytes.fetch_add(bytes, Ordering::AcqRel)
@@ -422,7 +424,7 @@ impl<'a, T> KeyReservation<'a, T> {
 
 impl<T> Drop for KeyReservation<'_, T> {
     fn drop(&mut self) {
-        if !self.is_kept && self.shared.release(self.number, self.lane, self.bytes) {
+        if !self.is_kept && self.shared.release(self.number, self.key_hash, self.bytes) {
             self.shared.remove_hints(1);
         }
     }
@@ -430,66 +432,68 @@ impl<T> Drop for KeyReservation<'_, T> {
 
 impl<T> Inner<T> {
     /// Reserves a position after the hints of the key, if the message has to wait for them.
-    fn reserve_if_waiting(&self, lane: u64) -> Option<KeyReservation<'_, T>> {
-        if self.state.open.load(Ordering::Acquire) == 0 {
+    fn reserve_if_waiting(&self, key_hash: u64) -> Option<KeyReservation<'_, T>> {
+        if self.state.pending.load(Ordering::Acquire) == 0 {
             // Without hints, the message itself probes the target.
             return None;
         }
 
-        if self.state.is_away.load(Ordering::Acquire) || self.state.old.load(Ordering::Acquire) > 0 {
-            return Some(self.reserve(lane));
+        if self.state.is_target_down.load(Ordering::Acquire)
+            || self.state.inherited.load(Ordering::Acquire) > 0
+        {
+            return Some(self.reserve(key_hash));
         }
 
-        if lane == 0 {
+        if key_hash == 0 {
             return None;
         }
 
-        let mut keys = self.shard(lane).lock();
-        *keys.get_mut(&lane)? += 1;
+        let mut keys = self.shard(key_hash).lock();
+        *keys.get_mut(&key_hash)? += 1;
         drop(keys);
-        self.state.open.fetch_add(1, Ordering::AcqRel);
-        Some(KeyReservation::new(self, lane))
+        self.state.pending.fetch_add(1, Ordering::AcqRel);
+        Some(KeyReservation::new(self, key_hash))
     }
 
-    fn reserve(&self, lane: u64) -> KeyReservation<'_, T> {
+    fn reserve(&self, key_hash: u64) -> KeyReservation<'_, T> {
         // Count first: other calls look at the keys only while there are hints.
-        self.state.open.fetch_add(1, Ordering::AcqRel);
-        if lane != 0 {
-            *self.shard(lane).lock().entry(lane).or_default() += 1;
+        self.state.pending.fetch_add(1, Ordering::AcqRel);
+        if key_hash != 0 {
+            *self.shard(key_hash).lock().entry(key_hash).or_default() += 1;
         }
-        KeyReservation::new(self, lane)
+        KeyReservation::new(self, key_hash)
     }
 
-    /// Releases the position and the room of a hint of this run. Returns `false` if they were released
+    /// Releases the position and the space of a hint of this run. Returns `false` if they were released
     /// already.
-    fn release(&self, number: u64, lane: u64, bytes: u64) -> bool {
+    fn release(&self, number: u64, key_hash: u64, bytes: u64) -> bool {
         let was_counted = self.counted.lock().remove(number);
         if was_counted {
-            self.release_key(lane);
+            self.release_key(key_hash);
             self.counts.bytes.fetch_sub(bytes, Ordering::AcqRel);
         }
         was_counted
     }
 
-    fn release_key(&self, lane: u64) {
-        if lane == 0 {
+    fn release_key(&self, key_hash: u64) {
+        if key_hash == 0 {
             return;
         }
 
-        let mut keys = self.shard(lane).lock();
-        if let Some(count) = keys.get_mut(&lane) {
+        let mut keys = self.shard(key_hash).lock();
+        if let Some(count) = keys.get_mut(&key_hash) {
             *count -= 1;
             if *count == 0 {
-                keys.remove(&lane);
+                keys.remove(&key_hash);
             }
         }
     }
 
     /// Removes `count` hints.
     fn remove_hints(&self, count: u64) {
-        let open = &self.state.open;
-        let before = open.fetch_update(Ordering::AcqRel, Ordering::Acquire, |open| {
-            Some(open.saturating_sub(count))
+        let pending = &self.state.pending;
+        let before = pending.fetch_update(Ordering::AcqRel, Ordering::Acquire, |pending| {
+            Some(pending.saturating_sub(count))
         });
 
         if before.is_ok_and(|before| before <= count) {
@@ -498,13 +502,13 @@ impl<T> Inner<T> {
         }
     }
 
-    fn shard(&self, lane: u64) -> &Mutex<HashMap<u64, u32>> {
-        &self.keys[(lane % SHARDS) as usize]
+    fn shard(&self, key_hash: u64) -> &Mutex<HashMap<u64, u32>> {
+        &self.keys[(key_hash % SHARDS) as usize]
     }
 
     /// Milliseconds since 1970.
     fn now(&self) -> u64 {
-        self.limits.wall.now().as_micros() / 1_000
+        self.limits.clock.now().as_micros() / 1_000
     }
 
     /// Stores a message as a hint.
@@ -512,19 +516,19 @@ impl<T> Inner<T> {
         let now = self.now();
         let size = record.size_if(|name| !name.starts_with(PREFIX)) as u64;
         let refusal = |kind, text: &str| Error::new(kind, self.hints.capability().backend, "hint", text);
-        let begun = self
+        let oldest = self
             .oldest
             .compare_exchange(0, now, Ordering::AcqRel, Ordering::Acquire);
 
-        if begun.is_err_and(|oldest| now.saturating_sub(oldest) > millis(self.limits.window)) {
+        if oldest.is_err_and(|oldest| now.saturating_sub(oldest) > millis(self.limits.window)) {
             let text = "the target has been unavailable for longer than hints are kept";
             return Err(refusal(ErrorKind::Unavailable, text));
         }
 
         let others = reservation.reserve_bytes(size);
         // Hints of earlier runs are assumed to be as large as this one.
-        let old = self.state.old.load(Ordering::Acquire).saturating_mul(size);
-        if others.saturating_add(size).saturating_add(old) > self.limits.bytes {
+        let inherited = self.state.inherited.load(Ordering::Acquire).saturating_mul(size);
+        if others.saturating_add(size).saturating_add(inherited) > self.limits.bytes {
             return Err(refusal(
                 ErrorKind::Overloaded,
                 "there is no room for more hints for the target",
@@ -532,12 +536,12 @@ impl<T> Inner<T> {
         }
 
         let hint = record
-            .with_header(AT, now.to_string())
-            .with_header(LASTS, millis(self.limits.expiry).to_string())
-            .with_header(RUN, format!("{}{}", self.run, reservation.number));
+            .with_header(CREATED_HEADER, now.to_string())
+            .with_header(TTL_HEADER, millis(self.limits.expiry).to_string())
+            .with_header(RUN_HEADER, format!("{}{}", self.run, reservation.number));
 
         match self.hints.append(vec![hint]).await.pop() {
-            Some(kept) => kept?,
+            Some(stored) => stored?,
             None => return Err(refusal(ErrorKind::Corrupt, "the stream gave no receipt")),
         };
 
@@ -558,9 +562,9 @@ backends::impl_debug!(HandoffBuilder {
     expiry
 });
 
-backends::impl_debug!(<T: fmt::Debug> Handoff { target: shared.target, waiting: shared.state.open });
+backends::impl_debug!(<T: fmt::Debug> Handoff { target: shared.target, waiting: shared.state.pending });
 
 /// The monotonic time in nanoseconds.
-fn tick() -> u64 {
+fn monotonic_nanos() -> u64 {
     PreciseClock::new().now().as_nanos()
 }

@@ -9,9 +9,12 @@ use backends::{Error, ErrorKind, Result};
 use filters::{Bloom, Filter as _, Insert as _, Plan, rate::Observed};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use tokio::sync::Mutex as Turn;
+use tokio::sync::Mutex as AsyncMutex;
 
 use crate::algorithm::progress::Progress;
+#[doc(hidden)]
+#[expect(deprecated, reason = "the names of release 0.1.0")]
+pub use crate::{deprecated::Seen, inbox::InboxStore as Handled};
 
 /// The id of a message, set by its publisher. It is the same each time the message is sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -23,7 +26,7 @@ pub struct Id {
 }
 
 /// An exact store of handled messages.
-pub trait Handled: fmt::Debug + Send + Sync + 'static {
+pub trait InboxStore: fmt::Debug + Send + Sync + 'static {
     /// Whether the message was handled. Cancel safe.
     ///
     /// # Errors
@@ -69,19 +72,19 @@ pub trait Handled: fmt::Debug + Send + Sync + 'static {
 /// # }
 /// ```
 pub struct Inbox<H = Sequences> {
-    handled: H,
+    store: H,
     filter: Bloom,
-    /// The same message may arrive twice at the same time.
-    turns: Box<[Turn<()>]>,
+    /// Locks by the hash of an id, since the same message may arrive twice at the same time.
+    locks: Box<[AsyncMutex<()>]>,
     fresh: AtomicU64,
-    mistaken: AtomicU64,
+    false_positives: AtomicU64,
     repeated: AtomicU64,
 }
 
 /// Counters of an [`Inbox`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Seen {
+pub struct InboxStats {
     /// Messages that were new.
     pub fresh: u64,
     /// Repeated messages, which were not handled again.
@@ -90,29 +93,30 @@ pub struct Seen {
     pub filter: Observed,
 }
 
-const TURNS: u64 = 256;
+const LOCK_COUNT: u64 = 256;
 
-impl<H: Handled> Inbox<H> {
-    /// Opens an inbox that knows the messages in `handled`. Plan the filter for the expected number of
+impl<H: InboxStore> Inbox<H> {
+    /// Opens an inbox that knows the messages in `store`. Plan the filter for the expected number of
     /// messages: with more, it has more false positives.
     ///
     /// # Errors
     ///
-    /// `Overloaded` if there is no memory for the filter; the errors of `handled`.
+    /// [`Overloaded`](backends::ErrorKind::Overloaded) if there is no memory for the filter; the errors of
+    /// `store`.
     ///
     /// # Cancel safety
     ///
     /// Cancel safe.
-    pub async fn open(plan: Plan, handled: H) -> Result<Self> {
+    pub async fn open(plan: Plan, store: H) -> Result<Self> {
         let filter = Bloom::new(plan)?;
-        handled.each(&mut |id| _ = filter.insert_hash(hash(id))).await?;
+        store.each(&mut |id| _ = filter.insert_hash(hash(id))).await?;
 
         Ok(Self {
-            handled,
+            store,
             filter,
-            turns: (0..TURNS).map(|_| Turn::new(())).collect(),
+            locks: (0..LOCK_COUNT).map(|_| AsyncMutex::new(())).collect(),
             fresh: AtomicU64::new(0),
-            mistaken: AtomicU64::new(0),
+            false_positives: AtomicU64::new(0),
             repeated: AtomicU64::new(0),
         })
     }
@@ -129,18 +133,18 @@ impl<H: Handled> Inbox<H> {
     /// That of `handle`: a dropped call may have run it without marking the message as handled.
     pub async fn once<T>(&self, id: Id, handle: impl Future<Output = Result<T>> + Send) -> Result<Option<T>> {
         let hash = hash(id);
-        let _turn = self.turns[(hash % TURNS) as usize].lock().await;
+        let _guard = self.locks[(hash % LOCK_COUNT) as usize].lock().await;
 
         if self.filter.contains_hash(hash) {
-            if self.handled.contains(id).await? {
+            if self.store.contains(id).await? {
                 self.repeated.fetch_add(1, Ordering::Relaxed);
                 return Ok(None);
             }
-            self.mistaken.fetch_add(1, Ordering::Relaxed);
+            self.false_positives.fetch_add(1, Ordering::Relaxed);
         }
 
         let done = handle.await?;
-        self.handled.insert(id).await?;
+        self.store.insert(id).await?;
         self.filter.insert_hash(hash);
         self.fresh.fetch_add(1, Ordering::Relaxed);
         Ok(Some(done))
@@ -148,17 +152,16 @@ impl<H: Handled> Inbox<H> {
 
     /// The counters so far.
     #[must_use]
-    pub fn seen(&self) -> Seen {
-        let get = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        let fresh = get(&self.fresh);
+    pub fn stats(&self) -> InboxStats {
+        let fresh = self.fresh.load(Ordering::Relaxed);
         let filter = Observed {
-            positives: get(&self.mistaken),
+            positives: self.false_positives.load(Ordering::Relaxed),
             trials: fresh,
         };
 
-        Seen {
+        InboxStats {
             fresh,
-            repeated: get(&self.repeated),
+            repeated: self.repeated.load(Ordering::Relaxed),
             filter,
         }
     }
@@ -170,21 +173,23 @@ impl<H: Handled> Inbox<H> {
     }
 
     /// The exact store.
-    pub fn handled(&self) -> &H {
-        &self.handled
+    pub fn store(&self) -> &H {
+        &self.store
     }
 }
 
-backends::impl_debug!(<H: fmt::Debug> Inbox { handled });
+backends::impl_debug!(<H: fmt::Debug> Inbox { store });
 
 /// Mixes the bits: publishers and sequences are small numbers.
 fn hash(Id { publisher, sequence }: Id) -> u64 {
-    let mix = |mut z: u64| {
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    };
     mix(mix(publisher.wrapping_add(0x9e37_79b9_7f4a_7c15)).wrapping_add(sequence))
+}
+
+/// The finalizer of `SplitMix64`.
+fn mix(mut bits: u64) -> u64 {
+    bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    bits ^ (bits >> 31)
 }
 
 /// An exact store in memory. It has one bit for each handled message, and drops the bits below the lowest
@@ -194,7 +199,7 @@ pub struct Sequences(Box<[Mutex<HashMap<u64, Progress>>]>);
 
 const SHARDS: u64 = 64;
 /// Largest gap in the sequence of a publisher. A message beyond it is refused.
-const WIDEST: u64 = 1 << 26;
+const MAX_GAP: u64 = 1 << 26;
 
 impl Default for Sequences {
     fn default() -> Self {
@@ -208,7 +213,7 @@ impl Sequences {
     }
 }
 
-impl Handled for Sequences {
+impl InboxStore for Sequences {
     async fn contains(&self, id: Id) -> Result<bool> {
         let shard = self.shard(id.publisher).lock();
         Ok(shard
@@ -219,21 +224,21 @@ impl Handled for Sequences {
     async fn insert(&self, id: Id) -> Result<()> {
         let mut shard = self.shard(id.publisher).lock();
         let progress = shard.entry(id.publisher).or_insert_with(|| Progress::new(0));
-        if id.sequence.saturating_sub(progress.low()) > WIDEST {
-            let text = format!("publisher {} skips more than {WIDEST} messages", id.publisher);
+        if id.sequence.saturating_sub(progress.low_watermark()) > MAX_GAP {
+            let text = format!("publisher {} skips more than {MAX_GAP} messages", id.publisher);
             return Err(Error::new(ErrorKind::Invalid, "memory", "insert", text));
         }
 
-        progress.finish(id.sequence);
+        progress.mark_done(id.sequence);
         Ok(())
     }
 
     async fn each(&self, visit: &mut (dyn FnMut(Id) + Send)) -> Result<()> {
         for shard in &self.0 {
             for (&publisher, progress) in &*shard.lock() {
-                progress
-                    .done()
-                    .for_each(|sequence| visit(Id { publisher, sequence }));
+                for sequence in progress.done() {
+                    visit(Id { publisher, sequence });
+                }
             }
         }
 

@@ -30,7 +30,8 @@ impl Record {
     ///
     /// # Errors
     ///
-    /// `Invalid` if JSON cannot hold the value, such as a map whose keys are structs.
+    /// [`Invalid`](backends::ErrorKind::Invalid) if JSON cannot hold the value, such as a map whose keys are
+    /// structs.
     pub fn from_json<T: Serialize + ?Sized>(value: &T) -> Result<Self> {
         match serde_json::to_vec(value) {
             Ok(payload) => Ok(Self::new(payload)),
@@ -46,8 +47,8 @@ impl Delivery {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the payload is not JSON of this type. A handler that returns this error sends the record
-    /// to the dead letters at once.
+    /// [`Invalid`](backends::ErrorKind::Invalid) if the payload is not JSON of this type. A handler that
+    /// returns this error sends the record to the dead letters at once.
     pub fn json<'a, T: Deserialize<'a>>(&'a self) -> Result<T> {
         serde_json::from_slice(self.payload())
             .map_err(|error| Error::never(format_args!("the payload is not the expected json: {error}")))

@@ -1,7 +1,7 @@
 //! Streams on Apache Kafka. Feature `kafka`.
 //!
 //! A stream is a topic, and a group is the consumer group `name.group`. It commits the lowest offset that is
-//! not handled. The metadata of the commit tells which later ones are handled.
+//! not handled. The metadata of the commit tells which later ones are handled. *The driver* is librdkafka.
 
 use std::{
     sync::{
@@ -26,8 +26,9 @@ use rdkafka::{
 };
 
 use crate::{
-    Capability, Group, Member, Place, Record, Stream,
+    Capability, EntryId, Group, Record, Stream,
     algorithm::progress::Progress,
+    backend::Member,
     dead::{PREFIX, check_name},
     store::closed,
     telemetry,
@@ -36,6 +37,8 @@ use crate::{
 mod faults;
 mod groups;
 mod member;
+mod partition;
+mod takeover;
 
 use faults::Faults;
 use member::KafkaMember;
@@ -73,21 +76,21 @@ struct Inner {
     session: Duration,
     /// Distributes records without a key over the partitions.
     rotation: AtomicU64,
-    /// Those of each member.
+    /// The lasting errors of each member, for `health`.
     faults: Mutex<Vec<Weak<Faults>>>,
     is_closed: AtomicBool,
 }
 
 /// Maximum size of a record in bytes.
-const MOST: usize = 1_000_000;
+const MAX_RECORD_BYTES: usize = 1_000_000;
 /// How much larger a dead letter may be. Brokers accept both with their default configuration.
-const LETTER: usize = 10_000;
+const DEAD_LETTER_EXTRA_BYTES: usize = 10_000;
 /// How long `open` waits for the size limit of the topic. Most topics accept enough.
-const SHORT: Duration = Duration::from_secs(5);
+const SETTINGS_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long `open` waits until all brokers know the topic.
-const BROKERS: Duration = Duration::from_secs(2);
+const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 /// The driver leaves the group after this time without a poll, unless the session timeout is longer.
-const POLL: Duration = Duration::from_secs(300);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(300);
 
 impl Default for KafkaBuilder {
     fn default() -> Self {
@@ -119,7 +122,7 @@ impl KafkaBuilder {
 
     /// Session timeout: a consumer that is silent for this long is removed from its group. The default is 6
     /// s, the shortest one that brokers accept in their default configuration.
-    pub fn session(self, session: Duration) -> Self {
+    pub fn session_timeout(self, session: Duration) -> Self {
         Self { session, ..self }
     }
 
@@ -133,8 +136,8 @@ impl KafkaBuilder {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the name has characters other than letters, digits, dots, dashes and underscores;
-    /// otherwise the errors of the brokers.
+    /// [`Invalid`](backends::ErrorKind::Invalid) if the name has characters other than letters, digits, dots,
+    /// dashes and underscores; otherwise the errors of the brokers.
     ///
     /// # Cancel safety
     ///
@@ -156,12 +159,16 @@ impl KafkaBuilder {
         };
 
         let (partitions, _) = topic.open(&shape).await?;
-        kafka.wait_for_brokers(vec![name.to_owned()], BROKERS).await;
-        let settings = topic.settings(SHORT).await.unwrap_or_default();
-        let most = settings
-            .get("max.message.bytes")
-            .and_then(|most| most.parse().ok());
-        let producer = Producer::new(producer_config(&kafka, self.linger, most.unwrap_or(MOST)))?;
+        kafka
+            .wait_for_brokers(vec![name.to_owned()], METADATA_TIMEOUT)
+            .await;
+        let settings = topic.settings(SETTINGS_TIMEOUT).await.unwrap_or_default();
+        let max = settings.get("max.message.bytes").and_then(|max| max.parse().ok());
+        let producer = Producer::new(producer_config(
+            &kafka,
+            self.linger,
+            max.unwrap_or(MAX_RECORD_BYTES),
+        ))?;
 
         Ok(KafkaStream(Arc::new(Inner {
             kafka,
@@ -176,14 +183,20 @@ impl KafkaBuilder {
     }
 }
 
-/// The configuration for a topic that accepts batches of up to `most` bytes.
-fn producer_config(kafka: &Kafka, linger: Duration, most: usize) -> ClientConfig {
+/// The configuration for a topic that accepts batches of up to `max` bytes.
+fn producer_config(kafka: &Kafka, linger: Duration, max: usize) -> ClientConfig {
     let mut config = kafka.client_config();
     config
         // The broker refuses a batch as a whole, so a record that is too large must not share one with
         // others.
-        .set("batch.size", (most.min(MOST) / 10 * 9).max(1).to_string())
-        .set("message.max.bytes", (MOST + LETTER).to_string())
+        .set(
+            "batch.size",
+            (max.min(MAX_RECORD_BYTES) / 10 * 9).max(1).to_string(),
+        )
+        .set(
+            "message.max.bytes",
+            (MAX_RECORD_BYTES + DEAD_LETTER_EXTRA_BYTES).to_string(),
+        )
         .set("enable.idempotence", "true")
         .set(
             "message.timeout.ms",
@@ -224,7 +237,7 @@ impl KafkaStream {
 }
 
 impl Inner {
-    fn open(&self, op: &'static str) -> Result<()> {
+    fn check_open(&self, op: &'static str) -> Result<()> {
         if self.is_closed.load(Ordering::Acquire) {
             Err(closed(BACKEND, op))
         } else {
@@ -244,7 +257,7 @@ impl Inner {
             // The driver requires this to be no shorter than the session timeout.
             .set(
                 "max.poll.interval.ms",
-                self.session.max(POLL).as_millis().to_string(),
+                self.session.max(MAX_POLL_INTERVAL).as_millis().to_string(),
             )
             .set(
                 "heartbeat.interval.ms",
@@ -260,11 +273,11 @@ impl Inner {
         config
     }
 
-    /// Passes a record to the driver, once its queue has room.
-    async fn hand_over(&self, record: &Record) -> Result<DeliveryFuture> {
+    /// Passes a record to the driver, once its queue has space.
+    async fn produce(&self, record: &Record) -> Result<DeliveryFuture> {
         let bytes = record.size_if(|name| !name.starts_with(PREFIX));
-        if bytes > MOST {
-            let text = format!("a record of {bytes} bytes; the maximum is {MOST}");
+        if bytes > MAX_RECORD_BYTES {
+            let text = format!("a record of {bytes} bytes; the maximum is {MAX_RECORD_BYTES}");
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "append", text));
         }
 
@@ -301,40 +314,31 @@ impl Stream for KafkaStream {
         &self.0.name
     }
 
-    async fn append(&self, records: Vec<Record>) -> Vec<Result<Place>> {
+    async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
         let mut in_flight = Vec::with_capacity(records.len());
         for record in &records {
-            in_flight.push(match self.0.open("append") {
-                Ok(()) => self.0.hand_over(record).await,
+            in_flight.push(match self.0.check_open("append") {
+                Ok(()) => self.0.produce(record).await,
                 Err(error) => Err(error),
             });
         }
 
-        let mut places = Vec::with_capacity(records.len());
+        let mut ids = Vec::with_capacity(records.len());
         for delivery in in_flight {
-            places.push(match delivery {
-                Ok(delivery) => match delivery.await {
-                    Ok(Ok(stored)) => confirmed(stored.offset)
-                        .map(|offset| Place::numbered(stored.partition as u32, offset))
-                        .map_err(|error| kafka_error("append", error)),
-                    Ok(Err((error, _))) => Err(kafka_error("append", error)),
-                    Err(_) => Err(closed(BACKEND, "append").with_retry(Retry::Ambiguous)),
-                },
-                Err(error) => Err(error),
-            });
+            ids.push(stored_id(delivery).await);
         }
 
-        telemetry::appended(BACKEND, &self.0.name, places.iter().flatten().count());
-        places
+        telemetry::appended(BACKEND, &self.0.name, ids.iter().flatten().count());
+        ids
     }
 
     async fn join(&self, group: &str, _lease: Duration) -> Result<Box<dyn Member>> {
-        self.0.open("join")?;
+        self.0.check_open("join")?;
         Ok(Box::new(KafkaMember::new(Arc::clone(&self.0), group)?))
     }
 
     async fn waiting(&self, group: &str) -> Result<u64> {
-        self.0.open("waiting")?;
+        self.0.check_open("waiting")?;
         let shared = Arc::clone(&self.0);
         let name = group.to_owned();
         let (count, _) = blocking("waiting", move || shared.waiting(&name)).await?;
@@ -342,19 +346,19 @@ impl Stream for KafkaStream {
     }
 
     async fn groups(&self) -> Result<Vec<Group>> {
-        self.0.open("groups")?;
+        self.0.check_open("groups")?;
         self.0.groups().await
     }
 
     async fn remove_group(&self, name: &str) -> Result<bool> {
-        self.0.open("remove_group")?;
+        self.0.check_open("remove_group")?;
         self.0.remove_group(name).await
     }
 
     async fn health(&self) -> Result<()> {
-        self.0.open("health")?;
+        self.0.check_open("health")?;
         self.0.producer.health()?;
-        self.0.is_readable().await?;
+        self.0.check_readable().await?;
         self.0.kafka.health().await
     }
 
@@ -367,6 +371,19 @@ impl Stream for KafkaStream {
         let deadline = self.0.kafka.request_deadline();
         blocking("close", move || flush(&producer, deadline)).await
     }
+}
+
+/// Waits for the brokers to store a record that the producer has accepted, and returns its id.
+async fn stored_id(delivery: Result<DeliveryFuture>) -> Result<EntryId> {
+    let stored = match delivery?.await {
+        Ok(Ok(stored)) => stored,
+        Ok(Err((error, _))) => return Err(kafka_error("append", error)),
+        // The producer was dropped.
+        Err(_) => return Err(closed(BACKEND, "append").with_retry(Retry::Ambiguous)),
+    };
+
+    let offset = confirmed(stored.offset).map_err(|error| kafka_error("append", error))?;
+    Ok(EntryId::at_offset(stored.partition as u32, offset))
 }
 
 /// The progress of a group, from its committed offset and metadata; `None` if it has committed nothing.
@@ -382,7 +399,7 @@ fn progress(offset: Offset, metadata: &str) -> Option<Progress> {
     // Another program may have moved the offset.
     Some(
         stored
-            .filter(|progress| progress.low() == low)
+            .filter(|progress| progress.low_watermark() == low)
             .unwrap_or_else(|| Progress::new(low)),
     )
 }
@@ -404,15 +421,15 @@ mod tests {
     use testkit::eventually;
 
     use super::*;
-    use crate::{Consumer, Options};
+    use crate::{Consumer, Options, backend::FetchRequest};
 
     /// Longer than any step takes on a busy machine.
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     fn stream(brokers: &str, session: Duration) -> Inner {
         let config = backends::Config::parse(&format!("kafka://{brokers}")).unwrap();
         let kafka = Arc::new(Kafka::connect_later(&config).unwrap());
-        let mut config = producer_config(&kafka, Duration::ZERO, MOST);
+        let mut config = producer_config(&kafka, Duration::ZERO, MAX_RECORD_BYTES);
 
         // Each record is sent in a request of its own.
         config.set("batch.num.messages", "1");
@@ -474,10 +491,65 @@ mod tests {
             .block_on(Consumer::join(&stream, "billing", Options::new()))
             .unwrap();
         let is_refused = || health().is_err_and(|error| error.kind() == ErrorKind::Config);
-        eventually(PATIENCE, "an error of the configuration", is_refused);
+        eventually(TIMEOUT, "an error of the configuration", is_refused);
         brokers.clear_request_errors(RDKafkaApiKey::Fetch);
-        eventually(PATIENCE, "health", || health().is_ok());
+        eventually(TIMEOUT, "health", || health().is_ok());
         runtime.block_on(consumer.close()).unwrap();
+    }
+
+    /// A member that has fetched the only record of a mock cluster's topic, and the id of that record.
+    async fn member_with_entry(stream: &KafkaStream) -> (Box<dyn Member>, EntryId) {
+        let id = stream.append_one(Record::new("paid")).await.unwrap();
+        let mut member = stream.join("billing", TIMEOUT).await.unwrap();
+
+        let request = FetchRequest {
+            room: 1,
+            ..FetchRequest::default()
+        };
+        loop {
+            member.beat(&[]).await.unwrap();
+            if !member.exchange(&request).await.unwrap().entries.is_empty() {
+                return (member, id);
+            }
+            member.wait().await;
+        }
+    }
+
+    /// A redrive relies on this: it would send a letter back again whose removal was not stored.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_flush_fails_until_the_acknowledgements_are_committed() {
+        let brokers = MockCluster::new(1).unwrap();
+        brokers.create_topic("orders", 1, 1).unwrap();
+        let stream = KafkaStream(Arc::new(stream(
+            &brokers.bootstrap_servers(),
+            Duration::from_secs(60),
+        )));
+        let (mut member, id) = tokio::time::timeout(TIMEOUT, member_with_entry(&stream))
+            .await
+            .unwrap();
+
+        let refused = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_GROUP_AUTHORIZATION_FAILED; 100];
+        brokers.request_errors(RDKafkaApiKey::OffsetCommit, &refused);
+
+        // After this pause, the acknowledgement goes into an asynchronous commit, whose failure nobody sees.
+        member.wait().await;
+        member.wait().await;
+        let ack = FetchRequest {
+            done: vec![id],
+            ..FetchRequest::default()
+        };
+        member.exchange(&ack).await.unwrap();
+
+        let flush = FetchRequest {
+            flush: true,
+            ..FetchRequest::default()
+        };
+        member.exchange(&flush).await.unwrap_err();
+        assert_eq!(stream.waiting("billing").await.unwrap(), 1);
+
+        brokers.clear_request_errors(RDKafkaApiKey::OffsetCommit);
+        member.exchange(&flush).await.unwrap();
+        assert_eq!(stream.waiting("billing").await.unwrap(), 0);
     }
 
     /// A broker that refused the first request to a partition may accept the second one, and then drop the
@@ -487,17 +559,17 @@ mod tests {
         let brokers = MockCluster::new(1).unwrap();
         brokers.create_topic("orders", 1, 1).unwrap();
 
-        // The second request has to be in flight when the answer to the first one arrives.
+        // The second request has to be in flight when the response to the first one arrives.
         brokers
             .broker_round_trip_time(1, Duration::from_millis(100))
             .unwrap();
 
-        let stream = KafkaStream(Arc::new(stream(&brokers.bootstrap_servers(), POLL)));
+        let stream = KafkaStream(Arc::new(stream(&brokers.bootstrap_servers(), MAX_POLL_INTERVAL)));
         let append = async || stream.append(vec![Record::new("7")]).await.remove(0);
 
         // The driver gets its producer id with the first record.
         append().await.unwrap();
-        // On a busy machine, the answer may come before the second request is sent.
+        // On a busy machine, the response may come before the second request is sent.
         for _ in 0..50 {
             let refused = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_LEADER_FOR_PARTITION];
             brokers.request_errors(RDKafkaApiKey::Produce, &refused);
@@ -514,7 +586,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_session_may_be_longer_than_the_driver_waits_for_a_poll() {
-        let shared = stream("127.0.0.1:1", 2 * POLL);
+        let shared = stream("127.0.0.1:1", 2 * MAX_POLL_INTERVAL);
         let consumer: KafkaResult<BaseConsumer> = shared.consumer_config("billing").create();
         assert!(consumer.is_ok(), "{:?}", consumer.err());
     }

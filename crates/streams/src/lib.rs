@@ -1,20 +1,56 @@
+//! [`Assignor`]: crate::backend::Assignor
+//! [`Attempts`]: crate::backend::Attempts
+//! [`DeadLetters`]: crate::DeadLetters
+//! [`Handoff`]: crate::Handoff
+//! [`Inbox`]: crate::Inbox
+//! [`Member`]: crate::backend::Member
+//! [`Meter`]: crate::Meter
+//! [`Origin`]: crate::Origin
+//! [`Shaper`]: crate::Shaper
+//! [`Stats`]: crate::Stats
+//! [`Stream`]: crate::Stream
+//! [`Stream::groups`]: crate::Stream::groups
+//! [`Stream::health`]: crate::Stream::health
+//! [`Stream::remove_group`]: crate::Stream::remove_group
+//! [`ack`]: crate::Consumer::ack
+//! [`ack_timeout`]: crate::Options::ack_timeout
+//! [`attempts`]: crate::Options::attempts
+//! [`backend`]: crate::backend
+//! [`close`]: crate::Consumer::close
+//! [`drain`]: crate::Options::drain
+//! [`extend`]: crate::Consumer::extend
+//! [`max_buffered`]: crate::Options::max_buffered
+//! [`max_in_flight_per_key`]: crate::Options::max_in_flight_per_key
+//! [`redrive`]: crate::redrive
+//! [`relay`]: crate::relay()
+//! [`try_ack`]: crate::Consumer::try_ack
+//!
 #![doc = include_str!("../README.md")]
+//!
+//! ## How a record travels
+//!
+//! 1. [`Stream::append`] stores a [`Record`] in the partition of its key, and returns its [`EntryId`].
+//! 2. The background task of a [`Consumer`] fetches the entries of the partitions that it owns, through the
+//!    [`Member`](backend::Member) of the backend, into a queue in memory.
+//! 3. [`Consumer::take`] returns entries of that queue as [`Delivery`]s, one of each key at a time.
+//! 4. The background task stores acknowledgements. It also stores the attempts of entries that have failed,
+//!    and moves those that have used them up to the dead letters.
 
-// How an entry travels: `Stream::append` stores a record in the partition of its key. The background task of
-// a `Consumer` (`driver.rs`) fetches entries through the `Member` of the backend. The `DeliveryQueue`
-// (`algorithm/delivery_queue.rs`) decides which of them `Consumer::take` returns. The same task stores
-// acknowledgements, and moves entries that have used up their attempts to the dead letters.
-// `algorithm/attempts.rs` has the rule for attempts; backends only store them.
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod algorithm;
+pub mod backend;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 mod consumer;
+mod consumer_state;
 mod dead;
 mod delivery;
+mod deprecated;
 #[cfg(feature = "disk")]
 mod disk;
 mod driver;
+mod entry_id;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod groups;
@@ -24,11 +60,11 @@ pub mod inbox;
 mod json;
 #[cfg(feature = "kafka")]
 mod kafka;
+mod member;
 mod memory;
 mod notifier;
 mod open;
 mod options;
-mod place;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod record;
@@ -48,7 +84,9 @@ pub use crate::kafka::{KafkaBuilder, KafkaStream};
 pub use crate::postgres::PostgresStream;
 #[cfg(feature = "redis")]
 pub use crate::redis::RedisStream;
-pub use algorithm::{attempts::Attempts, meter::Meter, share::Share};
+pub use algorithm::meter::Meter;
+#[doc(hidden)]
+pub use backend::{Attempts, BoxFuture, Entry, Member};
 /// The version of the `metrics` crate that this crate counts with; see [`backends::telemetry`]. Feature
 /// `metrics`.
 #[cfg(feature = "metrics")]
@@ -58,14 +96,17 @@ pub use clock::{Clock, CoarseClock, ManualClock, PreciseClock, Time, WallClock};
 pub use consumer::{Consumer, Stats};
 pub use dead::{DeadLetter, DeadLetters, Origin, Redriven, redrive};
 pub use delivery::Delivery;
+#[doc(hidden)]
+#[expect(deprecated, reason = "the names of release 0.1.0")]
+pub use deprecated::{Ask, Fetched, Hold, Place, Share};
+pub use entry_id::{EntryId, Position};
 pub use groups::Group;
 pub use handoff::Handoff;
 pub use inbox::Inbox;
 pub use memory::Memory;
 pub use open::{SharedStream, open};
 pub use options::Options;
-pub use place::{Place, Position};
 pub use record::Record;
 pub use relay::relay;
 pub use shaper::Shaper;
-pub use store::{Ask, BoxFuture, Capability, DynStream, Entry, Fetched, Hold, Member, Stream};
+pub use store::{Capability, DynStream, Stream};

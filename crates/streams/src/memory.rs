@@ -1,3 +1,10 @@
+//! Streams in the memory of this process.
+//!
+//! A stream has several *partitions*, each a [`Log`] of records with consecutive offsets under a lock of its
+//! own. A log has a [`Cursor`] for each consumer group, and drops the records that all groups have handled.
+//! Each consumer is a [`MemoryMember`] of its group, and owns some partitions for as long as it renews its
+//! lease.
+
 use std::{
     collections::VecDeque,
     sync::{
@@ -13,8 +20,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::{
-    Ask, Attempts, BoxFuture, Capability, Entry, Fetched, Group, Hold, Member, Place, Record, Share, Stream,
+    Capability, EntryId, Group, Record, Stream,
     algorithm::progress::Progress,
+    backend::{Assignment, Assignor, Attempts, BoxFuture, Entry, FetchRequest, FetchResponse, Member},
     groups::{self, CAPACITY, in_use, removed},
     notifier::Notifier,
     store::closed,
@@ -26,8 +34,16 @@ const PARTITIONS: u32 = 16;
 
 /// An in-memory stream. A clone is the same stream.
 ///
-/// It has 16 partitions and room for 1,048,576 records that some group has not handled, unless created by
-/// [`sized`](Self::sized). Further records are refused as `Overloaded`.
+/// It has 16 partitions and capacity for 1,048,576 records that some group has not handled, unless created by
+/// [`with_capacity`](Self::with_capacity). Further records are refused as
+/// [`Overloaded`](backends::ErrorKind::Overloaded).
+///
+/// ```
+/// let orders = streams::Memory::new("orders");
+/// let id = orders.try_append(streams::Record::new("paid").with_key("order-7"))?;
+/// println!("appended as {id}");
+/// # Ok::<_, streams::Error>(())
+/// ```
 #[derive(Clone)]
 pub struct Memory(Arc<Inner>);
 
@@ -38,18 +54,19 @@ struct Inner {
     /// The index of a group is the same in all partitions.
     groups: Mutex<Vec<GroupMembers>>,
     /// Number of records in the stream.
-    kept: AtomicUsize,
+    record_count: AtomicUsize,
     /// Distributes records without a key over the partitions.
     rotation: AtomicU64,
-    members: AtomicU64,
+    last_member_id: AtomicU64,
     notifier: Notifier,
     origin: Instant,
     is_closed: AtomicBool,
 }
 
+/// A consumer group. A removed one keeps its index.
 struct GroupMembers {
     name: Box<str>,
-    share: Share,
+    assignor: Assignor,
     is_removed: bool,
 }
 
@@ -67,6 +84,7 @@ struct Cursor {
     progress: Progress,
     /// The next record that the owner of the partition reads.
     next: u64,
+    /// The id of the member that owns the partition; 0 for none.
     owner: u64,
     is_removed: bool,
 }
@@ -75,20 +93,20 @@ impl Memory {
     /// An empty stream.
     #[must_use]
     pub fn new(name: &str) -> Self {
-        Self::sized(name, PARTITIONS, CAPACITY)
+        Self::with_capacity(name, PARTITIONS, CAPACITY)
     }
 
-    /// An empty stream with this many partitions, and room for `capacity` unhandled records.
+    /// An empty stream with this many partitions, which keeps up to `capacity` unhandled records.
     #[must_use]
-    pub fn sized(name: &str, partitions: u32, capacity: usize) -> Self {
+    pub fn with_capacity(name: &str, partitions: u32, capacity: usize) -> Self {
         Self(Arc::new(Inner {
             name: name.into(),
             capacity,
             partitions: (0..partitions.max(1)).map(|_| Mutex::default()).collect(),
             groups: Mutex::default(),
-            kept: AtomicUsize::new(0),
+            record_count: AtomicUsize::new(0),
             rotation: AtomicU64::new(0),
-            members: AtomicU64::new(0),
+            last_member_id: AtomicU64::new(0),
             notifier: Notifier::default(),
             origin: Instant::now(),
             is_closed: AtomicBool::new(false),
@@ -99,17 +117,18 @@ impl Memory {
     ///
     /// # Errors
     ///
-    /// `Overloaded` if the stream is full, `Closed` after [`close`](Stream::close).
-    pub fn try_append(&self, record: Record) -> Result<Place> {
-        self.0.open("append")?;
-        let place = self.0.append(record)?;
+    /// [`Overloaded`](backends::ErrorKind::Overloaded) if the stream is full,
+    /// [`Closed`](backends::ErrorKind::Closed) after [`close`](Stream::close).
+    pub fn try_append(&self, record: Record) -> Result<EntryId> {
+        self.0.check_open("append")?;
+        let id = self.0.append(record)?;
         self.0.notifier.notify();
-        Ok(place)
+        Ok(id)
     }
 }
 
 impl Inner {
-    fn open(&self, op: &'static str) -> Result<()> {
+    fn check_open(&self, op: &'static str) -> Result<()> {
         if self.is_closed.load(Ordering::Acquire) {
             Err(closed(BACKEND, op))
         } else {
@@ -117,9 +136,9 @@ impl Inner {
         }
     }
 
-    fn append(&self, record: Record) -> Result<Place> {
-        if self.kept.fetch_add(1, Ordering::Relaxed) >= self.capacity {
-            self.kept.fetch_sub(1, Ordering::Relaxed);
+    fn append(&self, record: Record) -> Result<EntryId> {
+        if self.record_count.fetch_add(1, Ordering::Relaxed) >= self.capacity {
+            self.record_count.fetch_sub(1, Ordering::Relaxed);
             let text = format!(
                 "{} records wait to be handled: `groups` lists the groups that they wait for",
                 self.capacity
@@ -127,22 +146,23 @@ impl Inner {
             return Err(Error::new(ErrorKind::Overloaded, BACKEND, "append", text));
         }
 
-        let lane = match record.lane() {
+        let selector = match record.key_hash() {
+            // The record has no key.
             0 => self.rotation.fetch_add(1, Ordering::Relaxed),
-            lane => lane,
+            selector => selector,
         };
 
-        let partition = lane % self.partitions.len() as u64;
+        let partition = selector % self.partitions.len() as u64;
         let mut log = self.partitions[partition as usize].lock();
         log.records.push_back(record);
-        Ok(Place::numbered(partition as u32, log.end() - 1))
+        Ok(EntryId::at_offset(partition as u32, log.end() - 1))
     }
 
     /// The index of a group, which is created if it is new.
     fn group(&self, name: &str) -> usize {
         let mut groups = self.groups.lock();
-        if let Some(place) = place_of(&groups, name) {
-            return place;
+        if let Some(index) = group_index(&groups, name) {
+            return index;
         }
 
         for log in &self.partitions {
@@ -157,10 +177,10 @@ impl Inner {
             });
         }
 
-        let share = Share::new(self.partitions.len() as u32);
+        let assignor = Assignor::new(self.partitions.len() as u32);
         groups.push(GroupMembers {
             name: name.into(),
-            share,
+            assignor,
             is_removed: false,
         });
 
@@ -168,11 +188,11 @@ impl Inner {
     }
 
     /// How many records a group has not handled; all records if there is no group.
-    fn open_to(&self, group: Option<usize>) -> u64 {
+    fn count_pending(&self, group: Option<usize>) -> u64 {
         let open = |log: &Mutex<Log>| {
             let log = log.lock();
             group.map_or(log.records.len() as u64, |group| {
-                log.groups[group].progress.open(log.end())
+                log.groups[group].progress.count_pending(log.end())
             })
         };
 
@@ -187,10 +207,14 @@ impl Inner {
         let now = self.now();
         let groups = self.groups.lock();
 
-        let there = groups.iter().enumerate().filter(|(_, group)| !group.is_removed);
-        let mut all: Vec<_> = there
-            .map(|(place, GroupMembers { name, share, .. })| {
-                Group::new(&**name, self.open_to(Some(place)), share.count_members(now))
+        let existing = groups.iter().enumerate().filter(|(_, group)| !group.is_removed);
+        let mut all: Vec<_> = existing
+            .map(|(index, GroupMembers { name, assignor, .. })| {
+                Group::new(
+                    &**name,
+                    self.count_pending(Some(index)),
+                    assignor.count_members(now),
+                )
             })
             .collect();
 
@@ -199,7 +223,7 @@ impl Inner {
     }
 }
 
-fn place_of(groups: &[GroupMembers], name: &str) -> Option<usize> {
+fn group_index(groups: &[GroupMembers], name: &str) -> Option<usize> {
     groups
         .iter()
         .position(|group| !group.is_removed && *group.name == *name)
@@ -211,35 +235,35 @@ impl Log {
     }
 
     /// Reads the next records for the owner of the partition.
-    fn read(&mut self, group: usize, partition: u32, most: usize, entries: &mut Vec<Entry>) {
+    fn read(&mut self, group: usize, partition: u32, max: usize, entries: &mut Vec<Entry>) {
         let end = self.end();
         let cursor = &mut self.groups[group];
 
-        let most = entries.len() + most;
-        while cursor.next < end && entries.len() < most {
-            let number = cursor.next;
+        let max_len = entries.len() + max;
+        while cursor.next < end && entries.len() < max_len {
+            let offset = cursor.next;
             cursor.next += 1;
 
-            if !cursor.progress.is_done(number) {
-                let record = self.records[(number - self.first) as usize].clone();
-                let tries = cursor.progress.tries(number);
+            if !cursor.progress.is_done(offset) {
+                let record = self.records[(offset - self.first) as usize].clone();
+                let tries = cursor.progress.tries(offset);
 
                 entries.push(Entry {
-                    place: Place::numbered(partition, number),
+                    place: EntryId::at_offset(partition, offset),
                     record,
                     tries,
                 });
             }
         }
 
-        cursor.progress.hand_out(cursor.next);
+        cursor.progress.mark_delivered(cursor.next);
     }
 
     /// Deletes records that all groups have handled, and returns how many.
     fn trim(&mut self) -> usize {
         let groups = self.groups.iter().filter(|cursor| !cursor.is_removed);
         let low = groups
-            .map(|cursor| cursor.progress.low())
+            .map(|cursor| cursor.progress.low_watermark())
             .min()
             .unwrap_or(self.first);
         let count = low.min(self.end()).saturating_sub(self.first) as usize;
@@ -258,8 +282,8 @@ impl Stream for Memory {
         &self.0.name
     }
 
-    async fn append(&self, records: Vec<Record>) -> Vec<Result<Place>> {
-        let append = |record| self.0.open("append").and_then(|()| self.0.append(record));
+    async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
+        let append = |record| self.0.check_open("append").and_then(|()| self.0.append(record));
         let appended: Vec<_> = records.into_iter().map(append).collect();
         self.0.notifier.notify();
         telemetry::appended(BACKEND, &self.0.name, appended.iter().flatten().count());
@@ -267,65 +291,65 @@ impl Stream for Memory {
     }
 
     async fn join(&self, group: &str, lease: Duration) -> Result<Box<dyn Member>> {
-        self.0.open("join")?;
+        self.0.check_open("join")?;
 
         Ok(Box::new(MemoryMember {
             group: self.0.group(group),
-            id: self.0.members.fetch_add(1, Ordering::Relaxed) + 1,
+            id: self.0.last_member_id.fetch_add(1, Ordering::Relaxed) + 1,
             lease,
-            held: Vec::new(),
-            seen: 0,
+            assigned: Vec::new(),
+            seen_notifications: 0,
             rotation: 0,
             shared: Arc::clone(&self.0),
         }))
     }
 
     async fn waiting(&self, group: &str) -> Result<u64> {
-        self.0.open("waiting")?;
-        let place = place_of(&self.0.groups.lock(), group);
+        self.0.check_open("waiting")?;
+        let index = group_index(&self.0.groups.lock(), group);
 
         Ok(telemetry::waiting(
             BACKEND,
             &self.0.name,
             group,
-            self.0.open_to(place),
+            self.0.count_pending(index),
         ))
     }
 
     async fn groups(&self) -> Result<Vec<Group>> {
-        self.0.open("groups")?;
+        self.0.check_open("groups")?;
         Ok(self.0.groups())
     }
 
     async fn remove_group(&self, name: &str) -> Result<bool> {
-        self.0.open("remove_group")?;
+        self.0.check_open("remove_group")?;
         let now = self.0.now();
 
         let mut groups = self.0.groups.lock();
-        let Some(place) = place_of(&groups, name) else {
+        let Some(index) = group_index(&groups, name) else {
             return Ok(false);
         };
 
-        if groups[place].share.count_members(now) > 0 {
+        if groups[index].assignor.count_members(now) > 0 {
             return Err(in_use(BACKEND, name));
         }
 
-        groups[place].is_removed = true;
+        groups[index].is_removed = true;
 
         for log in &self.0.partitions {
             let mut log = log.lock();
             let end = log.end();
-            let cursor = &mut log.groups[place];
+            let cursor = &mut log.groups[index];
             cursor.is_removed = true;
             cursor.progress = Progress::new(end);
-            self.0.kept.fetch_sub(log.trim(), Ordering::Relaxed);
+            self.0.record_count.fetch_sub(log.trim(), Ordering::Relaxed);
         }
 
         Ok(true)
     }
 
     async fn health(&self) -> Result<()> {
-        self.0.open("health")?;
+        self.0.check_open("health")?;
         groups::check(self, self.0.capacity).await
     }
 
@@ -341,9 +365,9 @@ struct MemoryMember {
     group: usize,
     id: u64,
     lease: Duration,
-    held: Vec<u32>,
-    /// The count of the notifier before the last look.
-    seen: u64,
+    assigned: Vec<u32>,
+    /// The count of the notifier before the last fetch.
+    seen_notifications: u64,
     rotation: usize,
 }
 
@@ -353,93 +377,94 @@ impl MemoryMember {
     }
 
     /// Gives up partitions of which no entries are held.
-    fn give_back(&self, partitions: &[u32]) {
+    fn release_partitions(&self, partitions: &[u32]) {
         for partition in partitions {
             let cursor = &mut self.log(*partition).lock().groups[self.group];
             if cursor.owner == self.id {
-                cursor.progress.give_back();
+                cursor.progress.release();
             }
         }
     }
 
-    fn heartbeat(&mut self, given_up: &[u32]) -> Result<Hold> {
-        self.give_back(given_up);
+    fn heartbeat(&mut self, given_up: &[u32]) -> Result<Assignment> {
+        self.release_partitions(given_up);
         let now = self.shared.now();
         let lease = self.lease.as_nanos() as u64;
 
-        let hold = {
+        let assignment = {
             let GroupMembers {
-                share, is_removed, ..
+                assignor, is_removed, ..
             } = &mut self.shared.groups.lock()[self.group];
 
             if *is_removed {
                 return Err(removed(BACKEND, "beat"));
             }
 
-            let was_member = share.has(self.id);
-            let hold = share.beat(now, self.id, lease, given_up);
+            let was_member = assignor.contains(self.id);
+            let assignment = assignor.heartbeat(now, self.id, lease, given_up);
 
-            // Other members may have had the partitions. The next answer returns them as new ones.
-            if was_member || self.held.is_empty() {
-                hold
+            // Other members may have had the partitions. The next response returns them as new ones.
+            if was_member || self.assigned.is_empty() {
+                assignment
             } else {
-                Hold::default()
+                Assignment::default()
             }
         };
 
-        for partition in hold
+        for partition in assignment
             .partitions
             .iter()
-            .filter(|partition| !self.held.contains(partition))
+            .filter(|partition| !self.assigned.contains(partition))
         {
             let cursor = &mut self.log(*partition).lock().groups[self.group];
-            (cursor.owner, cursor.next) = (self.id, cursor.progress.low());
+            cursor.owner = self.id;
+            cursor.next = cursor.progress.low_watermark();
             cursor.progress.take_over();
         }
 
-        self.held.clone_from(&hold.partitions);
-        Ok(hold)
+        self.assigned.clone_from(&assignment.partitions);
+        Ok(assignment)
     }
 
-    fn settle(&self, ask: &Ask) {
-        for place in &ask.done {
-            self.log(place.partition).lock().groups[self.group]
+    fn store_acks(&self, request: &FetchRequest) {
+        for id in &request.done {
+            self.log(id.partition).lock().groups[self.group]
                 .progress
-                .finish(place.position.1);
+                .mark_done(id.offset());
         }
 
-        for (place, tries) in &ask.again {
-            self.log(place.partition).lock().groups[self.group]
+        for (id, tries) in &request.again {
+            self.log(id.partition).lock().groups[self.group]
                 .progress
-                .try_again(place.position.1, *tries);
+                .record_redelivery(id.offset(), *tries);
         }
 
-        if !ask.done.is_empty() {
+        if !request.done.is_empty() {
             let trimmed: usize = self
-                .held
+                .assigned
                 .iter()
                 .map(|partition| self.log(*partition).lock().trim())
                 .sum();
-            self.shared.kept.fetch_sub(trimmed, Ordering::Relaxed);
+            self.shared.record_count.fetch_sub(trimmed, Ordering::Relaxed);
         }
     }
 
-    fn fetch(&mut self, ask: &Ask) -> Vec<Entry> {
+    fn fetch(&mut self, request: &FetchRequest) -> Vec<Entry> {
         let mut entries = Vec::new();
-        let count = self.held.len();
+        let count = self.assigned.len();
         for step in 0..count {
             // Partitions get equal parts. Later ones also get what the earlier ones did not use.
             self.rotation = (self.rotation + 1) % count;
-            let partition = self.held[self.rotation];
+            let partition = self.assigned[self.rotation];
 
-            let most = (ask.room - entries.len()).div_ceil(count - step);
-            if most == 0 || ask.leaving.contains(&partition) {
+            let max = (request.room - entries.len()).div_ceil(count - step);
+            if max == 0 || request.leaving.contains(&partition) {
                 continue;
             }
 
             let mut log = self.log(partition).lock();
             if log.groups[self.group].owner == self.id {
-                log.read(self.group, partition, most, &mut entries);
+                log.read(self.group, partition, max, &mut entries);
             }
         }
 
@@ -448,50 +473,54 @@ impl MemoryMember {
 }
 
 impl Member for MemoryMember {
-    fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Hold>> {
-        Box::pin(async move { self.shared.open("beat").and_then(|()| self.heartbeat(given_up)) })
+    fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
+        Box::pin(async move {
+            self.shared
+                .check_open("beat")
+                .and_then(|()| self.heartbeat(given_up))
+        })
     }
 
-    fn exchange<'a>(&'a mut self, ask: &'a Ask) -> BoxFuture<'a, Result<Fetched>> {
+    fn exchange<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>> {
         Box::pin(async move {
-            self.settle(ask);
-            self.shared.open("take")?;
-            self.seen = self.shared.notifier.count();
-            Ok(Fetched {
-                entries: self.fetch(ask),
-                ..Fetched::default()
+            self.store_acks(request);
+            self.shared.check_open("take")?;
+            self.seen_notifications = self.shared.notifier.count();
+            Ok(FetchResponse {
+                entries: self.fetch(request),
+                ..FetchResponse::default()
             })
         })
     }
 
     fn wait(&mut self) -> BoxFuture<'_, ()> {
-        Box::pin(self.shared.notifier.wait(self.seen))
+        Box::pin(self.shared.notifier.wait(self.seen_notifications))
     }
 
     fn leave(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            self.give_back(&self.held);
-            self.shared.groups.lock()[self.group].share.leave(self.id);
-            self.held.clear();
+            self.release_partitions(&self.assigned);
+            self.shared.groups.lock()[self.group].assignor.leave(self.id);
+            self.assigned.clear();
             Ok(())
         })
     }
 
-    fn save_attempts(&mut self, attempts: &[(Place, Attempts)]) {
-        for (place, attempts) in attempts
+    fn save_attempts(&mut self, attempts: &[(EntryId, Attempts)]) {
+        for (id, attempts) in attempts
             .iter()
-            .filter(|(place, _)| self.held.contains(&place.partition))
+            .filter(|(id, _)| self.assigned.contains(&id.partition))
         {
-            let cursor = &mut self.log(place.partition).lock().groups[self.group];
+            let cursor = &mut self.log(id.partition).lock().groups[self.group];
             if cursor.owner == self.id {
-                cursor.progress.set_attempts(place.position.1, *attempts);
+                cursor.progress.set_attempts(id.offset(), *attempts);
             }
         }
     }
 
-    fn attempts(&self, place: Place) -> Option<Attempts> {
-        let log = self.shared.partitions.get(place.partition as usize)?.lock();
-        log.groups[self.group].progress.attempts(place.position.1)
+    fn attempts(&self, id: EntryId) -> Option<Attempts> {
+        let log = self.shared.partitions.get(id.partition as usize)?.lock();
+        log.groups[self.group].progress.attempts(id.offset())
     }
 
     /// Tokio's clock, which tests can pause.
@@ -500,9 +529,9 @@ impl Member for MemoryMember {
     }
 }
 
-backends::impl_debug!(MemoryMember { id, held });
+backends::impl_debug!(MemoryMember { id, assigned });
 
 backends::impl_debug!(Memory {
     name: 0.name,
-    kept: 0.kept
+    record_count: 0.record_count
 });

@@ -1,3 +1,5 @@
+//! [`open`]: a stream on a backend that is chosen at run time, by a URL or a path.
+
 use std::sync::Arc;
 
 use backends::{Backend, BoxFuture, Name, Result, Storage};
@@ -23,7 +25,7 @@ mod redis;
 /// ambiguous.
 pub type SharedStream = Arc<dyn DynStream>;
 
-/// Opens the stream `name` where `backend` says: in memory, in a folder, on Redis, Kafka or PostgreSQL. A
+/// Opens the stream `name` where `backend` says: in memory, in a directory, on Redis, Kafka or PostgreSQL. A
 /// missing stream is created.
 ///
 /// The stream is the one that `DiskStream::open`, `KafkaStream::builder().open` and the others open under
@@ -49,8 +51,9 @@ pub type SharedStream = Arc<dyn DynStream>;
 ///
 /// # Errors
 ///
-/// `Unsupported` if no storage can hold streams, or its feature of this crate is not enabled; `Invalid` for a
-/// name that is no valid [`Name`]; `Conflict` on Redis for a new stream that would share a key with an
+/// [`Unsupported`](backends::ErrorKind::Unsupported) if no storage can hold streams, or its feature of this
+/// crate is not enabled; [`Invalid`](backends::ErrorKind::Invalid) for a name that is no valid [`Name`];
+/// [`Conflict`](backends::ErrorKind::Conflict) on Redis for a new stream that would share a key with an
 /// existing one, as `orders:0` does with the first partition of `orders`; the errors of the storage.
 ///
 /// # Cancel safety
@@ -68,33 +71,33 @@ fn open_boxed<'a>(backend: &'a Backend, name: &'a str) -> BoxFuture<'a, Result<A
 async fn choose_and_open(backend: &Backend, name: &str) -> Result<SharedStream> {
     let name = Name::new(name)?;
 
-    Ok(
-        match backend.choose("streams", &["memory", "disk", "redis", "kafka", "postgres"])? {
-            Storage::Memory => {
-                let health = async |stream: Arc<dyn DynStream>| stream.as_ref().health().await;
-                backend
-                    .in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new(name.as_str()))))
-                    .await?
-            }
-            #[cfg(feature = "disk")]
-            Storage::Disk(disk) => Arc::new(DiskStream::open(disk.clone(), &name.portable()).await?),
-            #[cfg(feature = "redis")]
-            Storage::Redis(redis) => {
-                let name = name.portable();
-                check_separate(redis, &name).await?;
-                Arc::new(RedisStream::open(redis.clone(), &name).await?)
-            }
-            #[cfg(feature = "kafka")]
-            Storage::Kafka(kafka) => Arc::new(
-                KafkaStream::builder()
-                    .open(kafka.clone(), &name.portable_without_colons())
-                    .await?,
-            ),
-            #[cfg(feature = "postgres")]
-            Storage::Postgres(postgres) => {
-                Arc::new(PostgresStream::open(postgres.clone(), &name.portable()).await?)
-            }
-            other => return Err(other.not_compiled("streams")),
-        },
-    )
+    let storage = backend.choose("streams", &["memory", "disk", "redis", "kafka", "postgres"])?;
+
+    Ok(match storage {
+        Storage::Memory => {
+            let health = async |stream: Arc<dyn DynStream>| stream.as_ref().health().await;
+            backend
+                .in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new(name.as_str()))))
+                .await?
+        }
+        #[cfg(feature = "disk")]
+        Storage::Disk(disk) => Arc::new(DiskStream::open(disk.clone(), &name.portable()).await?),
+        #[cfg(feature = "redis")]
+        Storage::Redis(redis) => {
+            let name = name.portable();
+            check_separate(redis, &name).await?;
+            Arc::new(RedisStream::open(redis.clone(), &name).await?)
+        }
+        #[cfg(feature = "kafka")]
+        Storage::Kafka(kafka) => Arc::new(
+            KafkaStream::builder()
+                .open(kafka.clone(), &name.portable_without_colons())
+                .await?,
+        ),
+        #[cfg(feature = "postgres")]
+        Storage::Postgres(postgres) => {
+            Arc::new(PostgresStream::open(postgres.clone(), &name.portable()).await?)
+        }
+        other => return Err(other.not_compiled("streams")),
+    })
 }

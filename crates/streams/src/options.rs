@@ -1,3 +1,5 @@
+//! The settings of a consumer: leases, prefetching, retries, timeouts and dead letters.
+
 use std::{sync::Arc, time::Duration};
 
 use crate::{
@@ -6,7 +8,7 @@ use crate::{
 };
 
 /// Longer times are reduced to a year, so that they can be added to any time.
-const LONGEST: Duration = Duration::from_secs(365 * 86_400);
+const MAX_DURATION: Duration = Duration::from_secs(365 * 86_400);
 
 /// Settings of a [`Consumer`](crate::Consumer).
 ///
@@ -16,7 +18,7 @@ const LONGEST: Duration = Duration::from_secs(365 * 86_400);
 ///
 /// let options = Options::new()
 ///     .attempts(8)
-///     .handling(Duration::from_secs(120))
+///     .ack_timeout(Duration::from_secs(120))
 ///     .dead_letters(Memory::new("orders.dead"));
 /// ```
 #[derive(Clone, Debug)]
@@ -35,15 +37,15 @@ impl Default for Options {
         Self {
             lease: Duration::from_secs(5),
             rules: Rules {
-                ready: 4_096,
-                held: 262_144,
+                prefetch: 4_096,
+                max_buffered: 262_144,
                 retry: RetryPolicy {
                     max_attempts: 5,
                     first_pause: Duration::from_millis(100),
                     max_pause: Duration::from_secs(30),
                 },
-                handling: Duration::from_secs(30),
-                together: 1,
+                ack_timeout: Duration::from_secs(30),
+                max_in_flight_per_key: 1,
             },
             linger: Duration::ZERO,
             drain: Duration::from_secs(5),
@@ -64,22 +66,22 @@ impl Options {
     /// Kafka uses its session timeout instead.
     pub fn lease(self, lease: Duration) -> Self {
         Self {
-            lease: lease.clamp(Duration::from_millis(50), LONGEST),
+            lease: lease.clamp(Duration::from_millis(50), MAX_DURATION),
             ..self
         }
     }
 
     /// Maximum number of entries that are fetched ahead of their handling; 4,096 by default.
-    pub fn ahead(mut self, entries: usize) -> Self {
-        self.rules.ready = entries.max(1);
-        self.rules.held = self.rules.held.max(self.rules.ready);
+    pub fn prefetch(mut self, entries: usize) -> Self {
+        self.rules.prefetch = entries.max(1);
+        self.rules.max_buffered = self.rules.max_buffered.max(self.rules.prefetch);
         self
     }
 
     /// Maximum number of entries that a consumer holds, including those that wait for others of their key;
     /// 262,144 by default. A key with more entries blocks the others until some are handled.
-    pub fn most(mut self, entries: usize) -> Self {
-        self.rules.held = entries.max(self.rules.ready);
+    pub fn max_buffered(mut self, entries: usize) -> Self {
+        self.rules.max_buffered = entries.max(self.rules.prefetch);
         self
     }
 
@@ -92,17 +94,17 @@ impl Options {
 
     /// Pause before the second attempt, which doubles with each further one, and the longest pause; 100 ms
     /// and 30 s by default. The end of a pause is stored with the group, so it holds across restarts.
-    pub fn pauses(mut self, first: Duration, longest: Duration) -> Self {
+    pub fn retry_backoff(mut self, first: Duration, max: Duration) -> Self {
         self.rules.retry.first_pause = first;
-        self.rules.retry.max_pause = longest.max(first);
+        self.rules.retry.max_pause = max.max(first);
         self
     }
 
     /// How long an entry may be handled before it counts as failed; 30 s by default. A handler that needs
     /// longer [extends](crate::Consumer::extend) it. Of the entries that were taken together, the time of one
-    /// starts when the previous one is answered, so the limit does not depend on how many are taken at once.
-    pub fn handling(mut self, time: Duration) -> Self {
-        self.rules.handling = time.max(Duration::from_millis(1));
+    /// starts when the previous one is finished, so the limit does not depend on how many are taken at once.
+    pub fn ack_timeout(mut self, time: Duration) -> Self {
+        self.rules.ack_timeout = time.max(Duration::from_millis(1));
         self
     }
 
@@ -112,8 +114,8 @@ impl Options {
     /// its key are taken back and delivered again after it; [`extend`](crate::Consumer::extend) returns
     /// `false` for them, so a handler can check before it starts. [`Consumer::run`](crate::Consumer::run)
     /// always has one entry of a key at a time.
-    pub fn together(mut self, entries: usize) -> Self {
-        self.rules.together = entries.max(1);
+    pub fn max_in_flight_per_key(mut self, entries: usize) -> Self {
+        self.rules.max_in_flight_per_key = entries.max(1);
         self
     }
 
@@ -121,16 +123,16 @@ impl Options {
     /// were acknowledged within this time are delivered again.
     pub fn linger(self, linger: Duration) -> Self {
         Self {
-            linger: linger.min(LONGEST),
+            linger: linger.min(MAX_DURATION),
             ..self
         }
     }
 
     /// How long a consumer that closes waits for entries that are being handled; 5 s by default. A consumer
-    /// that gives up a partition waits for this long after each answer.
+    /// that gives up a partition waits for this long after each entry that is finished.
     pub fn drain(self, drain: Duration) -> Self {
         Self {
-            drain: drain.min(LONGEST),
+            drain: drain.min(MAX_DURATION),
             ..self
         }
     }
@@ -152,9 +154,11 @@ impl Options {
         }
     }
 
+    /// The settings of the consumer's queue.
     pub(crate) fn rules(&self) -> Rules {
         let mut rules = self.rules;
         if self.dead_letters.is_none() {
+            // 0 stands for no limit: an entry that has nowhere to go is never given up.
             rules.retry.max_attempts = 0;
         }
         rules

@@ -1,4 +1,15 @@
-//! Streams in PostgreSQL. Feature `postgres`.
+//! Streams in PostgreSQL. Feature `postgres`. `postgres/streams1.sql` and `streams2.sql` define the tables
+//! and functions.
+//!
+//! | table | has a row for |
+//! |---|---|
+//! | `streams1`, `stream_partitions1` | each stream, and each of its partitions |
+//! | `stream_records1` | each record, by partition and position |
+//! | `stream_pending2` | each record that gets its position after the commit of its transaction |
+//! | `stream_groups1` | each consumer group, with its members and their leases (an encoded [`Assignor`]) |
+//! | `stream_progress1` | each group and partition, with the handled positions (an encoded [`Progress`]) |
+//!
+//! The progress under the empty name says which records all groups have handled.
 
 use std::{
     collections::BTreeMap,
@@ -21,8 +32,9 @@ use backends::{
 };
 
 use crate::{
-    Capability, Group, Member, Place, Record, Share, Stream,
+    Capability, EntryId, Group, Record, Stream,
     algorithm::progress::Progress,
+    backend::{Assignor, Member},
     dead::check_name,
     groups::{CAPACITY, check, in_use},
     notifier::Notifier,
@@ -40,10 +52,10 @@ use member::PostgresMember;
 const BACKEND: &str = "postgres";
 const PARTITIONS: u32 = 16;
 /// How many records of a partition are deleted at once.
-const MOST_TRIMMED: i32 = 20_000;
+const MAX_TRIMMED: i32 = 20_000;
 
 /// The tables and functions. Released entries never change.
-const STEPS: &[&str] = &[
+const MIGRATIONS: &[&str] = &[
     include_str!("postgres/streams1.sql"),
     include_str!("postgres/streams2.sql"),
 ];
@@ -80,18 +92,19 @@ impl PostgresStream {
     ///
     /// # Errors
     ///
-    /// `Config` if it has another number of partitions; `Invalid` if the name has characters other than
-    /// letters, digits, dots, dashes, colons and underscores; otherwise the errors of the connection.
+    /// [`Config`](backends::ErrorKind::Config) if it has another number of partitions;
+    /// [`Invalid`](backends::ErrorKind::Invalid) if the name has characters other than letters, digits, dots,
+    /// dashes, colons and underscores; otherwise the errors of the connection.
     ///
     /// # Cancel safety
     ///
     /// Cancel safe.
     pub async fn open(postgres: Postgres, name: &str) -> Result<Self> {
-        Self::sized(postgres, name, PARTITIONS).await
+        Self::open_with_partitions(postgres, name, PARTITIONS).await
     }
 
-    /// The same with another number of partitions. It cannot be changed later, and all users of the stream
-    /// must pass the same one.
+    /// Opens or creates the stream with this number of partitions. It cannot be changed later, and all users
+    /// of the stream must pass the same one.
     ///
     /// # Errors
     ///
@@ -100,14 +113,14 @@ impl PostgresStream {
     /// # Cancel safety
     ///
     /// Cancel safe.
-    pub async fn sized(postgres: Postgres, name: &str, partitions: u32) -> Result<Self> {
+    pub async fn open_with_partitions(postgres: Postgres, name: &str, partitions: u32) -> Result<Self> {
         check_name(BACKEND, "stream", name)?;
         if !(1..=4_096).contains(&partitions) {
             let text = format!("{partitions} partitions: use 1 to 4,096");
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "open", text));
         }
 
-        postgres.migrate("streams", STEPS).await?;
+        postgres.migrate("streams", MIGRATIONS).await?;
         let values: [Value<'_>; 2] = [(&name, Type::TEXT), (&partitions.cast_signed(), Type::INT4)];
         let sql = "SELECT stream, partitions FROM patterns.stream_open1($1, $2)";
         let rows = postgres
@@ -137,7 +150,7 @@ impl PostgresStream {
     /// migrations.
     #[must_use]
     pub fn migration(schema: &str) -> String {
-        migration(schema, "streams", STEPS)
+        migration(schema, "streams", MIGRATIONS)
     }
 
     /// Deletes the stream with all its groups, for all its users.
@@ -159,7 +172,7 @@ impl PostgresStream {
         self.0.query("remove", delete, &[]).await.map(drop)
     }
 
-    /// Appends records in the transaction `tx`, and returns their places: your rows and the records are
+    /// Appends records in the transaction `tx`, and returns their ids: your rows and the records are
     /// committed together.
     ///
     /// The call locks the partitions of the records until the transaction ends, so append just before the
@@ -167,14 +180,14 @@ impl PostgresStream {
     /// `stream_append1` in the database.
     ///
     /// Any isolation level works, and any number of calls in one transaction. The first call under
-    /// `READ COMMITTED` waits for its partitions, and returns the places at which the records are delivered.
-    /// Any other call returns [pending](Place::is_pending) places if it could deadlock, or if its snapshot
+    /// `READ COMMITTED` waits for its partitions, and returns the ids at which the records are delivered.
+    /// Any other call returns [pending](EntryId::is_pending) ids if it could deadlock, or if its snapshot
     /// lacks the last records of a partition. Such records get their positions after the commit.
     ///
     /// # Errors
     ///
-    /// The errors of [`Stream::append`], for all records. Roll the transaction back then. `Conflict` means to
-    /// repeat all of it.
+    /// The errors of [`Stream::append`], for all records. Roll the transaction back then.
+    /// [`Conflict`](backends::ErrorKind::Conflict) means to repeat all of it.
     ///
     /// # Cancel safety
     ///
@@ -184,14 +197,14 @@ impl PostgresStream {
         &self,
         tx: &(impl GenericClient + Sync),
         records: &[Record],
-    ) -> Result<Vec<Place>> {
-        self.0.open("append")?;
+    ) -> Result<Vec<EntryId>> {
+        self.0.check_open("append")?;
         self.0.append_in(tx, records).await
     }
 }
 
 impl Inner {
-    fn open(&self, op: &'static str) -> Result<()> {
+    fn check_open(&self, op: &'static str) -> Result<()> {
         if self.is_closed.load(Ordering::Acquire) {
             Err(closed(BACKEND, op))
         } else {
@@ -213,12 +226,12 @@ impl Inner {
              FROM patterns.stream_partitions1 p WHERE p.stream = $1";
         let rows = self.query(op, sql, &[]).await.map_err(Error::of_read)?;
         rows.iter()
-            .map(|row| Ok((column(op, row, 0)?, number(column(op, row, 1)?))))
+            .map(|row| Ok((column(op, row, 0)?, from_sql_int(column(op, row, 1)?))))
             .collect()
     }
 
     /// The number of records that each group has not handled, and under an empty name of those that are kept.
-    async fn open_records(&self, op: &'static str) -> Result<BTreeMap<String, u64>> {
+    async fn count_pending(&self, op: &'static str) -> Result<BTreeMap<String, u64>> {
         // The ends are read last, so no group is ahead of them.
         let sql = "SELECT name, partition, low, progress FROM patterns.stream_progress1 WHERE stream = $1";
         let rows = self.query(op, sql, &[]).await.map_err(Error::of_read)?;
@@ -227,7 +240,7 @@ impl Inner {
         let mut open = BTreeMap::<String, u64>::new();
         for row in &rows {
             let end = ends.get(&column::<i32>(op, row, 1)?).copied().unwrap_or(0);
-            *open.entry(column(op, row, 0)?).or_default() += progress(op, row, 2)?.open(end);
+            *open.entry(column(op, row, 0)?).or_default() += progress(op, row, 2)?.count_pending(end);
         }
 
         Ok(open)
@@ -235,7 +248,7 @@ impl Inner {
 
     /// The members of a group, its revision, and the time of the server in milliseconds. `None` if there is
     /// no such group.
-    async fn members(&self, op: &'static str, group: &str) -> Result<Option<(Share, i64, u64)>> {
+    async fn members(&self, op: &'static str, group: &str) -> Result<Option<(Assignor, i64, u64)>> {
         let sql = "SELECT members, revision, (extract(epoch FROM clock_timestamp()) * 1000)::bigint
              FROM patterns.stream_groups1 WHERE stream = $1 AND name = $2";
         let rows = self
@@ -244,15 +257,19 @@ impl Inner {
             .map_err(Error::of_read)?;
 
         let Some(row) = rows.first() else { return Ok(None) };
-        let share = match column::<Option<&[u8]>>(op, row, 0)? {
-            Some(stored) => Share::decode(stored).ok_or_else(|| Error::unlike(BACKEND, op))?,
-            None => Share::new(self.partitions),
+        let assignor = match column::<Option<&[u8]>>(op, row, 0)? {
+            Some(stored) => Assignor::decode(stored).ok_or_else(|| Error::unlike(BACKEND, op))?,
+            None => Assignor::new(self.partitions),
         };
 
-        Ok(Some((share, column(op, row, 1)?, number(column(op, row, 2)?))))
+        Ok(Some((
+            assignor,
+            column(op, row, 1)?,
+            from_sql_int(column(op, row, 2)?),
+        )))
     }
 
-    /// Makes the room of deleted records usable for new ones, if that is due.
+    /// Makes the space of deleted records usable for new ones, if that is due.
     async fn vacuum(&self) -> Result<()> {
         let rows = self
             .postgres
@@ -271,7 +288,7 @@ impl Inner {
     /// Deletes what all groups have handled, and returns the last position of each partition.
     async fn trim(&self, op: &'static str, partitions: &[i32]) -> Result<Vec<(i32, i64)>> {
         let sql = "SELECT partition, last FROM patterns.stream_trim1($1, $2, $3)";
-        let values: [Value<'_>; 2] = [(&partitions, Type::INT4_ARRAY), (&MOST_TRIMMED, Type::INT4)];
+        let values: [Value<'_>; 2] = [(&partitions, Type::INT4_ARRAY), (&MAX_TRIMMED, Type::INT4)];
         let rows = self.query(op, sql, &values).await.map_err(Error::of_read)?;
         rows.iter()
             .map(|row| Ok((column(op, row, 0)?, column(op, row, 1)?)))
@@ -291,9 +308,9 @@ impl Stream for PostgresStream {
         &self.0.name
     }
 
-    async fn append(&self, records: Vec<Record>) -> Vec<Result<Place>> {
+    async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
         let count = records.len();
-        if let Err(error) = self.0.open("append") {
+        if let Err(error) = self.0.check_open("append") {
             return fail_all(&error, count);
         }
 
@@ -304,7 +321,7 @@ impl Stream for PostgresStream {
     }
 
     async fn join(&self, group: &str, lease: Duration) -> Result<Box<dyn Member>> {
-        self.0.open("join")?;
+        self.0.check_open("join")?;
         let sql = "SELECT patterns.stream_join1($1, $2)";
         self.0.query("join", sql, &[(&group, Type::TEXT)]).await?;
 
@@ -319,18 +336,18 @@ impl Stream for PostgresStream {
     }
 
     async fn waiting(&self, group: &str) -> Result<u64> {
-        self.0.open("waiting")?;
-        let open = self.0.open_records("waiting").await?;
+        self.0.check_open("waiting")?;
+        let open = self.0.count_pending("waiting").await?;
         let count = open.get(group).or_else(|| open.get("")).copied().unwrap_or(0);
         Ok(telemetry::waiting(BACKEND, &self.0.name, group, count))
     }
 
     async fn groups(&self) -> Result<Vec<Group>> {
-        self.0.open("groups")?;
+        self.0.check_open("groups")?;
         let mut all = Vec::new();
-        for (name, waiting) in self.0.open_records("groups").await? {
-            if let Some((share, _, now)) = self.0.members("groups", &name).await? {
-                all.push(Group::new(name, waiting, share.count_members(now)));
+        for (name, waiting) in self.0.count_pending("groups").await? {
+            if let Some((assignor, _, now)) = self.0.members("groups", &name).await? {
+                all.push(Group::new(name, waiting, assignor.count_members(now)));
             }
         }
 
@@ -338,14 +355,14 @@ impl Stream for PostgresStream {
     }
 
     async fn remove_group(&self, name: &str) -> Result<bool> {
-        self.0.open("remove_group")?;
+        self.0.check_open("remove_group")?;
 
         loop {
-            let Some((share, revision, now)) = self.0.members("remove_group", name).await? else {
+            let Some((assignor, revision, now)) = self.0.members("remove_group", name).await? else {
                 return Ok(false);
             };
 
-            if share.count_members(now) > 0 {
+            if assignor.count_members(now) > 0 {
                 return Err(in_use(BACKEND, name));
             }
 
@@ -365,7 +382,7 @@ impl Stream for PostgresStream {
     }
 
     async fn health(&self) -> Result<()> {
-        self.0.open("health")?;
+        self.0.check_open("health")?;
         self.0.postgres.health().await?;
         check(self, CAPACITY).await
     }
@@ -378,19 +395,19 @@ impl Stream for PostgresStream {
     }
 }
 
-/// The progress in a partition, from the columns `low` and `progress`.
-fn progress(op: &'static str, row: &Row, place: usize) -> Result<Progress> {
-    match column::<Option<&[u8]>>(op, row, place + 1)? {
+/// The progress in a partition, from the column `low` at `index`, and the column `progress` after it.
+fn progress(op: &'static str, row: &Row, index: usize) -> Result<Progress> {
+    match column::<Option<&[u8]>>(op, row, index + 1)? {
         Some(stored) => Progress::decode(stored).ok_or_else(|| Error::unlike(BACKEND, op)),
-        None => Ok(Progress::new(number(column(op, row, place)?))),
+        None => Ok(Progress::new(from_sql_int(column(op, row, index)?))),
     }
 }
 
-fn number(signed: i64) -> u64 {
-    u64::try_from(signed).unwrap_or(0)
+fn from_sql_int(stored: i64) -> u64 {
+    u64::try_from(stored).unwrap_or(0)
 }
 
-fn signed(number: u64) -> i64 {
+fn to_sql_int(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 

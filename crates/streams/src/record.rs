@@ -1,3 +1,8 @@
+//! [`Record`]: the message that is appended to a stream.
+//!
+//! A record points into a shared slice of bodies. Usually that slice has one body. Records that arrive
+//! together from Kafka share one slice, which saves an allocation for each.
+
 use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
@@ -21,7 +26,7 @@ pub(crate) mod headers;
 pub struct Record {
     /// This record, and others that were received with it.
     batch: Arc<[Body]>,
-    at: u32,
+    index: u32,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,37 +48,37 @@ impl Body {
 impl Record {
     /// A record without a key or headers.
     pub fn new(payload: impl Into<Bytes>) -> Self {
-        Self::of(Body {
+        Self::from_body(Body {
             payload: payload.into(),
             ..Body::default()
         })
     }
 
-    /// The same as `new` and `with_key` in one step.
+    /// A record with a key and without headers.
     #[cfg(feature = "redis")]
     pub(crate) fn keyed(key: Bytes, payload: Bytes) -> Self {
-        Self::of(Body {
+        Self::from_body(Body {
             key,
             payload,
             headers: Vec::new(),
         })
     }
 
-    fn of(body: Body) -> Self {
+    fn from_body(body: Body) -> Self {
         Self {
             batch: Arc::new([body]),
-            at: 0,
+            index: 0,
         }
     }
 
     fn body(&self) -> &Body {
-        &self.batch[self.at as usize]
+        &self.batch[self.index as usize]
     }
 
     /// The body for a change, copied if other records share it.
     fn body_mut(&mut self) -> &mut Body {
         if self.batch.len() > 1 {
-            *self = Self::of(self.body().clone());
+            *self = Self::from_body(self.body().clone());
         }
         &mut Arc::make_mut(&mut self.batch)[0]
     }
@@ -106,7 +111,7 @@ impl Record {
         } = self.body();
 
         let others = headers.iter().filter(|(name, _)| !name.starts_with(prefix));
-        Self::of(Body {
+        Self::from_body(Body {
             key: key.clone(),
             payload: payload.clone(),
             headers: others.cloned().collect(),
@@ -144,7 +149,7 @@ impl Record {
         self.size_if(|_| true)
     }
 
-    /// The same, with only the headers whose names match.
+    /// The size in bytes, with only the headers whose names match.
     pub(crate) fn size_if(&self, counts: impl Fn(&str) -> bool) -> usize {
         let headers = self.headers().filter(|(name, _)| counts(name));
         let headers = headers.map(|(name, value)| name.len() + value.len());
@@ -153,7 +158,7 @@ impl Record {
 
     /// A hash of the key, which two keys may share; 0 without a key.
     #[inline]
-    pub(crate) fn lane(&self) -> u64 {
+    pub(crate) fn key_hash(&self) -> u64 {
         self.key().map_or(0, |key| xxh3_64(key).max(1))
     }
 }

@@ -28,7 +28,8 @@ use backends::{
 use tokio::{task::AbortHandle, time::Instant};
 
 use crate::{
-    Capability, Group, Member, Place, Record, Stream,
+    Capability, EntryId, Group, Record, Stream,
+    backend::Member,
     dead::check_name,
     groups::{CAPACITY, check},
     notifier::Notifier,
@@ -39,6 +40,7 @@ use crate::{
 mod attempts;
 mod groups;
 mod member;
+mod partition;
 mod permits;
 mod reply;
 
@@ -47,8 +49,10 @@ pub use permits::RedisPermits;
 use member::RedisMember;
 
 const PARTITIONS: u32 = 16;
-/// Waiting members are woken at most this often. Between two of these, they look again by themselves.
-const WAKE: Duration = Duration::from_millis(1);
+/// A consumer without pending entries is removed from the server after this time of silence.
+const MAX_CONSUMER_IDLE_MILLIS: &str = "60000";
+/// Waiting members are woken at most this often. Between two of these, they poll.
+const WAKE_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A stream on Redis or Valkey. A clone is the same handle.
 ///
@@ -65,16 +69,17 @@ pub struct RedisStream(Arc<Inner>);
 struct Inner {
     redis: Arc<Redis>,
     name: Box<str>,
+    /// The key of each partition.
     keys: Box<[String]>,
     channel: String,
-    share: Script,
+    assign: Script,
     trim: Script,
     members: Script,
     eviction: Script,
     notifier: Arc<Notifier>,
     listener: AbortHandle,
     /// When members were last woken, in microseconds since the stream was opened.
-    woken: AtomicU64,
+    last_wakeup: AtomicU64,
     origin: Instant,
     /// Distributes records without a key over the partitions.
     rotation: AtomicU64,
@@ -86,18 +91,19 @@ impl RedisStream {
     ///
     /// # Errors
     ///
-    /// `Config` if it has another number of partitions; `Invalid` if the name has characters other than
-    /// letters, digits, dots, dashes, colons and underscores; otherwise the errors of the connection.
+    /// [`Config`](backends::ErrorKind::Config) if it has another number of partitions;
+    /// [`Invalid`](backends::ErrorKind::Invalid) if the name has characters other than letters, digits, dots,
+    /// dashes, colons and underscores; otherwise the errors of the connection.
     ///
     /// # Cancel safety
     ///
     /// Cancel safe.
     pub async fn open(redis: impl Into<Arc<Redis>>, name: &str) -> Result<Self> {
-        Self::sized(redis, name, PARTITIONS).await
+        Self::open_with_partitions(redis, name, PARTITIONS).await
     }
 
-    /// The same with another number of partitions. It cannot be changed later, and all users of the stream
-    /// must pass the same one.
+    /// Opens or creates the stream with this number of partitions. It cannot be changed later, and all users
+    /// of the stream must pass the same one.
     ///
     /// # Errors
     ///
@@ -106,7 +112,11 @@ impl RedisStream {
     /// # Cancel safety
     ///
     /// Cancel safe.
-    pub async fn sized(redis: impl Into<Arc<Redis>>, name: &str, partitions: u32) -> Result<Self> {
+    pub async fn open_with_partitions(
+        redis: impl Into<Arc<Redis>>,
+        name: &str,
+        partitions: u32,
+    ) -> Result<Self> {
         let redis = redis.into();
         let backend = redis.backend();
         check_name(backend, "stream", name)?;
@@ -116,21 +126,21 @@ impl RedisStream {
             return Err(Error::new(ErrorKind::Invalid, backend, "open", text));
         }
 
-        let head = format!("{{{name}}}:streams1");
+        let meta_key = format!("{{{name}}}:streams1");
         let mut connection = redis.connection()?;
-        let mut ask = async |command: &Cmd| {
-            let asked = command.query_async::<Option<i64>>(&mut connection).await;
-            asked.map_err(|error| redis_error(backend, "open", error))
+        let mut query = async |command: &Cmd| {
+            let reply = command.query_async::<Option<i64>>(&mut connection).await;
+            reply.map_err(|error| redis_error(backend, "open", error))
         };
 
-        let created = ask(cmd("HSETNX").arg(&head).arg("partitions").arg(partitions)).await;
+        let created = query(cmd("HSETNX").arg(&meta_key).arg("partitions").arg(partitions)).await;
         // A full server refuses to write, also if the stream exists.
         let refusal = match created {
             Err(error) if !is_full(&error) => return Err(error),
             created => created.err(),
         };
 
-        let found = ask(cmd("HGET").arg(&head).arg("partitions")).await?;
+        let found = query(cmd("HGET").arg(&meta_key).arg("partitions")).await?;
         let found = found.ok_or_else(|| refusal.unwrap_or_else(|| Error::unlike(backend, "open")))?;
         if found != i64::from(partitions) {
             let text = format!("the stream {name} has {found} partitions, not {partitions}");
@@ -139,12 +149,12 @@ impl RedisStream {
 
         let channel = format!("{name}:streams1");
         let notifier = Arc::<Notifier>::default();
-        let mut seen = redis.subscribe(&[&channel], 64)?;
+        let mut subscription = redis.subscribe(&[&channel], 64)?;
         let waker = Arc::clone(&notifier);
 
         let listener = tokio::spawn(async move {
-            // The subscription may have lost messages, so a reported loss rings as well.
-            while seen.next().await.is_some() {
+            // The subscription may have lost messages, so a reported loss wakes the members as well.
+            while subscription.next().await.is_some() {
                 waker.notify();
             }
         });
@@ -155,22 +165,20 @@ impl RedisStream {
                 .map(|number| format!("{{{name}:{number}}}:streams1"))
                 .collect(),
             channel,
-            share: Script::new("beat", include_str!("redis/lua/share.lua")),
+            assign: Script::new("beat", include_str!("redis/lua/assign.lua")),
             trim: Script::new("trim", include_str!("redis/lua/trim.lua")),
             members: Script::new("groups", include_str!("redis/lua/members.lua")),
             eviction: Script::new("health", include_str!("redis/lua/eviction.lua")),
             notifier,
             listener: listener.abort_handle(),
-            woken: AtomicU64::new(0),
+            last_wakeup: AtomicU64::new(0),
             origin: Instant::now(),
             rotation: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
             redis,
         })))
     }
-}
 
-impl RedisStream {
     /// Deletes the stream with all its groups, for all its users.
     ///
     /// # Errors
@@ -187,27 +195,23 @@ impl RedisStream {
             batch.push(cmd("XINFO").arg("GROUPS").arg(key));
         }
 
-        let groups = shared.send("remove", &batch).await?.into_iter().flatten();
-        let names: BTreeSet<String> = groups.flat_map(|groups| reply::names(&groups)).collect();
-        let mut batch = Batch::with_capacity(shared.keys.len() + names.len() + 1);
-        let heads = names.iter().map(|group| shared.group_key(group));
-        let heads = heads.chain(names.iter().flat_map(|group| shared.attempts_keys(group)));
+        let replies = shared.send("remove", &batch).await?.into_iter().flatten();
+        let groups: BTreeSet<String> = replies.flat_map(|groups| reply::names(&groups)).collect();
 
-        for key in shared
-            .keys
-            .iter()
-            .cloned()
-            .chain(heads)
-            .chain([format!("{{{}}}:streams1", shared.name)])
-        {
+        let mut keys = shared.keys.to_vec();
+        keys.extend(groups.iter().map(|group| shared.group_key(group)));
+        keys.extend(groups.iter().flat_map(|group| shared.attempts_keys(group)));
+        keys.push(format!("{{{}}}:streams1", shared.name));
+
+        let mut batch = Batch::with_capacity(keys.len());
+        for key in keys {
             batch.push(cmd("UNLINK").arg(key));
         }
 
-        shared
-            .send("remove", &batch)
-            .await?
-            .into_iter()
-            .try_for_each(|removed| removed.map(drop))
+        for reply in shared.send("remove", &batch).await? {
+            reply?;
+        }
+        Ok(())
     }
 }
 
@@ -216,7 +220,7 @@ impl Inner {
         self.redis.backend()
     }
 
-    fn open(&self, op: &'static str) -> Result<()> {
+    fn check_open(&self, op: &'static str) -> Result<()> {
         if self.is_closed.load(Ordering::Acquire) {
             Err(closed(self.backend(), op))
         } else {
@@ -241,13 +245,18 @@ impl Inner {
 
     /// Whether it is time to wake waiting members.
     fn is_wake_due(&self) -> bool {
-        let now = self.origin.elapsed().as_micros() as u64 + WAKE.as_micros() as u64;
-        let before = self.woken.load(Ordering::Relaxed);
-        now >= before + WAKE.as_micros() as u64
-            && self
-                .woken
-                .compare_exchange(before, now, Ordering::Relaxed, Ordering::Relaxed)
-                .is_ok()
+        let interval = WAKE_INTERVAL.as_micros() as u64;
+        // Shifted by an interval, so that the first append wakes them.
+        let now = self.origin.elapsed().as_micros() as u64 + interval;
+        let last = self.last_wakeup.load(Ordering::Relaxed);
+        if now < last + interval {
+            return false;
+        }
+
+        // Of concurrent appends, one wins.
+        self.last_wakeup
+            .compare_exchange(last, now, Ordering::Relaxed, Ordering::Relaxed)
+            .is_ok()
     }
 
     async fn send(&self, op: &'static str, batch: &Batch) -> Result<Vec<Result<Value>>> {
@@ -259,7 +268,7 @@ impl Inner {
     }
 
     /// Creates the group in all partitions where it is missing.
-    async fn make_group(&self, group: &str) -> Result<()> {
+    async fn create_group(&self, group: &str) -> Result<()> {
         let mut batch = Batch::with_capacity(self.keys.len());
         for key in &self.keys {
             batch.push(
@@ -272,11 +281,11 @@ impl Inner {
             );
         }
 
-        for (key, made) in self.keys.iter().zip(self.send("join", &batch).await?) {
-            match made {
+        for (key, created) in self.keys.iter().zip(self.send("join", &batch).await?) {
+            match created {
                 // A full server refuses the command before it looks for the group.
                 Err(error) if is_full(&error) && self.has_group(key, group).await => {}
-                Err(error) if code(&error) != Some("BUSYGROUP") => return Err(error),
+                Err(error) if error_code(&error) != Some("BUSYGROUP") => return Err(error),
                 _ => {}
             }
         }
@@ -310,23 +319,23 @@ impl Stream for RedisStream {
         &self.0.name
     }
 
-    async fn append(&self, records: Vec<Record>) -> Vec<Result<Place>> {
+    async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
         let shared = &*self.0;
-        if let Err(error) = shared.open("append") {
+        if let Err(error) = shared.check_open("append") {
             return fail_all(&error, records.len());
         }
 
         let mut batch = Batch::with_capacity(records.len() + 1);
         let mut partitions = Vec::with_capacity(records.len());
         for record in &records {
-            let lane = match record.lane() {
+            let selector = match record.key_hash() {
                 0 => shared.rotation.fetch_add(1, Ordering::Relaxed),
-                lane => lane,
+                selector => selector,
             };
 
-            let partition = lane % shared.keys.len() as u64;
+            let partition = selector % shared.keys.len() as u64;
             partitions.push(partition as u32);
-            push(&mut batch, &shared.keys[partition as usize], record);
+            push_xadd(&mut batch, &shared.keys[partition as usize], record);
         }
 
         if !records.is_empty() && shared.is_wake_due() {
@@ -342,20 +351,20 @@ impl Stream for RedisStream {
         // The reply to the wake-up message is not needed.
         replies.truncate(records.len());
 
-        let place = |(partition, reply): (u32, Result<Value>)| {
+        let to_id = |(partition, reply): (u32, Result<Value>)| {
             let position = reply::position(&reply?);
             let position = position.ok_or_else(|| Error::unlike(shared.backend(), "append"))?;
-            Ok(Place { partition, position })
+            Ok(EntryId { partition, position })
         };
 
-        let places: Vec<_> = partitions.into_iter().zip(replies).map(place).collect();
-        telemetry::appended(shared.backend(), &shared.name, places.iter().flatten().count());
-        places
+        let ids: Vec<_> = partitions.into_iter().zip(replies).map(to_id).collect();
+        telemetry::appended(shared.backend(), &shared.name, ids.iter().flatten().count());
+        ids
     }
 
     async fn join(&self, group: &str, lease: Duration) -> Result<Box<dyn Member>> {
-        self.0.open("join")?;
-        self.0.make_group(group).await?;
+        self.0.check_open("join")?;
+        self.0.create_group(group).await?;
 
         // Each `RandomState` has different keys.
         let id = RandomState::new().hash_one(group);
@@ -368,7 +377,7 @@ impl Stream for RedisStream {
     }
 
     async fn waiting(&self, group: &str) -> Result<u64> {
-        self.0.open("waiting")?;
+        self.0.check_open("waiting")?;
         let mut batch = Batch::with_capacity(2 * self.0.keys.len());
         for key in &self.0.keys {
             batch
@@ -392,17 +401,17 @@ impl Stream for RedisStream {
     }
 
     async fn groups(&self) -> Result<Vec<Group>> {
-        self.0.open("groups")?;
+        self.0.check_open("groups")?;
         self.0.groups().await
     }
 
     async fn remove_group(&self, name: &str) -> Result<bool> {
-        self.0.open("remove_group")?;
+        self.0.check_open("remove_group")?;
         self.0.remove_group(name).await
     }
 
     async fn health(&self) -> Result<()> {
-        self.0.open("health")?;
+        self.0.check_open("health")?;
         self.0.redis.health().await?;
         self.0.check_server().await?;
         check(self, CAPACITY).await
@@ -417,7 +426,7 @@ impl Stream for RedisStream {
 }
 
 /// Adds the command that appends a record.
-fn push(batch: &mut Batch, key: &str, record: &Record) {
+fn push_xadd(batch: &mut Batch, key: &str, record: &Record) {
     let mut words: Vec<&[u8]> = vec![b"XADD", key.as_bytes(), b"*"];
     if let Some(key) = record.key() {
         words.extend([&b"k"[..], key]);
@@ -434,7 +443,7 @@ fn push(batch: &mut Batch, key: &str, record: &Record) {
 }
 
 /// The error code of the server's reply.
-fn code(error: &Error) -> Option<&str> {
+fn error_code(error: &Error) -> Option<&str> {
     std::error::Error::source(error)?
         .downcast_ref::<::redis::RedisError>()?
         .code()
@@ -442,7 +451,7 @@ fn code(error: &Error) -> Option<&str> {
 
 /// Whether the server has refused a command because it has reached `maxmemory`.
 fn is_full(error: &Error) -> bool {
-    code(error) == Some("OOM")
+    error_code(error) == Some("OOM")
 }
 
 impl Drop for Inner {

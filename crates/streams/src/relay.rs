@@ -7,16 +7,16 @@ use tokio::{select, time::sleep};
 
 use crate::{Consumer, Delivery, Options, Record, Stream};
 
-const ID: &str = "relay-id";
-const REDELIVERED: &str = "relay-redelivered";
-/// The most records of one append.
-const BATCH: usize = 1_000;
-/// Appends have time-outs of their own. A partition stays with this process until they have ended, so that no
+const ID_HEADER: &str = "relay-id";
+const REDELIVERED_HEADER: &str = "relay-redelivered";
+/// The maximum number of records of one append.
+const MAX_BATCH: usize = 1_000;
+/// Appends have timeouts of their own. A partition stays with this process until they have ended, so that no
 /// other one repeats a record without knowing it.
-const PATIENCE: Duration = Duration::from_secs(3_600);
+const APPEND_TIMEOUT: Duration = Duration::from_secs(3_600);
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
-const BACKOFF: Backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
+const MAX_PAUSE: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff::new(FIRST_PAUSE, MAX_PAUSE);
 
 /// Appends the records of `from` to `to`, each at least once and in the order of its key, until `stop` is
 /// ready, such as `tokio::signal::ctrl_c()`, or `from` is closed. With an outbox in PostgreSQL, other
@@ -49,19 +49,19 @@ const BACKOFF: Backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
 /// repetitions.
 pub async fn relay(from: &impl Stream, group: &str, to: &impl Stream, stop: impl Future) -> Result<()> {
     let options = Options::new()
-        .handling(PATIENCE)
-        .drain(PATIENCE)
-        .pauses(FIRST_PAUSE, LONGEST_PAUSE);
+        .ack_timeout(APPEND_TIMEOUT)
+        .drain(APPEND_TIMEOUT)
+        .retry_backoff(FIRST_PAUSE, MAX_PAUSE);
     let relay = Relay(Consumer::join(from, group, options).await?);
     let consumer = &relay.0;
     let mut stop = pin!(stop);
 
     // Records whose last append may have succeeded. They stay here until it surely has.
-    let mut unsure: Vec<Delivery> = Vec::new();
+    let mut ambiguous: Vec<Delivery> = Vec::new();
     let mut backoff = BACKOFF;
     loop {
         let pause = async {
-            match unsure.len() {
+            match ambiguous.len() {
                 0 => pending().await,
                 _ => sleep(backoff.pause()).await,
             }
@@ -70,43 +70,42 @@ pub async fn relay(from: &impl Stream, group: &str, to: &impl Stream, stop: impl
         let taken = select! {
             biased;
             _ = &mut stop => break,
-            taken = consumer.take(BATCH), if unsure.len() < BATCH => match taken {
+            taken = consumer.take(MAX_BATCH), if ambiguous.len() < MAX_BATCH => match taken {
                 Ok(taken) => taken,
                 Err(_) => break,
             },
             () = pause => Vec::new(),
         };
 
-        let old = unsure.len();
-        let batch: Vec<_> = unsure.drain(..).chain(taken).collect();
+        let repeat_count = ambiguous.len();
+        let batch: Vec<_> = ambiguous.drain(..).chain(taken).collect();
         let copies = batch
             .iter()
             .enumerate()
-            .map(|(place, delivery)| copy(from, delivery, place < old))
+            .map(|(index, delivery)| copy(from, delivery, index < repeat_count))
             .collect();
 
-        for (place, (delivery, appended)) in batch.into_iter().zip(to.append(copies).await).enumerate() {
+        for (index, (delivery, appended)) in batch.into_iter().zip(to.append(copies).await).enumerate() {
             match appended {
                 Ok(_) => {
                     consumer.ack(&delivery);
                     backoff = BACKOFF;
                 }
-                Err(error) if place < old || error.retry() == Retry::Ambiguous => {
-                    consumer.shared.telemetry.failed(
-                        delivery.place(),
-                        delivery.attempt(),
-                        &error.to_string(),
-                    );
+                Err(error) if index < repeat_count || error.retry() == Retry::Ambiguous => {
+                    consumer
+                        .shared
+                        .telemetry
+                        .failed(delivery.id(), delivery.attempt(), &error.to_string());
 
                     consumer.extend(&delivery);
-                    unsure.push(delivery);
+                    ambiguous.push(delivery);
                 }
                 Err(error) => _ = consumer.fail(&delivery, &error.to_string()),
             }
         }
     }
 
-    if unsure.is_empty() {
+    if ambiguous.is_empty() {
         consumer.close().await
     } else {
         Ok(())
@@ -123,18 +122,18 @@ impl Drop for Relay {
     }
 }
 
-fn copy(from: &impl Stream, delivery: &Delivery, is_unsure: bool) -> Record {
+fn copy(from: &impl Stream, delivery: &Delivery, is_ambiguous: bool) -> Record {
     let record = delivery.record();
     // A copy of a copy keeps its first id.
-    let copy = match record.header(ID) {
+    let copy = match record.header(ID_HEADER) {
         Some(_) => record.clone(),
         None => record
             .clone()
-            .with_header(ID, format!("{}/{}", from.name(), delivery.place())),
+            .with_header(ID_HEADER, format!("{}/{}", from.name(), delivery.id())),
     };
 
-    if is_unsure || delivery.attempt() > 1 {
-        copy.with_header(REDELIVERED, "true")
+    if is_ambiguous || delivery.attempt() > 1 {
+        copy.with_header(REDELIVERED_HEADER, "true")
     } else {
         copy
     }

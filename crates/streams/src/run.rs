@@ -1,4 +1,5 @@
-//! The loop of a service around a [`Consumer`].
+//! [`Consumer::run`], the loop of a service: it takes entries, calls a handler with each, and acknowledges or
+//! fails them by its result.
 
 use std::{
     any::Any,
@@ -24,15 +25,15 @@ use tokio::{
 
 use crate::{
     Consumer, Delivery,
-    algorithm::delivery_queue::{LATE, TakeMode},
+    algorithm::delivery_queue::{TIMEOUT_REASON, TakeMode},
 };
 
 /// Handlers that never wait give way to other tasks after this time, among them the one that keeps the lease.
 const TIME_SLICE: Duration = Duration::from_millis(1);
 /// Handlers run side by side. The loop enforces their time limit itself, so that a handler has ended before
 /// its entry comes again.
-const MODE: TakeMode = TakeMode {
-    handling: Duration::MAX,
+const TAKE_MODE: TakeMode = TakeMode {
+    ack_timeout: Duration::MAX,
     is_in_order: false,
 };
 
@@ -43,8 +44,8 @@ impl Consumer {
     /// | the handler | the entry |
     /// |---|---|
     /// | returns an error, or panics | is delivered again after a pause, and goes to the dead letters in the end, with the error as its reason |
-    /// | takes longer than [`Options::handling`](crate::Options::handling) | the same, once the handler is dropped |
-    /// | returns [`Error::never`], or another [`Error`] of the kind `Invalid` | is [rejected](Self::reject) |
+    /// | takes longer than [`Options::ack_timeout`](crate::Options::ack_timeout) | the same, once the handler is dropped |
+    /// | returns [`Error::never`], or another [`Error`] of the kind [`Invalid`](backends::ErrorKind::Invalid) | is [rejected](Self::reject) |
     /// | returns an error [with a delay](Error::with_retry_after) | is [delivered again](Self::retry_after) after it, without using an attempt |
     ///
     /// An [`Error`] keeps its meaning inside any error that displays it, such as one of `anyhow`.
@@ -89,8 +90,8 @@ impl Consumer {
         self.run_until(pending::<()>(), handle).await
     }
 
-    /// The same as [`run`](Self::run), until `stop` is ready, such as `tokio::signal::ctrl_c()`. It then
-    /// takes no more entries, waits for the handlers in progress, for up to
+    /// Handles entries as [`run`](Self::run) does, until `stop` is ready, such as `tokio::signal::ctrl_c()`.
+    /// It then takes no more entries, waits for the handlers in progress, for up to
     /// [`Options::drain`](crate::Options::drain), and [closes](Self::close) the consumer.
     ///
     /// # Errors
@@ -99,7 +100,7 @@ impl Consumer {
     ///
     /// # Cancel safety
     ///
-    /// As of [`run`](Self::run).
+    /// A dropped call drops the handlers in progress, as one of [`run`](Self::run) does.
     pub async fn run_until<T, E>(&self, stop: impl Future, handle: impl Fn(Delivery) -> T) -> Result<()>
     where
         T: Future<Output = Result<(), E>>,
@@ -115,8 +116,8 @@ impl Consumer {
                 biased;
                 _ = &mut stop => break,
                 Some(()) = handlers.next() => {}
-                taken = self.take_with(1, MODE), if handlers.len() < self.shared.parallel => match taken {
-                    Ok(taken) => handlers.extend(taken.into_iter().map(|it| Attempt::new(self, it).run(&handle))),
+                taken = self.take_with(1, TAKE_MODE), if handlers.len() < self.shared.parallel => match taken {
+                    Ok(taken) => handlers.extend(taken.into_iter().map(|delivery| Attempt::new(self, delivery).run(&handle))),
                     Err(_) => break,
                 },
             }
@@ -144,7 +145,7 @@ impl Consumer {
 struct Attempt<'a> {
     consumer: &'a Consumer,
     delivery: Delivery,
-    is_answered: bool,
+    is_completed: bool,
 }
 
 impl<'a> Attempt<'a> {
@@ -152,11 +153,11 @@ impl<'a> Attempt<'a> {
         Self {
             consumer,
             delivery,
-            is_answered: false,
+            is_completed: false,
         }
     }
 
-    /// Calls the handler, and answers the entry.
+    /// Calls the handler, and finishes the entry.
     async fn run<T, E>(mut self, handle: &impl Fn(Delivery) -> T)
     where
         T: Future<Output = Result<(), E>>,
@@ -171,22 +172,24 @@ impl<'a> Attempt<'a> {
         // must not stop the timer.
         let result = tokio::select! {
             biased;
-            result = caught(async { handle(delivery.clone()).await }) => Some(result),
+            result = catch_panic(async { handle(delivery.clone()).await }) => Some(result),
             () = unconstrained(self.expired(interrupted)) => None,
         };
 
+        // From the outside in: whether it ended in time, whether it did not panic, and what it returned.
         match result {
             Some(Ok(Ok(()))) => consumer.ack(delivery),
+            // The text of the error, and the kind and the delay of an `Error` inside of it.
             Some(Ok(Err(error))) => match Error::describe(&error) {
                 (_, Some((_, Some(delay)))) => consumer.retry_after(delivery, delay),
                 (reason, Some((ErrorKind::Invalid, None))) => consumer.reject(delivery, &reason),
                 (reason, _) => consumer.fail(delivery, &reason),
             },
             Some(Err(panic)) => consumer.fail(delivery, &panic_reason(&*panic)),
-            None => consumer.fail(delivery, LATE),
+            None => consumer.fail(delivery, TIMEOUT_REASON),
         };
 
-        self.is_answered = true;
+        self.is_completed = true;
     }
 
     /// Returns when the entry has used up its time, or was taken away.
@@ -195,12 +198,12 @@ impl<'a> Attempt<'a> {
         let ticket = self.delivery.ticket;
         let mut interrupted = pin!(interrupted);
 
-        // A handler that has answered its entry itself may go on.
+        // A handler that has finished its entry itself may go on.
         let mut deadline = shared
             .queue
             .lock()
             .deadline(ticket)
-            .unwrap_or(shared.now() + shared.handling);
+            .unwrap_or(shared.now() + shared.ack_timeout);
 
         loop {
             let _ = timeout_at(shared.instant(deadline), interrupted.as_mut()).await;
@@ -217,15 +220,15 @@ impl<'a> Attempt<'a> {
 
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
-        if !self.is_answered {
+        if !self.is_completed {
             // The loop was dropped, so the queue has to enforce the time limit.
-            self.consumer.pass_on(slice::from_ref(&self.delivery));
+            self.consumer.start_timeouts(slice::from_ref(&self.delivery));
         }
     }
 }
 
 /// The output of a future, or the payload of its panic.
-async fn caught<T>(future: impl Future<Output = T>) -> Result<T, Box<dyn Any + Send>> {
+async fn catch_panic<T>(future: impl Future<Output = T>) -> Result<T, Box<dyn Any + Send>> {
     let mut future = pin!(future);
     poll_fn(
         |cx| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx))) {

@@ -1,4 +1,8 @@
 //! The leaky bucket for consumers: entries arrive in bursts, and depart at a constant interval.
+//!
+//! A [`Shaper`] leases windows of time from its [`Permits`], and lets entries depart only within them.
+//! Shapers with the same permits get windows that do not overlap, and so share one rate. A task takes the
+//! entries and leases the windows; a thread keeps the time.
 
 use std::{
     fmt,
@@ -20,13 +24,13 @@ use crate::{Consumer, Delivery, algorithm::pace::Timeline};
 mod feeder;
 mod pacer;
 
-use feeder::{AHEAD, Feeder};
+use feeder::{Feeder, MAX_BATCHES};
 use pacer::Pacer;
 
-/// Leases stretches of time in which entries may depart, one after the other. Shapers that share it share one
+/// Leases windows of time in which entries may depart, one after the other. Shapers that share it share one
 /// rate.
 pub trait Permits: fmt::Debug + Send + Sync + 'static {
-    /// Leases the next free stretch of this length, as times of [`PreciseClock`]. Time that was not leased is
+    /// Leases the next free window of this length, as times of [`PreciseClock`]. Time that was not leased is
     /// lost.
     ///
     /// # Errors
@@ -35,7 +39,7 @@ pub trait Permits: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call loses its stretch.
+    /// A dropped call loses its window.
     fn lease(&self, length: Duration) -> impl Future<Output = Result<(Time, Time)>> + Send;
 }
 
@@ -45,7 +49,7 @@ impl<P: Permits> Permits for Arc<P> {
     }
 }
 
-/// Permits within a process. A clone shares the rate.
+/// Permits within a process. A clone shares the rate. [`Shaper`] has an example.
 #[derive(Clone, Debug, Default)]
 pub struct LocalPermits(Arc<Mutex<Timeline>>);
 
@@ -66,7 +70,8 @@ impl Permits for LocalPermits {
 /// limit.
 ///
 /// The next entry of a key waits until the previous one is acknowledged. If `sink` completes entries itself,
-/// set [`Options::together`](crate::Options::together): a single key can then use the whole rate.
+/// set [`Options::max_in_flight_per_key`](crate::Options::max_in_flight_per_key): a single key can then use
+/// the whole rate.
 ///
 /// A dedicated thread sleeps until shortly before a departure and spins for the rest.
 ///
@@ -98,12 +103,13 @@ pub struct Shaper {
     shared: Arc<Inner>,
 }
 
+/// The state that the shaper shares with its feeder and its pacer.
 #[derive(Debug, Default)]
 struct Inner {
     /// No more entries are taken.
     is_stopping: AtomicBool,
     /// No more entries depart.
-    is_over: AtomicBool,
+    is_aborted: AtomicBool,
     departed: AtomicU64,
 }
 
@@ -114,7 +120,8 @@ impl Shaper {
     ///
     /// # Errors
     ///
-    /// `Invalid` for an interval of 0, `Unavailable` if no thread can be started.
+    /// [`Invalid`](backends::ErrorKind::Invalid) for an interval of 0,
+    /// [`Unavailable`](backends::ErrorKind::Unavailable) if no thread can be started.
     pub fn start(
         consumer: Consumer,
         permits: impl Permits,
@@ -128,9 +135,9 @@ impl Shaper {
 
         let consumer = Arc::new(consumer);
         let shared = Arc::<Inner>::default();
-        let (orders, for_thread) = mpsc::channel(4 * AHEAD);
-        let (reports, from_thread) = mpsc::channel(4 * AHEAD);
-        let pacer = Pacer::new(Arc::clone(&shared), nanos(interval), for_thread, reports);
+        let (commands, command_receiver) = mpsc::channel(4 * MAX_BATCHES);
+        let (reports, report_receiver) = mpsc::channel(4 * MAX_BATCHES);
+        let pacer = Pacer::new(Arc::clone(&shared), nanos(interval), command_receiver, reports);
 
         thread::Builder::new()
             .name("streams-shaper".to_owned())
@@ -150,7 +157,7 @@ impl Shaper {
             Arc::clone(&shared),
             permits,
             interval,
-            (orders, from_thread),
+            (commands, report_receiver),
         );
 
         Ok(Self {
@@ -190,14 +197,14 @@ impl Shaper {
 
     /// Ends as after a crash, by [`Consumer::abandon`].
     pub fn abandon(self) {
-        self.shared.is_over.store(true, Ordering::Release);
+        self.shared.is_aborted.store(true, Ordering::Release);
         self.consumer.crash();
     }
 }
 
 impl Drop for Shaper {
     fn drop(&mut self) {
-        self.shared.is_over.store(true, Ordering::Release);
+        self.shared.is_aborted.store(true, Ordering::Release);
         self.feeder.abort();
     }
 }

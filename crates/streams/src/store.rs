@@ -1,11 +1,13 @@
-//! The contract of a backend: [`Stream`] for the stream, and [`Member`] for each consumer.
+//! The contract of a backend: [`Stream`], and its object-safe twin [`DynStream`].
+//!
+//! The macro `backends::contract!` declares the trait, and also a macro `Stream!`. That one repeats the
+//! methods of the trait with boxed futures, so that the twin cannot differ from it.
 
 use std::{fmt, pin::Pin, sync::Arc, time::Duration};
 
 use backends::{Error, ErrorKind, Result};
-use clock::{Clock as _, Time, WallClock};
 
-use crate::{Attempts, Group, Place, Record, groups::unsupported};
+use crate::{EntryId, Group, Record, backend::Member, groups::unsupported};
 
 /// A boxed future, as the methods of object-safe traits return it.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -30,17 +32,17 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// For each record: `Closed` after [`close`](Self::close), `Overloaded` if there is no room,
-        /// otherwise the errors of the connection. After an [`Ambiguous`](crate::Retry::Ambiguous) error the
-        /// record may have been appended. If you append it again, use an [`Inbox`](crate::Inbox) where it is
-        /// handled.
+        /// For each record: [`Closed`](backends::ErrorKind::Closed) after [`close`](Self::close),
+        /// [`Overloaded`](backends::ErrorKind::Overloaded) if there is no space, otherwise the errors of the
+        /// connection. After an [`Ambiguous`](crate::Retry::Ambiguous) error the record may have been
+        /// appended. If you append it again, use an [`Inbox`](crate::Inbox) where it is handled.
         ///
         /// # Cancel safety
         ///
         /// A dropped call may have appended any number of the records.
-        fn append(&self, records: Vec<Record>) -> impl Future<Output = Vec<Result<Place>>> + Send;
+        fn append(&self, records: Vec<Record>) -> impl Future<Output = Vec<Result<EntryId>>> + Send;
 
-        /// Appends one record, and returns its place once the backend has stored it.
+        /// Appends one record, and returns its id once the backend has stored it.
         ///
         /// # Errors
         ///
@@ -49,7 +51,7 @@ backends::contract! {
         /// # Cancel safety
         ///
         /// A dropped call may have appended the record.
-        fn append_one(&self, record: Record) -> impl Future<Output = Result<Place>> + Send {
+        fn append_one(&self, record: Record) -> impl Future<Output = Result<EntryId>> + Send {
             async move { only(self.append(vec![record]).await, self.capability().backend) }
         }
 
@@ -58,7 +60,8 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// `Closed` after [`close`](Self::close), otherwise the errors of the connection.
+        /// [`Closed`](backends::ErrorKind::Closed) after [`close`](Self::close), otherwise the errors of the
+        /// connection.
         ///
         /// # Cancel safety
         ///
@@ -75,7 +78,7 @@ backends::contract! {
         /// All groups, sorted by name. Cancel safe.
         ///
         /// A group keeps the records that it has not handled, even if it has no consumers. The default
-        /// implementation returns `Unsupported`.
+        /// implementation returns [`Unsupported`](backends::ErrorKind::Unsupported).
         ///
         /// # Errors
         ///
@@ -85,11 +88,12 @@ backends::contract! {
         }
 
         /// Removes a group, with the records that were kept for it alone, and returns whether it existed. The
-        /// default implementation returns `Unsupported`.
+        /// default implementation returns [`Unsupported`](backends::ErrorKind::Unsupported).
         ///
         /// # Errors
         ///
-        /// `Conflict` while it has consumers, otherwise the errors of the connection.
+        /// [`Conflict`](backends::ErrorKind::Conflict) while it has consumers, otherwise the errors of the
+        /// connection.
         ///
         /// # Cancel safety
         ///
@@ -103,12 +107,12 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// If it cannot, or soon will not: `Overloaded` names a group without consumers for which too many
-        /// records are kept.
+        /// If it cannot, or soon will not: [`Overloaded`](backends::ErrorKind::Overloaded) names a group
+        /// without consumers for which too many records are kept.
         fn health(&self) -> impl Future<Output = Result<()>> + Send;
 
-        /// Closes the stream: later calls return `Closed`, also those of its members. Closing twice is not an
-        /// error. Cancel safe.
+        /// Closes the stream: later calls return [`Closed`](backends::ErrorKind::Closed), also those of its
+        /// members. Closing twice is not an error. Cancel safe.
         ///
         /// # Errors
         ///
@@ -132,97 +136,6 @@ impl<S: Stream> DynStream for S {
 
 impl Stream for Arc<dyn DynStream + '_> {
     Stream!(forwarded);
-}
-
-/// A member of a group on its backend. A single task calls it. All calls are cancel safe unless stated
-/// otherwise.
-pub trait Member: fmt::Debug + Send + 'static {
-    /// Renews the lease, and gives up the partitions `given_up`, of which the member holds no entries any
-    /// more. Returns the partitions that it owns now. Must be called several times within a lease.
-    fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Hold>>;
-
-    /// Stores acknowledgements and fetches the next entries. Of a new partition, entries that its previous
-    /// owner has left come first. After an error, the same call is repeated.
-    ///
-    /// Not cancel safe: fetched entries would be lost until the member ends.
-    fn exchange<'a>(&'a mut self, ask: &'a Ask) -> BoxFuture<'a, Result<Fetched>>;
-
-    /// Returns when there may be new entries since the last exchange began.
-    fn wait(&mut self) -> BoxFuture<'_, ()>;
-
-    /// Ends the membership. Entries that are not acknowledged go to the other members. As after giving up a
-    /// partition, those without saved attempts count as never delivered.
-    fn leave(&mut self) -> BoxFuture<'_, Result<()>>;
-
-    /// Replaces the attempts of entries, which are kept until the entries are acknowledged. The next exchange
-    /// stores them, or the call that gives up their partition. Entries of partitions that the member does not
-    /// own are ignored.
-    ///
-    /// The default implementation stores nothing. The next owner then knows only [`Entry::tries`], and keeps
-    /// no pause.
-    fn save_attempts(&mut self, attempts: &[(Place, Attempts)]) {
-        let _ = attempts;
-    }
-
-    /// The saved attempts of an entry that the last exchange returned. Only entries whose
-    /// [`tries`](Entry::tries) are not 0 are looked up.
-    fn attempts(&self, place: Place) -> Option<Attempts> {
-        let _ = place;
-        None
-    }
-
-    /// The time by a clock that all members of the group share. By default it is the time of day.
-    fn now(&self) -> Time {
-        WallClock.now()
-    }
-}
-
-/// The partitions of a member.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Hold {
-    /// All partitions that it owns.
-    pub partitions: Vec<u32>,
-    /// Those among them that other members should have. They are to be given up once the member holds no
-    /// entries of them.
-    pub leaving: Vec<u32>,
-}
-
-/// A request of a member to its backend.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Ask {
-    /// Entries that were handled.
-    pub done: Vec<Place>,
-    /// Entries that are about to be delivered again, each with the number of the attempt.
-    pub again: Vec<(Place, u32)>,
-    /// Maximum number of entries to return.
-    pub room: usize,
-    /// Partitions of which no entries may be returned.
-    pub leaving: Vec<u32>,
-    /// Acknowledgements must be stored when the call returns, even if that costs extra.
-    pub flush: bool,
-}
-
-/// The answer to an [`Ask`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Fetched {
-    /// The entries. Those of a partition are in order.
-    pub entries: Vec<Entry>,
-    /// Unhandled entries that were deleted.
-    pub lost: u64,
-    /// Handled entries whose acknowledgement could not be stored. They belong into the next [`Ask`].
-    pub unsettled: Vec<Place>,
-}
-
-/// A record in a stream.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
-    /// Its place in the stream.
-    pub place: Place,
-    /// The record that was appended.
-    pub record: Record,
-    /// How often it may have been delivered before, and at least 1 if it has [saved
-    /// attempts](Member::attempts).
-    pub tries: u32,
 }
 
 backends::capability! {
@@ -249,12 +162,12 @@ pub(crate) fn closed(backend: &'static str, op: &'static str) -> Error {
 
 /// The result of an append whose `count` records have all failed with `error`.
 #[cfg(any(feature = "disk", feature = "redis", feature = "postgres"))]
-pub(crate) fn fail_all(error: &Error, count: usize) -> Vec<Result<Place>> {
+pub(crate) fn fail_all(error: &Error, count: usize) -> Vec<Result<EntryId>> {
     (0..count).map(|_| Err(error.for_another())).collect()
 }
 
 /// The result of the only record.
-fn only(mut appended: Vec<Result<Place>>, backend: &'static str) -> Result<Place> {
+fn only(mut appended: Vec<Result<EntryId>>, backend: &'static str) -> Result<EntryId> {
     appended
         .pop()
         .unwrap_or_else(|| Err(Error::unlike(backend, "append")))

@@ -4,11 +4,11 @@
 //! `late`, `failed`, `dead`, `lost`. The gauge `patterns.streams.waiting` has the last result of
 //! [`Stream::waiting`](crate::Stream::waiting). The counter `patterns.streams.hints` counts the hints of a
 //! handoff. Each failed attempt is a warning, and each entry that is given up is an error. Without the
-//! features, this module compiles to nothing.
+//! features, this module compiles to nothing; its `let _ = ..` lines then keep the arguments in use.
 
 use backends::Error;
 
-use crate::Place;
+use crate::EntryId;
 
 /// How an entry fared in a group.
 #[derive(Clone, Copy, Debug)]
@@ -41,8 +41,9 @@ impl Telemetry {
             #[cfg(feature = "tracing")]
             group: group.into(),
             #[cfg(feature = "metrics")]
-            entries: [
-                ("take", "delivered"),
+            // The operation and the outcome, in the order of `EntryOutcome`.
+entries: [
+("take", "delivered"),
                 ("ack", "acked"),
                 ("ack", "late"),
                 ("fail", "failed"),
@@ -64,16 +65,16 @@ impl Telemetry {
         }
     }
 
-    pub(crate) fn count(&self, fate: EntryOutcome, entries: u64) {
+    pub(crate) fn count(&self, outcome: EntryOutcome, entries: u64) {
         #[cfg(feature = "metrics")]
         if entries > 0 {
-            self.entries[fate as usize].add(entries);
+            self.entries[outcome as usize].add(entries);
         }
-        let _ = (fate, entries);
+        let _ = (outcome, entries);
     }
 
     /// Reports a failed call of the backend.
-    pub(crate) fn trouble(&self, error: &Error) {
+    pub(crate) fn backend_error(&self, error: &Error) {
         #[cfg(feature = "tracing")]
         tracing::warn!(
             target: "patterns.streams", stream = &*self.stream, group = &*self.group, %error,
@@ -83,16 +84,16 @@ impl Telemetry {
     }
 
     /// Reports a failed attempt at an entry.
-    pub(crate) fn failed(&self, place: Place, attempt: u32, reason: &str) {
+    pub(crate) fn failed(&self, id: EntryId, attempt: u32, reason: &str) {
         self.count(EntryOutcome::Failed, 1);
 
         #[cfg(feature = "tracing")]
         tracing::warn!(
-            target: "patterns.streams", stream = &*self.stream, group = &*self.group, %place, attempt, reason,
+            target: "patterns.streams", stream = &*self.stream, group = &*self.group, place = %id, attempt, reason,
             "an attempt to handle an entry failed"
         );
 
-        let _ = (place, attempt, reason);
+        let _ = (id, attempt, reason);
     }
 
     /// Reports late acknowledgements.
@@ -106,16 +107,16 @@ impl Telemetry {
     }
 
     /// Reports an entry that went to the dead letters.
-    pub(crate) fn dead_lettered(&self, place: Place, attempt: u32, reason: &str) {
+    pub(crate) fn dead_lettered(&self, id: EntryId, attempt: u32, reason: &str) {
         self.count(EntryOutcome::Dead, 1);
 
         #[cfg(feature = "tracing")]
         tracing::error!(
-            target: "patterns.streams", stream = &*self.stream, group = &*self.group, %place, attempt, reason,
+            target: "patterns.streams", stream = &*self.stream, group = &*self.group, place = %id, attempt, reason,
             "an entry went to the dead letters"
         );
 
-        let _ = (place, attempt, reason);
+        let _ = (id, attempt, reason);
     }
 
     /// Reports entries that were deleted before they were handled.
@@ -174,16 +175,16 @@ pub(crate) fn hint(stream: &str, outcome: &'static str) {
 }
 
 /// Reports a hint that is given up.
-pub(crate) fn hint_lost(stream: &str, place: Place, outcome: &'static str, reason: &dyn std::fmt::Display) {
+pub(crate) fn hint_lost(stream: &str, id: EntryId, outcome: &'static str, reason: &dyn std::fmt::Display) {
     hint(stream, outcome);
     #[cfg(feature = "tracing")]
-    tracing::error!(target: "patterns.streams", stream, %place, %reason, "a message was not delivered to its target, and is lost");
-    let _ = (place, reason);
+    tracing::error!(target: "patterns.streams", stream, place = %id, %reason, "a message was not delivered to its target, and is lost");
+    let _ = (id, reason);
 }
 
 /// Reports partitions without known progress: the group is new there, or was without consumers for too long.
 #[cfg(feature = "kafka")]
-pub(crate) fn begins(group: &str, partitions: &[i32]) {
+pub(crate) fn starts_from_oldest(group: &str, partitions: &[i32]) {
     #[cfg(feature = "tracing")]
     tracing::info!(
         target: "patterns.streams", group, ?partitions,

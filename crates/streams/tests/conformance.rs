@@ -80,7 +80,7 @@ fn redis() -> Setup<Case> {
         let name = testkit::unique("streams");
         let open = async |name: &str| {
             let redis = backends::Redis::connect(&config).await?;
-            RedisStream::sized(redis, name, 5).await
+            RedisStream::open_with_partitions(redis, name, 5).await
         };
 
         let dead = open(&format!("{name}.dead")).await?;
@@ -145,7 +145,9 @@ fn postgres() -> Setup<Case> {
     Setup::asynchronous(async |case: &Case, url: &str| {
         let config = Config::parse(url)?;
         let name = testkit::unique("streams");
-        let open = async |name: &str| PostgresStream::sized(Postgres::connect(&config).await?, name, 5).await;
+        let open = async |name: &str| {
+            PostgresStream::open_with_partitions(Postgres::connect(&config).await?, name, 5).await
+        };
         let dead = open(&format!("{name}.dead")).await?;
         let stream = open(&name).await?;
         let other = open(&name).await?;

@@ -316,7 +316,7 @@ fn an_operator_lists_sends_back_and_deletes_dead_letters() {
     );
 
     PATTERNS.refuses(&command("drop orders"), 2, "--all");
-    PATTERNS.refuses(&command("drop orders --id 7"), 2, "not a place");
+    PATTERNS.refuses(&command("drop orders --id 7"), 2, "not an entry id");
     PATTERNS.refuses(&command("drop orders --id 0/0-7"), 1, "0 of 1");
     assert_eq!(run("drop orders --group billing"), "deleted: 0\n");
     assert_eq!(run("drop orders --id 0/0-0"), "deleted: 1\n");

@@ -16,7 +16,7 @@ use clock::Time;
 /// What a group knows about the attempts to handle a record: how many there were, and when the next one is
 /// due.
 ///
-/// A backend [stores](crate::Member::save_attempts) it without looking into it.
+/// A backend [stores](crate::backend::Member::save_attempts) it without looking into it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Attempts {
     /// Attempts that have started, or may have.
@@ -36,9 +36,9 @@ pub(super) enum Status {
     New = 0,
     /// It failed or was postponed.
     Waiting = 1,
-    /// It has no answer. A consumer that reads this knows that the previous one ended first.
+    /// It has no outcome. A consumer that reads this knows that the previous one ended first.
     Unanswered = 2,
-    /// The same, and it was the last attempt.
+    /// It has no outcome, and was the last attempt.
     LastUnanswered = 3,
     /// It failed for good.
     Rejected = 4,
@@ -97,7 +97,7 @@ impl Attempts {
     }
 
     /// The attempts of a record of which only the number of deliveries is known. The latest one has no
-    /// answer.
+    /// outcome.
     pub(crate) fn from_deliveries(count: u32) -> Self {
         let status = match count {
             0 => Status::New,
@@ -113,7 +113,7 @@ impl Attempts {
         }
     }
 
-    /// The value for [`Entry::tries`](crate::Entry::tries), which is 0 only for a new record.
+    /// The value for [`Entry::tries`](crate::backend::Entry::tries), which is 0 only for a new record.
     pub(crate) fn tries(&self) -> u32 {
         if self.is_new() { 0 } else { self.count.max(1) }
     }
@@ -135,7 +135,7 @@ impl Attempts {
         self.status == Status::New
     }
 
-    /// The state while the next attempt has no answer.
+    /// The state while the next attempt has no outcome.
     pub(crate) fn started(self, policy: &RetryPolicy) -> Self {
         let status = if self.is_last_chance(policy) {
             Status::LastUnanswered

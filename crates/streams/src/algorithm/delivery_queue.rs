@@ -1,5 +1,17 @@
 //! The queue of a consumer. It decides which entries may be delivered, which ones wait, and which ones are
-//! given up.
+//! given up. It does no I/O: the consumer's background task, the *driver*, stores its acknowledgements and
+//! changed attempts.
+//!
+//! | a fetched entry waits in | until |
+//! |---|---|
+//! | the *lane* of its key | the previous entry of that key is done |
+//! | `ready` | a handler takes it |
+//! | `in_flight` | the handler reports an outcome with the entry's [`Ticket`], or times out |
+//! | `retries`, after a failure | its pause is over, and its next attempt is stored |
+//! | `dead`, after its last attempt | it is written to the dead letters |
+//!
+//! An entry is delivered *early* if an earlier one of its key is still in flight. A *last chance* is an
+//! attempt in which a crash of the consumer would make the entry a dead letter.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -9,10 +21,10 @@ use std::{
 };
 
 use clock::Time;
-use hashbrown::{HashMap, hash_map::Entry as LaneOf};
+use hashbrown::{HashMap, hash_map::Entry as LaneEntry};
 
 use super::attempts::{Attempts, Outcome, RetryPolicy};
-use crate::{Delivery, Place, Record, delivery::Ticket};
+use crate::{Delivery, EntryId, Record, delivery::Ticket};
 
 mod in_flight;
 mod lane;
@@ -26,8 +38,8 @@ use retries::Retries;
 ///
 /// One entry of each key is in progress at a time; the others wait in the lane of the key. When it is done,
 /// the next one joins the end of the queue, so keys take turns regardless of how many entries they have. If
-/// no other key waits, [`Rules::together`] allows further entries of a key to be delivered before the first
-/// one is done.
+/// no other key waits, [`Rules::max_in_flight_per_key`] allows further entries of a key to be delivered
+/// before the first one is done.
 pub(crate) struct DeliveryQueue {
     rules: Rules,
     /// The partitions whose entries may be delivered.
@@ -39,48 +51,61 @@ pub(crate) struct DeliveryQueue {
     /// One lane for each key with an entry in progress.
     lanes: HashMap<u64, Lane, BuildHasherDefault<IdentityHasher>>,
     /// Keys whose next entries may be delivered early. Some may no longer qualify.
-    open: VecDeque<u64>,
+    early_keys: VecDeque<u64>,
     retries: Retries,
     /// Attempts that have changed, and have to be stored.
-    changes: BTreeMap<Place, Attempts>,
+    changed_attempts: BTreeMap<EntryId, Attempts>,
+    /// Entries that were given up, until they are in the dead letters.
     dead: VecDeque<DeadEntry>,
     in_flight: InFlight,
     /// Attempts that exceeded their time limit.
-    late: Vec<(Place, u32)>,
-    next_look: Time,
-    held: usize,
-    done: Vec<Place>,
+    timed_out: Vec<(EntryId, u32)>,
+    next_timeout_check: Time,
+    /// Number of entries in all these collections.
+    buffered: usize,
+    /// Acknowledgements that the driver has not taken yet.
+    acks: Vec<EntryId>,
     /// Acknowledgements that are not stored yet.
-    unsettled: usize,
+    unstored_acks: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules {
     /// Maximum number of entries that wait for delivery.
-    pub(crate) ready: usize,
+    pub(crate) prefetch: usize,
     /// Maximum number of all entries, including those that wait for others or are being handled.
-    pub(crate) held: usize,
+    pub(crate) max_buffered: usize,
     pub(crate) retry: RetryPolicy,
     /// How long an entry may be handled before it counts as failed. The time of an entry starts when the
-    /// previous one of the same `take` is answered.
-    pub(crate) handling: Duration,
+    /// previous one of the same `take` is finished.
+    pub(crate) ack_timeout: Duration,
     /// Maximum number of entries of one key that are being handled at the same time.
-    pub(crate) together: usize,
+    pub(crate) max_in_flight_per_key: usize,
 }
 
 /// How the entries of a batch are handled.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TakeMode {
     /// The time limit of each. The queue does not watch over entries with `Duration::MAX`.
-    pub(crate) handling: Duration,
+    pub(crate) ack_timeout: Duration,
     /// The caller handles entries in the order in which it takes them, so it may have several of one key.
     pub(crate) is_in_order: bool,
 }
 
+impl TakeMode {
+    pub(crate) const fn in_order(ack_timeout: Duration) -> Self {
+        Self {
+            ack_timeout,
+            is_in_order: true,
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 struct QueuedEntry {
-    place: Place,
+    id: EntryId,
     record: Record,
+    /// The hash of its key; [`NO_KEY`] without one.
     lane: u64,
     /// Without the attempt in progress, if there is one.
     attempts: Attempts,
@@ -93,8 +118,11 @@ pub(crate) struct DeadEntry {
     pub(crate) reason: Box<str>,
 }
 
-/// The reason of a failure without an answer.
-pub(crate) const LATE: &str = "no answer within the time for handling it";
+/// The lane of entries without a key, which keep no order.
+const NO_KEY: u64 = 0;
+
+/// The reason of a failure by the ack timeout.
+pub(crate) const TIMEOUT_REASON: &str = "no answer within the time for handling it";
 
 impl DeliveryQueue {
     pub(crate) fn new(rules: Rules) -> Self {
@@ -104,141 +132,155 @@ impl DeliveryQueue {
             is_paused: false,
             ready: VecDeque::new(),
             lanes: HashMap::default(),
-            open: VecDeque::new(),
+            early_keys: VecDeque::new(),
             retries: Retries::new(rules.retry),
-            changes: BTreeMap::new(),
+            changed_attempts: BTreeMap::new(),
             dead: VecDeque::new(),
             in_flight: InFlight::default(),
-            late: Vec::new(),
-            next_look: Time::ZERO,
-            held: 0,
-            done: Vec::new(),
-            unsettled: 0,
+            timed_out: Vec::new(),
+            next_timeout_check: Time::ZERO,
+            buffered: 0,
+            acks: Vec::new(),
+            unstored_acks: 0,
         }
     }
 
     /// How many entries to fetch; 0 while a fetch would bring too few.
-    pub(crate) fn room(&self) -> usize {
-        let Rules { ready, held, .. } = self.rules;
+    pub(crate) fn fetch_capacity(&self) -> usize {
+        let Rules {
+            prefetch,
+            max_buffered,
+            ..
+        } = self.rules;
         let waiting = self.ready.len() + self.retries.due_count();
 
-        let room = ready.saturating_sub(waiting).min(held.saturating_sub(self.held));
-        if room >= ready.div_ceil(4) || waiting == 0 {
-            room
+        let capacity = prefetch
+            .saturating_sub(waiting)
+            .min(max_buffered.saturating_sub(self.buffered));
+        if capacity >= prefetch.div_ceil(4) || waiting == 0 {
+            capacity
         } else {
             0
         }
     }
 
     /// Adds an entry from the stream.
-    pub(crate) fn push(&mut self, place: Place, record: Record, attempts: Attempts) {
-        if !attempts.is_new() && self.is_known(place) {
+    pub(crate) fn push(&mut self, id: EntryId, record: Record, attempts: Attempts) {
+        if !attempts.is_new() && self.is_known(id) {
             return;
         }
 
-        self.held += 1;
+        self.buffered += 1;
 
         let item = QueuedEntry {
-            place,
-            lane: record.lane(),
+            id,
+            lane: record.key_hash(),
             record,
             attempts,
         };
 
-        if item.lane != 0 {
+        if item.lane != NO_KEY {
             let key = item.lane;
             match self.lanes.entry(key) {
-                LaneOf::Occupied(mut lane) => {
+                LaneEntry::Occupied(mut lane) => {
                     lane.get_mut().waiting.push(item);
-                    return self.list(key);
+                    return self.list_if_early(key);
                 }
-                LaneOf::Vacant(lane) => _ = lane.insert(Lane::new()),
+                LaneEntry::Vacant(lane) => _ = lane.insert(Lane::new()),
             }
         }
 
-        self.queue(item);
+        self.enqueue(item);
     }
 
     /// Acknowledges an entry from the stream that is not meant for this group.
-    pub(crate) fn skip(&mut self, place: Place) {
-        self.unsettled += 1;
-        self.done.push(place);
+    pub(crate) fn skip(&mut self, id: EntryId) {
+        self.unstored_acks += 1;
+        self.acks.push(id);
     }
 
     pub(crate) fn is_ready(&self) -> bool {
-        let has_new = (!self.ready.is_empty() || !self.open.is_empty()) && !self.retries.reserves_takers();
-        !self.is_paused && (has_new || self.retries.has_ready() || self.retries.needs_taker())
+        let has_new =
+            (!self.ready.is_empty() || !self.early_keys.is_empty()) && !self.retries.reserves_handlers();
+        !self.is_paused && (has_new || self.retries.has_ready() || self.retries.needs_free_handler())
     }
 
-    /// Delivers up to `most` entries as a batch.
-    pub(crate) fn take(&mut self, now: Time, most: usize, mode: TakeMode) -> Vec<Delivery> {
+    /// Delivers up to `max` entries as a batch.
+    pub(crate) fn take(&mut self, now: Time, max: usize, mode: TakeMode) -> Vec<Delivery> {
         if self.is_paused {
             return Vec::new();
         }
 
-        let batch = self.in_flight.begin(now, mode.handling);
-        let mut taken = Vec::with_capacity(most.min(self.ready.len()));
+        let batch = self.in_flight.begin_batch(now, mode.ack_timeout);
+        let mut taken = Vec::with_capacity(max.min(self.ready.len()));
 
         // Retries come first: their attempts are stored, so a crash would count them even if they only waited
         // here.
-        while taken.len() < most
+        while taken.len() < max
             && let Some(item) = self.retries.pop_ready()
         {
             taken.push(self.in_flight.take(item, batch));
         }
 
         if taken.is_empty() {
-            self.retries.offer_taker();
+            self.retries.offer_free_handler();
         }
 
-        let most = if self.retries.reserves_takers() {
+        // While a last chance is being stored, this handler stays free for it.
+        let max = if self.retries.reserves_handlers() {
             taken.len()
         } else {
-            most
+            max
         };
 
-        let count = (most - taken.len()).min(self.ready.len());
-        self.retries.note_new(count, self.ready.len() - count);
+        self.take_new(max, mode, batch, &mut taken);
+        self.take_early(max, batch, &mut taken);
 
+        self.in_flight.release_if_empty(batch);
+        self.compact_early_keys();
+        taken
+    }
+
+    /// Adds entries that are the first of their keys to `taken`, until it has `max`.
+    fn take_new(&mut self, max: usize, mode: TakeMode, batch: u32, taken: &mut Vec<Delivery>) {
+        let count = (max - taken.len()).min(self.ready.len());
+        self.retries.count_new_entries(count, self.ready.len() - count);
+
+        let allows_early = self.rules.max_in_flight_per_key > 1 && mode.is_in_order;
         for item in self.ready.drain(..count) {
-            if self.rules.together > 1
-                && mode.is_in_order
-                && let Some(lane) = self.lanes.get_mut(&item.lane)
-            {
+            if allows_early && let Some(lane) = self.lanes.get_mut(&item.lane) {
                 lane.allows_early = true;
                 if lane.waiting.first().is_some() && !lane.is_listed {
                     lane.is_listed = true;
-                    self.open.push_back(item.lane);
+                    self.early_keys.push_back(item.lane);
                 }
             }
 
             taken.push(self.in_flight.take(item, batch));
         }
+    }
 
-        while taken.len() < most
-            && let Some(key) = self.open.pop_front()
+    /// Adds entries whose keys have others in flight to `taken`, until it has `max`.
+    fn take_early(&mut self, max: usize, batch: u32, taken: &mut Vec<Delivery>) {
+        while taken.len() < max
+            && let Some(key) = self.early_keys.pop_front()
         {
-            // Keys get equal parts.
-            let part = (most - taken.len()).div_ceil(self.open.len() + 1);
             let Some(lane) = self.lanes.get_mut(&key) else {
                 continue;
             };
-
             lane.is_listed = false;
 
+            // Keys get equal parts.
+            let part = (max - taken.len()).div_ceil(self.early_keys.len() + 1);
             for _ in 0..part {
-                let Some(item) = lane.pop_early(self.rules.together) else {
+                let Some(item) = lane.pop_early(self.rules.max_in_flight_per_key) else {
                     break;
                 };
                 taken.push(self.in_flight.take(item, batch));
             }
 
-            self.list(key);
+            self.list_if_early(key);
         }
-
-        self.in_flight.end_empty(batch);
-        self.forget_closed();
-        taken
     }
 
     /// Acknowledges an entry; `false` if this consumer no longer holds it.
@@ -256,10 +298,10 @@ impl DeliveryQueue {
     pub(crate) fn fail(&mut self, ticket: Ticket, now: Time, outcome: Outcome, reason: &str) -> Option<bool> {
         let mut item = self.take_back(ticket)?;
         item.attempts = item.attempts.ended(outcome, now, &self.rules.retry);
-        self.changes.insert(item.place, item.attempts);
+        self.changed_attempts.insert(item.id, item.attempts);
 
-        let is_ours = self.assigned.contains(&item.place.partition);
-        let is_first = self.take_back_behind(&item, is_ours);
+        let is_assigned = self.assigned.contains(&item.id.partition);
+        let is_first = self.take_back_behind(&item, is_assigned);
 
         if item.attempts.give_up_reason(&self.rules.retry).is_some() {
             self.dead.push_back(DeadEntry {
@@ -271,7 +313,7 @@ impl DeliveryQueue {
 
         match self.lanes.get_mut(&item.lane) {
             // The next owner of the partition continues with the stored attempts.
-            _ if !is_ours => self.forget(&item),
+            _ if !is_assigned => self.forget(&item),
             Some(lane) if !is_first => {
                 lane.in_progress -= 1;
                 lane.waiting.put_back([item].into_iter());
@@ -289,30 +331,34 @@ impl DeliveryQueue {
 
     /// When an entry has used up its time; `None` if this consumer no longer holds it.
     pub(crate) fn deadline(&mut self, ticket: Ticket) -> Option<Time> {
-        Some(self.in_flight.since(ticket)? + self.rules.handling)
+        Some(self.in_flight.timeout_start(ticket)? + self.rules.ack_timeout)
     }
 
     /// Starts the time limit of entries that were only waiting so far.
-    pub(crate) fn pass_on(&mut self, tickets: &[Ticket], now: Time) {
-        self.in_flight.pass_on(tickets, now, self.rules.handling);
+    pub(crate) fn start_timeouts(&mut self, tickets: &[Ticket], now: Time) {
+        self.in_flight
+            .start_timeouts(tickets, now, self.rules.ack_timeout);
     }
 
     /// Queues entries whose pause is over, and fails those that have exceeded their time limit. Returns the
     /// number of the latter.
     pub(crate) fn tick(&mut self, now: Time) -> u64 {
         self.retries.tick(now);
-        if now < self.next_look {
+        if now < self.next_timeout_check {
             return 0;
         }
 
-        self.next_look = now + self.rules.handling / 8;
+        self.next_timeout_check = now + self.rules.ack_timeout / 8;
         let mut count = 0;
-        for TimedOut { ticket, is_handled } in self.in_flight.late(now, self.rules.together > 1) {
+        for TimedOut { ticket, is_handled } in self
+            .in_flight
+            .timed_out(now, self.rules.max_in_flight_per_key > 1)
+        {
             if is_handled {
                 let attempt = self.in_flight.attempt(ticket);
-                let failed = self.fail(ticket, now, Outcome::Failed, LATE);
+                let failed = self.fail(ticket, now, Outcome::Failed, TIMEOUT_REASON);
                 count += u64::from(failed.is_some());
-                self.late.extend(attempt);
+                self.timed_out.extend(attempt);
             } else {
                 // Its handler never started, so this is not counted as an attempt.
                 self.fail(ticket, now, Outcome::Postponed(Duration::ZERO), "");
@@ -323,15 +369,15 @@ impl DeliveryQueue {
     }
 
     /// The entries that exceeded their time limit since the last call, each with the number of the attempt.
-    pub(crate) fn take_late(&mut self) -> Vec<(Place, u32)> {
-        mem::take(&mut self.late)
+    pub(crate) fn take_timed_out(&mut self) -> Vec<(EntryId, u32)> {
+        mem::take(&mut self.timed_out)
     }
 
     /// When to [`tick`](Self::tick) again.
     pub(crate) fn next_tick(&self) -> Time {
         self.retries
             .next_due()
-            .map_or(self.next_look, |due| due.min(self.next_look))
+            .map_or(self.next_timeout_check, |due| due.min(self.next_timeout_check))
     }
 
     /// Whether [`start_retries`](Self::start_retries) would return further entries.
@@ -339,19 +385,19 @@ impl DeliveryQueue {
         self.retries.can_start()
     }
 
-    /// Entries to be delivered again, with the number of the attempt. The [changes](Self::take_changes) have
-    /// to be stored first.
-    pub(crate) fn start_retries(&mut self) -> Vec<(Place, u32)> {
+    /// Entries to be delivered again, with the number of the attempt. The
+    /// [changes](Self::take_changed_attempts) have to be stored first.
+    pub(crate) fn start_retries(&mut self) -> Vec<(EntryId, u32)> {
         let starting = self.retries.start();
-        self.changes.extend(
+        self.changed_attempts.extend(
             starting
                 .iter()
-                .map(|item| (item.place, item.attempts.started(&self.rules.retry))),
+                .map(|item| (item.id, item.attempts.started(&self.rules.retry))),
         );
 
         starting
             .iter()
-            .map(|item| (item.place, item.attempts.next_number()))
+            .map(|item| (item.id, item.attempts.next_number()))
             .collect()
     }
 
@@ -362,8 +408,8 @@ impl DeliveryQueue {
     }
 
     /// The attempts that have changed since the last call.
-    pub(crate) fn take_changes(&mut self) -> BTreeMap<Place, Attempts> {
-        mem::take(&mut self.changes)
+    pub(crate) fn take_changed_attempts(&mut self) -> BTreeMap<EntryId, Attempts> {
+        mem::take(&mut self.changed_attempts)
     }
 
     pub(crate) fn has_dead(&self) -> bool {
@@ -375,36 +421,38 @@ impl DeliveryQueue {
         self.dead.iter().cloned().collect()
     }
 
-    /// Takes the results of writing the first [`dead`](Self::dead) entries to the dead letters. Written
-    /// entries are removed, and the others move to the end.
-    pub(crate) fn settle_dead(&mut self, are_appended: &[bool]) {
-        for is_appended in are_appended {
-            match self.dead.pop_front() {
-                Some(dead) if *is_appended => self.finish(&dead.item),
-                Some(dead) => self.dead.push_back(dead),
-                None => return,
-            }
+    /// Takes the result of writing an entry to the dead letters, in the order of [`dead`](Self::dead). A
+    /// written entry is acknowledged, and any other one moves to the end.
+    pub(crate) fn finish_dead(&mut self, id: EntryId, is_written: bool) {
+        // Its partition may have been lost during the write.
+        if self.dead.front().is_none_or(|dead| dead.id() != id) {
+            return;
+        }
+
+        match self.dead.pop_front() {
+            Some(dead) if is_written => self.finish(&dead.item),
+            dead => self.dead.extend(dead),
         }
     }
 
     /// Entries that were acknowledged since the last call.
-    pub(crate) fn take_done(&mut self) -> Vec<Place> {
-        mem::take(&mut self.done)
+    pub(crate) fn take_acks(&mut self) -> Vec<EntryId> {
+        mem::take(&mut self.acks)
     }
 
     /// Notes that `count` acknowledgements are stored.
-    pub(crate) fn settled(&mut self, count: usize) {
+    pub(crate) fn acks_stored(&mut self, count: usize) {
         // The queue may have ended on another thread during the request.
-        self.unsettled = self.unsettled.saturating_sub(count);
+        self.unstored_acks = self.unstored_acks.saturating_sub(count);
     }
 
-    pub(crate) fn unsettled(&self) -> usize {
-        self.unsettled
+    pub(crate) fn unstored_acks(&self) -> usize {
+        self.unstored_acks
     }
 
     /// Whether there are acknowledgements to store.
-    pub(crate) fn has_done(&self) -> bool {
-        !self.done.is_empty()
+    pub(crate) fn has_acks(&self) -> bool {
+        !self.acks.is_empty()
     }
 
     /// Pauses delivery until the partitions of this member are known, and returns whether that changes
@@ -415,38 +463,38 @@ impl DeliveryQueue {
 
     /// Drops delivered entries of all partitions but these: other members handle them. Returns whether there
     /// were any.
-    pub(crate) fn lose_others(&mut self, partitions: &[u32]) -> bool {
+    pub(crate) fn drop_lost_partitions(&mut self, partitions: &[u32]) -> bool {
         let is_any = self.interrupt(|partition| !partitions.contains(&partition));
-        self.changes
-            .retain(|place, _| partitions.contains(&place.partition));
+        self.changed_attempts
+            .retain(|id, _| partitions.contains(&id.partition));
         is_any
     }
 
-    /// Stops waiting for the handlers and the dead letters of partitions that are not [kept](Self::keep). The
-    /// attempts of these handlers count. Returns whether there were any.
+    /// Stops waiting for the handlers and the dead letters of partitions that are not
+    /// [assigned](Self::set_assigned). The attempts of these handlers count. Returns whether there were any.
     pub(crate) fn interrupt(&mut self, is_affected: impl Fn(u32) -> bool) -> bool {
-        let interrupted = self.in_flight.take_back(|item| is_affected(item.place.partition));
+        let interrupted = self.in_flight.take_back(|item| is_affected(item.id.partition));
         for item in &interrupted {
             self.retries.ended(item);
-            self.changes
-                .insert(item.place, item.attempts.started(&self.rules.retry));
+            self.changed_attempts
+                .insert(item.id, item.attempts.started(&self.rules.retry));
             self.forget(item);
         }
 
-        for dead in extract(&mut self.dead, |dead| is_affected(dead.item.place.partition)) {
+        for dead in extract(&mut self.dead, |dead| is_affected(dead.item.id.partition)) {
             self.forget(&dead.item);
         }
         !interrupted.is_empty()
     }
 
-    /// Forgets all entries. Those that are answered later are delivered again elsewhere.
+    /// Forgets all entries. Those that are finished later are delivered again elsewhere.
     pub(crate) fn end(&mut self) {
         *self = Self::new(self.rules);
     }
 
-    /// How many entries were answered.
-    pub(crate) fn answers(&self) -> u64 {
-        self.in_flight.answers()
+    /// How many entries were finished.
+    pub(crate) fn completed_count(&self) -> u64 {
+        self.in_flight.completed_count()
     }
 
     /// Whether no entry is being handled.
@@ -456,48 +504,48 @@ impl DeliveryQueue {
 
     /// Whether no entry of the partition is being handled, or waits to be stored as acknowledged or as a dead
     /// letter.
-    pub(crate) fn is_free(&self, partition: u32) -> bool {
-        self.in_flight.is_free(partition)
-            && !self.done.iter().any(|place| place.partition == partition)
-            && !self
-                .dead
-                .iter()
-                .any(|dead| dead.item.place.partition == partition)
+    pub(crate) fn is_partition_idle(&self, partition: u32) -> bool {
+        self.in_flight.is_partition_idle(partition)
+            && !self.acks.iter().any(|id| id.partition == partition)
+            && !self.dead.iter().any(|dead| dead.item.id.partition == partition)
     }
 
     /// Delivers only entries of these partitions from now on, and returns how many others were dropped.
-    pub(crate) fn keep(&mut self, ours: &[u32]) -> usize {
-        let is_less = self.assigned.iter().any(|partition| !ours.contains(partition));
-        self.assigned = ours.to_vec();
+    pub(crate) fn set_assigned(&mut self, partitions: &[u32]) -> usize {
+        let has_lost_any = self
+            .assigned
+            .iter()
+            .any(|partition| !partitions.contains(partition));
+        self.assigned = partitions.to_vec();
 
-        if !is_less {
+        if !has_lost_any {
             return 0;
         }
 
-        let is_ours = |item: &QueuedEntry| ours.contains(&item.place.partition);
-        let before = self.held;
+        let is_assigned = |item: &QueuedEntry| partitions.contains(&item.id.partition);
+        let before = self.buffered;
 
-        self.held -= self
+        self.buffered -= self
             .lanes
             .values_mut()
-            .map(|lane| lane.waiting.retain(is_ours))
+            .map(|lane| lane.waiting.retain(is_assigned))
             .sum::<usize>();
 
-        let new = extract(&mut self.ready, |item| !is_ours(item));
-        let (started, waiting) = self.retries.remove(|item| !is_ours(item));
+        let new = extract(&mut self.ready, |item| !is_assigned(item));
+        let (started, waiting) = self.retries.remove(|item| !is_assigned(item));
 
         // No handler got these, so the attempts that were stored for them are taken back.
-        self.changes
-            .extend(started.iter().map(|item| (item.place, item.attempts)));
-        new.iter()
-            .chain(&started)
-            .chain(&waiting)
-            .for_each(|item| self.forget(item));
-        before - self.held
+        self.changed_attempts
+            .extend(started.iter().map(|item| (item.id, item.attempts)));
+        for item in new.iter().chain(&started).chain(&waiting) {
+            self.forget(item);
+        }
+
+        before - self.buffered
     }
 
     /// Queues an entry that is the first of its key.
-    fn queue(&mut self, item: QueuedEntry) {
+    fn enqueue(&mut self, item: QueuedEntry) {
         if item.attempts.is_new() {
             self.ready.push_back(item);
         } else if let Some(reason) = item.attempts.give_up_reason(&self.rules.retry) {
@@ -511,50 +559,50 @@ impl DeliveryQueue {
     }
 
     /// Whether a redelivered entry is being handled here, or was.
-    fn is_known(&self, place: Place) -> bool {
-        self.done.contains(&place) || self.in_flight.items().any(|item| item.place == place)
+    fn is_known(&self, id: EntryId) -> bool {
+        self.acks.contains(&id) || self.in_flight.items().any(|item| item.id == id)
     }
 
     fn finish(&mut self, item: &QueuedEntry) {
         if !item.attempts.is_new() {
-            self.changes.remove(&item.place);
+            self.changed_attempts.remove(&item.id);
         }
-        self.skip(item.place);
+        self.skip(item.id);
         self.forget(item);
     }
 
     /// Removes an entry that was in progress.
     fn forget(&mut self, item: &QueuedEntry) {
-        self.held -= 1;
-        self.advance(item.lane);
+        self.buffered -= 1;
+        self.advance_lane(item.lane);
     }
 
     /// Removes an entry of the key. If it was the last one in progress, the next one is queued.
-    fn advance(&mut self, key: u64) {
-        if key == 0 {
+    fn advance_lane(&mut self, key: u64) {
+        if key == NO_KEY {
             return;
         }
 
-        let LaneOf::Occupied(mut entry) = self.lanes.entry(key) else {
+        let LaneEntry::Occupied(mut entry) = self.lanes.entry(key) else {
             return;
         };
 
         let lane = entry.get_mut();
         if lane.in_progress > 1 {
             lane.in_progress -= 1;
-            return self.list(key);
+            return self.list_if_early(key);
         }
 
         lane.allows_early = false;
         match lane.waiting.pop() {
-            Some(next) => self.queue(next),
+            Some(next) => self.enqueue(next),
             None => _ = entry.remove(),
         }
     }
 
     /// Lists a key whose next entry may be delivered early.
-    fn list(&mut self, key: u64) {
-        if self.rules.together == 1 {
+    fn list_if_early(&mut self, key: u64) {
+        if self.rules.max_in_flight_per_key == 1 {
             return;
         }
 
@@ -562,38 +610,43 @@ impl DeliveryQueue {
             return;
         };
 
-        if lane.is_listed || lane.waiting.first().is_none() || !lane.has_room(self.rules.together) {
+        if lane.is_listed
+            || lane.waiting.first().is_none()
+            || !lane.can_deliver_early(self.rules.max_in_flight_per_key)
+        {
             return;
         }
 
         lane.is_listed = true;
-        self.open.push_back(key);
+        self.early_keys.push_back(key);
     }
 
     /// Removes stale and repeated keys from the list when there are many.
-    fn forget_closed(&mut self) {
-        if self.open.len() <= 64 + 2 * self.lanes.len() {
+    fn compact_early_keys(&mut self) {
+        if self.early_keys.len() <= 64 + 2 * self.lanes.len() {
             return;
         }
 
-        let Self { open, lanes, .. } = self;
-        open.retain(|key| {
+        let Self {
+            early_keys, lanes, ..
+        } = self;
+        // Taking the flag keeps only the first occurrence of a key. It is set again below.
+        early_keys.retain(|key| {
             lanes
                 .get_mut(key)
                 .is_some_and(|lane| mem::take(&mut lane.is_listed))
         });
 
-        for key in &*open {
-            lanes
-                .get_mut(key)
-                .into_iter()
-                .for_each(|lane| lane.is_listed = true);
+        for key in &*early_keys {
+            if let Some(lane) = lanes.get_mut(key) {
+                lane.is_listed = true;
+            }
         }
     }
 
     /// Takes back the entries of the same key that were delivered after `item`, and closes its lane. Returns
     /// whether no earlier one is in progress.
-    fn take_back_behind(&mut self, item: &QueuedEntry, is_ours: bool) -> bool {
+    fn take_back_behind(&mut self, item: &QueuedEntry, is_assigned: bool) -> bool {
         let Some(lane) = self.lanes.get_mut(&item.lane) else {
             return true;
         };
@@ -603,20 +656,20 @@ impl DeliveryQueue {
             return true;
         }
 
-        let later = self.in_flight.take_later(item.lane, item.place);
+        let later = self.in_flight.take_later(item.lane, item.id);
         lane.in_progress -= later.len() as u32;
 
-        if is_ours {
+        if is_assigned {
             lane.waiting.put_back(later.into_iter());
         } else {
-            self.held -= later.len();
+            self.buffered -= later.len();
         }
 
         lane.in_progress == 1
     }
 
     fn take_back(&mut self, ticket: Ticket) -> Option<QueuedEntry> {
-        let item = self.in_flight.give(ticket)?;
+        let item = self.in_flight.remove(ticket)?;
         self.retries.ended(&item);
         Some(item)
     }
@@ -634,8 +687,8 @@ impl DeadEntry {
         &self.item.record
     }
 
-    pub(crate) fn place(&self) -> Place {
-        self.item.place
+    pub(crate) fn id(&self) -> EntryId {
+        self.item.id
     }
 
     pub(crate) fn attempts(&self) -> u32 {
@@ -645,7 +698,7 @@ impl DeadEntry {
 
 backends::impl_debug!(DeliveryQueue {
     partitions: assigned,
-    held,
+    buffered,
     ready: ready.len()
 });
 
@@ -659,9 +712,9 @@ impl Hasher for IdentityHasher {
     }
 
     fn write(&mut self, bytes: &[u8]) {
-        bytes
-            .iter()
-            .for_each(|byte| self.0 = self.0.rotate_left(8) ^ u64::from(*byte));
+        for byte in bytes {
+            self.0 = self.0.rotate_left(8) ^ u64::from(*byte);
+        }
     }
 
     fn write_u64(&mut self, hash: u64) {

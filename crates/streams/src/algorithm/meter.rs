@@ -18,7 +18,9 @@ use clock::Time;
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Meter {
+    /// In nanoseconds, as the other fields.
     interval: u64,
+    /// How long before its due time an event still conforms.
     tolerance: u64,
     /// When the next event is due.
     due: u64,
@@ -40,7 +42,9 @@ impl Meter {
 
     /// Whether an event at this time conforms. An event that does not conform uses up nothing.
     pub fn conforms(&mut self, now: Time) -> bool {
-        let (now, due) = (now.as_nanos(), self.due.max(now.as_nanos()));
+        let now = now.as_nanos();
+        let due = self.due.max(now);
+
         let conforms = due - now <= self.tolerance;
         if conforms {
             self.due = due.saturating_add(self.interval);

@@ -1,15 +1,19 @@
 //! The leaky bucket as a queue: entries depart at a constant interval, without catching up.
+//!
+//! Consumers that share a rate lease *windows* of time from one [`Timeline`], and each lets entries depart
+//! only within its own windows ([`Slots`]). All times are in nanoseconds.
 
 use std::collections::VecDeque;
 
-/// Leases stretches of time, each to one consumer, so that all consumers together keep to one rate.
+/// Leases windows of time, each to one consumer, so that all consumers together keep to one rate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Timeline {
+    /// The end of the last leased window.
     next: u64,
 }
 
 impl Timeline {
-    /// Leases the next stretch of this length. Time that was not leased is lost.
+    /// Leases the next window of this length. Time that was not leased is lost.
     pub(crate) fn lease(&mut self, now: u64, length: u64) -> (u64, u64) {
         let start = self.next.max(now);
         self.next = start.saturating_add(length);
@@ -17,13 +21,15 @@ impl Timeline {
     }
 }
 
-/// When entries may depart: within the leased stretches, at least `interval` after the previous one, and at
-/// least `interval` before the end of a stretch, where that of another consumer may start.
+/// When entries may depart: within the leased windows, at least `interval` after the previous one, and at
+/// least `interval` before the end of a window, where that of another consumer may start.
 #[derive(Clone, Debug)]
 pub(crate) struct Slots {
     interval: u64,
+    /// The earliest time of the next departure.
     earliest: u64,
-    stretches: VecDeque<(u64, u64)>,
+    /// The start and the end of each leased window.
+    windows: VecDeque<(u64, u64)>,
 }
 
 impl Slots {
@@ -31,41 +37,46 @@ impl Slots {
         Self {
             interval,
             earliest: 0,
-            stretches: VecDeque::new(),
+            windows: VecDeque::new(),
         }
     }
 
+    /// Adds a leased window. One that continues the previous window extends it.
     pub(crate) fn grant(&mut self, (start, end): (u64, u64)) {
-        match self.stretches.back_mut() {
-            Some(last) if last.1 == start => last.1 = end,
-            _ => self.stretches.push_back((start, end)),
+        match self.windows.back_mut() {
+            Some((_, last_end)) if *last_end == start => *last_end = end,
+            _ => self.windows.push_back((start, end)),
         }
     }
 
-    /// When the next entry may depart: `now` or later; `None` if that needs another stretch.
+    /// When the next entry may depart: `now` or later; `None` if that needs another window.
     pub(crate) fn next(&mut self, now: u64) -> Option<u64> {
         loop {
-            let (start, end) = *self.stretches.front()?;
+            let (start, end) = *self.windows.front()?;
             let at = start.max(now).max(self.earliest);
             if at.saturating_add(self.interval) <= end {
                 return Some(at);
             }
-            self.stretches.pop_front();
+            self.windows.pop_front();
         }
     }
 
-    /// How many departures the leased time has room for from now on.
-    pub(crate) fn room(&self, now: u64) -> u64 {
-        self.stretches.iter().map(|stretch| self.fit(now, stretch)).sum()
+    /// How many departures the leased time has capacity for from now on.
+    pub(crate) fn capacity(&self, now: u64) -> u64 {
+        self.windows
+            .iter()
+            .map(|window| self.capacity_of(now, window))
+            .sum()
     }
 
-    /// The same for the current stretch alone, if it is followed by another one.
-    pub(crate) fn room_until_others(&self, now: u64) -> Option<u64> {
-        let (first, _) = (self.stretches.front()?, self.stretches.get(1)?);
-        Some(self.fit(now, first))
+    /// The capacity of the current window, if another consumer has its turn before the next one of this
+    /// consumer.
+    pub(crate) fn capacity_until_others(&self, now: u64) -> Option<u64> {
+        let (first, _) = (self.windows.front()?, self.windows.get(1)?);
+        Some(self.capacity_of(now, first))
     }
 
-    fn fit(&self, now: u64, (start, end): &(u64, u64)) -> u64 {
+    fn capacity_of(&self, now: u64, (start, end): &(u64, u64)) -> u64 {
         end.saturating_sub(self.earliest.max(now).max(*start)) / self.interval
     }
 
@@ -116,7 +127,10 @@ mod tests {
         assert_eq!(slots.next(500), Some(500));
         slots.depart(500);
         assert_eq!(slots.next(500), Some(510));
-        assert_eq!((slots.room(0), slots.room(600), slots.room(991)), (49, 40, 0));
+        assert_eq!(
+            (slots.capacity(0), slots.capacity(600), slots.capacity(991)),
+            (49, 40, 0)
+        );
         assert_eq!(slots.next(991), None);
     }
 }

@@ -1,13 +1,18 @@
-//! The progress of a group in a partition with numbered entries.
+//! The progress of a consumer group in a partition whose entries have consecutive offsets.
+//!
+//! Entries are acknowledged in any order, so a bitmap says which are *done*. The *low watermark* is the first
+//! offset that is not. A *suspect* is an entry that a crashed consumer had fetched: a handler may have seen
+//! it, so it counts as delivered once. A consumer that stops cleanly *releases* its entries, and leaves no
+//! suspects.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::attempts::Attempts;
 
+#[cfg(any(test, feature = "kafka", feature = "postgres"))]
+mod deleted;
 #[cfg(any(test, fuzzing, feature = "disk", feature = "kafka", feature = "postgres"))]
 mod extension;
-#[cfg(any(test, feature = "kafka", feature = "postgres"))]
-mod gone;
 #[cfg(any(test, fuzzing, feature = "disk", feature = "kafka", feature = "postgres"))]
 #[cfg_attr(fuzzing, allow(dead_code, reason = "the fuzz targets have no backend"))]
 mod stored;
@@ -21,11 +26,11 @@ pub(crate) struct Progress {
     words: VecDeque<u64>,
     attempts: BTreeMap<u64, Attempts>,
     /// Entries before this number may have been delivered.
-    known: u64,
+    delivered_end: u64,
     /// Entries before this number may have been delivered by a consumer that crashed.
-    suspects: u64,
-    /// A consumer may have fetched entries, whatever `known` says.
-    is_attended: bool,
+    suspect_end: u64,
+    /// A consumer may have fetched entries, whatever `delivered_end` says.
+    is_active: bool,
 }
 
 impl Progress {
@@ -41,13 +46,13 @@ impl Progress {
         Self {
             base,
             words,
-            known: start,
+            delivered_end: start,
             ..Self::default()
         }
     }
 
     /// The first entry that is not done.
-    pub(crate) fn low(&self) -> u64 {
+    pub(crate) fn low_watermark(&self) -> u64 {
         self.base
             + self
                 .words
@@ -55,23 +60,23 @@ impl Progress {
                 .map_or(0, |word| u64::from(word.trailing_ones()))
     }
 
-    pub(crate) fn is_done(&self, number: u64) -> bool {
-        let Some(at) = number.checked_sub(self.base) else {
+    pub(crate) fn is_done(&self, offset: u64) -> bool {
+        let Some(bit_index) = offset.checked_sub(self.base) else {
             return true;
         };
         self.words
-            .get((at / 64) as usize)
-            .is_some_and(|word| word >> (at % 64) & 1 == 1)
+            .get((bit_index / 64) as usize)
+            .is_some_and(|word| word >> (bit_index % 64) & 1 == 1)
     }
 
     /// Marks an entry as done, and returns whether it was not done before.
-    pub(crate) fn finish(&mut self, number: u64) -> bool {
-        let Some(at) = number.checked_sub(self.base) else {
+    pub(crate) fn mark_done(&mut self, offset: u64) -> bool {
+        let Some(bit_index) = offset.checked_sub(self.base) else {
             return false;
         };
 
-        let word = (at / 64) as usize;
-        let bit = 1 << (at % 64);
+        let word = (bit_index / 64) as usize;
+        let bit = 1 << (bit_index % 64);
 
         if word >= self.words.len() {
             self.words.resize(word + 1, 0);
@@ -82,7 +87,7 @@ impl Progress {
         self.drop_full_words();
 
         if !self.attempts.is_empty() {
-            self.attempts.remove(&number);
+            self.attempts.remove(&offset);
         }
         is_new
     }
@@ -98,56 +103,58 @@ impl Progress {
     /// All entries that are done.
     pub(crate) fn done(&self) -> impl Iterator<Item = u64> {
         let end = self.base + self.words.len() as u64 * 64;
-        (0..self.base).chain((self.base..end).filter(|number| self.is_done(*number)))
+        (0..self.base).chain((self.base..end).filter(|offset| self.is_done(*offset)))
     }
 
     /// How many entries before `end` are not done.
-    pub(crate) fn open(&self, end: u64) -> u64 {
+    pub(crate) fn count_pending(&self, end: u64) -> u64 {
         let done: u64 = self.words.iter().map(|word| u64::from(word.count_ones())).sum();
         end.saturating_sub(self.base).saturating_sub(done)
     }
 
-    /// The value for [`Entry::tries`](crate::Entry::tries).
-    pub(crate) fn tries(&self, number: u64) -> u32 {
-        self.attempts(number)
-            .map_or(u32::from(number < self.known), |attempts| attempts.tries())
+    /// The value for [`Entry::tries`](crate::backend::Entry::tries).
+    pub(crate) fn tries(&self, offset: u64) -> u32 {
+        self.attempts(offset)
+            .map_or(u32::from(offset < self.delivered_end), |attempts| {
+                attempts.tries()
+            })
     }
 
-    pub(crate) fn attempts(&self, number: u64) -> Option<Attempts> {
-        self.attempts.get(&number).copied()
+    pub(crate) fn attempts(&self, offset: u64) -> Option<Attempts> {
+        self.attempts.get(&offset).copied()
     }
 
-    pub(crate) fn set_attempts(&mut self, number: u64, attempts: Attempts) {
-        if !self.is_done(number) {
-            self.attempts.insert(number, attempts);
+    pub(crate) fn set_attempts(&mut self, offset: u64, attempts: Attempts) {
+        if !self.is_done(offset) {
+            self.attempts.insert(offset, attempts);
         }
     }
 
     /// Notes that the entry is delivered for the `tries`-th time, unless its attempts say so already.
-    pub(crate) fn try_again(&mut self, number: u64, tries: u32) {
+    pub(crate) fn record_redelivery(&mut self, offset: u64, tries: u32) {
         if self
-            .attempts(number)
+            .attempts(offset)
             .is_none_or(|attempts| attempts.count() != tries)
         {
-            self.set_attempts(number, Attempts::from_deliveries(tries));
+            self.set_attempts(offset, Attempts::from_deliveries(tries));
         }
     }
 
     /// Notes that all entries before `end` are delivered.
-    pub(crate) fn hand_out(&mut self, end: u64) {
-        self.known = self.known.max(end);
+    pub(crate) fn mark_delivered(&mut self, end: u64) {
+        self.delivered_end = self.delivered_end.max(end);
     }
 
     /// Notes that the partition has a new owner. Entries that the previous one did not give back may have
     /// reached a handler.
     pub(crate) fn take_over(&mut self) {
-        self.suspects = self.known;
+        self.suspect_end = self.delivered_end;
     }
 
     /// Notes that the owner returns its entries. The attempts of those that reached a handler are set.
-    pub(crate) fn give_back(&mut self) {
-        self.known = self.low().max(self.suspects);
-        self.is_attended = false;
+    pub(crate) fn release(&mut self) {
+        self.delivered_end = self.low_watermark().max(self.suspect_end);
+        self.is_active = false;
     }
 }
 
@@ -183,24 +190,24 @@ mod tests {
     #[test]
     fn suspects_stay_suspects_after_a_clean_stop_and_no_others_join_them() {
         let mut progress = Progress::new(0);
-        progress.attend();
+        progress.mark_active();
         let mut next = stored(&progress);
         next.limit_suspects(10);
-        next.hand_out(500);
-        next.give_back();
-        assert_eq!([9, 10].map(|number| stored(&next).tries(number)), [1, 0]);
+        next.mark_delivered(500);
+        next.release();
+        assert_eq!([9, 10].map(|offset| stored(&next).tries(offset)), [1, 0]);
     }
 
     #[test]
     fn an_entry_that_waits_for_hours_makes_no_later_one_come_again() {
         let mut progress = Progress::new(0);
         progress.set_attempts(0, failed(1_800_000_000_000));
-        (1..100_000).for_each(|number| _ = progress.finish(number));
+        (1..100_000).for_each(|offset| _ = progress.mark_done(offset));
 
         for bytes in [progress.encode(), progress.encode_within(1_024)] {
             let stored = Progress::decode(&bytes).unwrap();
             assert_eq!(
-                (stored.open(100_000), stored.attempts(0)),
+                (stored.count_pending(100_000), stored.attempts(0)),
                 (1, progress.attempts(0))
             );
         }
@@ -209,12 +216,12 @@ mod tests {
     #[test]
     fn the_failures_of_an_outage_fit_into_little_room_and_are_not_due_earlier() {
         let mut progress = Progress::new(0);
-        (0..20_000).for_each(|number| progress.set_attempts(number, failed(1_800_000_000_000 + 7 * number)));
+        (0..20_000).for_each(|offset| progress.set_attempts(offset, failed(1_800_000_000_000 + 7 * offset)));
         let stored = Progress::decode(&progress.encode_within(2_040)).unwrap();
 
-        for number in 0..20_000 {
-            let before = progress.attempts(number).unwrap();
-            let after = stored.attempts(number).unwrap();
+        for offset in 0..20_000 {
+            let before = progress.attempts(offset).unwrap();
+            let after = stored.attempts(offset).unwrap();
             assert!(after.due() >= before.due() && after.due().since(before.due()).as_secs() < 1);
         }
     }
@@ -223,16 +230,16 @@ mod tests {
     #[test]
     fn scattered_retries_fit_into_the_metadata_of_a_commit() {
         let mut progress = Progress::new(0);
-        for number in 0..120_000 {
-            if number % 1_000 == 0 {
-                progress.set_attempts(number, failed(1_800_000_000_000 + number * 7_919 % 86_400_000));
+        for offset in 0..120_000 {
+            if offset % 1_000 == 0 {
+                progress.set_attempts(offset, failed(1_800_000_000_000 + offset * 7_919 % 86_400_000));
             } else {
-                progress.finish(number);
+                progress.mark_done(offset);
             }
         }
 
         let stored = Progress::decode(&progress.encode_within(2_040)).unwrap();
-        assert_eq!((stored.open(120_000), stored.attempts.len()), (120, 120));
+        assert_eq!((stored.count_pending(120_000), stored.attempts.len()), (120, 120));
     }
 
     /// Release 0.1.0 reads the header, the bitmap and runs of 16 bytes, and finds no entry in a run of length 0.
@@ -247,17 +254,22 @@ mod tests {
 
         let read = Progress::decode(&first_release).unwrap();
         assert_eq!(
-            (read.low(), read.is_done(65), read.tries(64), read.tries(66)),
+            (
+                read.low_watermark(),
+                read.is_done(65),
+                read.tries(64),
+                read.tries(66)
+            ),
             (64, true, 1, 0)
         );
 
         let mut progress = Progress::new(64);
-        progress.finish(65);
+        progress.mark_done(65);
         progress.set_attempts(64, failed(1_800_000_000_000));
 
         let bytes = progress.encode();
-        let (known, extension) = bytes.split_at(first_release.len());
-        assert_eq!(known, first_release);
+        let (prefix, extension) = bytes.split_at(first_release.len());
+        assert_eq!(prefix, first_release);
 
         assert!(
             extension
@@ -269,25 +281,29 @@ mod tests {
     #[test]
     fn the_lowest_that_is_open_is_where_to_go_on() {
         let mut progress = Progress::new(70);
-        assert_eq!((progress.low(), progress.open(75)), (70, 5));
-        assert!(progress.finish(71) && !progress.finish(71) && !progress.finish(3));
+        assert_eq!((progress.low_watermark(), progress.count_pending(75)), (70, 5));
+        assert!(progress.mark_done(71) && !progress.mark_done(71) && !progress.mark_done(3));
         assert_eq!(
-            (progress.low(), progress.is_done(71), progress.is_done(72)),
+            (
+                progress.low_watermark(),
+                progress.is_done(71),
+                progress.is_done(72)
+            ),
             (70, true, false)
         );
-        progress.finish(70);
-        assert_eq!((progress.low(), progress.open(200)), (72, 128));
+        progress.mark_done(70);
+        assert_eq!((progress.low_watermark(), progress.count_pending(200)), (72, 128));
         progress.skip(72, 1_000_000_000_000);
-        assert_eq!(progress.low(), 1_000_000_000_000);
+        assert_eq!(progress.low_watermark(), 1_000_000_000_000);
     }
 
     #[test]
     fn holes_behind_open_entries_are_done() {
         let mut progress = Progress::new(0);
         progress.skip(1, 100);
-        assert_eq!((progress.low(), progress.open(101)), (0, 2));
-        progress.finish(0);
-        assert_eq!(progress.low(), 100);
+        assert_eq!((progress.low_watermark(), progress.count_pending(101)), (0, 2));
+        progress.mark_done(0);
+        assert_eq!(progress.low_watermark(), 100);
     }
 
     #[test]
@@ -295,10 +311,14 @@ mod tests {
         let mut progress = Progress::new(10);
         [75, 200]
             .into_iter()
-            .for_each(|number| _ = progress.finish(number));
+            .for_each(|offset| _ = progress.mark_done(offset));
         progress.skip(10, 70);
         assert_eq!(
-            (progress.low(), progress.is_done(75), progress.is_done(200)),
+            (
+                progress.low_watermark(),
+                progress.is_done(75),
+                progress.is_done(200)
+            ),
             (70, true, true)
         );
     }
@@ -308,13 +328,20 @@ mod tests {
         let mut progress = Progress::new(10);
         [12, 30, 75]
             .into_iter()
-            .for_each(|number| _ = progress.finish(number));
+            .for_each(|offset| _ = progress.mark_done(offset));
         assert_eq!(
-            (progress.forget(20, 70), progress.low(), progress.is_done(75)),
+            (
+                progress.skip_deleted(20, 70),
+                progress.low_watermark(),
+                progress.is_done(75)
+            ),
             (49, 70, true)
         );
         assert_eq!(
-            (progress.forget(70, 1_000_000_000_000), progress.low()),
+            (
+                progress.skip_deleted(70, 1_000_000_000_000),
+                progress.low_watermark()
+            ),
             (999_999_999_929, 1_000_000_000_000)
         );
     }
@@ -324,17 +351,17 @@ mod tests {
         let mut progress = Progress::new(100);
         [102, 103, 300]
             .into_iter()
-            .for_each(|number| _ = progress.finish(number));
-        progress.hand_out(400);
-        progress.cut(103);
+            .for_each(|offset| _ = progress.mark_done(offset));
+        progress.mark_delivered(400);
+        progress.truncate(103);
         assert_eq!(
-            [100, 102, 103, 300].map(|number| progress.is_done(number)),
+            [100, 102, 103, 300].map(|offset| progress.is_done(offset)),
             [false, true, false, false]
         );
         assert_eq!((progress.tries(101), progress.tries(103)), (1, 0));
-        progress.cut(5);
+        progress.truncate(5);
         assert_eq!(
-            (progress.low(), progress.is_done(4), progress.is_done(5)),
+            (progress.low_watermark(), progress.is_done(4), progress.is_done(5)),
             (5, true, false)
         );
     }
@@ -342,16 +369,16 @@ mod tests {
     #[test]
     fn an_entry_that_may_have_been_handled_counts_as_tried_once() {
         let mut progress = Progress::new(0);
-        progress.hand_out(10);
-        progress.try_again(3, 4);
-        assert_eq!([3, 4, 10].map(|number| progress.tries(number)), [4, 1, 0]);
+        progress.mark_delivered(10);
+        progress.record_redelivery(3, 4);
+        assert_eq!([3, 4, 10].map(|offset| progress.tries(offset)), [4, 1, 0]);
 
         let stored = Progress::decode(&progress.encode()).unwrap();
-        assert_eq!([3, 4, 5_000].map(|number| stored.tries(number)), [4, 1, 0]);
-        progress.give_back();
+        assert_eq!([3, 4, 5_000].map(|offset| stored.tries(offset)), [4, 1, 0]);
+        progress.release();
 
         let stored = Progress::decode(&progress.encode()).unwrap();
-        assert_eq!([3, 4, 10].map(|number| stored.tries(number)), [4, 0, 0]);
+        assert_eq!([3, 4, 10].map(|offset| stored.tries(offset)), [4, 0, 0]);
     }
 
     proptest! {
@@ -363,16 +390,16 @@ mod tests {
             due in prop::collection::btree_map(0_u64..12_000, 0_u64..1 << 41, 0..400),
         ) {
             let mut progress = Progress::new(0);
-            done.iter().for_each(|number| _ = progress.finish(*number));
-            due.iter().for_each(|(number, due)| progress.set_attempts(*number, failed(*due)));
+            done.iter().for_each(|offset| _ = progress.mark_done(*offset));
+            due.iter().for_each(|(offset, due)| progress.set_attempts(*offset, failed(*due)));
             let whole = stored(&progress);
             prop_assert_eq!((&whole.words, &whole.attempts), (&progress.words, &progress.attempts));
 
             let bytes = progress.encode_within(2_040);
             let short = Progress::decode(&bytes).unwrap();
-            prop_assert!(bytes.len() <= 2_040 && short.low() == progress.low());
-            prop_assert!(short.done().all(|number| progress.is_done(number)));
-            prop_assert!(short.attempts.iter().all(|(number, it)| it.due() >= progress.attempts[number].due()));
+            prop_assert!(bytes.len() <= 2_040 && short.low_watermark() == progress.low_watermark());
+            prop_assert!(short.done().all(|offset| progress.is_done(offset)));
+            prop_assert!(short.attempts.iter().all(|(offset, it)| it.due() >= progress.attempts[offset].due()));
         }
 
         #[test]
@@ -381,11 +408,11 @@ mod tests {
             garbage in prop::collection::vec(any::<u8>(), 0..60),
         ) {
             let mut progress = Progress::new(start);
-            done.iter().for_each(|number| _ = progress.finish(*number));
+            done.iter().for_each(|offset| _ = progress.mark_done(*offset));
             let stored = Progress::decode(&progress.encode()).unwrap();
-            prop_assert_eq!(stored.low(), progress.low());
-            prop_assert!((0..4_000).all(|number| stored.is_done(number) == progress.is_done(number)));
-            prop_assert_eq!(progress.open(4_000), (start..4_000).filter(|number| !done.contains(number)).count() as u64);
+            prop_assert_eq!(stored.low_watermark(), progress.low_watermark());
+            prop_assert!((0..4_000).all(|offset| stored.is_done(offset) == progress.is_done(offset)));
+            prop_assert_eq!(progress.count_pending(4_000), (start..4_000).filter(|offset| !done.contains(offset)).count() as u64);
             let _ = Progress::decode(&garbage);
         }
     }

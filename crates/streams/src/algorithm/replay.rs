@@ -1,37 +1,40 @@
-//! How much time the replay of hints may take.
+//! Throttles the replay of a hinted handoff.
+//!
+//! *Hints* are messages that were stored while their target was down. Once it is back, their *replay*
+//! competes with *live* messages, so it runs in batches, with a pause after each.
 
 /// Grows while live traffic is as fast as without a replay, and shrinks when it gets slower: additive
 /// increase, multiplicative decrease (Chiu and Jain, 1989).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Replay {
+pub(crate) struct ReplayThrottle {
     /// Maximum number of hints in flight.
     batch: usize,
-    /// Part of the time that the replay may use, in units of 1/[`WHOLE`].
+    /// Part of the time that the replay may use, in units of 1/[`FULL_SHARE`].
     share: u64,
 }
 
 /// How long live deliveries take, in any unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Live {
+pub(crate) struct LiveLatency {
     /// Without a replay.
-    pub(crate) calm: u64,
+    pub(crate) baseline: u64,
     /// Now.
     pub(crate) now: u64,
 }
 
-const WHOLE: u64 = 1_024;
-const LEAST: u64 = 8;
-const STEP: u64 = 8;
+const FULL_SHARE: u64 = 1_024;
+const MIN_SHARE: u64 = 8;
+const SHARE_STEP: u64 = 8;
 /// Small, so that live messages never wait long behind one batch.
 const LIVE_BATCH: usize = 16;
 const MAX_BATCH: usize = 512;
 
-impl Replay {
+impl ReplayThrottle {
     /// Starts with a single hint, which probes the target.
     pub(crate) const fn new() -> Self {
         Self {
             batch: 1,
-            share: WHOLE / 16,
+            share: FULL_SHARE / 16,
         }
     }
 
@@ -43,15 +46,15 @@ impl Replay {
     /// Notes that the target failed.
     pub(crate) fn fail(&mut self) {
         self.batch = (self.batch / 2).max(1);
-        self.share = (self.share / 2).max(LEAST);
+        self.share = (self.share / 2).max(MIN_SHARE);
     }
 
-    /// Notes that a batch was delivered in `took`, and returns how long to pause for live traffic.
+    /// Notes that a batch was delivered in `elapsed`, and returns how long to pause for live traffic.
     ///
     /// There is no pause while the number of hints grows: live messages then queue behind the hints of their
     /// keys, so only the end of the replay helps them.
-    pub(crate) fn rest(&mut self, took: u64, live: Option<Live>, is_growing: bool) -> u64 {
-        let Some(Live { calm, now }) = live.filter(|_| !is_growing) else {
+    pub(crate) fn pause_after(&mut self, elapsed: u64, live: Option<LiveLatency>, is_growing: bool) -> u64 {
+        let Some(LiveLatency { baseline, now }) = live.filter(|_| !is_growing) else {
             self.batch = (self.batch * 2).min(MAX_BATCH);
             return 0;
         };
@@ -63,13 +66,13 @@ impl Replay {
         };
 
         // Up to an eighth slower is normal variation.
-        self.share = if now > calm + calm / 8 {
-            (self.share / 2).max(LEAST)
+        self.share = if now > baseline + baseline / 8 {
+            (self.share / 2).max(MIN_SHARE)
         } else {
-            (self.share + STEP).min(WHOLE / 2)
+            (self.share + SHARE_STEP).min(FULL_SHARE / 2)
         };
 
-        took.saturating_mul(WHOLE - self.share) / self.share
+        elapsed.saturating_mul(FULL_SHARE - self.share) / self.share
     }
 }
 
@@ -79,26 +82,32 @@ mod tests {
 
     #[test]
     fn a_replay_gives_way_to_live_traffic_and_comes_back() {
-        let mut replay = Replay::new();
+        let mut replay = ReplayThrottle::new();
         assert_eq!(replay.batch(), 1);
 
-        let slow = Live { calm: 100, now: 150 };
-        let fast = Live { calm: 100, now: 105 };
-        let before = replay.rest(1_000, Some(fast), false);
-        (0..10).for_each(|_| _ = replay.rest(1_000, Some(slow), false));
+        let slow = LiveLatency {
+            baseline: 100,
+            now: 150,
+        };
+        let fast = LiveLatency {
+            baseline: 100,
+            now: 105,
+        };
+        let before = replay.pause_after(1_000, Some(fast), false);
+        (0..10).for_each(|_| _ = replay.pause_after(1_000, Some(slow), false));
 
-        let slowed = replay.rest(1_000, Some(slow), false);
+        let slowed = replay.pause_after(1_000, Some(slow), false);
         assert!(slowed > 4 * before, "{slowed} {before}");
-        (0..100).for_each(|_| _ = replay.rest(1_000, Some(fast), false));
+        (0..100).for_each(|_| _ = replay.pause_after(1_000, Some(fast), false));
         assert_eq!(
-            (replay.rest(1_000, Some(fast), false), replay.batch()),
+            (replay.pause_after(1_000, Some(fast), false), replay.batch()),
             (1_000, LIVE_BATCH)
         );
 
         assert_eq!(
             (
-                replay.rest(1_000, None, false),
-                replay.rest(1_000, Some(slow), true)
+                replay.pause_after(1_000, None, false),
+                replay.pause_after(1_000, Some(slow), true)
             ),
             (0, 0)
         );

@@ -1,9 +1,13 @@
-//! Consumers that end, regularly or not.
+//! Consumers that end, cleanly or by a crash.
+//!
+//! Each function is a case of the conformance suite. Its [`Fixture`] has an empty stream, a second handle of
+//! it (`other`), and a stream for dead letters. `keys(n, k)` stands for `n` records whose payloads count from
+//! 0, with `k` keys in turn. `handle` takes and acknowledges records, and `expect_ok` unwraps a result.
 
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::{Ask, Hold, Member};
+use crate::backend::{Assignment, FetchRequest, Member};
 
 /// A short lease, so that dead consumers are detected soon.
 fn options() -> Options {
@@ -19,20 +23,20 @@ pub(super) fn cases() -> Vec<Case> {
     ]
 }
 
-async fn what_a_dead_consumer_had_goes_to_the_others_in_order(f: Fixture) {
-    f.append(keys(300, 30)).await;
-    let first = f.join_with("g", options()).await;
+async fn what_a_dead_consumer_had_goes_to_the_others_in_order(fixture: Fixture) {
+    fixture.append(keys(300, 30)).await;
+    let first = fixture.join_with("g", options()).await;
     let mut handled = handle(&first, 100).await;
-    done(first.flush().await);
+    expect_ok(first.flush().await);
 
     let lost = take(&first, 10).await;
     first.abandon();
-    let next = done(Consumer::join(&f.other, "g", options()).await);
+    let next = expect_ok(Consumer::join(&fixture.other, "g", options()).await);
 
     let mut again = 0;
     while handled.values().map(Vec::len).sum::<usize>() < 300 {
         for delivery in take(&next, 50).await {
-            let was_lost = lost.iter().any(|lost| lost.place() == delivery.place());
+            let was_lost = lost.iter().any(|lost| lost.id() == delivery.id());
             assert!(!was_lost || delivery.attempt() == 2, "{delivery:?}");
             again += usize::from(was_lost);
             handled.entry(key(&delivery)).or_default().push(number(&delivery));
@@ -45,83 +49,80 @@ async fn what_a_dead_consumer_had_goes_to_the_others_in_order(f: Fixture) {
 }
 
 /// A member is silent for longer than its lease, while another one works and leaves.
-async fn a_member_that_was_missed_begins_anew(f: Fixture) {
+async fn a_member_that_was_missed_begins_anew(fixture: Fixture) {
     const LEASE: Duration = Duration::from_millis(300);
 
-    if !f.stream.capability().leases {
+    if !fixture.stream.capability().leases {
         return;
     }
 
-    let places = f.append(keys(8, 8)).await;
-    let mut first = done(Stream::join(&f.stream, "g", LEASE).await);
-    let hold = done(first.beat(&[]).await);
-    let fetched = fetch(&mut first, places.len()).await;
+    let ids = fixture.append(keys(8, 8)).await;
+    let mut first = expect_ok(Stream::join(&fixture.stream, "g", LEASE).await);
+    let assignment = expect_ok(first.beat(&[]).await);
+    let fetched = fetch(&mut first, ids.len()).await;
 
-    let mut other = done(Stream::join(&f.other, "g", LEASE).await);
-    while done(other.beat(&[]).await).partitions.len() < hold.partitions.len() {
+    let mut other = expect_ok(Stream::join(&fixture.other, "g", LEASE).await);
+    while expect_ok(other.beat(&[]).await).partitions.len() < assignment.partitions.len() {
         tokio::task::yield_now().await;
     }
 
-    fetch(&mut other, places.len()).await;
-    let (handled, left) = places.split_at(3);
+    fetch(&mut other, ids.len()).await;
+    let (handled, remaining) = ids.split_at(3);
 
-    done(
+    expect_ok(
         other
-            .exchange(&Ask {
+            .exchange(&FetchRequest {
                 done: handled.to_vec(),
                 flush: true,
-                ..Ask::default()
+                ..FetchRequest::default()
             })
             .await,
     );
 
-    done(other.leave().await);
+    expect_ok(other.leave().await);
 
     assert_eq!(
-        done(first.beat(&[]).await),
-        Hold::default(),
+        expect_ok(first.beat(&[]).await),
+        Assignment::default(),
         "what it has of before is not to be handled"
     );
 
-    assert_eq!(done(first.beat(&[]).await).partitions, hold.partitions);
+    assert_eq!(expect_ok(first.beat(&[]).await).partitions, assignment.partitions);
     assert_eq!(
-        fetch(&mut first, left.len()).await,
-        left.iter().copied().collect()
+        fetch(&mut first, remaining.len()).await,
+        remaining.iter().copied().collect()
     );
-    assert_eq!(fetched.len(), places.len());
-    done(first.leave().await);
+    assert_eq!(fetched.len(), ids.len());
+    expect_ok(first.leave().await);
 }
 
 /// Fetches `count` entries, and panics if one comes twice.
-async fn fetch(member: &mut Box<dyn Member>, count: usize) -> BTreeSet<Place> {
-    let mut places = BTreeSet::new();
-    while places.len() < count {
-        let fetched = done(
+async fn fetch(member: &mut Box<dyn Member>, count: usize) -> BTreeSet<EntryId> {
+    let mut ids = BTreeSet::new();
+    while ids.len() < count {
+        let fetched = expect_ok(
             member
-                .exchange(&Ask {
+                .exchange(&FetchRequest {
                     room: 100,
-                    ..Ask::default()
+                    ..FetchRequest::default()
                 })
                 .await,
         );
 
         assert!(
-            fetched
-                .entries
-                .into_iter()
-                .all(|entry| places.insert(entry.place)),
-            "{places:?}"
+            fetched.entries.into_iter().all(|entry| ids.insert(entry.place)),
+            "{ids:?}"
         );
     }
 
-    places
+    ids
 }
 
-async fn a_leaving_member_hands_over_without_repeats(f: Fixture) {
-    f.append(keys(400, 400)).await;
+async fn a_leaving_member_hands_over_without_repeats(fixture: Fixture) {
+    fixture.append(keys(400, 400)).await;
     let mut seen = BTreeMap::new();
     for round in 0..4 {
-        let consumer = f.join("g").await;
+        let consumer = fixture.join("g").await;
         // The entries are being handled when the consumer is closed.
         let taken = take(&consumer, 20).await;
 
@@ -131,7 +132,7 @@ async fn a_leaving_member_hands_over_without_repeats(f: Fixture) {
         };
 
         let (closed, acked) = tokio::join!(consumer.close(), handle);
-        done(closed);
+        expect_ok(closed);
         assert_eq!(acked, taken.len(), "round {round}");
         taken
             .iter()
@@ -139,7 +140,7 @@ async fn a_leaving_member_hands_over_without_repeats(f: Fixture) {
     }
 
     let rest = 400 - seen.len();
-    for numbers in handle(&f.join("g").await, rest).await.into_values() {
+    for numbers in handle(&fixture.join("g").await, rest).await.into_values() {
         numbers
             .into_iter()
             .for_each(|number| *seen.entry(number).or_insert(0) += 1);
@@ -151,16 +152,16 @@ async fn a_leaving_member_hands_over_without_repeats(f: Fixture) {
     );
 }
 
-async fn an_entry_that_kills_goes_to_the_dead_letters_alone(f: Fixture) {
+async fn an_entry_that_kills_goes_to_the_dead_letters_alone(fixture: Fixture) {
     const KILLER: usize = 17;
 
-    f.append(keys(60, 60)).await;
-    let options = || options().attempts(3).dead_letters(Arc::clone(&f.dead));
+    fixture.append(keys(60, 60)).await;
+    let options = || options().attempts(3).dead_letters(Arc::clone(&fixture.dead));
     let mut handled = Vec::new();
 
     let mut deaths = 0;
     while handled.len() < 59 {
-        let consumer = f.join_with("g", options()).await;
+        let consumer = fixture.join_with("g", options()).await;
         'life: while handled.len() < 59 {
             for delivery in take(&consumer, 60).await {
                 if number(&delivery) == KILLER {
@@ -170,22 +171,22 @@ async fn an_entry_that_kills_goes_to_the_dead_letters_alone(f: Fixture) {
 
                 handled.push(number(&delivery));
                 consumer.ack(&delivery);
-                done(consumer.flush().await);
+                expect_ok(consumer.flush().await);
             }
         }
 
         if handled.len() < 59 {
             consumer.abandon();
         } else {
-            done(consumer.close().await);
+            expect_ok(consumer.close().await);
         }
 
         assert!(deaths <= 3, "it kills for ever: {handled:?}");
     }
 
-    let doctor = done(Consumer::join(&f.dead, "doctor", super::options()).await);
-    assert_eq!(number(&take_one(&doctor).await), KILLER);
-    expect_nothing(&doctor).await;
+    let inspector = expect_ok(Consumer::join(&fixture.dead, "inspector", super::options()).await);
+    assert_eq!(number(&take_one(&inspector).await), KILLER);
+    expect_nothing(&inspector).await;
     handled.sort_unstable();
     handled.dedup();
     assert_eq!(handled.len(), 59);

@@ -1,4 +1,8 @@
 //! Entries that are handled successfully.
+//!
+//! Each function is a case of the conformance suite. Its [`Fixture`] has an empty stream, a second handle of
+//! it (`other`), and a stream for dead letters. `keys(n, k)` stands for `n` records whose payloads count from
+//! 0, with `k` keys in turn. `handle` takes and acknowledges records, and `expect_ok` unwraps a result.
 
 use super::*;
 use crate::Group;
@@ -17,7 +21,7 @@ pub(super) fn cases() -> Vec<Case> {
     ]
 }
 
-async fn what_was_appended_comes_whole(f: Fixture) {
+async fn what_was_appended_comes_whole(fixture: Fixture) {
     let bytes: Vec<u8> = (0..=255).collect();
     let records = vec![
         Record::new(bytes.clone())
@@ -28,74 +32,74 @@ async fn what_was_appended_comes_whole(f: Fixture) {
         Record::new("x").with_key("k"),
     ];
 
-    let places: Vec<_> = f
+    let ids: Vec<_> = fixture
         .stream
         .append(records.clone())
         .await
         .into_iter()
-        .map(done)
+        .map(expect_ok)
         .collect();
 
-    let consumer = f.join("g").await;
-    let mut came = Vec::new();
-    while came.len() < records.len() {
+    let consumer = fixture.join("g").await;
+    let mut received = Vec::new();
+    while received.len() < records.len() {
         for delivery in take(&consumer, 10).await {
             assert_eq!(delivery.attempt(), 1);
-            came.push((delivery.place(), delivery.record().clone()));
+            received.push((delivery.id(), delivery.record().clone()));
             consumer.ack(&delivery);
         }
     }
 
-    for (place, record) in places.iter().zip(&records) {
+    for (id, record) in ids.iter().zip(&records) {
         assert_eq!(
-            came.iter().find(|(at, _)| at == place).map(|(_, record)| record),
+            received.iter().find(|(at, _)| at == id).map(|(_, record)| record),
             Some(record)
         );
     }
 
-    assert!(f.stream.append(Vec::new()).await.is_empty());
+    assert!(fixture.stream.append(Vec::new()).await.is_empty());
 }
 
-async fn a_group_gets_what_came_before_it(f: Fixture) {
-    f.append(keys(500, 50)).await;
-    let consumer = f.join("late").await;
+async fn a_group_gets_what_came_before_it(fixture: Fixture) {
+    fixture.append(keys(500, 50)).await;
+    let consumer = fixture.join("late").await;
     assert_eq!(handle(&consumer, 500).await, expected(500, 50));
-    done(consumer.close().await);
+    expect_ok(consumer.close().await);
 }
 
-async fn each_group_gets_everything_and_each_member_a_part(f: Fixture) {
-    let one = f.join("a").await;
-    let two = f.join("b").await;
-    f.append(keys(200, 40)).await;
+async fn each_group_gets_everything_and_each_member_a_part(fixture: Fixture) {
+    let one = fixture.join("a").await;
+    let two = fixture.join("b").await;
+    fixture.append(keys(200, 40)).await;
     assert_eq!(handle(&one, 200).await, expected(200, 40));
     assert_eq!(handle(&two, 200).await, expected(200, 40));
 
-    if f.stream.capability().partitions < 2 {
+    if fixture.stream.capability().partitions < 2 {
         return;
     }
 
     // Another member gets its share of later entries, and none that are handled.
-    let other = done(Consumer::join(&f.other, "a", options()).await);
+    let other = expect_ok(Consumer::join(&fixture.other, "a", options()).await);
     let mut seen = BTreeMap::new();
 
     let mut shares = [0, 0];
     for round in 0.. {
         assert!(round < 400, "the new member gets nothing: {shares:?}");
-        f.append((0..40).map(|key| format!("k{key}"))).await;
+        fixture.append((0..40).map(|key| format!("k{key}"))).await;
 
-        let mut left = 40;
-        while left > 0 {
+        let mut remaining = 40;
+        while remaining > 0 {
             for (share, member) in shares.iter_mut().zip([&one, &other]) {
-                let taken = timeout(Duration::from_millis(50), member.take(left))
+                let taken = timeout(Duration::from_millis(50), member.take(remaining))
                     .await
-                    .map_or_else(|_| Vec::new(), done);
+                    .map_or_else(|_| Vec::new(), expect_ok);
 
                 for delivery in &taken {
                     *seen.entry((round, key(delivery))).or_insert(0) += 1;
                 }
 
                 member.ack_all(&taken);
-                left -= taken.len();
+                remaining -= taken.len();
                 *share += taken.len();
             }
         }
@@ -109,13 +113,13 @@ async fn each_group_gets_everything_and_each_member_a_part(f: Fixture) {
         seen.values().all(|count| *count == 1),
         "some came twice: {seen:?}"
     );
-    done(other.close().await);
-    done(one.close().await);
+    expect_ok(other.close().await);
+    expect_ok(one.close().await);
 }
 
-async fn each_key_has_one_entry_out_and_keeps_its_order(f: Fixture) {
-    f.append(keys(9, 3)).await;
-    let consumer = f.join("g").await;
+async fn each_key_has_one_entry_out_and_keeps_its_order(fixture: Fixture) {
+    fixture.append(keys(9, 3)).await;
+    let consumer = fixture.join("g").await;
 
     let mut first = Vec::new();
     while first.len() < 3 {
@@ -139,30 +143,31 @@ async fn each_key_has_one_entry_out_and_keeps_its_order(f: Fixture) {
     );
 }
 
-async fn what_is_handled_is_counted_and_stays_handled(f: Fixture) {
-    f.append(keys(100, 100)).await;
-    let consumer = f.join("g").await;
+async fn what_is_handled_is_counted_and_stays_handled(fixture: Fixture) {
+    fixture.append(keys(100, 100)).await;
+    let consumer = fixture.join("g").await;
     handle(&consumer, 60).await;
-    done(consumer.flush().await);
-    assert_eq!(done(f.other.waiting("g").await), 40);
-    done(consumer.close().await);
+    expect_ok(consumer.flush().await);
+    assert_eq!(expect_ok(fixture.other.waiting("g").await), 40);
+    expect_ok(consumer.close().await);
 
-    let next = f.join("g").await;
+    let next = fixture.join("g").await;
     assert_eq!(handle(&next, 40).await.len(), 40);
-    done(next.flush().await);
-    assert_eq!(done(f.stream.waiting("g").await), 0);
+    expect_ok(next.flush().await);
+    assert_eq!(expect_ok(fixture.stream.waiting("g").await), 0);
     expect_nothing(&next).await;
 }
 
-async fn a_member_that_waits_is_woken(f: Fixture) {
-    let consumer = f.join("g").await;
+async fn a_member_that_waits_is_woken(fixture: Fixture) {
+    let consumer = fixture.join("g").await;
     for number in 0..20 {
         let append = async {
             // Append only once the consumer waits.
             tokio::task::yield_now().await;
 
-            done(
-                f.other
+            expect_ok(
+                fixture
+                    .other
                     .append(vec![Record::new(number.to_string())])
                     .await
                     .remove(0),
@@ -175,16 +180,16 @@ async fn a_member_that_waits_is_woken(f: Fixture) {
     }
 }
 
-async fn a_group_that_is_not_used_any_more_can_be_removed(f: Fixture) {
-    f.append(keys(100, 100)).await;
-    let old = f.join("billing").await;
-    let new = f.join("invoices").await;
+async fn a_group_that_is_not_used_any_more_can_be_removed(fixture: Fixture) {
+    fixture.append(keys(100, 100)).await;
+    let old = fixture.join("billing").await;
+    let new = fixture.join("invoices").await;
     handle(&old, 40).await;
-    done(old.close().await);
+    expect_ok(old.close().await);
     handle(&new, 100).await;
-    done(new.flush().await);
+    expect_ok(new.flush().await);
 
-    let mut groups = f.other.groups().await;
+    let mut groups = fixture.other.groups().await;
     if groups
         .as_ref()
         .is_err_and(|error| error.kind() == ErrorKind::Unsupported)
@@ -193,49 +198,58 @@ async fn a_group_that_is_not_used_any_more_can_be_removed(f: Fixture) {
     }
 
     // Some servers take a while to remove a member.
-    let is_there = |group: &Group| group.name == "billing" && group.consumers > 0;
-    while groups.as_ref().is_ok_and(|groups| groups.iter().any(is_there)) {
-        groups = f.other.groups().await;
+    let has_consumers = |group: &Group| group.name == "billing" && group.consumers > 0;
+    while groups
+        .as_ref()
+        .is_ok_and(|groups| groups.iter().any(has_consumers))
+    {
+        groups = fixture.other.groups().await;
     }
 
     assert_eq!(
-        done(groups),
+        expect_ok(groups),
         [Group::new("billing", 60, 0), Group::new("invoices", 0, 1)]
     );
 
-    let refused = f
+    let refused = fixture
         .other
         .remove_group("invoices")
         .await
         .map_err(|error| error.kind());
 
     assert_eq!(refused, Err(ErrorKind::Conflict), "it has a consumer");
-    assert!(done(f.other.remove_group("billing").await) && !done(f.other.remove_group("billing").await));
-    assert_eq!(done(f.stream.groups().await), [Group::new("invoices", 0, 1)]);
-    f.append(keys(10, 10)).await;
+    assert!(
+        expect_ok(fixture.other.remove_group("billing").await)
+            && !expect_ok(fixture.other.remove_group("billing").await)
+    );
+    assert_eq!(
+        expect_ok(fixture.stream.groups().await),
+        [Group::new("invoices", 0, 1)]
+    );
+    fixture.append(keys(10, 10)).await;
     assert_eq!(handle(&new, 10).await, expected(10, 10));
-    done(new.flush().await);
+    expect_ok(new.flush().await);
 
-    if !f.stream.capability().leases {
+    if !fixture.stream.capability().leases {
         // Such servers keep records for a time, not for groups.
         return;
     }
 
     // The records that were kept only for this group are gone.
-    let anew = f.join("billing").await;
-    done(f.other.append(vec![Record::new("100")]).await.remove(0));
+    let recreated = fixture.join("billing").await;
+    expect_ok(fixture.other.append(vec![Record::new("100")]).await.remove(0));
 
-    let mut first = take_one(&anew).await;
+    let mut first = take_one(&recreated).await;
     while number(&first) < 100 {
         // The last records that all groups have handled may still be there.
-        assert!(number(&first) < 10 && anew.ack(&first));
-        first = take_one(&anew).await;
+        assert!(number(&first) < 10 && recreated.ack(&first));
+        first = take_one(&recreated).await;
     }
 }
 
-async fn names_that_cannot_be_kept_are_refused(f: Fixture) {
+async fn names_that_cannot_be_kept_are_refused(fixture: Fixture) {
     for name in ["", "a b", "a{b}", &"x".repeat(201)] {
-        let joined = Consumer::join(&f.stream, name, options()).await;
+        let joined = Consumer::join(&fixture.stream, name, options()).await;
         assert_eq!(
             joined.map_err(|error| error.kind()).err(),
             Some(ErrorKind::Invalid),
@@ -244,16 +258,16 @@ async fn names_that_cannot_be_kept_are_refused(f: Fixture) {
     }
 }
 
-async fn a_closed_stream_says_so(f: Fixture) {
-    let consumer = f.join("g").await;
-    done(f.stream.health().await);
-    done(f.stream.close().await);
-    done(f.stream.close().await);
+async fn a_closed_stream_says_so(fixture: Fixture) {
+    let consumer = fixture.join("g").await;
+    expect_ok(fixture.stream.health().await);
+    expect_ok(fixture.stream.close().await);
+    expect_ok(fixture.stream.close().await);
     assert_eq!(
-        kind_of(f.stream.append(vec![Record::new("x")]).await.remove(0)),
+        kind_of(fixture.stream.append(vec![Record::new("x")]).await.remove(0)),
         ErrorKind::Closed
     );
-    assert_eq!(kind_of(f.stream.health().await), ErrorKind::Closed);
+    assert_eq!(kind_of(fixture.stream.health().await), ErrorKind::Closed);
 
     let taken = timeout(Duration::from_secs(40), consumer.take(1)).await;
     assert!(

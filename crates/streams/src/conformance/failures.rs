@@ -1,4 +1,8 @@
 //! Entries whose handling fails.
+//!
+//! Each function is a case of the conformance suite. Its [`Fixture`] has an empty stream, a second handle of
+//! it (`other`), and a stream for dead letters. `keys(n, k)` stands for `n` records whose payloads count from
+//! 0, with `k` keys in turn. `handle` takes and acknowledges records, and `expect_ok` unwraps a result.
 
 use std::future::pending;
 
@@ -15,9 +19,9 @@ pub(super) fn cases() -> Vec<Case> {
     ]
 }
 
-async fn what_fails_comes_again_and_holds_up_its_own_key_alone(f: Fixture) {
-    f.append(keys(8, 2)).await;
-    let consumer = f.join("g").await;
+async fn what_fails_comes_again_and_holds_up_its_own_key_alone(fixture: Fixture) {
+    fixture.append(keys(8, 2)).await;
+    let consumer = fixture.join("g").await;
 
     let mut order = Vec::new();
     while order.len() < 8 {
@@ -41,15 +45,18 @@ async fn what_fails_comes_again_and_holds_up_its_own_key_alone(f: Fixture) {
     };
 
     assert_eq!((of(0), of(1)), (vec![0, 2, 4, 6], vec![1, 3, 5, 7]));
-    let place = |wanted: usize| order.iter().position(|number| *number == wanted);
-    assert!(place(7) < place(0), "the other key had to wait: {order:?}");
+    let rank = |wanted: usize| order.iter().position(|number| *number == wanted);
+    assert!(rank(7) < rank(0), "the other key had to wait: {order:?}");
     assert_eq!((consumer.stats().failed, consumer.stats().again), (3, 3));
 }
 
-async fn poison_goes_to_the_dead_letters_and_comes_back_when_asked(f: Fixture) {
-    let places = f.append(keys(30, 10)).await;
-    let consumer = f
-        .join_with("billing", options().attempts(3).dead_letters(Arc::clone(&f.dead)))
+async fn poison_goes_to_the_dead_letters_and_comes_back_when_asked(fixture: Fixture) {
+    let ids = fixture.append(keys(30, 10)).await;
+    let consumer = fixture
+        .join_with(
+            "billing",
+            options().attempts(3).dead_letters(Arc::clone(&fixture.dead)),
+        )
         .await;
     let mut handled = Vec::new();
 
@@ -67,14 +74,14 @@ async fn poison_goes_to_the_dead_letters_and_comes_back_when_asked(f: Fixture) {
     }
 
     assert_eq!(tries, 3);
-    let doctor = done(Consumer::join(&f.dead, "doctor", options()).await);
-    let letter = take_one(&doctor).await;
+    let inspector = expect_ok(Consumer::join(&fixture.dead, "inspector", options()).await);
+    let letter = take_one(&inspector).await;
     let origin = Origin::of(letter.record()).unwrap_or_else(|| panic!("no origin: {letter:?}"));
 
     let wanted = Origin {
-        stream: f.stream.name().to_owned(),
+        stream: fixture.stream.name().to_owned(),
         group: "billing".to_owned(),
-        place: places[13],
+        place: ids[13],
         attempts: 3,
         reason: "it is the thirteenth".to_owned(),
     };
@@ -83,18 +90,19 @@ async fn poison_goes_to_the_dead_letters_and_comes_back_when_asked(f: Fixture) {
         (origin, number(&letter), key(&letter)),
         (wanted, 13, "k3".to_owned())
     );
-    done(consumer.flush().await);
-    assert_eq!(done(f.stream.waiting("billing").await), 0);
+    expect_ok(consumer.flush().await);
+    assert_eq!(expect_ok(fixture.stream.waiting("billing").await), 0);
 
     // Letters of another stream stay where they are.
-    done(
-        f.dead
+    expect_ok(
+        fixture
+            .dead
             .append(vec![Record::new("x").with_header("dead-stream", "another")])
             .await
             .remove(0),
     );
 
-    let redriven = done(redrive(&f.dead, &f.stream).await);
+    let redriven = expect_ok(redrive(&fixture.dead, &fixture.stream).await);
     assert_eq!((redriven.back, redriven.others), (1, 1));
 
     let again = take_one(&consumer).await;
@@ -106,50 +114,50 @@ async fn poison_goes_to_the_dead_letters_and_comes_back_when_asked(f: Fixture) {
 }
 
 /// The last of the records that are taken together wait for longer than each may be handled.
-async fn what_waits_for_those_before_it_loses_no_time(f: Fixture) {
+async fn what_waits_for_those_before_it_loses_no_time(fixture: Fixture) {
     const COUNT: usize = 6;
 
-    f.append(keys(COUNT, COUNT)).await;
+    fixture.append(keys(COUNT, COUNT)).await;
     let time = Duration::from_millis(800);
-    let consumer = f.join_with("g", options().handling(time)).await;
+    let consumer = fixture.join_with("g", options().ack_timeout(time)).await;
 
-    let mut left = COUNT;
-    while left > 0 {
+    let mut remaining = COUNT;
+    while remaining > 0 {
         for delivery in take(&consumer, COUNT).await {
             // The time that handling takes.
             let _ = timeout(time / 4, pending::<()>()).await;
             assert!(consumer.ack(&delivery) && delivery.attempt() == 1, "{delivery:?}");
-            left -= 1;
+            remaining -= 1;
         }
     }
 
     assert_eq!((consumer.stats().failed, consumer.stats().late), (0, 0));
 }
 
-async fn handlers_have_as_long_as_they_ask_for(f: Fixture) {
-    f.append(keys(2, 2)).await;
+async fn handlers_have_as_long_as_they_ask_for(fixture: Fixture) {
+    fixture.append(keys(2, 2)).await;
     let time = Duration::from_millis(400);
-    let consumer = f.join_with("g", options().handling(time)).await;
+    let consumer = fixture.join_with("g", options().ack_timeout(time)).await;
     let mut slow = None;
 
     let mut silent = None;
     while slow.is_none() || silent.is_none() {
         // Two handlers take one entry each.
         let delivery = take_one(&consumer).await;
-        let place = if number(&delivery) == 0 {
+        let slot = if number(&delivery) == 0 {
             &mut slow
         } else {
             &mut silent
         };
 
-        *place = Some(delivery);
+        *slot = Some(delivery);
     }
 
     let (slow, silent) = slow.zip(silent).unwrap_or_else(|| panic!("both came"));
     // Extend this one until the other has come again, which takes longer than the time limit.
     let again = loop {
         match timeout(time / 4, consumer.take(1)).await {
-            Ok(taken) => break done(taken).remove(0),
+            Ok(taken) => break expect_ok(taken).remove(0),
             Err(_) => assert!(consumer.extend(&slow)),
         }
     };
@@ -167,9 +175,9 @@ async fn handlers_have_as_long_as_they_ask_for(f: Fixture) {
     assert!(consumer.ack(&again));
 }
 
-async fn a_key_may_have_several_out_and_keeps_its_order_after_a_failure(f: Fixture) {
-    f.append(keys(12, 1)).await;
-    let consumer = f.join_with("g", options().together(5)).await;
+async fn a_key_may_have_several_out_and_keeps_its_order_after_a_failure(fixture: Fixture) {
+    fixture.append(keys(12, 1)).await;
+    let consumer = fixture.join_with("g", options().max_in_flight_per_key(5)).await;
 
     let mut first = Vec::new();
     while first.len() < 5 {

@@ -1,4 +1,8 @@
 //! Attempts and pauses belong to the record: they survive stops, crashes and changes of owner.
+//!
+//! Each function is a case of the conformance suite. Its [`Fixture`] has an empty stream, a second handle of
+//! it (`other`), and a stream for dead letters. `keys(n, k)` stands for `n` records whose payloads count from
+//! 0, with `k` keys in turn. `handle` takes and acknowledges records, and `expect_ok` unwraps a result.
 
 use tokio::time::Instant;
 
@@ -18,28 +22,28 @@ pub(super) fn cases() -> Vec<Case> {
     ]
 }
 
-async fn a_clean_stop_costs_fetched_records_no_attempt(f: Fixture) {
-    f.append(keys(300, 300)).await;
-    let options = || options().attempts(1).dead_letters(Arc::clone(&f.dead));
+async fn a_clean_stop_costs_fetched_records_no_attempt(fixture: Fixture) {
+    fixture.append(keys(300, 300)).await;
+    let options = || options().attempts(1).dead_letters(Arc::clone(&fixture.dead));
 
     for count in [1, 1, 298] {
-        let consumer = f.join_with("g", options()).await;
+        let consumer = fixture.join_with("g", options()).await;
         let taken = take_all(&consumer, count).await;
         assert!(taken.iter().all(|delivery| delivery.attempt() == 1), "{taken:?}");
         consumer.ack_all(&taken);
-        done(consumer.close().await);
+        expect_ok(consumer.close().await);
         assert_eq!(consumer.stats().dead, 0);
     }
 
-    assert_eq!(done(f.stream.waiting("g").await), 0);
+    assert_eq!(expect_ok(fixture.stream.waiting("g").await), 0);
 }
 
-async fn pauses_survive_a_stop_and_a_crash(f: Fixture) {
-    let options = || options().pauses(HOUR, HOUR).lease(Duration::from_secs(1));
-    f.append(keys(4, 2)).await;
+async fn pauses_survive_a_stop_and_a_crash(fixture: Fixture) {
+    let options = || options().retry_backoff(HOUR, HOUR).lease(Duration::from_secs(1));
+    fixture.append(keys(4, 2)).await;
 
     // One record fails while its consumer runs, and one while it closes.
-    let first = f.join_with("g", options()).await;
+    let first = fixture.join_with("g", options()).await;
     let taken = take_all(&first, 2).await;
     assert!(first.fail(&taken[0], "down"));
 
@@ -48,74 +52,75 @@ async fn pauses_survive_a_stop_and_a_crash(f: Fixture) {
         assert!(first.fail(&taken[1], "down"));
     };
 
-    done(tokio::join!(first.close(), fail).0);
+    expect_ok(tokio::join!(first.close(), fail).0);
 
     // These records have no key, so they go to all partitions, and pass the ones that wait.
-    let count = f.stream.capability().partitions as usize;
+    let count = fixture.stream.capability().partitions as usize;
     for is_crash in [true, false] {
         for _ in 0..count {
-            done(f.stream.append_one(Record::new("99")).await);
+            expect_ok(fixture.stream.append_one(Record::new("99")).await);
         }
 
-        let next = done(Consumer::join(&f.other, "g", options()).await);
+        let next = expect_ok(Consumer::join(&fixture.other, "g", options()).await);
         assert_eq!(
             handle(&next, count).await,
             [(String::new(), vec![99; count])].into()
         );
         expect_nothing(&next).await;
 
-        done(next.flush().await);
+        expect_ok(next.flush().await);
 
         if is_crash {
             next.abandon();
         } else {
-            done(next.close().await);
+            expect_ok(next.close().await);
         }
     }
 
-    assert_eq!(done(f.stream.waiting("g").await), 4);
+    assert_eq!(expect_ok(fixture.stream.waiting("g").await), 4);
 }
 
 /// Returns when a closing consumer has stopped delivering.
 async fn expect_nothing_more(consumer: &Consumer) {
-    done(consumer.flush().await);
+    expect_ok(consumer.flush().await);
     assert_eq!(kind_of(consumer.take(1).await), ErrorKind::Closed);
 }
 
-async fn failures_add_up_across_consumers(f: Fixture) {
-    f.append(keys(1, 1)).await;
+async fn failures_add_up_across_consumers(fixture: Fixture) {
+    fixture.append(keys(1, 1)).await;
 
     for attempt in 1..=3 {
-        let consumer = f
-            .join_with("g", options().attempts(3).dead_letters(Arc::clone(&f.dead)))
+        let consumer = fixture
+            .join_with("g", options().attempts(3).dead_letters(Arc::clone(&fixture.dead)))
             .await;
         let delivery = take_one(&consumer).await;
         assert_eq!(delivery.attempt(), attempt);
         consumer.fail(&delivery, &format!("failure {attempt}"));
-        done(consumer.close().await);
+        expect_ok(consumer.close().await);
     }
 
-    let doctor = done(Consumer::join(&f.dead, "doctor", options()).await);
-    let origin = Origin::of(take_one(&doctor).await.record()).map(|origin| (origin.attempts, origin.reason));
+    let inspector = expect_ok(Consumer::join(&fixture.dead, "inspector", options()).await);
+    let origin =
+        Origin::of(take_one(&inspector).await.record()).map(|origin| (origin.attempts, origin.reason));
     assert_eq!(origin, Some((3, "failure 3".to_owned())));
-    assert_eq!(done(f.stream.waiting("g").await), 0);
+    assert_eq!(expect_ok(fixture.stream.waiting("g").await), 0);
 }
 
-async fn a_postponed_record_comes_in_time_with_all_its_attempts(f: Fixture) {
+async fn a_postponed_record_comes_in_time_with_all_its_attempts(fixture: Fixture) {
     const DELAY: Duration = Duration::from_millis(400);
 
-    let options = || options().attempts(1).dead_letters(Arc::clone(&f.dead));
-    f.append(keys(2, 1)).await;
+    let options = || options().attempts(1).dead_letters(Arc::clone(&fixture.dead));
+    fixture.append(keys(2, 1)).await;
 
-    let first = f.join_with("g", options()).await;
+    let first = fixture.join_with("g", options()).await;
     assert!(first.retry_after(&take_one(&first).await, Duration::ZERO));
 
     let delivery = take_one(&first).await;
     let postponed = Instant::now();
     assert!(first.retry_after(&delivery, DELAY));
-    done(first.close().await);
+    expect_ok(first.close().await);
 
-    let next = f.join_with("g", options()).await;
+    let next = fixture.join_with("g", options()).await;
     let again = take_one(&next).await;
     assert_eq!((number(&again), again.attempt(), first.stats().failed), (0, 1, 0));
 
@@ -126,52 +131,54 @@ async fn a_postponed_record_comes_in_time_with_all_its_attempts(f: Fixture) {
     );
 }
 
-async fn a_crash_sends_no_fetched_record_to_the_dead_letters(f: Fixture) {
+async fn a_crash_sends_no_fetched_record_to_the_dead_letters(fixture: Fixture) {
     let options = || {
         options()
             .attempts(1)
             .lease(Duration::from_secs(1))
-            .dead_letters(Arc::clone(&f.dead))
+            .dead_letters(Arc::clone(&fixture.dead))
     };
 
-    f.append(keys(20, 20)).await;
-    let first = f.join_with("g", options()).await;
-    let lost: Vec<_> = take_all(&first, 10).await.iter().map(Delivery::place).collect();
+    fixture.append(keys(20, 20)).await;
+    let first = fixture.join_with("g", options()).await;
+    let lost: Vec<_> = take_all(&first, 10).await.iter().map(Delivery::id).collect();
     first.abandon();
 
     // A clean stop in between neither adds an attempt nor hides that the records may have been handled.
     for count in [1, 19] {
-        let next = f.join_with("g", options()).await;
+        let next = fixture.join_with("g", options()).await;
         for _ in 0..count {
             let delivery = take_one(&next).await;
-            let least = if lost.contains(&delivery.place()) { 2 } else { 1 };
-            assert!((least..=2).contains(&delivery.attempt()), "{delivery:?}");
+            let min = if lost.contains(&delivery.id()) { 2 } else { 1 };
+            assert!((min..=2).contains(&delivery.attempt()), "{delivery:?}");
             next.ack(&delivery);
         }
 
-        done(next.close().await);
+        expect_ok(next.close().await);
         assert_eq!(next.stats().dead, 0);
     }
 }
 
-async fn a_record_that_waits_for_hours_makes_no_later_one_come_again(f: Fixture) {
+async fn a_record_that_waits_for_hours_makes_no_later_one_come_again(fixture: Fixture) {
     const COUNT: usize = 6_400;
 
     // Both keys are in one partition, so that it has more handled records than a short bitmap holds.
-    let places = f.append(keys(40, 40)).await;
+    let ids = fixture.append(keys(40, 40)).await;
     let in_partition = |partition| {
         (0..40)
-            .filter(|key| places[*key].partition == partition)
+            .filter(|key| ids[*key].partition == partition)
             .collect::<Vec<_>>()
     };
 
-    let keys = places
+    let keys = ids
         .iter()
-        .map(|place| in_partition(place.partition))
+        .map(|id| in_partition(id.partition))
         .find(|keys| keys.len() >= 2);
     let keys = keys.unwrap_or_else(|| panic!("no two of 40 keys share a partition"));
 
-    let first = f.join_with("g", options().together(COUNT)).await;
+    let first = fixture
+        .join_with("g", options().max_in_flight_per_key(COUNT))
+        .await;
     for delivery in take_all(&first, 40).await {
         let is_held = if number(&delivery) == keys[0] {
             first.retry_after(&delivery, HOUR)
@@ -181,9 +188,9 @@ async fn a_record_that_waits_for_hours_makes_no_later_one_come_again(f: Fixture)
         assert!(is_held);
     }
 
-    f.append((0..COUNT).map(|_| format!("k{}", keys[1]))).await;
+    fixture.append((0..COUNT).map(|_| format!("k{}", keys[1]))).await;
     handle(&first, COUNT).await;
-    done(first.close().await);
+    expect_ok(first.close().await);
 
-    assert_eq!(done(f.other.waiting("g").await), 1);
+    assert_eq!(expect_ok(fixture.other.waiting("g").await), 1);
 }

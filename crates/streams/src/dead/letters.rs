@@ -1,18 +1,20 @@
 //! What operators do with dead letters: list them, send them back, discard them.
 
+use std::{collections::BTreeMap, ops::RangeInclusive};
+
 use backends::{Error, ErrorKind, Result};
 
 use super::{Origin, PREFIX, addressed_to, reader::Reader};
-use crate::{DynStream, Place, Record, Stream};
+use crate::{DynStream, EntryId, Position, Record, Stream};
 
-/// The most letters that are moved before their acknowledgements are stored.
+/// The maximum number of letters that are moved before their acknowledgements are stored.
 const BATCH: usize = 256;
 
 /// The dead letters of a stream.
 ///
 /// A letter is kept until it is [sent back](Self::redrive) or [discarded](Self::discard), whatever other
-/// groups read it. Letters of other streams in the same place are left alone. One call works on the letters
-/// at a time; others wait for it, for up to 30 s.
+/// groups read it. Letters of other streams in the same dead-letter stream are left alone. One call works on
+/// the letters at a time; others wait for it, for up to 30 s.
 ///
 /// ```
 /// use streams::{Consumer, DeadLetters, Memory, Options, Record, Stream};
@@ -44,8 +46,8 @@ pub struct DeadLetters<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DeadLetter {
-    /// Its place among the dead letters, which does not change.
-    pub id: Place,
+    /// Its id among the dead letters, which does not change.
+    pub id: EntryId,
     /// Where it failed, and why.
     pub origin: Origin,
     /// The record as it was appended.
@@ -93,7 +95,8 @@ impl<'a> DeadLetters<'a> {
     ///
     /// # Errors
     ///
-    /// `Conflict` if another call works on the letters for too long, otherwise the errors of their stream.
+    /// [`Conflict`](backends::ErrorKind::Conflict) if another call works on the letters for too long,
+    /// otherwise the errors of their stream.
     ///
     /// # Cancel safety
     ///
@@ -112,13 +115,14 @@ impl<'a> DeadLetters<'a> {
     /// fixed.
     ///
     /// Each record is appended to its stream again, for the group that gave it up: other groups skip it. Its
-    /// attempts start anew. The call ends with the letters that were there when it began.
+    /// attempts start anew. The call sends back the letters that were there when it began. A record that
+    /// fails again meanwhile stays among the dead letters.
     ///
     /// # Errors
     ///
-    /// The errors of [`list`](Self::list) and of appending. `Invalid` if the group of a letter was removed;
-    /// the other letters are sent back. Letters that were not appended stay where they are; after an error of
-    /// the backend, those that were may be moved twice.
+    /// The errors of [`list`](Self::list) and of appending. [`Invalid`](backends::ErrorKind::Invalid) if the
+    /// group of a letter was removed; the other letters are sent back. Letters that were not appended stay
+    /// where they are; after an error of the backend, those that were may be moved twice.
     ///
     /// # Cancel safety
     ///
@@ -178,9 +182,13 @@ impl<'a> DeadLetters<'a> {
     async fn redrive_from(&self, reader: &mut Reader<'_>, filter: Filter<'_>) -> Result<Redriven> {
         let mut redriven = Redriven::default();
         let mut removed_group = None;
+        let mut sent = SentBack::default();
 
         while let Some(Page { mut selected, others }) = self.next_page(reader, filter).await? {
             redriven.others += others;
+
+            // A record that was sent back with an earlier page may have failed again since.
+            selected.retain(|letter| !sent.contains(letter.origin.place));
 
             if let Some(groups) = self.groups().await? {
                 // Every group would skip such a record, and it would be lost.
@@ -189,7 +197,7 @@ impl<'a> DeadLetters<'a> {
             }
 
             for batch in selected.chunks(BATCH) {
-                self.send_back(reader, batch).await?;
+                self.send_back(reader, batch, &mut sent).await?;
                 redriven.back += batch.len() as u64;
             }
         }
@@ -213,12 +221,20 @@ impl<'a> DeadLetters<'a> {
     }
 
     /// Appends the records of letters to their stream, and removes the letters of those that were appended.
-    async fn send_back(&self, reader: &mut Reader<'_>, letters: &[DeadLetter]) -> Result<()> {
+    async fn send_back(
+        &self,
+        reader: &mut Reader<'_>,
+        letters: &[DeadLetter],
+        sent: &mut SentBack,
+    ) -> Result<()> {
         let records = letters
             .iter()
             .map(|letter| addressed_to(letter.record.clone(), &letter.origin))
             .collect();
         let results = self.stream.append(records).await;
+        for id in results.iter().flatten() {
+            sent.insert(*id);
+        }
 
         let appended = letters.iter().zip(&results).filter(|(_, result)| result.is_ok());
         let ids = appended.map(|(letter, _)| letter.id).collect();
@@ -268,7 +284,27 @@ impl<'a> DeadLetters<'a> {
     }
 }
 
+/// The ids of the records that a redrive has appended, as the range of their positions in each partition.
+/// Other records in a range were appended during the redrive, too.
+#[derive(Default)]
+struct SentBack(BTreeMap<u32, RangeInclusive<Position>>);
+
+impl SentBack {
+    fn insert(&mut self, id: EntryId) {
+        let range = self.0.entry(id.partition).or_insert(id.position..=id.position);
+        *range = *range.start()..=id.position;
+    }
+
+    fn contains(&self, id: EntryId) -> bool {
+        self.0
+            .get(&id.partition)
+            .is_some_and(|range| range.contains(&id.position))
+    }
+}
+
+/// The letters that were read at once.
 struct Page {
+    /// Those of this stream that match the filter.
     selected: Vec<DeadLetter>,
     /// The number of records that are not letters of this stream.
     others: u64,

@@ -1,5 +1,8 @@
-//! Reads the dead letters as the only member of their group. A letter that is not acknowledged stays as it
-//! is.
+//! Reads a stream of dead letters page by page, for an operator who lists them, sends them back or discards
+//! them.
+//!
+//! The reader joins the group that keeps the letters, as its only member. Acknowledging a letter in that
+//! group removes it. A letter that is only read stays as it is.
 
 use std::time::Duration;
 
@@ -7,7 +10,10 @@ use backends::{Error, ErrorKind, Result, Retry};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::GROUP;
-use crate::{Ask, DynStream, Entry, Member, Place};
+use crate::{
+    DynStream, EntryId,
+    backend::{Entry, FetchRequest, Member},
+};
 
 const LEASE: Duration = Duration::from_secs(10);
 /// How long to wait for another reader, and for a backend that fails.
@@ -24,8 +30,11 @@ pub(super) struct Reader<'a> {
     stream: &'a dyn DynStream,
     member: Box<dyn Member>,
     next_heartbeat: Instant,
-    /// The number of entries when the reader was opened.
-    total: u64,
+    /// The number of entries after which the reader checks whether it has read all. It grows if letters
+    /// arrive.
+    expected: u64,
+    /// Ends the reading if letters arrive as fast as they are read.
+    max_read: u64,
     read: u64,
     removed: u64,
     is_at_end: bool,
@@ -39,7 +48,8 @@ impl<'a> Reader<'a> {
             stream,
             member,
             next_heartbeat: Instant::now(),
-            total: 0,
+            expected: 0,
+            max_read: 0,
             read: 0,
             removed: 0,
             is_at_end: false,
@@ -56,7 +66,13 @@ impl<'a> Reader<'a> {
         loop {
             let owned = self.heartbeat().await?;
             if owned >= self.stream.capability().partitions as usize {
-                self.total = self.stream.waiting(GROUP).await?;
+                self.expected = self.stream.waiting(GROUP).await?;
+                // Each letter may be sent back, fail again, and be read as a new one.
+                self.max_read = self
+                    .expected
+                    .saturating_mul(2)
+                    .saturating_add(PAGE_ENTRIES as u64);
+                self.is_at_end = self.expected == 0;
                 return Ok(());
             }
 
@@ -74,24 +90,22 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The next entries; `None` at the end. Letters that arrive because those of a page were sent back do not
-    /// keep the reader going.
+    /// The next entries; `None` at the end. They may include letters that have arrived since the reader was
+    /// opened.
     pub(super) async fn next_page(&mut self) -> Result<Option<Vec<Entry>>> {
-        if self.is_at_end || self.read >= self.total {
+        if self.is_at_end {
             return Ok(None);
         }
 
         let mut page = Vec::new();
         let mut bytes = 0;
-        let mut end = self.total;
-
         let mut last_entry = Instant::now();
 
         while !self.is_at_end && page.len() < PAGE_ENTRIES && bytes < PAGE_BYTES {
             let entries = self
-                .exchange(Ask {
+                .exchange(FetchRequest {
                     room: FETCH_ENTRIES,
-                    ..Ask::default()
+                    ..FetchRequest::default()
                 })
                 .await?;
 
@@ -106,10 +120,10 @@ impl<'a> Reader<'a> {
             bytes += entries.iter().map(|entry| entry.record.size()).sum::<usize>();
             page.extend(entries);
 
-            if self.read >= end {
+            if self.read >= self.expected {
                 // New letters of one partition may have been counted in place of old ones of another.
-                end = self.removed + self.stream.waiting(GROUP).await?;
-                self.is_at_end = self.read >= end;
+                self.expected = self.removed + self.stream.waiting(GROUP).await?;
+                self.is_at_end = self.read >= self.expected.min(self.max_read);
             }
         }
 
@@ -117,13 +131,13 @@ impl<'a> Reader<'a> {
     }
 
     /// Acknowledges letters, and waits until that is stored.
-    pub(super) async fn remove(&mut self, ids: Vec<Place>) -> Result<()> {
+    pub(super) async fn remove(&mut self, ids: Vec<EntryId>) -> Result<()> {
         self.removed += ids.len() as u64;
 
-        self.exchange(Ask {
+        self.exchange(FetchRequest {
             done: ids,
             flush: true,
-            ..Ask::default()
+            ..FetchRequest::default()
         })
         .await
         .map(drop)
@@ -136,7 +150,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Repeats a request until all of it is done, and keeps the lease meanwhile.
-    async fn exchange(&mut self, mut request: Ask) -> Result<Vec<Entry>> {
+    async fn exchange(&mut self, mut request: FetchRequest) -> Result<Vec<Entry>> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let partitions = self.stream.capability().partitions as usize;

@@ -1,14 +1,17 @@
 //! A persistent store of handled messages, for an inbox.
+//!
+//! Each message is a row of the SQLite table `streams_handled`. Its column `place` is the row id, which gives
+//! the order of handling.
 
 use backends::{Disk, Result, rusqlite_0_39::rusqlite::params};
 
-use super::{BACKEND, STEPS};
+use super::{BACKEND, MIGRATIONS};
 use crate::{
     dead::check_name,
-    inbox::{Handled, Id},
+    inbox::{Id, InboxStore},
 };
 
-/// Stores the handled messages of an [`Inbox`](crate::Inbox) in a local folder, in the order in which they
+/// Stores the handled messages of an [`Inbox`](crate::Inbox) in a local directory, in the order in which they
 /// were handled. It survives `kill -9` and a power cut.
 #[derive(Clone, Debug)]
 pub struct DiskLedger {
@@ -17,7 +20,7 @@ pub struct DiskLedger {
 }
 
 /// Rows that are read at once.
-const PAGE: i64 = 10_000;
+const PAGE_ROWS: i64 = 10_000;
 
 impl DiskLedger {
     /// Opens the ledger of the inbox with this name.
@@ -31,7 +34,7 @@ impl DiskLedger {
     /// Cancel safe.
     pub async fn open(disk: Disk, inbox: &str) -> Result<Self> {
         check_name(BACKEND, "inbox", inbox)?;
-        disk.migrate("streams", STEPS).await?;
+        disk.migrate("streams", MIGRATIONS).await?;
         Ok(Self {
             disk,
             inbox: inbox.into(),
@@ -53,7 +56,7 @@ impl DiskLedger {
     }
 }
 
-impl Handled for DiskLedger {
+impl InboxStore for DiskLedger {
     async fn contains(&self, id: Id) -> Result<bool> {
         let inbox = self.inbox.to_string();
         let read = self.disk.read("contains", move |connection| {
@@ -99,7 +102,7 @@ impl Handled for DiskLedger {
                      WHERE inbox = ?1 AND place > ?2 ORDER BY place LIMIT ?3",
                 )?;
 
-                let rows = select.query_map(params![inbox, last, PAGE], |row| {
+                let rows = select.query_map(params![inbox, last, PAGE_ROWS], |row| {
                     let publisher: i64 = row.get(1)?;
                     let sequence: i64 = row.get(2)?;
                     let id = Id {
@@ -119,7 +122,9 @@ impl Handled for DiskLedger {
             };
 
             last = *end;
-            page.into_iter().for_each(|(_, id)| visit(id));
+            for (_, id) in page {
+                visit(id);
+            }
         }
     }
 }

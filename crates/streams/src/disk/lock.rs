@@ -1,4 +1,4 @@
-//! A lock for each stream in a folder: a stream belongs to one process at a time.
+//! A lock for each stream in a directory: a stream belongs to one process at a time.
 
 use std::{
     collections::HashMap,
@@ -27,29 +27,34 @@ pub(super) struct Lock {
 }
 
 /// The locks of this process, which may open a stream several times.
-static OURS: Mutex<Option<HashMap<PathBuf, Weak<Lock>>>> = Mutex::new(None);
+static PROCESS_LOCKS: Mutex<Option<HashMap<PathBuf, Weak<Lock>>>> = Mutex::new(None);
 
 /// How long another process may take to end.
-const PATIENCE: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(20);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Lock {
     /// Waits until no other process uses the stream.
     ///
     /// # Errors
     ///
-    /// `Unavailable` if another process keeps the stream, `Config` if the folder cannot be written.
+    /// [`Unavailable`](backends::ErrorKind::Unavailable) if another process keeps the stream,
+    /// [`Config`](backends::ErrorKind::Config) if the directory cannot be written.
     ///
     /// # Cancel safety
     ///
     /// Cancel safe.
-    pub(super) async fn take(folder: &Path, stream: &str) -> Result<Arc<Self>> {
+    pub(super) async fn take(directory: &Path, stream: &str) -> Result<Arc<Self>> {
         let failed = |text: String| Error::new(ErrorKind::Config, BACKEND, "open", text);
-        let folder = folder.canonicalize().map_err(|error| {
-            failed(format!("the folder {} cannot be read: {error}", folder.display())).with_source(error)
+        let directory = directory.canonicalize().map_err(|error| {
+            failed(format!(
+                "the directory {} cannot be read: {error}",
+                directory.display()
+            ))
+            .with_source(error)
         })?;
-        let path = folder.join(format!("streams-{stream}.lock"));
-        let until = Instant::now() + PATIENCE;
+        let path = directory.join(format!("streams-{stream}.lock"));
+        let deadline = Instant::now() + LOCK_TIMEOUT;
 
         loop {
             let taken = Self::try_take(&path).map_err(|error| {
@@ -58,11 +63,11 @@ impl Lock {
 
             match taken {
                 Ok(lock) => return Ok(lock),
-                Err(_) if Instant::now() < until => sleep(PAUSE).await,
+                Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
                 Err(owner) => {
                     let text = format!(
                         "the stream {stream} in {} belongs to the process {owner}",
-                        folder.display()
+                        directory.display()
                     );
                     return Err(Error::new(ErrorKind::Unavailable, BACKEND, "open", text));
                 }
@@ -72,9 +77,9 @@ impl Lock {
 
     /// The lock, or the id of the process that holds it.
     fn try_take(path: &Path) -> std::io::Result<Result<Arc<Self>, String>> {
-        let mut ours = OURS.lock();
-        let ours = ours.get_or_insert_default();
-        if let Some(lock) = ours.get(path).and_then(Weak::upgrade) {
+        let mut locks = PROCESS_LOCKS.lock();
+        let locks = locks.get_or_insert_default();
+        if let Some(lock) = locks.get(path).and_then(Weak::upgrade) {
             return Ok(Ok(lock));
         }
 
@@ -98,8 +103,8 @@ impl Lock {
             opened: Mutex::default(),
         });
 
-        ours.retain(|_, lock| lock.strong_count() > 0);
-        ours.insert(path.to_owned(), Arc::downgrade(&lock));
+        locks.retain(|_, lock| lock.strong_count() > 0);
+        locks.insert(path.to_owned(), Arc::downgrade(&lock));
         Ok(Ok(lock))
     }
 

@@ -1,73 +1,82 @@
-//! Measures how long live deliveries take, with and without a concurrent replay.
+//! Measures how long *live* messages take, which a handoff delivers at once, with and without a concurrent
+//! replay of stored messages. The replay slows down if it makes them slower.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use super::tick;
-use crate::algorithm::replay::Live;
+use super::monotonic_nanos;
+use crate::algorithm::replay::LiveLatency;
 
 /// Running means over a sample of the deliveries.
 #[derive(Debug, Default)]
 pub(super) struct LatencyMeans {
     /// Without a replay, in nanoseconds times [`SCALE`]; 0 before the first delivery.
-    calm: AtomicU64,
-    busy: AtomicU64,
+    baseline: AtomicU64,
+    during_replay: AtomicU64,
+    /// When the last measured delivery ended.
     last: AtomicU64,
-    is_busy: AtomicBool,
+    is_replaying: AtomicBool,
 }
 
-const EVERY: u64 = 16;
+/// One of this many deliveries is measured, and four times as many during a replay.
+const SAMPLE_EVERY: u64 = 16;
+/// A sample has a weight of 1 / `SCALE` in its mean.
 const SCALE: u64 = 32;
 /// Traffic counts as live if the last message came within this time.
-const RECENT: u64 = 20_000_000;
+const RECENT_NANOS: u64 = 20_000_000;
 
 impl LatencyMeans {
     /// Called when delivery `number` begins. Returns the start time if this one is measured.
     pub(super) fn begin(&self, number: u64) -> Option<u64> {
-        let every = if self.is_busy() { EVERY / 4 } else { EVERY };
-        number.is_multiple_of(every).then(tick)
+        let every = if self.is_replaying() {
+            SAMPLE_EVERY / 4
+        } else {
+            SAMPLE_EVERY
+        };
+        number.is_multiple_of(every).then(monotonic_nanos)
     }
 
-    pub(super) fn end(&self, began: Option<u64>) {
-        let Some(began) = began else { return };
-        let now = tick();
+    /// Called with the result of [`begin`](Self::begin) when the delivery has succeeded.
+    pub(super) fn end(&self, start: Option<u64>) {
+        let Some(start) = start else { return };
+        let now = monotonic_nanos();
         self.last.store(now, Ordering::Relaxed);
 
-        let mean = if self.is_busy.load(Ordering::Relaxed) {
-            &self.busy
+        let mean = if self.is_replaying.load(Ordering::Relaxed) {
+            &self.during_replay
         } else {
-            &self.calm
+            &self.baseline
         };
 
-        let old = mean.load(Ordering::Relaxed);
-        let took = now.saturating_sub(began).max(1);
+        let previous = mean.load(Ordering::Relaxed);
+        let elapsed = now.saturating_sub(start).max(1);
 
         // Limits outliers, such as a delivery that the system has suspended.
-        let new = if old == 0 {
-            took * SCALE
+        let new = if previous == 0 {
+            elapsed * SCALE
         } else {
-            old - old / SCALE + took.min(old / SCALE * 8 + 1)
+            previous - previous / SCALE + elapsed.min(previous / SCALE * 8 + 1)
         };
 
         mean.store(new, Ordering::Relaxed);
     }
 
     /// Notes that a replay begins or ends.
-    pub(super) fn set_busy(&self, is_busy: bool) {
-        if self.is_busy.swap(is_busy, Ordering::Relaxed) != is_busy && is_busy {
-            self.busy
-                .store(self.calm.load(Ordering::Relaxed), Ordering::Relaxed);
+    pub(super) fn set_replaying(&self, is_replaying: bool) {
+        if self.is_replaying.swap(is_replaying, Ordering::Relaxed) != is_replaying && is_replaying {
+            self.during_replay
+                .store(self.baseline.load(Ordering::Relaxed), Ordering::Relaxed);
         }
     }
 
-    pub(super) fn is_busy(&self) -> bool {
-        self.is_busy.load(Ordering::Relaxed)
+    pub(super) fn is_replaying(&self) -> bool {
+        self.is_replaying.load(Ordering::Relaxed)
     }
 
     /// The current means, if there is live traffic.
-    pub(super) fn live(&self) -> Option<Live> {
-        let is_recent = tick().saturating_sub(self.last.load(Ordering::Relaxed)) < RECENT;
-        let calm = self.calm.load(Ordering::Relaxed);
-        let now = self.busy.load(Ordering::Relaxed);
-        (is_recent && calm > 0).then_some(Live { calm, now })
+    pub(super) fn live(&self) -> Option<LiveLatency> {
+        let is_recent = monotonic_nanos().saturating_sub(self.last.load(Ordering::Relaxed)) < RECENT_NANOS;
+        let baseline = self.baseline.load(Ordering::Relaxed);
+        let now = self.during_replay.load(Ordering::Relaxed);
+        (is_recent && baseline > 0).then_some(LiveLatency { baseline, now })
     }
 }

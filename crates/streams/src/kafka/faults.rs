@@ -1,5 +1,8 @@
-//! Errors that keep records from a consumer and do not resolve themselves: missing permissions for a topic or
-//! a group, and damaged records.
+//! Errors that keep records from a Kafka consumer and do not resolve themselves: missing permissions for a
+//! topic or a group, and damaged records.
+//!
+//! The driver, librdkafka, reports such an error once. So each member remembers its last one, and the
+//! stream's `health` returns it until a probe can read the partition again.
 
 use std::{sync::Weak, time::Duration};
 
@@ -18,7 +21,7 @@ use rdkafka::{
 use super::Inner;
 
 /// How long a broker may take to tell whether a partition is readable.
-const PATIENCE: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The last lasting error of a member. The driver reports each one once.
 #[derive(Debug, Default)]
@@ -33,14 +36,14 @@ struct Fault {
 
 impl Faults {
     /// Notes an error, unless the driver recovers from it.
-    pub(super) fn note(&self, code: Code, at: Option<(i32, u64)>) {
+    pub(super) fn record(&self, code: Code, at: Option<(i32, u64)>) {
         if kafka_error("take", KafkaError::MessageConsumption(code)).retry() == Retry::Never {
             *self.0.lock() = Some(Fault { code, at });
         }
     }
 
     /// Clears an error of the group: the member has received partitions.
-    pub(super) fn entered(&self) {
+    pub(super) fn clear_group_error(&self) {
         let mut fault = self.0.lock();
         fault.take_if(|fault| fault.at.is_none());
     }
@@ -48,16 +51,16 @@ impl Faults {
 
 impl Inner {
     /// Returns an error if a member cannot read its partitions.
-    pub(super) async fn is_readable(&self) -> Result<()> {
+    pub(super) async fn check_readable(&self) -> Result<()> {
         let members: Vec<_> = self.faults.lock().iter().filter_map(Weak::upgrade).collect();
         for faults in members {
             let Some(fault) = *faults.0.lock() else { continue };
-            let is_over = match fault.at {
+            let has_recovered = match fault.at {
                 Some((partition, next)) => self.can_read(partition, next).await?,
                 None => false,
             };
 
-            if !is_over {
+            if !has_recovered {
                 return Err(kafka_error("health", KafkaError::MessageConsumption(fault.code)));
             }
             *faults.0.lock() = None;
@@ -79,7 +82,7 @@ impl Inner {
             consumer.assign(&list)?;
 
             loop {
-                match consumer.poll(PATIENCE) {
+                match consumer.poll(PROBE_TIMEOUT) {
                     Some(Ok(_) | Err(KafkaError::PartitionEOF(_))) => return Ok(true),
                     // This consumer belongs to no group, so the error does not matter.
                     Some(Err(KafkaError::MessageConsumption(Code::GroupAuthorizationFailed))) => {}

@@ -25,7 +25,9 @@ impl Inner {
         let consumer: BaseConsumer = self.consumer_config(group).create()?;
         let deadline = self.kafka.request_deadline();
         let mut list = TopicPartitionList::new();
-        (0..self.partitions).for_each(|partition| _ = list.add_partition(&self.name, partition as i32));
+        for partition in 0..self.partitions {
+            list.add_partition(&self.name, partition as i32);
+        }
 
         let committed = consumer.committed_offsets(list, deadline)?;
         let mut count = 0;
@@ -36,7 +38,9 @@ impl Inner {
             let first = first.max(0) as u64;
             let end = end.max(0) as u64;
             let progress = progress(element.offset(), element.metadata());
-            count += progress.map_or(end - first, |progress| progress.open(end).min(end - first));
+            count += progress.map_or(end - first, |progress| {
+                progress.count_pending(end).min(end - first)
+            });
             is_known |= matches!(element.offset(), Offset::Offset(_));
         }
 

@@ -1,4 +1,5 @@
-//! Appends that share a transaction.
+//! Appends to a stream in PostgreSQL, where concurrent ones share a transaction. An append locks the
+//! partitions of its records until it commits.
 //!
 //! One task writes the records of all callers in batches. It does not wait for a partition that another
 //! transaction holds. The records of such a partition go to a queue of their own, whose task does, and later
@@ -23,14 +24,15 @@ use backends::{
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 
-use super::{BACKEND, Inner, number};
-use crate::{Place, Record, record::headers, store::fail_all, telemetry};
+use super::{BACKEND, Inner, from_sql_int};
+use crate::{EntryId, Record, record::headers, store::fail_all, telemetry};
 
-/// The most appends that wait in one queue, and the most records and bytes of one transaction.
+/// The maximum number of appends that wait in one queue, and of records and bytes of one transaction.
 const MAX_WAITING: usize = 16_384;
 const MAX_RECORDS: usize = 4_096;
 const MAX_BYTES: usize = 4 << 20;
-/// The most connections that wait for locked partitions. The rest of the pool stays free for other work.
+/// The maximum number of connections that wait for locked partitions. The rest of the pool stays free for
+/// other work.
 const MAX_LOCK_WAITS: usize = 4;
 
 const APPEND: &str = "SELECT partition, first FROM patterns.stream_append1($1, $2, $3, $4, $5)";
@@ -43,11 +45,11 @@ pub(super) struct Appends {
     locked: Mutex<BTreeMap<i32, Weak<LockedQueue>>>,
     lock_waits: Semaphore,
     /// Distributes records without a key over the partitions.
-    turn: AtomicU32,
+    rotation: AtomicU32,
 }
 
 type LockedQueue = Queue<Job<Results>>;
-type Results = Vec<Result<Place>>;
+type Results = Vec<Result<EntryId>>;
 
 /// The records of one caller.
 struct Job<T> {
@@ -58,7 +60,7 @@ struct Job<T> {
 /// What a batch has done with the records of one caller.
 struct Outcome {
     /// `None` for a record that waits for its partition.
-    results: Vec<Option<Result<Place>>>,
+    results: Vec<Option<Result<EntryId>>>,
     /// For each locked partition, the indexes of its records, and their results to come.
     waiting: Vec<(Vec<usize>, oneshot::Receiver<Results>)>,
 }
@@ -78,7 +80,7 @@ impl Default for Appends {
             queue: Queue::default(),
             locked: Mutex::default(),
             lock_waits: Semaphore::new(MAX_LOCK_WAITS),
-            turn: AtomicU32::new(0),
+            rotation: AtomicU32::new(0),
         }
     }
 }
@@ -117,7 +119,7 @@ impl Inner {
         &self,
         tx: &(impl super::GenericClient + Sync),
         records: &[Record],
-    ) -> Result<Vec<Place>> {
+    ) -> Result<Vec<EntryId>> {
         let keyless = self.next_partition(&BTreeSet::new());
         let mut batch = Batch::default();
         for record in records {
@@ -131,20 +133,22 @@ impl Inner {
             .await;
         let rows = rows.map_err(stale_snapshot)?;
 
+        // Pending records have a row each, with -1 as its partition. Otherwise there is one for each
+        // partition.
         let first: Option<i32> = rows.first().map(|row| column("append", row, 0)).transpose()?;
         if first != Some(-1) {
-            return batch.all_places(&rows);
+            return batch.all_ids(&rows);
         }
 
-        let mut places = Vec::with_capacity(rows.len());
+        let mut ids = Vec::with_capacity(rows.len());
         for (partition, row) in batch.partitions.iter().zip(&rows) {
-            places.push(Place::pending(
+            ids.push(EntryId::pending(
                 partition.cast_unsigned(),
-                number(column("append", row, 1)?),
+                from_sql_int(column("append", row, 1)?),
             ));
         }
 
-        Ok(places)
+        Ok(ids)
     }
 
     /// Writes batches until no append is left.
@@ -162,7 +166,7 @@ impl Inner {
 
     /// Writes the records whose partitions are free. Returns the partition of each record, and its result
     /// unless it has to wait.
-    async fn write_unlocked(&self, records: &[&Record]) -> Vec<(i32, Option<Result<Place>>)> {
+    async fn write_unlocked(&self, records: &[&Record]) -> Vec<(i32, Option<Result<EntryId>>)> {
         let keyed: Vec<Option<i32>> = records.iter().map(|record| self.partition_of(record)).collect();
         let mut written: Vec<_> = records.iter().map(|_| (0, None)).collect();
         let mut locked = self.locked_partitions();
@@ -191,8 +195,8 @@ impl Inner {
                 .query("append", TRY_APPEND, &batch.values(&self.stream))
                 .await;
 
-            let places = match rows.map_err(stale_snapshot).and_then(|rows| batch.places(&rows)) {
-                Ok(places) => places,
+            let ids = match rows.map_err(stale_snapshot).and_then(|rows| batch.ids(&rows)) {
+                Ok(ids) => ids,
                 Err(error) => {
                     for index in indexes {
                         written[index].1 = Some(Err(error.for_another()));
@@ -201,11 +205,11 @@ impl Inner {
                 }
             };
 
-            self.announce(places.iter().flatten().count());
+            self.announce(ids.iter().flatten().count());
 
-            for (index, place) in indexes.into_iter().zip(places) {
-                match place {
-                    Some(place) => written[index].1 = Some(Ok(place)),
+            for (index, id) in indexes.into_iter().zip(ids) {
+                match id {
+                    Some(id) => written[index].1 = Some(Ok(id)),
                     None => _ = locked.insert(written[index].0),
                 }
             }
@@ -216,7 +220,7 @@ impl Inner {
     fn queue_locked(
         self: &Arc<Self>,
         records: Vec<Record>,
-        written: impl Iterator<Item = (i32, Option<Result<Place>>)>,
+        written: impl Iterator<Item = (i32, Option<Result<EntryId>>)>,
     ) -> Outcome {
         let mut outcome = Outcome {
             results: Vec::with_capacity(records.len()),
@@ -242,9 +246,9 @@ impl Inner {
                 Ok(Some(worker)) => _ = tokio::spawn(Arc::clone(self).run_locked(partition, queue, worker)),
                 Ok(None) => {}
                 Err(Full) => {
-                    indexes
-                        .iter()
-                        .for_each(|&index| outcome.results[index] = Some(Err(overloaded())));
+                    for &index in &indexes {
+                        outcome.results[index] = Some(Err(overloaded()));
+                    }
                 }
             }
 
@@ -285,13 +289,10 @@ impl Inner {
             .query("append", APPEND, &batch.values(&self.stream))
             .await;
 
-        match rows
-            .map_err(stale_snapshot)
-            .and_then(|rows| batch.all_places(&rows))
-        {
-            Ok(places) => {
-                self.announce(places.len());
-                places.into_iter().map(Ok).collect()
+        match rows.map_err(stale_snapshot).and_then(|rows| batch.all_ids(&rows)) {
+            Ok(ids) => {
+                self.announce(ids.len());
+                ids.into_iter().map(Ok).collect()
             }
             Err(error) => fail_all(&error, batch.partitions.len()),
         }
@@ -323,11 +324,13 @@ impl Inner {
 
     /// The partition for the records of a batch that have no key: one for all, since each takes a lock.
     fn next_partition(&self, locked: &BTreeSet<i32>) -> i32 {
-        let turn = self.appends.turn.fetch_add(1, Ordering::Relaxed) % self.partitions;
-        let mut candidates = (turn..self.partitions).chain(0..turn).map(u32::cast_signed);
+        let rotation = self.appends.rotation.fetch_add(1, Ordering::Relaxed) % self.partitions;
+        let mut candidates = (rotation..self.partitions)
+            .chain(0..rotation)
+            .map(u32::cast_signed);
         candidates
             .find(|partition| !locked.contains(partition))
-            .unwrap_or(turn.cast_signed())
+            .unwrap_or(rotation.cast_signed())
     }
 }
 
@@ -350,29 +353,29 @@ impl<'a> Batch<'a> {
         ]
     }
 
-    /// The places of the records, from the first position in each partition. `None` for a partition that was
+    /// The ids of the records, from the first position in each partition. `None` for a partition that was
     /// left out.
-    fn places(&self, rows: &[Row]) -> Result<Vec<Option<Place>>> {
+    fn ids(&self, rows: &[Row]) -> Result<Vec<Option<EntryId>>> {
         let mut next = BTreeMap::new();
         for row in rows {
             next.insert(
                 column::<i32>("append", row, 0)?,
-                number(column("append", row, 1)?),
+                from_sql_int(column("append", row, 1)?),
             );
         }
 
-        let places = self.partitions.iter().map(|partition| {
+        let ids = self.partitions.iter().map(|partition| {
             let next = next.get_mut(partition)?;
             *next += 1;
-            Some(Place::numbered(partition.cast_unsigned(), *next - 1))
+            Some(EntryId::at_offset(partition.cast_unsigned(), *next - 1))
         });
-        Ok(places.collect())
+        Ok(ids.collect())
     }
 
-    /// The same for a function that leaves no partition out.
-    fn all_places(&self, rows: &[Row]) -> Result<Vec<Place>> {
-        let places: Option<Vec<Place>> = self.places(rows)?.into_iter().collect();
-        places.ok_or_else(|| Error::unlike(BACKEND, "append").with_retry(Retry::Ambiguous))
+    /// The ids of the records, after a function that leaves no partition out.
+    fn all_ids(&self, rows: &[Row]) -> Result<Vec<EntryId>> {
+        let ids: Option<Vec<EntryId>> = self.ids(rows)?.into_iter().collect();
+        ids.ok_or_else(|| Error::unlike(BACKEND, "append").with_retry(Retry::Ambiguous))
     }
 }
 
@@ -380,14 +383,18 @@ impl<'a> Batch<'a> {
 fn batch_size<T>(waiting: &VecDeque<Job<T>>) -> usize {
     let mut records = 0;
     let mut bytes = 0;
-    let fits = |job: &&Job<T>| {
+
+    for (index, job) in waiting.iter().enumerate() {
         let is_first = records == 0;
         records += job.records.len();
         bytes += job.records.iter().map(Record::size).sum::<usize>();
-        is_first || records <= MAX_RECORDS && bytes <= MAX_BYTES
-    };
 
-    waiting.iter().take_while(fits).count()
+        if !is_first && (records > MAX_RECORDS || bytes > MAX_BYTES) {
+            return index;
+        }
+    }
+
+    waiting.len()
 }
 
 /// A transaction that sees the tables as of its start finds the positions taken if another one has appended

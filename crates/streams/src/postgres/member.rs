@@ -1,10 +1,17 @@
-//! A member of a group.
+//! A member of a consumer group in PostgreSQL.
+//!
+//! The members of a group and their leases are one row, which a heartbeat changes by compare-and-set. The
+//! owner of a partition has its [`Progress`] in memory: which positions are handled, and the attempts of the
+//! others. One call of the function `stream_take1` stores the changed progress, and reads the next records.
 
 use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 
 use backends::{
     Error, ErrorKind, Result,
-    tokio_postgres_0_7::{Value, column, tokio_postgres::types::Type},
+    tokio_postgres_0_7::{
+        Value, column,
+        tokio_postgres::{Row, types::Type},
+    },
 };
 use bytes::Bytes;
 use tokio::{
@@ -13,19 +20,22 @@ use tokio::{
 };
 
 use super::{
-    BACKEND, Inner, number, progress, signed,
+    BACKEND, Inner, from_sql_int, progress, to_sql_int,
     watch::{SERVER, ServerWatch},
 };
 use crate::{
-    Ask, Attempts, BoxFuture, Entry, Fetched, Hold, Member, Place, Record, algorithm::progress::Progress,
-    groups::removed, record::headers,
+    EntryId, Record,
+    algorithm::progress::Progress,
+    backend::{Assignment, Attempts, BoxFuture, Entry, FetchRequest, FetchResponse, Member},
+    groups::removed,
+    record::headers,
 };
 
 /// How often a member looks for records of other processes, which do not announce them.
-const OTHERS: Duration = Duration::from_millis(50);
-const TRIM_EVERY: Duration = Duration::from_secs(1);
-/// The most entries of one call.
-const MOST_READ: usize = 4_096;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const TRIM_INTERVAL: Duration = Duration::from_secs(1);
+/// The maximum number of entries of one call.
+const MAX_FETCH: usize = 4_096;
 
 pub(super) struct PostgresMember {
     shared: Arc<Inner>,
@@ -34,18 +44,19 @@ pub(super) struct PostgresMember {
     lease: Duration,
     assigned: BTreeMap<u32, AssignedPartition>,
     /// Entries of a call that failed later.
-    spare: Vec<Entry>,
-    /// The count of the notifier before the last look.
-    seen: u64,
+    buffered: Vec<Entry>,
+    /// The count of the notifier before the last fetch.
+    seen_notifications: u64,
     next_trim: Instant,
     /// The partition that is read first. It rotates.
-    turn: usize,
+    rotation: usize,
     watch: ServerWatch,
 }
 
 /// A partition that the member owns.
 struct AssignedPartition {
     progress: Progress,
+    /// The position of the next record to read.
     next: u64,
     /// The progress has changed since it was stored.
     is_dirty: bool,
@@ -61,27 +72,32 @@ impl PostgresMember {
             id,
             lease,
             assigned: BTreeMap::new(),
-            spare: Vec::new(),
-            seen: 0,
-            next_trim: Instant::now() + TRIM_EVERY,
-            turn: 0,
+            buffered: Vec::new(),
+            seen_notifications: 0,
+            next_trim: Instant::now() + TRIM_INTERVAL,
+            rotation: 0,
             watch: ServerWatch::default(),
         }
     }
 
     /// Renews the lease, or ends the membership with a lease of zero. Returns the partitions, and whether the
     /// group still knew the member.
-    async fn share(&self, op: &'static str, lease: Duration, given_up: &[u32]) -> Result<(Hold, bool)> {
+    async fn renew_lease(
+        &self,
+        op: &'static str,
+        lease: Duration,
+        given_up: &[u32],
+    ) -> Result<(Assignment, bool)> {
         loop {
             let found = self.shared.members(op, &self.group).await?;
-            let (mut share, revision, now) = found.ok_or_else(|| removed(BACKEND, op))?;
-            let was_member = share.has(self.id);
+            let (mut assignor, revision, now) = found.ok_or_else(|| removed(BACKEND, op))?;
+            let was_member = assignor.contains(self.id);
 
-            let hold = if lease.is_zero() {
-                share.leave(self.id);
-                Hold::default()
+            let assignment = if lease.is_zero() {
+                assignor.leave(self.id);
+                Assignment::default()
             } else {
-                share.beat(now, self.id, lease.as_millis() as u64, given_up)
+                assignor.heartbeat(now, self.id, lease.as_millis() as u64, given_up)
             };
 
             let update = "UPDATE patterns.stream_groups1 SET revision = revision + 1, members = $4
@@ -90,12 +106,12 @@ impl PostgresMember {
             let values: [Value<'_>; 3] = [
                 (&&*self.group, Type::TEXT),
                 (&revision, Type::INT8),
-                (&share.encode(), Type::BYTEA),
+                (&assignor.encode(), Type::BYTEA),
             ];
 
             // Otherwise another member was faster.
             if !self.shared.query(op, update, &values).await?.is_empty() {
-                return Ok((hold, was_member));
+                return Ok((assignment, was_member));
             }
         }
     }
@@ -119,7 +135,7 @@ impl PostgresMember {
             let is_dirty = progress.has_suspects();
             progress.limit_suspects(ends.get(&column("beat", &row, 0)?).copied().unwrap_or(0));
 
-            let next = progress.low();
+            let next = progress.low_watermark();
             let assigned = AssignedPartition {
                 progress,
                 next,
@@ -134,16 +150,15 @@ impl PostgresMember {
         Ok(())
     }
 
-    /// Stores the changed progress, and reads up to `room` entries of the partitions `read`.
-    async fn exchange_with(&mut self, read: &[u32], room: usize) -> Result<Vec<Entry>> {
+    /// Stores the changed progress, and reads up to `max_entries` entries of the partitions `read`.
+    async fn store_and_read(&mut self, read: &[u32], max_entries: usize) -> Result<Vec<Entry>> {
         let mut saved = Vec::new();
         let mut lows = Vec::new();
-
         let mut stored = Vec::new();
-        for (partition, held) in self.assigned.iter().filter(|(_, held)| held.is_dirty) {
+        for (partition, state) in self.assigned.iter().filter(|(_, state)| state.is_dirty) {
             saved.push(partition.cast_signed());
-            lows.push(signed(held.progress.low()));
-            stored.push(held.progress.encode());
+            lows.push(to_sql_int(state.progress.low_watermark()));
+            stored.push(state.progress.encode());
         }
 
         if saved.is_empty() && read.is_empty() {
@@ -152,11 +167,11 @@ impl PostgresMember {
 
         let next: Vec<i64> = read
             .iter()
-            .map(|partition| signed(self.assigned[partition].next))
+            .map(|partition| to_sql_int(self.assigned[partition].next))
             .collect();
         let read: Vec<i32> = read.iter().map(|partition| partition.cast_signed()).collect();
-        let room = room.min(MOST_READ);
-        let each = room.div_ceil(read.len().max(1));
+        let max_entries = max_entries.min(MAX_FETCH);
+        let max_per_partition = max_entries.div_ceil(read.len().max(1));
 
         // On another server, the function is not called.
         let sql = format!(
@@ -171,8 +186,8 @@ impl PostgresMember {
             (&stored, Type::BYTEA_ARRAY),
             (&read, Type::INT4_ARRAY),
             (&next, Type::INT8_ARRAY),
-            (&(each as i32), Type::INT4),
-            (&(room as i32), Type::INT4),
+            (&(max_per_partition as i32), Type::INT4),
+            (&(max_entries as i32), Type::INT4),
             (&self.watch.server(), Type::INT8),
         ];
 
@@ -186,30 +201,25 @@ impl PostgresMember {
         let mut confirmed = Vec::new();
         for row in &rows {
             let partition = column::<i32>("take", row, 0)?;
+            // A row with a negative position confirms that the progress of its partition was stored.
             let Ok(position) = u64::try_from(column::<i64>("take", row, 1)?) else {
                 confirmed.push(partition);
                 continue;
             };
 
-            let payload = Bytes::copy_from_slice(column("take", row, 3)?);
-            let mut record = Record::new(payload);
-            if let Some(key) = column::<Option<&[u8]>>("take", row, 2)? {
-                record = record.with_key(Bytes::copy_from_slice(key));
-            }
-
-            if let Some(stored) = column::<Option<&[u8]>>("take", row, 4)? {
-                record = headers::decode(record, &Bytes::copy_from_slice(stored));
-            }
-            entries.push((Place::numbered(partition.cast_unsigned(), position), record));
+            entries.push((
+                EntryId::at_offset(partition.cast_unsigned(), position),
+                parse_record(row)?,
+            ));
         }
 
-        entries.sort_by_key(|(place, _)| *place);
+        entries.sort_by_key(|(id, _)| *id);
 
         for partition in saved {
             if confirmed.contains(&partition) {
-                if let Some(held) = self.assigned.get_mut(&partition.cast_unsigned()) {
-                    held.is_dirty = false;
-                    held.is_clean = held.progress.is_idle();
+                if let Some(state) = self.assigned.get_mut(&partition.cast_unsigned()) {
+                    state.is_dirty = false;
+                    state.is_clean = state.progress.is_idle();
                 }
             } else {
                 // Another member has the partition by now.
@@ -219,35 +229,39 @@ impl PostgresMember {
 
         Ok(entries
             .into_iter()
-            .filter_map(|(place, record)| self.accept(place, record))
+            .filter_map(|(id, record)| self.accept(id, record))
             .collect())
     }
 
     /// Makes an entry of a record, unless it is handled.
-    fn accept(&mut self, place: Place, record: Record) -> Option<Entry> {
-        let held = self.assigned.get_mut(&place.partition)?;
-        let position = place.position.1;
+    fn accept(&mut self, id: EntryId, record: Record) -> Option<Entry> {
+        let state = self.assigned.get_mut(&id.partition)?;
+        let position = id.offset();
 
         // Records that all groups have handled are deleted.
-        held.progress.skip(held.next, position);
-        held.next = position + 1;
+        state.progress.skip(state.next, position);
+        state.next = position + 1;
 
-        if held.progress.is_done(position) {
+        if state.progress.is_done(position) {
             return None;
         }
 
-        let tries = held.progress.tries(position);
-        held.progress.hand_out(held.next);
+        let tries = state.progress.tries(position);
+        state.progress.mark_delivered(state.next);
 
         // If this member dies with these entries, the next one has to know that they were delivered.
-        held.is_dirty |= held.is_clean;
-        Some(Entry { place, record, tries })
+        state.is_dirty |= state.is_clean;
+        Some(Entry {
+            place: id,
+            record,
+            tries,
+        })
     }
 
     /// Deletes what all groups have handled. A crash without `synchronous_commit` may have lost records: then
     /// others get their positions.
     async fn trim(&mut self) -> Result<()> {
-        self.next_trim = Instant::now() + TRIM_EVERY;
+        self.next_trim = Instant::now() + TRIM_INTERVAL;
 
         let partitions: Vec<i32> = self
             .assigned
@@ -257,17 +271,17 @@ impl PostgresMember {
 
         let mut lost = None;
         for (partition, last) in self.shared.trim("beat", &partitions).await? {
-            let end = number(last + 1);
-            if let Some(held) = self.assigned.get_mut(&partition.cast_unsigned())
-                && held.next > end
+            let end = from_sql_int(last + 1);
+            if let Some(state) = self.assigned.get_mut(&partition.cast_unsigned())
+                && state.next > end
             {
                 lost = Some(format!(
                     "the server has lost records {end} to {} of partition {partition}: the group continues with the next ones",
-                    held.next - 1
+                    state.next - 1
                 ));
-                held.progress.cut(end);
-                held.next = end;
-                held.is_dirty = true;
+                state.progress.truncate(end);
+                state.next = end;
+                state.is_dirty = true;
             }
         }
 
@@ -279,35 +293,36 @@ impl PostgresMember {
 }
 
 impl Member for PostgresMember {
-    fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Hold>> {
+    fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
         Box::pin(async move {
-            self.shared.open("beat")?;
-            let mut is_any = false;
+            self.shared.check_open("beat")?;
+            let mut has_released = false;
             for partition in given_up {
-                if let Some(held) = self.assigned.get_mut(partition) {
-                    held.progress.give_back();
-                    held.is_dirty = true;
-                    is_any = true;
+                if let Some(state) = self.assigned.get_mut(partition) {
+                    state.progress.release();
+                    state.is_dirty = true;
+                    has_released = true;
                 }
             }
 
-            if is_any {
-                self.exchange_with(&[], 0).await?;
+            if has_released {
+                self.store_and_read(&[], 0).await?;
                 self.assigned.retain(|partition, _| !given_up.contains(partition));
             }
 
-            let (hold, was_member) = self.share("beat", self.lease, given_up).await?;
-            if self.watch.has_changed(&self.shared).await? || !was_member && !self.assigned.is_empty() {
-                // Other members may have had the partitions, or the server has other records. The next answer
-                // returns them as new ones.
+            let (assignment, was_member) = self.renew_lease("beat", self.lease, given_up).await?;
+            let has_lease_ended = !was_member && !self.assigned.is_empty();
+            if self.watch.has_changed(&self.shared).await? || has_lease_ended {
+                // Other members may have had the partitions, or the server has other records. The next
+                // response returns them as new ones.
                 self.assigned.clear();
-                self.spare.clear();
-                return Ok(Hold::default());
+                self.buffered.clear();
+                return Ok(Assignment::default());
             }
 
             self.assigned
-                .retain(|partition, _| hold.partitions.contains(partition));
-            let new = hold
+                .retain(|partition, _| assignment.partitions.contains(partition));
+            let new = assignment
                 .partitions
                 .iter()
                 .filter(|partition| !self.assigned.contains_key(partition));
@@ -320,67 +335,67 @@ impl Member for PostgresMember {
             if Instant::now() >= self.next_trim {
                 self.trim().await?;
             }
-            Ok(hold)
+            Ok(assignment)
         })
     }
 
-    fn exchange<'a>(&'a mut self, ask: &'a Ask) -> BoxFuture<'a, Result<Fetched>> {
+    fn exchange<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>> {
         Box::pin(async move {
-            self.shared.open("take")?;
+            self.shared.check_open("take")?;
             self.watch.report()?;
 
-            for place in &ask.done {
-                if let Some(held) = self.assigned.get_mut(&place.partition)
+            for id in &request.done {
+                if let Some(state) = self.assigned.get_mut(&id.partition)
                     // A position that was not read yet is that of a record which a failover has lost.
-                    && place.position.1 < held.next
+                    && id.offset() < state.next
                 {
-                    held.is_dirty |= held.progress.finish(place.position.1);
+                    state.is_dirty |= state.progress.mark_done(id.offset());
                 }
             }
 
-            for (place, tries) in &ask.again {
-                if let Some(held) = self.assigned.get_mut(&place.partition) {
-                    held.progress.try_again(place.position.1, *tries);
-                    held.is_dirty = true;
+            for (id, tries) in &request.again {
+                if let Some(state) = self.assigned.get_mut(&id.partition) {
+                    state.progress.record_redelivery(id.offset(), *tries);
+                    state.is_dirty = true;
                 }
             }
 
-            self.seen = self.shared.notifier.count();
-            let room = ask.room.saturating_sub(self.spare.len());
+            self.seen_notifications = self.shared.notifier.count();
+            let max_entries = request.room.saturating_sub(self.buffered.len());
 
             let mut read: Vec<u32> = self
                 .assigned
                 .keys()
                 .copied()
-                .filter(|partition| !ask.leaving.contains(partition))
+                .filter(|partition| !request.leaving.contains(partition))
                 .collect();
 
-            if room == 0 {
+            if max_entries == 0 {
                 read.clear();
             } else if !read.is_empty() {
-                self.turn += 1;
-                let first = self.turn % read.len();
+                self.rotation += 1;
+                let first = self.rotation % read.len();
                 read.rotate_left(first);
             }
 
-            let fetched = self.exchange_with(&read, room).await?;
-            self.spare.extend(fetched);
+            let fetched = self.store_and_read(&read, max_entries).await?;
+            self.buffered.extend(fetched);
 
-            if !self.spare.is_empty() {
+            if !self.buffered.is_empty() {
                 // Only partitions in which nothing was being handled have something to store.
-                self.exchange_with(&[], 0).await?;
+                self.store_and_read(&[], 0).await?;
             }
 
-            let mut entries = if ask.room > 0 {
-                mem::take(&mut self.spare)
+            let mut entries = if request.room > 0 {
+                mem::take(&mut self.buffered)
             } else {
                 Vec::new()
             };
 
             entries.retain(|entry| self.assigned.contains_key(&entry.place.partition));
-            Ok(Fetched {
+            Ok(FetchResponse {
                 entries,
-                ..Fetched::default()
+                ..FetchResponse::default()
             })
         })
     }
@@ -388,23 +403,23 @@ impl Member for PostgresMember {
     fn wait(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             select! {
-                () = self.shared.notifier.wait(self.seen) => {}
-                () = sleep(OTHERS) => {}
+                () = self.shared.notifier.wait(self.seen_notifications) => {}
+                () = sleep(POLL_INTERVAL) => {}
             }
         })
     }
 
     fn leave(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            for held in self.assigned.values_mut() {
-                held.progress.give_back();
-                held.is_dirty |= !held.is_clean;
+            for state in self.assigned.values_mut() {
+                state.progress.release();
+                state.is_dirty |= !state.is_clean;
             }
 
-            let stored = self.exchange_with(&[], 0).await;
+            let stored = self.store_and_read(&[], 0).await;
             self.assigned.clear();
 
-            let left = match self.share("leave", Duration::ZERO, &[]).await {
+            let left = match self.renew_lease("leave", Duration::ZERO, &[]).await {
                 // The group was removed.
                 Err(error) if error.kind() == ErrorKind::Closed => Ok(()),
                 left => left.map(drop),
@@ -414,21 +429,35 @@ impl Member for PostgresMember {
         })
     }
 
-    fn save_attempts(&mut self, attempts: &[(Place, Attempts)]) {
-        for (place, attempts) in attempts {
-            if let Some(held) = self.assigned.get_mut(&place.partition) {
-                held.progress.set_attempts(place.position.1, *attempts);
-                held.is_dirty = true;
+    fn save_attempts(&mut self, attempts: &[(EntryId, Attempts)]) {
+        for (id, attempts) in attempts {
+            if let Some(state) = self.assigned.get_mut(&id.partition) {
+                state.progress.set_attempts(id.offset(), *attempts);
+                state.is_dirty = true;
             }
         }
     }
 
-    fn attempts(&self, place: Place) -> Option<Attempts> {
-        self.assigned
-            .get(&place.partition)?
-            .progress
-            .attempts(place.position.1)
+    fn attempts(&self, id: EntryId) -> Option<Attempts> {
+        self.assigned.get(&id.partition)?.progress.attempts(id.offset())
     }
+}
+
+/// The record in a row of `stream_take1`, whose columns are partition, position, key, payload and headers.
+fn parse_record(row: &Row) -> Result<Record> {
+    let key: Option<&[u8]> = column("take", row, 2)?;
+    let payload: &[u8] = column("take", row, 3)?;
+    let encoded_headers: Option<&[u8]> = column("take", row, 4)?;
+
+    let mut record = Record::new(Bytes::copy_from_slice(payload));
+    if let Some(key) = key {
+        record = record.with_key(Bytes::copy_from_slice(key));
+    }
+    if let Some(encoded) = encoded_headers {
+        record = headers::decode(record, &Bytes::copy_from_slice(encoded));
+    }
+
+    Ok(record)
 }
 
 backends::impl_debug!(PostgresMember { group, id });

@@ -10,6 +10,7 @@ use super::{Body, Record};
 /// of them is left.
 #[derive(Debug, Default)]
 pub(crate) struct RecordBatch {
+    /// The key, the payload and the values of the headers of each record, one after the other.
     bytes: Vec<u8>,
     parts: Vec<RecordParts>,
 }
@@ -23,8 +24,24 @@ struct RecordParts {
 }
 
 /// Limits after which a batch accepts no more records, in bytes and records.
-const FULL: usize = 16 * 1_024;
-const MOST: usize = 256;
+const MAX_BYTES: usize = 16 * 1_024;
+const MAX_RECORDS: usize = 256;
+
+impl RecordParts {
+    /// Splits the bytes of this record off the front of `bytes`, without copying them.
+    fn split_from(self, bytes: &mut Bytes) -> Body {
+        let mut body = Body {
+            key: bytes.split_to(self.key),
+            payload: bytes.split_to(self.payload),
+            headers: Vec::new(),
+        };
+        for (name, length) in self.headers {
+            body.set(&name, bytes.split_to(length));
+        }
+
+        body
+    }
+}
 
 impl RecordBatch {
     pub(crate) fn add<'a>(
@@ -49,45 +66,27 @@ impl RecordBatch {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.bytes.len() >= FULL || self.parts.len() >= MOST
+        self.bytes.len() >= MAX_BYTES || self.parts.len() >= MAX_RECORDS
     }
 
     /// Returns the records in their order, and starts a new batch.
     pub(crate) fn finish(&mut self) -> impl Iterator<Item = Record> {
-        let all = Bytes::copy_from_slice(&self.bytes);
-        let mut at = 0;
+        let mut rest = Bytes::copy_from_slice(&self.bytes);
+
         self.bytes.clear();
 
         // One large record must not keep its memory reserved for all later batches.
-        self.bytes.shrink_to(2 * FULL);
+        self.bytes.shrink_to(2 * MAX_BYTES);
 
-        let mut next = |length| {
-            let part = all.slice(at..at + length);
-            at += length;
-            part
-        };
+        let batch: Arc<[Body]> = self
+            .parts
+            .drain(..)
+            .map(|parts| parts.split_from(&mut rest))
+            .collect();
 
-        let body = |RecordParts {
-                        key,
-                        payload,
-                        headers,
-                    }| {
-            let mut body = Body {
-                key: next(key),
-                payload: next(payload),
-                headers: Vec::new(),
-            };
-
-            headers
-                .into_iter()
-                .for_each(|(name, length)| body.set(&name, next(length)));
-            body
-        };
-
-        let batch: Arc<[Body]> = self.parts.drain(..).map(body).collect();
-        (0..batch.len()).map(move |at| Record {
+        (0..batch.len()).map(move |index| Record {
             batch: Arc::clone(&batch),
-            at: at as u32,
+            index: index as u32,
         })
     }
 }

@@ -17,26 +17,23 @@ pub(crate) fn encode(record: &Record) -> Vec<u8> {
     bytes
 }
 
-/// Adds the encoded headers. Damaged ones are skipped.
+/// Adds the encoded headers. A damaged one ends them.
 pub(crate) fn decode(mut record: Record, headers: &Bytes) -> Record {
-    let mut at = 0;
-    while let Some(lengths) = headers.get(at..at + 8) {
-        let length = |bytes: &[u8]| {
-            bytes
-                .iter()
-                .fold(0, |length, byte| length << 8 | usize::from(*byte))
-        };
-
-        let name = at + 8 + length(&lengths[..4]);
-        let value = length(&lengths[4..]);
-        let (Some(text), true) = (headers.get(at + 8..name), name + value <= headers.len()) else {
-            break;
-        };
-
-        let Ok(text) = str::from_utf8(text) else { break };
-        record = record.with_header(text, headers.slice(name..name + value));
-        at = name + value;
+    let mut rest = &headers[..];
+    while let Some((name, value)) = next_header(&mut rest) {
+        record = record.with_header(name, headers.slice_ref(value));
     }
 
     record
+}
+
+/// Splits the name and the value of the first header off `bytes`; `None` at the end, or if it is damaged.
+fn next_header<'a>(bytes: &mut &'a [u8]) -> Option<(&'a str, &'a [u8])> {
+    let (name_length, rest) = bytes.split_first_chunk()?;
+    let (value_length, rest) = rest.split_first_chunk()?;
+    let (name, rest) = rest.split_at_checked(u32::from_be_bytes(*name_length) as usize)?;
+    let (value, rest) = rest.split_at_checked(u32::from_be_bytes(*value_length) as usize)?;
+
+    *bytes = rest;
+    Some((str::from_utf8(name).ok()?, value))
 }

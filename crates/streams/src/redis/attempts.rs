@@ -9,7 +9,7 @@ use std::collections::{HashMap, HashSet};
 use ::redis::{Cmd, Value, cmd};
 
 use super::reply;
-use crate::{Attempts, Position};
+use crate::{Position, backend::Attempts};
 
 const RELEASED: &str = "released:";
 

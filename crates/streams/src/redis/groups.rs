@@ -1,4 +1,7 @@
-//! Lists and removes groups, and checks the server for settings that delete records.
+//! Lists and removes the consumer groups of a stream on Redis, and checks the server for settings that delete
+//! records.
+//!
+//! Each partition is a Redis stream under a key of its own, so a group exists once in each of them.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +11,12 @@ use backends::{
     redis_1::{Batch, Script, kit::run_each},
 };
 
-use super::{Inner, code, member::FORGOTTEN, reply};
+use super::{Inner, MAX_CONSUMER_IDLE_MILLIS, error_code, reply};
 use crate::{Group, groups::in_use};
+
+/// The modes of `members.lua`: what it does with the hash of a group's members after it has counted them.
+const KEEP_GROUP: &str = "";
+const DELETE_IF_EMPTY: &str = "forget";
 
 impl Inner {
     /// All groups, sorted by name.
@@ -37,7 +44,7 @@ impl Inner {
 
         let mut all = Vec::with_capacity(waiting.len());
         for (name, count) in waiting {
-            let consumers = self.members(&name, "").await?;
+            let consumers = self.count_members(&name, KEEP_GROUP).await?;
             all.push(Group::new(name, u64::try_from(count).unwrap_or(0), consumers));
         }
 
@@ -46,7 +53,7 @@ impl Inner {
 
     /// Removes a group without members, and returns whether it existed.
     pub(super) async fn remove_group(&self, name: &str) -> Result<bool> {
-        if self.members(name, "forget").await? > 0 {
+        if self.count_members(name, DELETE_IF_EMPTY).await? > 0 {
             return Err(in_use(self.backend(), name));
         }
 
@@ -55,12 +62,12 @@ impl Inner {
             batch.push(cmd("XGROUP").arg("DESTROY").arg(key).arg(name));
         }
 
-        let mut was_there = false;
+        let mut existed = false;
         for destroyed in self.send("remove_group", &batch).await? {
             match destroyed {
-                Ok(count) => was_there |= count == Value::Int(1),
+                Ok(count) => existed |= count == Value::Int(1),
                 // The Redis stream does not exist.
-                Err(error) if code(&error) == Some("ERR") => {}
+                Err(error) if error_code(&error) == Some("ERR") => {}
                 Err(error) => return Err(error),
             }
         }
@@ -75,20 +82,20 @@ impl Inner {
             .into_iter()
             .try_for_each(|removed| removed.map(drop))?;
 
-        if was_there {
+        if existed {
             // The remaining groups may have no members that would trim the stream.
-            self.each_partition("remove_group", &self.trim, FORGOTTEN).await?;
+            self.each_partition("remove_group", &self.trim, MAX_CONSUMER_IDLE_MILLIS)
+                .await?;
         }
-        Ok(was_there)
+        Ok(existed)
     }
 
     /// Returns an error if the server may evict or expire records.
     pub(super) async fn check_server(&self) -> Result<()> {
-        for (key, reply) in self
-            .keys
-            .iter()
-            .zip(self.each_partition("health", &self.eviction, "").await?)
-        {
+        let replies = self.each_partition("health", &self.eviction, "").await?;
+
+        for (key, reply) in self.keys.iter().zip(replies) {
+            // The eviction policy, and the milliseconds until the key expires, or -1.
             let Value::Array(parts) = reply else { continue };
             let [Value::BulkString(policy), Value::Int(expiry)] = &parts[..] else {
                 continue;
@@ -110,10 +117,10 @@ impl Inner {
     }
 
     /// How many members of a group are alive.
-    async fn members(&self, group: &str, wish: &str) -> Result<usize> {
+    async fn count_members(&self, group: &str, mode: &str) -> Result<usize> {
         match self
             .members
-            .run(&self.redis, &[self.group_key(group)], &wish)
+            .run(&self.redis, &[self.group_key(group)], &mode)
             .await?
         {
             Value::Int(count) => Ok(usize::try_from(count).unwrap_or(0)),

@@ -1,4 +1,8 @@
-//! One departure rate for consumers in many processes.
+//! One departure rate for shapers in many processes.
+//!
+//! A script on the server leases *windows* of time, one after the other, and a shaper lets entries depart
+//! only within its own windows. The windows are in the server's time. Each lease also measures the offset of
+//! the two clocks, as NTP does, by which a window is converted to local time.
 
 use std::{cmp::Ordering, sync::Arc, time::Duration};
 
@@ -22,14 +26,15 @@ pub struct RedisPermits {
     /// Has the time of the last lease, by which the script notices a clock that was set back.
     time_key: String,
     script: Script,
-    offset: Mutex<Option<Offset>>,
+    offset: Mutex<Option<ClockOffset>>,
 }
 
 /// The difference between the server's clock and the local one.
 #[derive(Clone, Copy, Debug)]
-struct Offset {
+struct ClockOffset {
     /// The fastest round trip, in nanoseconds.
-    trip: u64,
+    round_trip: u64,
+    /// When it was measured.
     at: Time,
     /// Added to the server's time to get the local time, in nanoseconds.
     shift: i128,
@@ -39,18 +44,19 @@ struct Offset {
 }
 
 /// Clocks drift, so the best measurement is replaced after this time.
-const OLDEST: Duration = Duration::from_secs(10);
+const MAX_MEASUREMENT_AGE: Duration = Duration::from_secs(10);
 
 /// Measurements that differ by more than this and their round trips show that a clock was set, in
 /// nanoseconds.
-const MOST_DRIFT: u128 = 100_000_000;
+const MAX_DRIFT_NANOS: u128 = 100_000_000;
 
 impl RedisPermits {
     /// The permits of this name.
     ///
     /// # Errors
     ///
-    /// `Invalid` if the name has characters other than letters, digits, dots, dashes, colons and underscores.
+    /// [`Invalid`](backends::ErrorKind::Invalid) if the name has characters other than letters, digits, dots,
+    /// dashes, colons and underscores.
     pub fn new(redis: impl Into<Arc<Redis>>, name: &str) -> Result<Self> {
         let redis = redis.into();
         check_name(redis.backend(), "rate", name)?;
@@ -71,7 +77,7 @@ impl RedisPermits {
 impl Permits for RedisPermits {
     async fn lease(&self, length: Duration) -> Result<(Time, Time)> {
         let clock = PreciseClock::new();
-        // Rounded up, so that the next stretch never starts too early.
+        // Rounded up, so that the next window never starts too early.
         let micros = u64::try_from(length.as_nanos().div_ceil(1_000)).unwrap_or(u64::MAX);
         let before = clock.now();
         let granted = self
@@ -86,20 +92,22 @@ impl Permits for RedisPermits {
             return Err(Error::unlike(self.redis.backend(), "lease"));
         };
 
-        let trip = after.since(before).as_nanos() as u64;
-        let middle = i128::from(before.as_nanos()) + i128::from(trip / 2);
+        let round_trip = after.since(before).as_nanos() as u64;
+        // The server is assumed to have read its clock in the middle of the round trip.
+        let middle = i128::from(before.as_nanos()) + i128::from(round_trip / 2);
         let shift = middle - i128::from(now) * 1_000;
+
         let mut offset = self.offset.lock();
-        let offset = offset.get_or_insert(Offset::new(trip, after, shift));
-        offset.compare(trip, after, shift, start);
-        Ok(offset.stretch(start, micros))
+        let offset = offset.get_or_insert(ClockOffset::new(round_trip, after, shift));
+        offset.update(round_trip, after, shift, start);
+        Ok(offset.local_window(start, micros))
     }
 }
 
-impl Offset {
-    const fn new(trip: u64, at: Time, shift: i128) -> Self {
+impl ClockOffset {
+    const fn new(round_trip: u64, at: Time, shift: i128) -> Self {
         Self {
-            trip,
+            round_trip,
             at,
             shift,
             from: 0,
@@ -107,13 +115,14 @@ impl Offset {
         }
     }
 
-    /// Replaces the measurement by a better one, for the stretch that begins at `start` and all later ones.
-    fn compare(&mut self, trip: u64, at: Time, shift: i128, start: u64) {
-        if shift.abs_diff(self.shift) > u128::from(trip) + u128::from(self.trip) + MOST_DRIFT {
-            *self = Self::new(trip, at, shift);
-        } else if trip < self.trip || at.since(self.at) > OLDEST {
+    /// Replaces the measurement by a better one, for the window that begins at `start` and all later ones.
+    fn update(&mut self, round_trip: u64, at: Time, shift: i128, start: u64) {
+        if shift.abs_diff(self.shift) > u128::from(round_trip) + u128::from(self.round_trip) + MAX_DRIFT_NANOS
+        {
+            *self = Self::new(round_trip, at, shift);
+        } else if round_trip < self.round_trip || at.since(self.at) > MAX_MEASUREMENT_AGE {
             *self = Self {
-                trip,
+                round_trip,
                 at,
                 shift,
                 from: start,
@@ -122,9 +131,9 @@ impl Offset {
         }
     }
 
-    /// Converts a stretch of the server's time to local time. No stretch starts before the previous one has
+    /// Converts a window of the server's time to local time. No window starts before the previous one has
     /// ended, even if the clocks were compared again in between.
-    fn stretch(&self, start: u64, length: u64) -> (Time, Time) {
+    fn local_window(&self, start: u64, length: u64) -> (Time, Time) {
         let (first, shift) = match start.cmp(&self.from) {
             Ordering::Less => (self.before, self.before),
             Ordering::Equal => (self.shift.max(self.before), self.shift),
@@ -147,15 +156,15 @@ mod tests {
     #[test]
     fn stretches_do_not_overlap_where_clocks_are_compared_anew() {
         for (first, second) in [(5_000, 2_000), (2_000, 5_000)] {
-            let mut offset = Offset::new(9_000, Time::ZERO, first);
-            let early = offset.stretch(100, 20);
-            offset.compare(4_000, Time::ZERO, second, 120);
+            let mut offset = ClockOffset::new(9_000, Time::ZERO, first);
+            let early = offset.local_window(100, 20);
+            offset.update(4_000, Time::ZERO, second, 120);
 
-            let middle = offset.stretch(120, 20);
-            let late = offset.stretch(140, 20);
+            let middle = offset.local_window(120, 20);
+            let late = offset.local_window(140, 20);
 
             assert_eq!(
-                (offset.stretch(100, 20), offset.shift),
+                (offset.local_window(100, 20), offset.shift),
                 (early, second),
                 "an answer that came late"
             );
@@ -164,7 +173,7 @@ mod tests {
                 early.1 <= middle.0 && middle.0 < middle.1 && middle.1 <= late.0,
                 "{early:?} {middle:?}"
             );
-            offset.compare(5_000, Time::ZERO, 0, 160);
+            offset.update(5_000, Time::ZERO, 0, 160);
             assert_eq!(offset.shift, second, "a slower round trip tells less");
         }
     }
@@ -176,11 +185,11 @@ mod tests {
         // The server's time was five hours when the local one was zero.
         let shift = |hours: u64| -i128::from(hours * HOUR) * 1_000;
         for hours in [4, 6] {
-            let mut offset = Offset::new(1_000, Time::ZERO, shift(5));
+            let mut offset = ClockOffset::new(1_000, Time::ZERO, shift(5));
             let start = hours * HOUR + 20;
-            offset.compare(9_000, Time::ZERO, shift(hours), start);
+            offset.update(9_000, Time::ZERO, shift(hours), start);
             assert_eq!(
-                offset.stretch(start, 20),
+                offset.local_window(start, 20),
                 (Time::from_nanos(20_000), Time::from_nanos(40_000))
             );
         }

@@ -1,25 +1,39 @@
-//! Parses the replies of a server.
+//! Parses the replies of Redis to the commands for streams. A function returns `None` for a reply of another
+//! shape.
+//!
+//! An entry has the fields `k` (key), `p` (payload) and `h.NAME` (headers). Its Redis id is its [`Position`].
 
 use ::redis::Value;
 use bytes::Bytes;
 
 use crate::{Position, Record};
 
-/// Parses `1700000000000-0`.
+/// Indexes in the summary of `XPENDING`, which has the count, the first id, the last id and the consumers.
+const SUMMARY_LAST_ID: usize = 2;
+const SUMMARY_CONSUMERS: usize = 3;
+
+/// Parses the id of an entry, such as `1700000000000-0`.
 pub(super) fn position(reply: &Value) -> Option<Position> {
     let Value::BulkString(text) = reply else {
         return None;
     };
 
     let dash = text.iter().position(|byte| *byte == b'-')?;
-    let number = |text: &[u8]| {
-        text.iter().try_fold(0_u64, |sum, byte| {
-            let digit = byte.wrapping_sub(b'0');
-            (digit < 10).then(|| sum.checked_mul(10)?.checked_add(u64::from(digit)))?
-        })
-    };
+    Some(Position(decimal(&text[..dash])?, decimal(&text[dash + 1..])?))
+}
 
-    Some(Position(number(&text[..dash])?, number(&text[dash + 1..])?))
+/// Parses digits, without the check for UTF-8 that `str::parse` would need.
+fn decimal(digits: &[u8]) -> Option<u64> {
+    let mut number = 0_u64;
+    for byte in digits {
+        let digit = byte.wrapping_sub(b'0');
+        if digit >= 10 {
+            return None;
+        }
+        number = number.checked_mul(10)?.checked_add(u64::from(digit))?;
+    }
+
+    Some(number)
 }
 
 /// The entries of one stream, from a reply to `XREADGROUP`.
@@ -71,29 +85,42 @@ fn entry(entry: Value) -> Option<(Position, Record)> {
     Some((position(&id)?, record))
 }
 
-/// Pending entries: their positions, their consumers, and how often they were delivered.
-pub(super) fn pending(reply: &Value) -> Option<Vec<(Position, Vec<u8>, u32)>> {
-    let Value::Array(entries) = reply else { return None };
-    let read = |entry: &Value| {
-        let Value::Array(parts) = entry else { return None };
-        let [id, Value::BulkString(consumer), _, Value::Int(count)] = &parts[..] else {
-            return None;
-        };
+/// An entry that was delivered and is not acknowledged.
+pub(super) struct PendingEntry {
+    pub(super) position: Position,
+    pub(super) consumer: Vec<u8>,
+    pub(super) deliveries: u32,
+}
 
-        Some((
-            position(id)?,
-            consumer.clone(),
-            u32::try_from(*count).unwrap_or(u32::MAX),
-        ))
+/// The entries, from a reply to `XPENDING` with a range.
+pub(super) fn pending(reply: &Value) -> Option<Vec<PendingEntry>> {
+    let Value::Array(entries) = reply else { return None };
+    entries.iter().map(pending_entry).collect()
+}
+
+fn pending_entry(entry: &Value) -> Option<PendingEntry> {
+    let Value::Array(parts) = entry else { return None };
+    let [
+        id,
+        Value::BulkString(consumer),
+        _idle_millis,
+        Value::Int(deliveries),
+    ] = &parts[..]
+    else {
+        return None;
     };
 
-    entries.iter().map(read).collect()
+    Some(PendingEntry {
+        position: position(id)?,
+        consumer: consumer.clone(),
+        deliveries: u32::try_from(*deliveries).unwrap_or(u32::MAX),
+    })
 }
 
 /// Whether consumers other than `own` have pending entries, from the summary of `XPENDING`.
 pub(super) fn has_others(reply: &Value, own: &[u8]) -> bool {
     let Value::Array(parts) = reply else { return false };
-    let Some(Value::Array(consumers)) = parts.get(3) else {
+    let Some(Value::Array(consumers)) = parts.get(SUMMARY_CONSUMERS) else {
         return false;
     };
 
@@ -106,7 +133,7 @@ pub(super) fn has_others(reply: &Value, own: &[u8]) -> bool {
 /// The last pending entry, from the same summary.
 pub(super) fn last_pending(reply: &Value) -> Option<Position> {
     let Value::Array(parts) = reply else { return None };
-    position(parts.get(2)?)
+    position(parts.get(SUMMARY_LAST_ID)?)
 }
 
 /// How many entries the group has not acknowledged or not received, from a reply to `XINFO GROUPS`. `None` if
@@ -149,9 +176,9 @@ fn name(fields: &[Value]) -> Option<String> {
 
 /// Servers return different sets of fields, so they are found by name.
 fn field<'a>(fields: &'a [Value], wanted: &str) -> Option<&'a Value> {
-    let is_it = |name: &Value| matches!(name, Value::BulkString(name) if name == wanted.as_bytes());
+    let is_wanted = |name: &Value| matches!(name, Value::BulkString(name) if name == wanted.as_bytes());
     fields
         .chunks_exact(2)
-        .find(|pair| is_it(&pair[0]))
+        .find(|pair| is_wanted(&pair[0]))
         .map(|pair| &pair[1])
 }

@@ -1,4 +1,9 @@
-//! Supplies the pacer thread with entries, and with leased time in which they may depart.
+//! The task that supplies the *pacer*, the thread of a shaper that lets entries depart at a constant
+//! interval.
+//!
+//! The feeder takes a batch of entries from the consumer, leases a *window* of time that is long enough for
+//! their departures, and sends both to the pacer. It acknowledges the entries when the pacer reports that
+//! they have departed. Several batches are under way, so that the pacer never waits for the backend.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -21,16 +26,20 @@ use crate::{Consumer, Delivery};
 
 /// The departures of a batch take about this long.
 const BATCH_TIME: Duration = Duration::from_millis(20);
-const MOST: usize = 16_384;
-/// Maximum number of batches in flight; two if other consumers have their turn before that.
-pub(super) const AHEAD: usize = 4;
-const FAR: Duration = Duration::from_millis(60);
-/// A stretch is longer than its departures by this much, because the first one may be slightly late. The
+const MAX_BATCH_ENTRIES: usize = 16_384;
+/// Maximum number of batches that the pacer holds.
+pub(super) const MAX_BATCHES: usize = 4;
+/// If the leased time reaches further ahead than this, other shapers are leasing too, and the pacer holds
+/// fewer batches. The entries of all shapers then depart in about the order in which they were taken.
+const LONG_QUEUE: Duration = Duration::from_millis(60);
+const MAX_BATCHES_IN_LONG_QUEUE: usize = 2;
+/// A window is longer than its departures by this much, because the first one may be slightly late. The
 /// unused part serves the next entries.
-const SLACK: Duration = Duration::from_micros(100);
-/// On a busy machine, threads wake up so late that a short stretch may be over by then.
-const MOST_SLACK: Duration = Duration::from_millis(20);
-const LOOK: Duration = Duration::from_millis(20);
+const MIN_SLACK: Duration = Duration::from_micros(100);
+/// On a busy machine, threads wake up so late that a short window may be over by then.
+const MAX_SLACK: Duration = Duration::from_millis(20);
+/// How often the feeder checks whether to stop, and repeats a lease that has failed.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) struct Feeder<P> {
     consumer: Arc<Consumer>,
@@ -38,17 +47,17 @@ pub(super) struct Feeder<P> {
     permits: P,
     interval: Duration,
     /// Entries that are taken at once.
-    batch: usize,
-    orders: Sender<PacerCommand>,
+    batch_entries: usize,
+    commands: Sender<PacerCommand>,
     reports: Receiver<Report>,
-    /// Batches that the thread holds. The channels have room for all messages about them, so neither side
+    /// Batches that the thread holds. The channels have capacity for all messages about them, so neither side
     /// blocks the other.
     batches: usize,
-    /// Entries without leased time; negative if there is more time than entries.
-    uncovered: i64,
-    /// When the last stretch ends.
-    end: Time,
-    /// Grows when stretches end too early.
+    /// The number of entries without leased time; negative if there is more time than entries.
+    shortfall: i64,
+    /// When the last window ends.
+    leased_until: Time,
+    /// Grows when windows end too early.
     slack: Duration,
     clock: PreciseClock,
 }
@@ -59,24 +68,26 @@ impl<P: Permits> Feeder<P> {
         shared: Arc<Inner>,
         permits: P,
         interval: Duration,
-        (orders, reports): (Sender<PacerCommand>, Receiver<Report>),
+        (commands, reports): (Sender<PacerCommand>, Receiver<Report>),
     ) -> Self {
         Self {
             consumer,
             shared,
             permits,
             interval,
-            batch: (BATCH_TIME.as_nanos() / interval.as_nanos()).clamp(1, MOST as u128) as usize,
-            orders,
+            batch_entries: (BATCH_TIME.as_nanos() / interval.as_nanos()).clamp(1, MAX_BATCH_ENTRIES as u128)
+                as usize,
+            commands,
             reports,
             batches: 0,
-            uncovered: 0,
-            end: Time::ZERO,
-            slack: SLACK,
+            shortfall: 0,
+            leased_until: Time::ZERO,
+            slack: MIN_SLACK,
             clock: PreciseClock::new(),
         }
     }
 
+    /// Runs until the shaper stops, or its consumer or pacer has ended.
     pub(super) async fn run(mut self) {
         loop {
             let is_stopping = self.shared.is_stopping.load(Ordering::Acquire);
@@ -84,83 +95,89 @@ impl<P: Permits> Feeder<P> {
                 return;
             }
 
-            let is_far = self.end.since(self.clock.now()) > FAR;
-            let has_room = !is_stopping && self.batches < if is_far { 2 } else { AHEAD };
+            let is_queue_long = self.leased_until.since(self.clock.now()) > LONG_QUEUE;
+            let max_batches = if is_queue_long {
+                MAX_BATCHES_IN_LONG_QUEUE
+            } else {
+                MAX_BATCHES
+            };
+            let wants_batch = !is_stopping && self.batches < max_batches;
 
-            let goes_on = select! {
+            let is_running = select! {
                 biased;
                 report = self.reports.recv() => match report {
                     Some(report) => self.handle_report(report).await,
                     None => false,
                 },
                 // Waiting entries have no time limit: they stay with the consumer for as long as it lives.
-                taken = self.consumer.take_for(self.batch, Duration::MAX), if has_room => match taken {
+                taken = self.consumer.take_with_timeout(self.batch_entries, Duration::MAX), if wants_batch => match taken {
                     Ok(entries) => {
                         self.batches += 1;
                         self.send_entries(entries).await
                     }
                     Err(_) => false,
                 },
-                () = sleep(LOOK) => true,
+                () = sleep(POLL_INTERVAL) => true,
             };
 
-            if !goes_on {
+            if !is_running {
                 return;
             }
         }
     }
 
+    /// Returns whether the shaper goes on.
     async fn handle_report(&mut self, report: Report) -> bool {
         match report {
             Report::Departed {
                 done,
                 kept,
-                uncovered,
+                shortfall,
             } => {
                 self.batches -= 1;
-                self.uncovered = uncovered;
-                self.slack = (self.slack / 2).max(SLACK);
+                self.shortfall = shortfall;
+                self.slack = (self.slack / 2).max(MIN_SLACK);
                 self.consumer.ack_all(&done);
 
                 // From now on, these entries are being handled outside of the shaper.
-                self.consumer.pass_on(&kept);
+                self.consumer.start_timeouts(&kept);
                 true
             }
-            Report::Short(count) => {
-                self.uncovered = count;
-                self.slack = (self.slack * 4).min(MOST_SLACK);
+            Report::OutOfTime(count) => {
+                self.shortfall = count;
+                self.slack = (self.slack * 4).min(MAX_SLACK);
                 self.send_entries(Vec::new()).await
             }
         }
     }
 
-    /// Sends entries to the thread, with enough time for them and for the ones that lack it.
+    /// Sends entries to the thread, with enough time for them and for the ones that lack it. Returns whether
+    /// the shaper goes on.
     async fn send_entries(&mut self, entries: Vec<Delivery>) -> bool {
-        self.uncovered += entries.len() as i64;
-        let mut stretch = None;
-        if let Ok(count @ 1..) = u32::try_from(self.uncovered) {
-            let Some(leased) = self
-                .lease(self.interval.saturating_mul(count).saturating_add(self.slack))
-                .await
-            else {
+        self.shortfall += entries.len() as i64;
+        let mut window = None;
+        if let Ok(count @ 1..) = u32::try_from(self.shortfall) {
+            let length = self.interval.saturating_mul(count).saturating_add(self.slack);
+            let Some((start, end)) = self.lease(length).await else {
                 return false;
             };
 
-            self.uncovered = 0;
-            self.end = leased.1;
-            stretch = Some(leased);
+            self.shortfall = 0;
+            self.leased_until = end;
+            window = Some((start, end));
         }
 
-        self.orders.send(PacerCommand { stretch, entries }).await.is_ok()
+        self.commands.send(PacerCommand { window, entries }).await.is_ok()
     }
 
+    /// Leases a window, and repeats that after errors; `None` once the permits are closed.
     async fn lease(&self, length: Duration) -> Option<(Time, Time)> {
         loop {
             match self.permits.lease(length).await {
-                Ok(stretch) => return Some(stretch),
+                Ok(window) => return Some(window),
                 Err(error) if error.kind() == ErrorKind::Closed => return None,
                 // Nothing departs without permits.
-                Err(_) => sleep(LOOK).await,
+                Err(_) => sleep(POLL_INTERVAL).await,
             }
         }
     }

@@ -1,4 +1,9 @@
-//! The thread that lets entries depart on time.
+//! The thread of a shaper that lets entries depart on time. It is a thread, because the timers of Tokio have
+//! a resolution of a millisecond.
+//!
+//! An async task, the *feeder*, sends it batches of entries, and leased *windows* of time in which they may
+//! depart. The pacer reports each batch that has departed, and asks for more time if its windows are used up.
+//! Times are in nanoseconds. A method that returns `None` tells that the shaper has ended.
 
 use std::{
     collections::VecDeque,
@@ -15,28 +20,28 @@ use tokio::sync::mpsc::{Receiver, Sender, error::TrySendError};
 use super::Inner;
 use crate::{Delivery, algorithm::pace::Slots};
 
-/// A message to the thread: entries, and a stretch of time in which these or others may depart.
+/// A message to the thread: entries, and a window of time in which these or others may depart.
 pub(super) struct PacerCommand {
-    pub(super) stretch: Option<(Time, Time)>,
+    pub(super) window: Option<(Time, Time)>,
     pub(super) entries: Vec<Delivery>,
 }
 
 /// A message from the thread.
 pub(super) enum Report {
     /// All entries of a batch have departed. `done` are to be acknowledged, `kept` are handled elsewhere.
-    /// `uncovered` waiting entries lack time; negative if time is left over.
+    /// `shortfall` waiting entries lack time; negative if time is left over.
     Departed {
         done: Vec<Delivery>,
         kept: Vec<Delivery>,
-        uncovered: i64,
+        shortfall: i64,
     },
     /// The leased time is used up, and this many entries wait.
-    Short(i64),
+    OutOfTime(i64),
 }
 
 /// A batch of entries, and the outcome of those that have departed.
 struct PacedBatch {
-    left: vec::IntoIter<Delivery>,
+    remaining: vec::IntoIter<Delivery>,
     done: Vec<Delivery>,
     kept: Vec<Delivery>,
 }
@@ -45,44 +50,44 @@ pub(super) struct Pacer {
     shared: Arc<Inner>,
     clock: PreciseClock,
     slots: Slots,
-    orders: Receiver<PacerCommand>,
+    commands: Receiver<PacerCommand>,
     reports: Sender<Report>,
     batches: VecDeque<PacedBatch>,
     /// Number of entries in them.
     waiting: usize,
     /// Completed batches that are not reported yet.
-    ended: Vec<PacedBatch>,
+    unreported: Vec<PacedBatch>,
     /// More time was requested.
-    is_short: bool,
+    is_waiting_for_time: bool,
     /// How long before a departure the thread stops sleeping, in nanoseconds: as long as recent wake-ups were
     /// late.
     spin: u64,
 }
 
 /// The usual delay of a wake-up on an idle machine, and the longest time spent spinning.
-const LEAST_SPIN: u64 = 60_000;
-const MOST_SPIN: u64 = 500_000;
+const MIN_SPIN_NANOS: u64 = 60_000;
+const MAX_SPIN_NANOS: u64 = 500_000;
 /// How long the thread sleeps before it checks whether to end.
-const LOOK: u64 = 20_000_000;
+const MAX_SLEEP_NANOS: u64 = 20_000_000;
 
 impl Pacer {
     pub(super) fn new(
         shared: Arc<Inner>,
         interval: u64,
-        orders: Receiver<PacerCommand>,
+        commands: Receiver<PacerCommand>,
         reports: Sender<Report>,
     ) -> Self {
         Self {
             shared,
             clock: PreciseClock::new(),
             slots: Slots::new(interval),
-            orders,
+            commands,
             reports,
             batches: VecDeque::new(),
             waiting: 0,
-            ended: Vec::new(),
-            is_short: false,
-            spin: 2 * LEAST_SPIN,
+            unreported: Vec::new(),
+            is_waiting_for_time: false,
+            spin: 2 * MIN_SPIN_NANOS,
         }
     }
 
@@ -95,7 +100,8 @@ impl Pacer {
             let is_done = sink(&entry, Time::from_nanos(now));
             self.shared.departed.fetch_add(1, Ordering::Relaxed);
             if let Some(batch) = self.batches.front_mut() {
-                if is_done { &mut batch.done } else { &mut batch.kept }.push(entry);
+                let departed = if is_done { &mut batch.done } else { &mut batch.kept };
+                departed.push(entry);
             }
         }
     }
@@ -104,7 +110,7 @@ impl Pacer {
     fn next(&mut self) -> Option<Delivery> {
         loop {
             match self.batches.front_mut() {
-                Some(batch) => match batch.left.next() {
+                Some(batch) => match batch.remaining.next() {
                     Some(entry) => {
                         self.waiting -= 1;
                         return Some(entry);
@@ -112,54 +118,54 @@ impl Pacer {
                     None => self.end_batch()?,
                 },
                 None => {
-                    self.report_ended()?;
-                    let order = self.orders.blocking_recv()?;
-                    self.accept(order);
+                    self.report_completed()?;
+                    let command = self.commands.blocking_recv()?;
+                    self.accept(command);
                 }
             }
         }
     }
 
+    /// Completes the first batch, all of whose entries have departed.
     fn end_batch(&mut self) -> Option<()> {
-        self.ended.extend(self.batches.pop_front());
-        while let Ok(order) = self.orders.try_recv() {
-            self.accept(order);
+        self.unreported.extend(self.batches.pop_front());
+        while let Ok(command) = self.commands.try_recv() {
+            self.accept(command);
         }
 
-        // The receiver of a report may be scheduled on this processor. If there are enough entries for all
+        // The receiver of a report may be scheduled on this CPU. If there are enough entries for all
         // the time before another consumer's turn, the report can wait until this thread sleeps.
-        let room = self.slots.room_until_others(self.clock.now().as_nanos());
-        if room.is_some_and(|room| self.waiting as u64 >= room) {
+        let capacity = self.slots.capacity_until_others(self.clock.now().as_nanos());
+        if capacity.is_some_and(|capacity| self.waiting as u64 >= capacity) {
             Some(())
         } else {
-            self.report_ended()
+            self.report_completed()
         }
     }
 
     /// Reports the completed batches.
-    fn report_ended(&mut self) -> Option<()> {
-        if self.ended.is_empty() {
+    fn report_completed(&mut self) -> Option<()> {
+        if self.unreported.is_empty() {
             return Some(());
         }
 
-        let uncovered = match self.waiting {
+        let shortfall = match self.waiting {
             // Unused time is over before further entries arrive.
             0 => 0,
             waiting => {
-                let room = self.slots.room(self.clock.now().as_nanos());
-                waiting as i64 - i64::try_from(room).unwrap_or(i64::MAX)
+                let capacity = self.slots.capacity(self.clock.now().as_nanos());
+                waiting as i64 - i64::try_from(capacity).unwrap_or(i64::MAX)
             }
         };
 
-        mem::take(&mut self.ended)
-            .into_iter()
-            .try_for_each(|PacedBatch { done, kept, .. }| {
-                self.report(Report::Departed {
-                    done,
-                    kept,
-                    uncovered,
-                })
-            })
+        for PacedBatch { done, kept, .. } in mem::take(&mut self.unreported) {
+            self.report(Report::Departed {
+                done,
+                kept,
+                shortfall,
+            })?;
+        }
+        Some(())
     }
 
     /// Waits until an entry may depart, and returns the time.
@@ -180,20 +186,17 @@ impl Pacer {
     /// Sleeps until shortly before `at`, then spins; `None` when the shaper ends.
     fn sleep_until(&mut self, at: u64, mut now: u64) -> Option<u64> {
         while now < at {
-            if self.shared.is_over.load(Ordering::Relaxed) {
+            if self.shared.is_aborted.load(Ordering::Relaxed) {
                 return None;
             }
 
             if at - now > self.spin {
-                self.report_ended()?;
-                let until = now + (at - now - self.spin).min(LOOK);
+                self.report_completed()?;
+                let until = now + (at - now - self.spin).min(MAX_SLEEP_NANOS);
                 thread::sleep(Duration::from_nanos(until - now));
                 now = self.clock.now().as_nanos();
 
-                let late = now.saturating_sub(until);
-                self.spin = (self.spin - self.spin / 16)
-                    .max(late + late / 4)
-                    .clamp(LEAST_SPIN, MOST_SPIN);
+                self.adapt_spin(now.saturating_sub(until));
                 continue;
             }
 
@@ -206,32 +209,41 @@ impl Pacer {
         Some(now)
     }
 
+    /// Raises the time of spinning at once after a late wake-up, and lowers it slowly otherwise.
+    fn adapt_spin(&mut self, oversleep: u64) {
+        let decayed = self.spin - self.spin / 16;
+        let needed = oversleep + oversleep / 4;
+        self.spin = decayed.max(needed).clamp(MIN_SPIN_NANOS, MAX_SPIN_NANOS);
+    }
+
     /// Requests time for waiting entries: earlier ones were late and have used more than planned.
     fn wait_for_time(&mut self) -> Option<()> {
-        self.report_ended()?;
+        self.report_completed()?;
 
-        let order = match self.orders.try_recv() {
-            Ok(order) => order,
+        let command = match self.commands.try_recv() {
+            Ok(command) => command,
             Err(_) => {
-                if !self.is_short {
-                    self.is_short = true;
-                    self.report(Report::Short(self.waiting as i64 + 1))?;
+                if !self.is_waiting_for_time {
+                    self.is_waiting_for_time = true;
+                    self.report(Report::OutOfTime(self.waiting as i64 + 1))?;
                 }
-                self.orders.blocking_recv()?
+                self.commands.blocking_recv()?
             }
         };
 
-        self.accept(order);
+        self.accept(command);
         Some(())
     }
 
-    fn accept(&mut self, PacerCommand { stretch, entries }: PacerCommand) {
-        if let Some((start, end)) = stretch {
+    /// Adds the window and the entries of a command. One without entries is the response to a request for
+    /// time.
+    fn accept(&mut self, PacerCommand { window, entries }: PacerCommand) {
+        if let Some((start, end)) = window {
             self.slots.grant((start.as_nanos(), end.as_nanos()));
         }
 
         if entries.is_empty() {
-            self.is_short = false;
+            self.is_waiting_for_time = false;
             return;
         }
 
@@ -239,13 +251,13 @@ impl Pacer {
         let done = Vec::with_capacity(entries.len());
 
         self.batches.push_back(PacedBatch {
-            left: entries.into_iter(),
+            remaining: entries.into_iter(),
             done,
             kept: Vec::new(),
         });
     }
 
-    /// Sends a report. The channel has room for all batches, so this rarely blocks.
+    /// Sends a report. The channel has capacity for all batches, so this rarely blocks.
     fn report(&self, report: Report) -> Option<()> {
         match self.reports.try_send(report) {
             Ok(()) => Some(()),

@@ -8,8 +8,8 @@ use std::{
 
 use backends::Disk;
 use streams::{
-    Consumer, DiskLedger, DiskStream, Options, Place, Record, Stream as _,
-    inbox::{Handled as _, Id},
+    Consumer, DiskLedger, DiskStream, EntryId, Options, Record, Stream as _,
+    inbox::{Id, InboxStore as _},
 };
 use testkit::Scratch;
 
@@ -31,7 +31,7 @@ async fn a_stream_is_as_it_was_when_it_is_opened_again() {
                 places
                     .iter()
                     .enumerate()
-                    .all(|(n, it)| *it.as_ref().unwrap() == Place::numbered(0, n as u64))
+                    .all(|(n, it)| *it.as_ref().unwrap() == EntryId::at_offset(0, n as u64))
             );
         }
 
@@ -41,7 +41,7 @@ async fn a_stream_is_as_it_was_when_it_is_opened_again() {
         while handled < 50 * (round + 1) {
             let taken = consumer.take(50 * (round + 1) - handled).await.unwrap();
             for delivery in &taken {
-                assert_eq!(delivery.record(), &records[delivery.place().position.1 as usize]);
+                assert_eq!(delivery.record(), &records[delivery.id().position.1 as usize]);
             }
             handled += consumer.ack_all(&taken);
         }
@@ -61,7 +61,7 @@ async fn a_stream_is_as_it_was_when_it_is_opened_again() {
     let disk = Disk::open(scratch.path()).await.unwrap();
     let stream = DiskStream::open(disk, "s").await.unwrap();
     let place = stream.append(vec![Record::new("next")]).await.remove(0).unwrap();
-    assert_eq!(place, Place::numbered(0, 200));
+    assert_eq!(place, EntryId::at_offset(0, 200));
 }
 
 /// Nothing but the folder survives from one consumer to the next.
@@ -172,7 +172,7 @@ async fn a_stream_belongs_to_one_process_at_a_time() {
     let second = DiskStream::open(disk, "s").await.unwrap();
     for (stream, place) in [&first, &second, &first].into_iter().zip(0..) {
         let appended = stream.append(vec![Record::new("x")]).await.remove(0).unwrap();
-        assert_eq!(appended, Place::numbered(0, place));
+        assert_eq!(appended, EntryId::at_offset(0, place));
     }
 
     assert_eq!(second.waiting("g").await.unwrap(), 3);
@@ -185,7 +185,7 @@ async fn places_are_not_given_again_after_the_last_group_was_removed() {
         let disk = Disk::open(scratch.path()).await.unwrap();
         let stream = DiskStream::open(disk.clone(), "s").await.unwrap();
         let place = stream.append(vec![Record::new("x")]).await.remove(0).unwrap();
-        assert_eq!(place, Place::numbered(0, round));
+        assert_eq!(place, EntryId::at_offset(0, round));
 
         let consumer = Consumer::join(&stream, "g", Options::new()).await.unwrap();
         consumer.ack_all(&consumer.take(1).await.unwrap());

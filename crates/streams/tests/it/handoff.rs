@@ -130,7 +130,7 @@ async fn hints_are_bounded_in_bytes_and_in_time_also_after_a_restart() {
 
     let builder = || {
         Handoff::builder()
-            .bytes(100)
+            .max_bytes(100)
             .window(HOUR)
             .clock(Arc::clone(&clock))
     };
@@ -150,7 +150,7 @@ async fn hints_are_bounded_in_bytes_and_in_time_also_after_a_restart() {
     drop(handoff);
 
     // The window began with the first hint. The next process finds its time when it tries to deliver it.
-    let next = build(builder().bytes(1 << 30), &shop, &hints).await;
+    let next = build(builder().max_bytes(1 << 30), &shop, &hints).await;
     clock.advance(HOUR);
 
     let late = async {

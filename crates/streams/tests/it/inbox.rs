@@ -8,7 +8,7 @@ use std::sync::{
 use filters::Plan;
 use streams::{
     ErrorKind, Inbox,
-    inbox::{Handled as _, Id, Sequences},
+    inbox::{Id, InboxStore as _, Sequences},
 };
 
 /// With a filter that almost always gives false positives.
@@ -47,7 +47,7 @@ async fn each_message_is_handled_once_however_often_and_at_once_it_comes() {
     }
 
     assert_eq!(handled.load(Ordering::Relaxed), MESSAGES);
-    let seen = inbox.seen();
+    let seen = inbox.stats();
     assert_eq!((seen.fresh, seen.repeated), (MESSAGES, 3 * MESSAGES));
     assert!(
         seen.filter.rate() > 0.5,

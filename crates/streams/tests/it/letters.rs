@@ -1,14 +1,14 @@
-//! Dead letters that their stream refuses.
+//! Dead letters whose stream fails, and dead letters in large numbers.
 
 use std::{sync::Arc, time::Duration};
 
 use streams::{
-    BoxFuture, Capability, Consumer, Error, ErrorKind, Member, Memory, Options, Origin, Place, Record,
-    Result, Stream,
+    Capability, Consumer, EntryId, Error, ErrorKind, Memory, Options, Origin, Record, Result, Stream,
+    backend::{Assignment, BoxFuture, FetchRequest, FetchResponse, Member},
 };
-use tokio::sync::Semaphore;
+use tokio::{sync::Semaphore, time::timeout};
 
-/// A stream that refuses letters with the payload `large`.
+/// A stream that refuses letters with the payload `large`, and never responds to one with `hangs`.
 #[derive(Clone, Debug)]
 struct Letters {
     letters: Memory,
@@ -24,10 +24,14 @@ impl streams::DynStream for Letters {
         Stream::name(&self.letters)
     }
 
-    fn append(&self, records: Vec<Record>) -> BoxFuture<'_, Vec<Result<Place>>> {
+    fn append(&self, records: Vec<Record>) -> BoxFuture<'_, Vec<Result<EntryId>>> {
         Box::pin(async {
             let mut places = Vec::new();
             for record in records {
+                if record.payload() == "hangs" {
+                    std::future::pending::<()>().await;
+                }
+
                 if record.payload() == "large" {
                     self.refusals.add_permits(1);
 
@@ -103,4 +107,138 @@ async fn a_letter_that_is_refused_has_no_effect_on_others() {
         .unwrap();
     let letter = people.take(1).await.unwrap().remove(0);
     assert_eq!(Origin::of(letter.record()).unwrap().reason, "ü".repeat(500));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_letter_server_that_hangs_costs_neither_the_lease_nor_other_keys() {
+    const MINUTE: Duration = Duration::from_secs(60);
+
+    let orders = Memory::new("orders");
+    let dead: Arc<dyn streams::DynStream> = Arc::new(Letters {
+        letters: Memory::new("dead"),
+        refusals: Arc::new(Semaphore::new(0)),
+    });
+    let consumer = Consumer::join(&orders, "billing", Options::new().dead_letters(dead))
+        .await
+        .unwrap();
+
+    orders
+        .append_one(Record::new("hangs").with_key("a"))
+        .await
+        .unwrap();
+    consumer.reject(&consumer.take(1).await.unwrap()[0], "gone");
+    timeout(MINUTE, consumer.flush()).await.unwrap_err();
+    assert_eq!(orders.groups().await.unwrap()[0].consumers, 1);
+
+    orders
+        .append_one(Record::new("paid").with_key("b"))
+        .await
+        .unwrap();
+    let taken = timeout(MINUTE, consumer.take(1)).await.unwrap().unwrap();
+    assert_eq!(taken[0].payload(), "paid");
+}
+
+/// The letters fill more than a page, and each record that is sent back fails again at once.
+#[tokio::test(start_paused = true)]
+async fn a_long_redrive_sends_each_letter_back_once() {
+    const COUNT: usize = 18_000;
+
+    let orders = Memory::with_capacity("orders", 2, 4 * COUNT);
+    let dead = Memory::with_capacity("dead", 2, 4 * COUNT);
+    let options = Options::new().dead_letters(dead.clone());
+    let consumer = Consumer::join(&orders, "billing", options).await.unwrap();
+
+    // All but a few keys are in one partition, so new letters of the other one are read before old ones.
+    let probe = Memory::with_capacity("probe", 2, usize::MAX);
+    let mut keys = (0..).map(|key: u32| key.to_string());
+    for number in 0..COUNT {
+        let partition = u32::from(number % 20 == 0);
+        let is_in_partition = |key: &String| {
+            let id = probe.try_append(Record::new("").with_key(key.clone())).unwrap();
+            id.partition == partition
+        };
+        let key = keys.find(is_in_partition).unwrap();
+        orders
+            .try_append(Record::new(number.to_string()).with_key(key))
+            .unwrap();
+    }
+
+    let mut deliveries = vec![0; COUNT];
+    let mut reject = async |count: usize| {
+        let mut rejected = 0;
+        while rejected < count {
+            for delivery in consumer.take(count - rejected).await.unwrap() {
+                let number: usize = str::from_utf8(delivery.payload()).unwrap().parse().unwrap();
+                deliveries[number] += 1;
+                consumer.reject(&delivery, "gone");
+                rejected += 1;
+            }
+        }
+        consumer.flush().await.unwrap();
+    };
+    reject(COUNT).await;
+
+    let remote = Slow(dead.clone());
+    let both = async { tokio::join!(streams::redrive(&remote, &orders), reject(COUNT)) };
+    let (redriven, ()) = timeout(Duration::from_secs(60), both).await.unwrap();
+
+    assert_eq!(redriven.unwrap().back, COUNT as u64);
+    assert!(deliveries.iter().all(|count| *count == 2));
+    assert_eq!(dead.waiting("redrive").await.unwrap(), COUNT as u64);
+}
+
+/// A stream or a member whose exchanges take time, in which consumers can work.
+#[derive(Debug)]
+struct Slow<T>(T);
+
+impl Stream for Slow<Memory> {
+    fn capability(&self) -> Capability {
+        self.0.capability()
+    }
+
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
+        self.0.append(records).await
+    }
+
+    async fn join(&self, group: &str, lease: Duration) -> Result<Box<dyn Member>> {
+        Ok(Box::new(Slow(self.0.join(group, lease).await?)))
+    }
+
+    async fn waiting(&self, group: &str) -> Result<u64> {
+        self.0.waiting(group).await
+    }
+
+    async fn health(&self) -> Result<()> {
+        self.0.health().await
+    }
+
+    async fn close(&self) -> Result<()> {
+        self.0.close().await
+    }
+}
+
+impl Member for Slow<Box<dyn Member>> {
+    fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
+        self.0.beat(given_up)
+    }
+
+    fn exchange<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>> {
+        Box::pin(async {
+            // The paused clock moves only when all other tasks wait.
+            let _ = timeout(Duration::from_millis(1), std::future::pending::<()>()).await;
+            self.0.exchange(request).await
+        })
+    }
+
+    fn wait(&mut self) -> BoxFuture<'_, ()> {
+        self.0.wait()
+    }
+
+    fn leave(&mut self) -> BoxFuture<'_, Result<()>> {
+        self.0.leave()
+    }
 }

@@ -18,7 +18,7 @@ async fn as_long_as_it_takes_is_written_as_the_longest_time() {
         }
 
         let options = Options::new().lease(longest).drain(longest).linger(longest);
-        let options = options.handling(longest).pauses(longest, longest);
+        let options = options.ack_timeout(longest).retry_backoff(longest, longest);
         let consumer = Consumer::join(&stream, "group", options).await.unwrap();
 
         for _ in 0..2 {

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
+mod deprecated;
 #[cfg(feature = "disk")]
 mod disk;
 mod handoff;
@@ -20,7 +21,7 @@ mod telemetry;
 async fn a_group_that_is_not_used_any_more_is_named_before_appends_are_refused() {
     use streams::{Consumer, ErrorKind, Memory, Options, Record, Stream};
 
-    let orders = Memory::sized("orders", 4, 1_000);
+    let orders = Memory::with_capacity("orders", 4, 1_000);
     let append = async || {
         orders
             .append((0..500).map(|n| Record::new(n.to_string())).collect())

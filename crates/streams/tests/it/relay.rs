@@ -11,8 +11,8 @@ use std::{
 };
 
 use streams::{
-    Capability, Consumer, Error, ErrorKind, Member, Memory, Options, Place, Record, Result, Retry, Stream,
-    relay,
+    Capability, Consumer, EntryId, Error, ErrorKind, Memory, Options, Record, Result, Retry, Stream,
+    backend::Member, relay,
 };
 use tokio::{sync::oneshot, time::sleep};
 
@@ -29,7 +29,7 @@ impl Stream for Unreliable {
         self.0.name()
     }
 
-    async fn append(&self, records: Vec<Record>) -> Vec<Result<Place>> {
+    async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
         let lost = |_| {
             Err(Error::new(ErrorKind::Timeout, "test", "append", "no answer").with_retry(Retry::Ambiguous))
         };

@@ -37,7 +37,7 @@ async fn each_record_is_acknowledged_or_retried_until_it_is_a_dead_letter() {
 
     let options = Options::new()
         .attempts(3)
-        .handling(Duration::from_secs(2))
+        .ack_timeout(Duration::from_secs(2))
         .dead_letters(dead.clone());
     let consumer = Consumer::join(&orders, "g", options).await.unwrap();
     let attempts = Mutex::new(HashMap::<String, u32>::new());
@@ -245,7 +245,7 @@ async fn retries_and_new_records_take_turns() {
         )
         .await;
 
-    let options = Options::new().pauses(Duration::from_secs(1), Duration::from_secs(1));
+    let options = Options::new().retry_backoff(Duration::from_secs(1), Duration::from_secs(1));
     let consumer = Consumer::join(&orders, "g", options).await.unwrap();
 
     let handle = async |delivery: Delivery| {
@@ -293,7 +293,7 @@ async fn a_handler_that_ran_out_of_time_has_ended_before_its_successors_begin() 
         )
         .await;
 
-    let options = Options::new().handling(Duration::from_secs(40)).parallel(4);
+    let options = Options::new().ack_timeout(Duration::from_secs(40)).parallel(4);
     let consumer = Consumer::join(&orders, "g", options).await.unwrap();
     let writes = Mutex::new(Vec::new());
 
@@ -316,7 +316,7 @@ async fn a_handler_that_ran_out_of_time_has_ended_before_its_successors_begin() 
 async fn a_handler_may_extend_its_time_and_a_dropped_loop_returns_its_record() {
     let orders = Memory::new("orders");
     orders.append_one(order("a")).await.unwrap();
-    let options = Options::new().handling(Duration::from_secs(2));
+    let options = Options::new().ack_timeout(Duration::from_secs(2));
 
     let consumer = Consumer::join(&orders, "g", options).await.unwrap();
 
@@ -348,7 +348,7 @@ async fn parallel_handlers_never_share_a_key() {
         )
         .await;
 
-    let consumer = Consumer::join(&orders, "g", Options::new().together(4).parallel(4))
+    let consumer = Consumer::join(&orders, "g", Options::new().max_in_flight_per_key(4).parallel(4))
         .await
         .unwrap();
     let order = Mutex::new(Vec::new());
@@ -406,7 +406,7 @@ async fn an_idle_loop_says_that_its_stream_was_closed() {
 /// Another member asks for a partition, and leaves while a handler of that partition is still at work.
 #[tokio::test(start_paused = true)]
 async fn a_handover_that_is_called_off_skips_no_record() {
-    let orders = Memory::sized("orders", 2, 100);
+    let orders = Memory::with_capacity("orders", 2, 100);
     orders
         .append((0..20).map(|number| Record::new(number.to_string())).collect())
         .await;

@@ -157,8 +157,8 @@ async fn what_waits_longer_than_it_may_be_handled_departs_once() {
     }
 
     let options = Options::new()
-        .handling(Duration::from_millis(20))
-        .pauses(Duration::ZERO, Duration::ZERO);
+        .ack_timeout(Duration::from_millis(20))
+        .retry_backoff(Duration::ZERO, Duration::ZERO);
     let (shaper, departures) = start_with(&stream, LocalPermits::default(), interval, options, true).await;
     eventually("all depart", || departures.lock().unwrap().len() >= 6);
     shaper.stop().await.unwrap();
@@ -173,8 +173,8 @@ async fn an_unacknowledged_departure_is_repeated() {
     let stream = Memory::new("s");
     append(&stream, "k", 2).await;
     let options = Options::new()
-        .handling(Duration::from_millis(50))
-        .pauses(Duration::ZERO, Duration::ZERO);
+        .ack_timeout(Duration::from_millis(50))
+        .retry_backoff(Duration::ZERO, Duration::ZERO);
     let permits = LocalPermits::default();
     let (shaper, departures) = start_with(&stream, permits, Duration::from_micros(100), options, false).await;
 
@@ -192,7 +192,7 @@ async fn a_single_key_departs_in_order_also_without_waiting_for_acknowledgements
 
     let stream = Memory::new("s");
     append(&stream, "k", COUNT).await;
-    let options = Options::new().together(1_000);
+    let options = Options::new().max_in_flight_per_key(1_000);
     let permits = LocalPermits::default();
     let (shaper, departures) = start_with(&stream, permits, Duration::from_micros(20), options, true).await;
     eventually("all depart", || departures.lock().unwrap().len() >= COUNT);

@@ -13,7 +13,7 @@ async fn fail_twice() {
 
     let options = Options::new()
         .attempts(2)
-        .handling(Duration::from_secs(1))
+        .ack_timeout(Duration::from_secs(1))
         .dead_letters(dead.clone());
     let billing = Consumer::join(&orders, "billing", options).await.unwrap();
     assert_eq!(orders.waiting("billing").await.unwrap(), 1);
@@ -118,7 +118,7 @@ fn entries_are_counted_by_stream_and_group() {
 fn a_record_that_was_refused_is_not_counted_as_appended() {
     let recorder = DebuggingRecorder::new();
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    let orders = Memory::sized("orders", 1, 2);
+    let orders = Memory::with_capacity("orders", 1, 2);
     let append = orders.append(vec![Record::new("paid"); 3]);
     let places = metrics::with_local_recorder(&recorder, || runtime.block_on(append));
 

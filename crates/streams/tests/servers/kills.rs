@@ -25,7 +25,7 @@ const KEYS: usize = 40;
 const PER_KILL: usize = 600;
 /// One entry in this many cannot be handled.
 const POISON: usize = 97;
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(crate) fn trials() -> Trials {
     let kills = env::var("STREAMS_KILLS")
@@ -62,12 +62,12 @@ pub(crate) fn trials() -> Trials {
         Backend::Postgres,
         setup(Backend::Postgres, cfg!(feature = "postgres"), "postgres"),
     )
-    .deadline(Duration::from_secs(60 + 15 * kills as u64) + PATIENCE)
+    .deadline(Duration::from_secs(60 + 15 * kills as u64) + TIMEOUT)
     .into()
 }
 
 /// The handled entries, in order.
-type Handled = Arc<Mutex<Vec<(usize, usize)>>>;
+type HandledLog = Arc<Mutex<Vec<(usize, usize)>>>;
 
 async fn kill(backend: Backend, url: &str, kills: usize) -> Result<(), Failed> {
     let scratch = testkit::Scratch::new()?;
@@ -97,7 +97,7 @@ async fn kill(backend: Backend, url: &str, kills: usize) -> Result<(), Failed> {
         (stream, dead)
     };
 
-    let handled = Handled::default();
+    let handled = HandledLog::default();
     let count = || handled.lock().unwrap_or_else(PoisonError::into_inner).len();
 
     // The in-memory stream belongs to this process.
@@ -147,7 +147,7 @@ async fn kill(backend: Backend, url: &str, kills: usize) -> Result<(), Failed> {
     let doctor = Consumer::join(&dead, "doctor", Options::new()).await?;
     let mut buried = BTreeSet::new();
     while buried.len() < poison.len() {
-        let letters = tokio::time::timeout(PATIENCE, doctor.take(100)).await??;
+        let letters = tokio::time::timeout(TIMEOUT, doctor.take(100)).await??;
         buried.extend(
             letters
                 .iter()
@@ -178,7 +178,7 @@ async fn kill(backend: Backend, url: &str, kills: usize) -> Result<(), Failed> {
 }
 
 fn wait(what: &str, condition: impl FnMut() -> bool) {
-    tokio::task::block_in_place(|| eventually(PATIENCE, what, condition));
+    tokio::task::block_in_place(|| eventually(TIMEOUT, what, condition));
 }
 
 /// A consumer: a process, or a task if the stream is in this process.
@@ -194,7 +194,7 @@ impl Life {
         name: &str,
         stream: &Arc<dyn streams::DynStream>,
         dead: &Arc<dyn streams::DynStream>,
-        handled: &Handled,
+        handled: &HandledLog,
     ) -> Result<Self, Failed> {
         let handled = Arc::clone(handled);
         if backend == Backend::Memory {
@@ -264,7 +264,7 @@ fn read(payload: &[u8]) -> Option<(usize, usize)> {
 
 fn options(dead: Arc<dyn streams::DynStream>) -> Options {
     let options = Options::new().lease(Duration::from_secs(1)).dead_letters(dead);
-    options.pauses(Duration::from_millis(2), Duration::from_millis(10))
+    options.retry_backoff(Duration::from_millis(2), Duration::from_millis(10))
 }
 
 /// Handles entries until the process is killed.

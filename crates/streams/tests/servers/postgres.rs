@@ -39,7 +39,7 @@ pub(crate) fn trials() -> Trials {
 
     let shared = Setup::asynchronous(async |case: &&str, url: &str| {
         let postgres = Postgres::connect(&Config::parse(url)?).await?;
-        let stream = PostgresStream::sized(postgres.clone(), &unique("streams"), 4).await?;
+        let stream = PostgresStream::open_with_partitions(postgres.clone(), &unique("streams"), 4).await?;
 
         match *case {
             "an_outbox_has_what_was_committed" => an_outbox(&postgres, &stream).await?,

@@ -1,5 +1,5 @@
-//! Keeps the entries of one key in order. An entry is delivered *early* if an earlier entry of its key is
-//! still in progress.
+//! A *lane* keeps the entries of one key in order, in the queue of a consumer. An entry is delivered *early*
+//! if an earlier entry of its key is still in progress.
 
 use std::collections::VecDeque;
 
@@ -14,7 +14,7 @@ pub(super) struct Lane {
     pub(super) in_progress: u32,
     /// All entries in progress are in their first attempt, so others may follow early.
     pub(super) allows_early: bool,
-    /// The key is in [`DeliveryQueue::open`](super::DeliveryQueue).
+    /// The key is in [`DeliveryQueue::early_keys`](super::DeliveryQueue).
     pub(super) is_listed: bool,
 }
 
@@ -34,7 +34,7 @@ impl Lane {
     }
 
     /// Whether another entry may be delivered early.
-    pub(super) fn has_room(&self, max_in_progress: usize) -> bool {
+    pub(super) fn can_deliver_early(&self, max_in_progress: usize) -> bool {
         self.allows_early && (self.in_progress as usize) < max_in_progress
     }
 
@@ -42,7 +42,7 @@ impl Lane {
     pub(super) fn pop_early(&mut self, max_in_progress: usize) -> Option<QueuedEntry> {
         // A redelivered entry may crash its consumer, so nothing follows it early.
         self.allows_early &= self.waiting.first().is_some_and(|next| next.attempts.is_new());
-        if !self.has_room(max_in_progress) {
+        if !self.can_deliver_early(max_in_progress) {
             return None;
         }
 
@@ -67,7 +67,9 @@ impl LazyQueue {
     /// Puts entries to the front, in their order.
     pub(super) fn put_back(&mut self, items: impl DoubleEndedIterator<Item = QueuedEntry>) {
         let all = self.0.get_or_insert_default();
-        items.rev().for_each(|item| all.push_front(item));
+        for item in items.rev() {
+            all.push_front(item);
+        }
     }
 
     /// Keeps only the entries for which `is_kept` returns `true`. Returns the number of the others.

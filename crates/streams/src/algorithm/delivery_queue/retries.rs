@@ -1,5 +1,8 @@
-//! Entries on their way to another attempt: they wait for their time, then for the attempt to be stored, then
-//! for a handler.
+//! Entries on their way to another attempt. Each passes these stages: `paused` until its time, `due`,
+//! `starting` while the attempt is being stored, and `ready` for a handler.
+//!
+//! A *last chance* is an attempt in which a crash of the consumer would make the entry a dead letter. One
+//! such attempt runs at a time, and it is stored only when a handler is free for it.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -11,6 +14,7 @@ use clock::Time;
 use super::{QueuedEntry, extract};
 use crate::algorithm::attempts::RetryPolicy;
 
+/// How many attempts are stored at once, at first and at most.
 const FIRST_BATCH: usize = 32;
 const MAX_BATCH: usize = 1_024;
 
@@ -26,7 +30,7 @@ pub(super) struct Retries {
     is_last_chance_in_progress: bool,
     /// Whether a handler is free for the next of them. If one was stored while all are busy, a crash would
     /// end it without a call.
-    has_taker: bool,
+    has_free_handler: bool,
     /// Entries whose next attempt is being stored. It is stored before it starts, because the entry may crash
     /// its consumer.
     starting: VecDeque<QueuedEntry>,
@@ -36,7 +40,7 @@ pub(super) struct Retries {
     batch: usize,
     /// How many new entries are delivered before the next batch starts. Otherwise, retries that are always
     /// due would starve them.
-    new_turns: usize,
+    new_entries_owed: usize,
 }
 
 impl Retries {
@@ -48,11 +52,11 @@ impl Retries {
             due: VecDeque::new(),
             last_chances: VecDeque::new(),
             is_last_chance_in_progress: false,
-            has_taker: false,
+            has_free_handler: false,
             starting: VecDeque::new(),
             ready: VecDeque::new(),
             batch: FIRST_BATCH,
-            new_turns: 0,
+            new_entries_owed: 0,
         }
     }
 
@@ -96,9 +100,9 @@ impl Retries {
     /// A batch starts when handlers have taken the previous one. This limits the attempts that a crash counts
     /// although no handler got them.
     pub(super) fn can_start(&self) -> bool {
-        let has_turn = !self.due.is_empty() && self.new_turns == 0;
+        let has_turn = !self.due.is_empty() && self.new_entries_owed == 0;
         let has_batch = if self.is_last_chance_next() {
-            self.has_taker
+            self.has_free_handler
         } else {
             has_turn
         };
@@ -107,22 +111,22 @@ impl Retries {
     }
 
     /// Whether a last chance waits for a free handler.
-    pub(super) fn needs_taker(&self) -> bool {
-        self.is_last_chance_next() && !self.has_taker
+    pub(super) fn needs_free_handler(&self) -> bool {
+        self.is_last_chance_next() && !self.has_free_handler
     }
 
     /// Notes that a free handler has found no stored attempt.
-    pub(super) fn offer_taker(&mut self) {
-        self.has_taker = self.is_last_chance_next();
+    pub(super) fn offer_free_handler(&mut self) {
+        self.has_free_handler = self.is_last_chance_next();
     }
 
     /// Whether free handlers have to wait for a last chance that is being stored.
-    pub(super) fn reserves_takers(&self) -> bool {
-        self.has_taker && self.is_last_chance_next()
-            || self
-                .starting
-                .front()
-                .is_some_and(|item| item.attempts.is_last_chance(&self.policy))
+    pub(super) fn reserves_handlers(&self) -> bool {
+        let is_storing = self
+            .starting
+            .front()
+            .is_some_and(|item| item.attempts.is_last_chance(&self.policy));
+        is_storing || self.has_free_handler && self.is_last_chance_next()
     }
 
     fn is_last_chance_next(&self) -> bool {
@@ -160,14 +164,14 @@ impl Retries {
 
     pub(super) fn pop_ready(&mut self) -> Option<QueuedEntry> {
         let item = self.ready.pop_front()?;
-        self.has_taker = false;
-        self.new_turns += 1;
+        self.has_free_handler = false;
+        self.new_entries_owed += 1;
         Some(item)
     }
 
     /// Notes that `taken` new entries were delivered, and that `waiting` others could be.
-    pub(super) fn note_new(&mut self, taken: usize, waiting: usize) {
-        self.new_turns = self.new_turns.saturating_sub(taken).min(waiting);
+    pub(super) fn count_new_entries(&mut self, taken: usize, waiting: usize) {
+        self.new_entries_owed = self.new_entries_owed.saturating_sub(taken).min(waiting);
     }
 
     /// Notes that the attempt of an entry is over.
@@ -182,12 +186,14 @@ impl Retries {
         &mut self,
         is_removed: impl Fn(&QueuedEntry) -> bool,
     ) -> (VecDeque<QueuedEntry>, VecDeque<QueuedEntry>) {
-        self.has_taker = false;
-        self.new_turns = 0;
+        self.has_free_handler = false;
+        self.new_entries_owed = 0;
 
         let mut started = extract(&mut self.ready, &is_removed);
         started.extend(extract(&mut self.starting, &is_removed));
-        started.iter().for_each(|item| self.ended(item));
+        for item in &started {
+            self.ended(item);
+        }
 
         let (paused, kept): (BTreeMap<_, _>, _) = mem::take(&mut self.paused)
             .into_iter()

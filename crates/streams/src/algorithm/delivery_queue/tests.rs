@@ -1,3 +1,5 @@
+//! Tests of the queue of a consumer, on a clock that the tests set.
+
 use super::*;
 
 const MILLI: Duration = Duration::from_millis(1);
@@ -5,26 +7,26 @@ const HANDLING: Duration = Duration::from_secs(1);
 
 fn queue(attempts: u32) -> DeliveryQueue {
     let rules = Rules {
-        ready: 100,
-        held: 1_000,
+        prefetch: 100,
+        max_buffered: 1_000,
         retry: RetryPolicy {
             max_attempts: attempts,
             first_pause: 10 * MILLI,
             max_pause: 50 * MILLI,
         },
-        handling: HANDLING,
-        together: 1,
+        ack_timeout: HANDLING,
+        max_in_flight_per_key: 1,
     };
 
     let mut queue = DeliveryQueue::new(rules);
-    queue.keep(&[0, 1]);
+    queue.set_assigned(&[0, 1]);
     queue
 }
 
 fn push(queue: &mut DeliveryQueue, key: &str, number: u64, tries: u32) {
     let record = Record::new(number.to_string()).with_key(key.to_owned());
     queue.push(
-        Place::numbered(0, number),
+        EntryId::at_offset(0, number),
         record,
         Attempts::from_deliveries(tries),
     );
@@ -34,19 +36,19 @@ fn at(millis: u32) -> Time {
     Time::ZERO + millis * MILLI
 }
 
-fn take(queue: &mut DeliveryQueue, now: Time, most: usize) -> Vec<Delivery> {
+fn take(queue: &mut DeliveryQueue, now: Time, max: usize) -> Vec<Delivery> {
     queue.take(
         now,
-        most,
+        max,
         TakeMode {
-            handling: HANDLING,
+            ack_timeout: HANDLING,
             is_in_order: true,
         },
     )
 }
 
 fn numbers(taken: &[Delivery]) -> Vec<u64> {
-    taken.iter().map(|delivery| delivery.place.position.1).collect()
+    taken.iter().map(|delivery| delivery.id.position.1).collect()
 }
 
 #[test]
@@ -64,8 +66,8 @@ fn one_of_each_key_is_out_and_keys_take_turns() {
     let next = take(&mut queue, at(0), 10);
     assert_eq!(numbers(&next), [7, 2]);
     assert_eq!(
-        (queue.take_done(), queue.unsettled()),
-        (vec![Place::numbered(0, 1)], 1)
+        (queue.take_acks(), queue.unstored_acks()),
+        (vec![EntryId::at_offset(0, 1)], 1)
     );
 }
 
@@ -80,10 +82,7 @@ fn what_fails_waits_longer_each_time_and_holds_up_its_own_key_alone() {
     let mut pauses = Vec::new();
     for attempt in 1..=3 {
         let taken = take(&mut queue, at(now), 10);
-        let poison = taken
-            .iter()
-            .find(|delivery| delivery.place.position.1 == 1)
-            .unwrap();
+        let poison = taken.iter().find(|delivery| delivery.id.position.1 == 1).unwrap();
 
         assert_eq!(poison.attempt(), attempt);
         taken
@@ -102,7 +101,7 @@ fn what_fails_waits_longer_each_time_and_holds_up_its_own_key_alone() {
                 queue.tick(at(now));
             }
 
-            assert_eq!(queue.start_retries(), [(Place::numbered(0, 1), attempt + 1)]);
+            assert_eq!(queue.start_retries(), [(EntryId::at_offset(0, 1), attempt + 1)]);
             pauses.push(now - before);
             assert!(!queue.is_ready());
             queue.retries_stored();
@@ -115,7 +114,7 @@ fn what_fails_waits_longer_each_time_and_holds_up_its_own_key_alone() {
         "the next of its key waits until it is buried"
     );
     assert_eq!((queue.dead()[0].attempts(), &*queue.dead()[0].reason), (3, "no"));
-    queue.settle_dead(&[true]);
+    queue.finish_dead(queue.dead()[0].id(), true);
     assert_eq!(numbers(&take(&mut queue, at(now), 10)), [2]);
 }
 
@@ -130,7 +129,7 @@ fn a_handler_that_exceeds_its_time_loses_the_entry_unless_it_extends_it() {
     assert_eq!((queue.tick(at(999)), queue.tick(at(1_124))), (0, 1));
     assert!(!queue.ack(taken[0].ticket) && queue.ack(taken[1].ticket));
     queue.tick(at(1_200));
-    assert_eq!(queue.start_retries(), [(Place::numbered(0, 1), 2)]);
+    assert_eq!(queue.start_retries(), [(EntryId::at_offset(0, 1), 2)]);
 }
 
 /// Ticks every 100 ms, like a driver, and returns how many entries exceeded their time limit.
@@ -140,12 +139,12 @@ fn tick_until(queue: &mut DeliveryQueue, from: u32, to: u32) -> u64 {
 
 #[test]
 fn each_of_those_that_are_taken_together_has_the_whole_time_in_any_order() {
-    for (together, is_backwards) in [(1, false), (1, true), (50, false)] {
+    for (max_in_flight_per_key, is_backwards) in [(1, false), (1, true), (50, false)] {
         let mut queue = queue(5);
-        queue.rules.together = together;
+        queue.rules.max_in_flight_per_key = max_in_flight_per_key;
 
         // Entries of one key are handled in turn, also if several calls have taken them.
-        let (key, batches) = if together > 1 {
+        let (key, batches) = if max_in_flight_per_key > 1 {
             (1, [30, 20])
         } else {
             (u64::MAX, [50, 0])
@@ -170,11 +169,11 @@ fn each_of_those_that_are_taken_together_has_the_whole_time_in_any_order() {
 
             assert!(
                 queue.ack(delivery.ticket),
-                "{number} of {together} {is_backwards}"
+                "{number} of {max_in_flight_per_key} {is_backwards}"
             );
         }
 
-        assert_eq!((taken.len(), queue.held), (50, 0), "nothing came again");
+        assert_eq!((taken.len(), queue.buffered), (50, 0), "nothing came again");
     }
 }
 
@@ -202,7 +201,7 @@ fn those_that_were_dropped_unanswered_come_again_at_once_and_one_of_them_counts(
     let again: Vec<_> = queue
         .start_retries()
         .into_iter()
-        .map(|(place, tries)| (place.position.1, tries))
+        .map(|(id, tries)| (id.position.1, tries))
         .collect();
     assert_eq!(again, [(2, 1), (3, 1), (1, 2)]);
 }
@@ -212,11 +211,11 @@ fn what_another_consumer_has_by_now_cannot_be_answered() {
     let mut queue = queue(0);
     push(&mut queue, "a", 1, 0);
     let taken = take(&mut queue, at(0), 1);
-    queue.keep(&[1]);
-    queue.lose_others(&[0, 1]);
+    queue.set_assigned(&[1]);
+    queue.drop_lost_partitions(&[0, 1]);
     assert!(queue.extend(taken[0].ticket, at(1)), "it is waited for");
-    queue.lose_others(&[1]);
-    assert!(!queue.ack(taken[0].ticket) && queue.held == 0 && queue.lanes.is_empty());
+    queue.drop_lost_partitions(&[1]);
+    assert!(!queue.ack(taken[0].ticket) && queue.buffered == 0 && queue.lanes.is_empty());
 }
 
 #[test]
@@ -229,7 +228,7 @@ fn those_with_a_last_chance_have_it_alone() {
     assert!(take(&mut queue, at(0), 10).is_empty());
     assert_eq!(
         queue.start_retries(),
-        [(Place::numbered(0, 0), 5), (Place::numbered(0, 3), 2)]
+        [(EntryId::at_offset(0, 0), 5), (EntryId::at_offset(0, 3), 2)]
     );
     queue.retries_stored();
     assert!(queue.start_retries().is_empty());
@@ -237,7 +236,7 @@ fn those_with_a_last_chance_have_it_alone() {
     let taken = take(&mut queue, at(0), 10);
     queue.ack(taken[0].ticket);
     assert!(take(&mut queue, at(0), 10).is_empty());
-    assert_eq!(queue.start_retries(), [(Place::numbered(0, 1), 5)]);
+    assert_eq!(queue.start_retries(), [(EntryId::at_offset(0, 1), 5)]);
 }
 
 #[test]
@@ -248,7 +247,7 @@ fn a_last_chance_is_stored_only_for_a_free_handler() {
     assert!(queue.start_retries().is_empty() && queue.is_ready());
 
     assert!(take(&mut queue, at(0), 1).is_empty() && !queue.is_ready());
-    assert_eq!(queue.start_retries(), [(Place::numbered(0, 0), 2)]);
+    assert_eq!(queue.start_retries(), [(EntryId::at_offset(0, 0), 2)]);
     assert!(
         take(&mut queue, at(0), 1).is_empty(),
         "the handler has to stay free"
@@ -263,18 +262,18 @@ fn what_is_taken_away_is_dropped_and_what_is_out_is_waited_for() {
     let mut queue = queue(0);
     (0..4).for_each(|number| push(&mut queue, "a", number, 0));
     let record = Record::new("").with_key("b");
-    queue.push(Place::numbered(1, 9), record, Attempts::default());
+    queue.push(EntryId::at_offset(1, 9), record, Attempts::default());
 
     let taken = take(&mut queue, at(0), 1);
-    assert_eq!(queue.keep(&[1]), 3);
-    assert!(!queue.is_free(0) && queue.is_free(1) && !queue.is_idle());
-    assert!(queue.ack(taken[0].ticket) && queue.is_idle() && !queue.is_free(0));
-    assert!(queue.take_done().len() == 1 && queue.is_free(0));
+    assert_eq!(queue.set_assigned(&[1]), 3);
+    assert!(!queue.is_partition_idle(0) && queue.is_partition_idle(1) && !queue.is_idle());
+    assert!(queue.ack(taken[0].ticket) && queue.is_idle() && !queue.is_partition_idle(0));
+    assert!(queue.take_acks().len() == 1 && queue.is_partition_idle(0));
 
     assert_eq!(
         (
             numbers(&take(&mut queue, at(0), 9)),
-            queue.held,
+            queue.buffered,
             queue.lanes.len()
         ),
         (vec![9], 1, 1)
@@ -287,7 +286,7 @@ fn the_loss_of_another_partition_shortens_no_pause() {
     push(&mut queue, "a", 1, 0);
     let taken = take(&mut queue, at(0), 1);
     queue.fail(taken[0].ticket, at(0), Outcome::Failed, "no");
-    queue.keep(&[0]);
+    queue.set_assigned(&[0]);
     queue.tick(at(9));
     assert_eq!((queue.start_retries(), queue.next_tick()), (Vec::new(), at(10)));
 }
@@ -297,16 +296,16 @@ fn a_stop_takes_back_the_attempts_that_no_handler_got() {
     let mut queue = queue(5);
     (0..2).for_each(|number| push(&mut queue, "", number, 1));
     queue.start_retries();
-    queue.take_changes();
+    queue.take_changed_attempts();
     queue.retries_stored();
 
     let _held = take(&mut queue, at(0), 1);
-    queue.keep(&[]);
+    queue.set_assigned(&[]);
     assert!(queue.interrupt(|_| true));
 
     assert_eq!(
         queue
-            .take_changes()
+            .take_changed_attempts()
             .values()
             .map(Attempts::count)
             .collect::<Vec<_>>(),
@@ -317,22 +316,22 @@ fn a_stop_takes_back_the_attempts_that_no_handler_got() {
 #[test]
 fn room_is_asked_for_in_large_batches() {
     let mut queue = queue(0);
-    assert_eq!(queue.room(), 100);
+    assert_eq!(queue.fetch_capacity(), 100);
     (0..80).for_each(|number| push(&mut queue, "", number, 0));
-    assert_eq!(queue.room(), 0);
+    assert_eq!(queue.fetch_capacity(), 0);
 
     let _ = take(&mut queue, at(0), 10);
-    assert_eq!(queue.room(), 30);
+    assert_eq!(queue.fetch_capacity(), 30);
 
     // There can be many entries behind one key.
     (0..915).for_each(|number| push(&mut queue, "a", number, 0));
-    assert_eq!(queue.room(), 0);
+    assert_eq!(queue.fetch_capacity(), 0);
 }
 
-/// A queue that delivers up to `together` entries of a key early, with these entries of one key.
-fn run(together: usize, numbers: std::ops::Range<u64>) -> DeliveryQueue {
+/// A queue that delivers up to `max_in_flight_per_key` entries of a key early, with these entries of one key.
+fn run(max_in_flight_per_key: usize, numbers: std::ops::Range<u64>) -> DeliveryQueue {
     let mut queue = queue(0);
-    queue.rules.together = together;
+    queue.rules.max_in_flight_per_key = max_in_flight_per_key;
     numbers.for_each(|number| push(&mut queue, "a", number, 0));
     queue
 }
@@ -385,19 +384,22 @@ fn what_fails_in_the_middle_comes_again_before_those_behind_it() {
         queue.retries_stored();
 
         for delivery in take(&mut queue, at(now), 9) {
-            order.push((delivery.place.position.1, delivery.attempt()));
+            order.push((delivery.id.position.1, delivery.attempt()));
             queue.ack(delivery.ticket);
         }
     }
 
     assert_eq!(order, [(1, 2), (2, 2), (3, 1), (4, 1), (5, 1)]);
-    assert_eq!((queue.held, queue.lanes.len(), queue.unsettled()), (0, 0, 6));
+    assert_eq!(
+        (queue.buffered, queue.lanes.len(), queue.unstored_acks()),
+        (0, 0, 6)
+    );
 }
 
 #[test]
 fn keys_that_may_go_on_are_not_collected_for_ever() {
     let mut queue = queue(0);
-    queue.rules.together = 2;
+    queue.rules.max_in_flight_per_key = 2;
 
     for number in 0..10_000 {
         let key = (number % 7).to_string();
@@ -415,8 +417,8 @@ fn keys_that_may_go_on_are_not_collected_for_ever() {
         take(&mut queue, at(0), ready)
             .iter()
             .for_each(|delivery| _ = queue.ack(delivery.ticket));
-        assert!(queue.open.len() <= 64 + 2 * 7, "{}", queue.open.len());
+        assert!(queue.early_keys.len() <= 64 + 2 * 7, "{}", queue.early_keys.len());
     }
 
-    assert_eq!(queue.held, 0);
+    assert_eq!(queue.buffered, 0);
 }

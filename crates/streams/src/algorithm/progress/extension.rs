@@ -1,16 +1,16 @@
-//! The part of the stored progress that release 0.1.0 does not have: attempts with their times, and done
-//! entries beyond its bitmap.
+//! The part of a group's stored progress in a partition that release 0.1.0 does not have: attempts with their
+//! times, and done entries beyond its bitmap.
 //!
-//! It is a sequence of LEB128 numbers: the version; whether a consumer was at work; the end of the delivered
-//! entries; the runs of done entries; the unit of due times; and the runs of entries with equal attempts. A
-//! run begins with its distance from the previous one.
+//! It is a sequence of LEB128 numbers: the version; whether a consumer was active; the end of the delivered
+//! entries; the runs of done entries; the unit of due times; and the runs of entries with equal attempts. A *run*
+//! is a range of neighbouring offsets. It begins with its distance from the previous one.
 
 use super::Progress;
 use crate::algorithm::attempts::{Attempts, Status, from_millis};
 
 const VERSION: u64 = 1;
-/// The most bytes of everything but the runs.
-const HEADER: usize = 32;
+/// The maximum number of bytes of everything but the runs.
+const MAX_HEADER_BYTES: usize = 32;
 /// Units of due times in milliseconds. With a larger one, more neighbours have equal attempts and share a
 /// run.
 const UNITS: [u64; 3] = [1, 1_000, 60_000];
@@ -32,21 +32,21 @@ impl Progress {
     /// Encodes the attempts, and the done entries from word `first_word` on, in at most `max_bytes`. What
     /// does not fit is left out.
     pub(super) fn encode_extension(&self, first_word: usize, max_bytes: usize) -> Vec<u8> {
-        let room = max_bytes.saturating_sub(HEADER);
+        let capacity = max_bytes.saturating_sub(MAX_HEADER_BYTES);
         let mut done = self.done_runs(first_word, usize::MAX);
         let mut done_bytes = encode_done(self.base, &done);
 
-        // A repeated record is worse than an early retry, so done entries get most of the room.
-        let attempt_bytes = self.encode_attempts(room.saturating_sub(done_bytes.len()).max(room / 3));
-        while !done.is_empty() && done_bytes.len() + attempt_bytes.len() > room {
+        // A repeated record is worse than an early retry, so done entries get most of the space.
+        let attempt_bytes = self.encode_attempts(capacity.saturating_sub(done_bytes.len()).max(capacity / 3));
+        while !done.is_empty() && done_bytes.len() + attempt_bytes.len() > capacity {
             done.truncate(done.len() * 7 / 8);
             done_bytes = encode_done(self.base, &done);
         }
 
         let mut bytes = Vec::new();
-        put(&mut bytes, VERSION);
-        put(&mut bytes, u64::from(!self.is_idle()));
-        put(&mut bytes, self.known.saturating_sub(self.base));
+        write_varint(&mut bytes, VERSION);
+        write_varint(&mut bytes, u64::from(!self.is_idle()));
+        write_varint(&mut bytes, self.delivered_end.saturating_sub(self.base));
         bytes.extend(done_bytes);
         bytes.extend(attempt_bytes);
         bytes
@@ -56,31 +56,34 @@ impl Progress {
     /// work. `None` for anything else.
     pub(super) fn decode_extension(&mut self, base: u64, mut bytes: &[u8]) -> Option<bool> {
         let bytes = &mut bytes;
-        if get(bytes)? != VERSION {
+        if read_varint(bytes)? != VERSION {
             return None;
         }
 
-        let was_at_work = get(bytes)? == 1;
-        self.known = base.checked_add(get(bytes)?)?;
+        let was_active = read_varint(bytes)? == 1;
+        self.delivered_end = base.checked_add(read_varint(bytes)?)?;
 
         let mut end = base;
-        for _ in 0..get(bytes)? {
-            let run = get_run(bytes, base, &mut end)?;
-            run.for_each(|number| _ = self.finish(number));
+        for _ in 0..read_varint(bytes)? {
+            let run = read_run(bytes, base, &mut end)?;
+            for number in run {
+                self.mark_done(number);
+            }
         }
 
-        let unit = get(bytes)?;
+        let unit = read_varint(bytes)?;
         let mut end = base;
 
         let mut due = 0_u64;
-        for _ in 0..get(bytes)? {
-            let run = get_run(bytes, base, &mut end)?;
-            let count = u32::try_from(get(bytes)?).ok()?;
-            let packed = get(bytes)?;
+        for _ in 0..read_varint(bytes)? {
+            let run = read_run(bytes, base, &mut end)?;
+            let count = u32::try_from(read_varint(bytes)?).ok()?;
+            // The status is in the lowest three bits.
+            let packed = read_varint(bytes)?;
             let failures = u32::try_from(packed >> 3).ok()?;
             let status = Status::from_number(packed & 7)?;
 
-            due = due.wrapping_add_signed(from_zigzag(get(bytes)?));
+            due = due.wrapping_add_signed(from_zigzag(read_varint(bytes)?));
 
             if self.attempts.len() as u64 + (run.end - run.start) > 2 * MAX_ATTEMPTS as u64 {
                 return None;
@@ -92,10 +95,12 @@ impl Progress {
                 status,
                 due: from_millis(due.saturating_mul(unit)),
             };
-            run.for_each(|number| self.set_attempts(number, attempts));
+            for number in run {
+                self.set_attempts(number, attempts);
+            }
         }
 
-        Some(was_at_work)
+        Some(was_active)
     }
 
     /// The start and the end of each run of done entries in `count` words from `first_word` on.
@@ -133,7 +138,7 @@ impl Progress {
             }
         }
 
-        // Attempts without an answer are kept first: without them, a record could crash its consumers for
+        // Attempts without an outcome are kept first: without them, a record could crash its consumers for
         // ever.
         runs.sort_by_key(|run| run.attempts.status == Status::Waiting);
 
@@ -188,12 +193,12 @@ impl AttemptRun {
 
 fn encode_done(base: u64, runs: &[(u64, u64)]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    put(&mut bytes, runs.len() as u64);
+    write_varint(&mut bytes, runs.len() as u64);
 
     let mut previous_end = base;
     for &(start, end) in runs {
-        put(&mut bytes, start - previous_end);
-        put(&mut bytes, end - start);
+        write_varint(&mut bytes, start - previous_end);
+        write_varint(&mut bytes, end - start);
         previous_end = end;
     }
 
@@ -202,20 +207,20 @@ fn encode_done(base: u64, runs: &[(u64, u64)]) -> Vec<u8> {
 
 fn encode_attempt_runs(base: u64, unit: u64, runs: &[AttemptRun]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    put(&mut bytes, unit);
-    put(&mut bytes, runs.len() as u64);
+    write_varint(&mut bytes, unit);
+    write_varint(&mut bytes, runs.len() as u64);
 
     let mut previous_end = base;
     let mut previous_due = 0;
     for run in runs {
-        put(&mut bytes, run.first - previous_end);
-        put(&mut bytes, run.length);
-        put(&mut bytes, run.attempts.count.into());
-        put(
+        write_varint(&mut bytes, run.first - previous_end);
+        write_varint(&mut bytes, run.length);
+        write_varint(&mut bytes, run.attempts.count.into());
+        write_varint(
             &mut bytes,
             u64::from(run.attempts.failures) << 3 | run.attempts.status as u64,
         );
-        put(
+        write_varint(
             &mut bytes,
             to_zigzag(run.due.wrapping_sub(previous_due).cast_signed()),
         );
@@ -227,13 +232,13 @@ fn encode_attempt_runs(base: u64, unit: u64, runs: &[AttemptRun]) -> Vec<u8> {
 }
 
 /// Reads the run that follows `end`, and moves `end` behind it.
-fn get_run(bytes: &mut &[u8], base: u64, end: &mut u64) -> Option<std::ops::Range<u64>> {
-    let start = end.checked_add(get(bytes)?)?;
-    *end = start.checked_add(get(bytes)?)?;
+fn read_run(bytes: &mut &[u8], base: u64, end: &mut u64) -> Option<std::ops::Range<u64>> {
+    let start = end.checked_add(read_varint(bytes)?)?;
+    *end = start.checked_add(read_varint(bytes)?)?;
     (*end - base <= MAX_SPAN).then_some(start..*end)
 }
 
-fn put(bytes: &mut Vec<u8>, mut number: u64) {
+fn write_varint(bytes: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         bytes.push(number as u8 | 0x80);
         number >>= 7;
@@ -241,7 +246,7 @@ fn put(bytes: &mut Vec<u8>, mut number: u64) {
     bytes.push(number as u8);
 }
 
-fn get(bytes: &mut &[u8]) -> Option<u64> {
+fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..64).step_by(7) {
         let (byte, rest) = bytes.split_first()?;
@@ -255,6 +260,7 @@ fn get(bytes: &mut &[u8]) -> Option<u64> {
     None
 }
 
+/// Maps numbers near zero to small unsigned ones, as Protocol Buffers do.
 fn to_zigzag(number: i64) -> u64 {
     (number << 1 ^ number >> 63).cast_unsigned()
 }

@@ -1,14 +1,21 @@
-//! The stored form of progress, for partitions whose numbers may have gaps.
+//! The stored form of a group's progress in a partition: which entries are done, and the attempts of the
+//! others.
 //!
-//! It has a header, a bitmap of done entries, and runs of 16 bytes: the first entry, the length, and the
-//! number of deliveries. Release 0.1.0 reads that much, and ignores runs of length 0. The other 12 bytes of
-//! such runs carry the [extension](super::extension).
+//! | part | content, with numbers in big endian |
+//! |---|---|
+//! | header, 11 bytes | the version; 1 if no consumer is active; the offset of the first bit; the number of words |
+//! | bitmap | words of 8 bytes, with a set bit for each done entry |
+//! | runs of 16 bytes | the first offset (8), the length (4), and the number of deliveries (4) of neighbouring entries |
+//!
+//! Release 0.1.0 reads that much, and ignores runs of length 0. The other 12 bytes of such runs carry the
+//! [extension](super::extension). A *suspect* is an entry that a crashed consumer may have passed to a
+//! handler.
 
 use super::Progress;
 use crate::algorithm::attempts::Attempts;
 
 /// After a crash, this many entries may have been fetched since the progress was stored.
-const SUSPECTS: u64 = 4_096;
+const MAX_SUSPECTS: u64 = 4_096;
 const MAX_WORDS: usize = 96;
 const MAX_RUNS: usize = 48;
 const RUN_BYTES: usize = 16;
@@ -24,10 +31,12 @@ impl Progress {
 
         let done: u64 = self.words.iter().map(|word| u64::from(word.count_ones())).sum();
         // No entry after the lowest open one is done.
-        if self.low() >= from && done == self.low() - self.base {
+        if self.low_watermark() >= from && done == self.low_watermark() - self.base {
             self.restart_at(to);
         } else {
-            (from..to).for_each(|number| _ = self.finish(number));
+            for number in from..to {
+                self.mark_done(number);
+            }
         }
     }
 
@@ -37,32 +46,32 @@ impl Progress {
         self.base = base;
         self.words = words;
         self.attempts = self.attempts.split_off(&start);
-        self.known = self.known.max(start);
+        self.delivered_end = self.delivered_end.max(start);
     }
 
-    /// Whether the stored form says that no consumer is at work, so that a crash would make no further entry
+    /// Whether the stored form says that no consumer is active, so that a crash would make no further entry
     /// a suspect.
     pub(crate) fn is_idle(&self) -> bool {
-        !self.is_attended && self.known <= self.low().max(self.suspects)
+        !self.is_active && self.delivered_end <= self.low_watermark().max(self.suspect_end)
     }
 
-    /// Makes the stored form say that a consumer is at work until it [gives back](Self::give_back) the
+    /// Makes the stored form say that a consumer is active until it [releases](Self::release) the
     /// partition. This saves a write each time it fetches entries after a rest.
     #[cfg(any(test, feature = "disk", feature = "kafka"))]
-    pub(crate) fn attend(&mut self) {
-        self.is_attended = true;
+    pub(crate) fn mark_active(&mut self) {
+        self.is_active = true;
     }
 
     /// Whether a consumer that crashed may have had entries that are still open.
     #[cfg(any(feature = "kafka", feature = "postgres"))]
     pub(crate) fn has_suspects(&self) -> bool {
-        self.suspects > self.low()
+        self.suspect_end > self.low_watermark()
     }
 
     /// Notes that the partition ends before `end`: no earlier consumer can have had later entries.
     pub(crate) fn limit_suspects(&mut self, end: u64) {
-        self.suspects = self.suspects.min(end);
-        self.known = self.known.min(end);
+        self.suspect_end = self.suspect_end.min(end);
+        self.delivered_end = self.delivered_end.min(end);
     }
 
     /// The stored form, from which the next owner of the partition continues.
@@ -70,8 +79,8 @@ impl Progress {
         self.encode_parts(MAX_WORDS, MAX_RUNS, usize::MAX)
     }
 
-    /// The same in at most `max_bytes`, which is 1,024 or more. Done entries that do not fit are delivered
-    /// again, and attempts that do not fit start anew.
+    /// The stored form in at most `max_bytes`, which is 1,024 or more. Done entries that do not fit are
+    /// delivered again, and attempts that do not fit start anew.
     #[cfg(any(test, feature = "kafka"))]
     pub(crate) fn encode_within(&self, max_bytes: usize) -> Vec<u8> {
         let whole = self.encode();
@@ -85,16 +94,15 @@ impl Progress {
     }
 
     fn encode_parts(&self, max_words: usize, max_runs: usize, max_bytes: usize) -> Vec<u8> {
-        let is_clean = !self.is_attended && self.known <= self.low();
+        let is_clean = !self.is_active && self.delivered_end <= self.low_watermark();
         let words = self.words.len().min(max_words);
 
         let mut bytes = vec![VERSION, u8::from(is_clean)];
         bytes.extend(self.base.to_be_bytes());
         bytes.push(words as u8);
-        self.words
-            .iter()
-            .take(words)
-            .for_each(|word| bytes.extend(word.to_be_bytes()));
+        for word in self.words.iter().take(words) {
+            bytes.extend(word.to_be_bytes());
+        }
 
         for (first, length, count) in self.delivery_runs(max_runs) {
             bytes.extend(first.to_be_bytes());
@@ -106,8 +114,11 @@ impl Progress {
             return bytes;
         }
 
-        let room = max_bytes.saturating_sub(bytes.len()) / RUN_BYTES * EXTENSION_BYTES_PER_RUN;
-        for part in self.encode_extension(words, room).chunks(EXTENSION_BYTES_PER_RUN) {
+        let capacity = max_bytes.saturating_sub(bytes.len()) / RUN_BYTES * EXTENSION_BYTES_PER_RUN;
+        for part in self
+            .encode_extension(words, capacity)
+            .chunks(EXTENSION_BYTES_PER_RUN)
+        {
             let mut padded = [0; EXTENSION_BYTES_PER_RUN];
             padded[..part.len()].copy_from_slice(part);
             bytes.extend(&padded[..8]);
@@ -118,7 +129,8 @@ impl Progress {
         bytes
     }
 
-    /// The first runs of entries with equally many deliveries.
+    /// The first runs of entries with equally many deliveries: the first offset, the length, and the
+    /// deliveries.
     fn delivery_runs(&self, max_runs: usize) -> Vec<(u64, u32, u32)> {
         let mut runs: Vec<(u64, u32, u32)> = Vec::new();
         for (&number, attempts) in &self.attempts {
@@ -170,19 +182,21 @@ impl Progress {
             }
 
             let attempts = Attempts::from_deliveries(big_endian(&run[12..]) as u32);
-            let end = first.checked_add(length.min(SUSPECTS))?;
-            (first..end).for_each(|number| progress.set_attempts(number, attempts));
+            let end = first.checked_add(length.min(MAX_SUSPECTS))?;
+            for number in first..end {
+                progress.set_attempts(number, attempts);
+            }
         }
 
-        let was_at_work = if extension.is_empty() {
+        let was_active = if extension.is_empty() {
             *is_clean != 1
         } else {
             progress.decode_extension(base, &extension)?
         };
 
-        progress.known = progress.known.max(progress.low());
-        if was_at_work {
-            progress.known = progress.known.saturating_add(SUSPECTS);
+        progress.delivered_end = progress.delivered_end.max(progress.low_watermark());
+        if was_active {
+            progress.delivered_end = progress.delivered_end.saturating_add(MAX_SUSPECTS);
         }
 
         progress.take_over();

@@ -1,4 +1,4 @@
--- Returns the number of group members with a valid lease. KEYS: the hash that share.lua describes. If ARGV[1] is `forget`, the hash
+-- Returns the number of group members with a valid lease. KEYS: the hash that assign.lua describes. If ARGV[1] is `forget`, the hash
 -- of a group without members is deleted.
 local time = redis.call('TIME')
 local now, lease_ends, lengths, count = time[1] * 1000 + math.floor(time[2] / 1000), {}, {}, 0

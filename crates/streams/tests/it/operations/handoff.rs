@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use streams::{
-    Ask, BoxFuture, Capability, Error, ErrorKind, Fetched, Handoff, Hold, Member, Memory, Place, Record,
-    Result, Retry, Stream, handoff::Target,
+    Capability, EntryId, Error, ErrorKind, Handoff, Memory, Record, Result, Retry, Stream,
+    backend::{Assignment, BoxFuture, FetchRequest, FetchResponse, Member},
+    handoff::Target,
 };
 use testkit::{
     Failed,
@@ -131,7 +132,7 @@ impl Stream for Remote<Memory> {
         self.inner.name()
     }
 
-    async fn append(&self, records: Vec<Record>) -> Vec<Result<Place>> {
+    async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
         let count = records.len();
         let response = self.process.request(self.inner.append(records)).await;
         response.unwrap_or_else(|failure| (0..count).map(|_| Err(error(failure))).collect())
@@ -162,7 +163,7 @@ impl Stream for Remote<Memory> {
 }
 
 impl Member for Remote<Box<dyn Member>> {
-    fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Hold>> {
+    fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
         Box::pin(async {
             self.process
                 .request(self.inner.beat(given_up))
@@ -171,11 +172,11 @@ impl Member for Remote<Box<dyn Member>> {
         })
     }
 
-    fn exchange<'a>(&'a mut self, ask: &'a Ask) -> BoxFuture<'a, Result<Fetched>> {
+    fn exchange<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>> {
         Box::pin(async {
             // A member in memory does not fetch entries again whose reply was lost, so the fault comes first.
             self.process.request(async {}).await.map_err(error)?;
-            self.inner.exchange(ask).await
+            self.inner.exchange(request).await
         })
     }
 

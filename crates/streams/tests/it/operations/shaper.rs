@@ -40,7 +40,7 @@ impl Shapers {
         Self {
             stream: Memory::new("mails"),
             options: Options::new()
-                .together(random.of(&[1, 8]))
+                .max_in_flight_per_key(random.of(&[1, 8]))
                 .drain(Duration::from_secs(30)),
             permits: LocalPermits::default(),
             interval: Duration::from_millis(random.of(&[2, 10, 25])),

@@ -45,7 +45,7 @@ pub(crate) const OWN: [Case; 2] = [
     ),
 ];
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const GROUP: &str = "billing";
 /// Without these settings, a killed broker has to wait for 9 s before it can return.
 const SETTINGS: &str =
@@ -69,7 +69,7 @@ async fn append(stream: &KafkaStream, numbers: std::ops::Range<u64>) -> Result<(
 async fn handle(consumer: &Consumer, count: usize) -> Result<Vec<u64>, Failed> {
     let mut handled = Vec::new();
     while handled.len() < count {
-        let taken = timeout(PATIENCE, consumer.take(count))
+        let taken = timeout(TIMEOUT, consumer.take(count))
             .await
             .map_err(|_| format!("only {handled:?}"))??;
         consumer.ack_all(&taken);
@@ -159,12 +159,12 @@ async fn large(url: String) -> Result<(), Failed> {
 
     let options = Options::new().attempts(1).dead_letters(dead.clone());
     let consumer = Consumer::join(&orders, GROUP, options).await?;
-    let taken = timeout(PATIENCE, consumer.take(1)).await??;
+    let taken = timeout(TIMEOUT, consumer.take(1)).await??;
     consumer.fail(&taken[0], &"it cannot be parsed ".repeat(1_000));
 
     let people = Consumer::join(&dead, "people", Options::new()).await?;
     assert_eq!(
-        timeout(PATIENCE, people.take(1)).await??[0].payload().len(),
+        timeout(TIMEOUT, people.take(1)).await??[0].payload().len(),
         1_000_000
     );
     consumer.close().await?;
@@ -271,16 +271,16 @@ async fn forbidden(jars: String) -> Result<(), Failed> {
             .is_err_and(|error| error.kind() == ErrorKind::Config)
     };
 
-    block_in_place(|| eventually(PATIENCE, "a refusal", is_refused));
+    block_in_place(|| eventually(TIMEOUT, "a refusal", is_refused));
 
-    let mut second = stream.join(GROUP, PATIENCE).await?;
+    let mut second = stream.join(GROUP, TIMEOUT).await?;
     let has_partitions = || {
         runtime
             .block_on(second.beat(&[]))
             .is_ok_and(|hold| !hold.partitions.is_empty())
     };
 
-    block_in_place(|| eventually(PATIENCE, "a rebalance", has_partitions));
+    block_in_place(|| eventually(TIMEOUT, "a rebalance", has_partitions));
     second.leave().await?;
 
     block_in_place(|| broker.allow_reading("orders"))?;

@@ -5,14 +5,14 @@ use std::{sync::Arc, time::Duration};
 use backends::{Config, Redis, redis_1::Script};
 use redis::{FromRedisValue as _, Value};
 use streams::{
-    Consumer, ErrorKind, Options, Record, RedisStream, Share, Stream as _, redis::RedisPermits,
+    Consumer, ErrorKind, Options, Record, RedisStream, Stream as _, backend::Assignor, redis::RedisPermits,
     shaper::Permits as _,
 };
 use testkit::{Direction, Failed, FaultProxy, RedisServer, SplitMix64};
 
 use super::Case;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The documented permissions.
 const RIGHTS: &str = "on >secret resetchannels ~{orders* &orders* +ping +hello +subscribe +publish +eval +evalsha +time \
                       +get +set +pexpire +hget +hset +hsetnx +hdel +hgetall +xadd +xlen +xrange +xtrim +xgroup +xinfo \
@@ -46,7 +46,7 @@ pub(crate) const CASES: [Case; 7] = [
 
 async fn open(url: &str, timeout: Duration) -> Result<RedisStream, Failed> {
     let redis = Redis::connect(&Config::parse(url)?.request_timeout(timeout)).await?;
-    Ok(RedisStream::sized(redis, "orders", 1).await?)
+    Ok(RedisStream::open_with_partitions(redis, "orders", 1).await?)
 }
 
 async fn append(stream: &RedisStream, payloads: impl IntoIterator<Item = String>) -> Result<(), Failed> {
@@ -63,14 +63,14 @@ async fn append(stream: &RedisStream, payloads: impl IntoIterator<Item = String>
 }
 
 fn eventually(what: &str, condition: impl FnMut() -> bool) {
-    tokio::task::block_in_place(|| testkit::eventually(PATIENCE, what, condition));
+    tokio::task::block_in_place(|| testkit::eventually(TIMEOUT, what, condition));
 }
 
 /// The server delivers a record to the consumer, and the reply is lost.
 async fn lost_reply(program: String) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let proxy = FaultProxy::start(server.addr())?;
-    let publisher = open(&server.url(), PATIENCE).await?;
+    let publisher = open(&server.url(), TIMEOUT).await?;
     let stream = open(&format!("redis://{}", proxy.addr()), Duration::from_secs(1)).await?;
     let consumer = Consumer::join(&stream, "billing", Options::new()).await?;
 
@@ -78,7 +78,7 @@ async fn lost_reply(program: String) -> Result<(), Failed> {
     for round in 0..3 {
         if round == 1 {
             // The next request waits until there is a record for it.
-            proxy.delay(Direction::ToServer, PATIENCE);
+            proxy.delay(Direction::ToServer, TIMEOUT);
         }
 
         append(&publisher, [round.to_string()]).await?;
@@ -96,7 +96,7 @@ async fn lost_reply(program: String) -> Result<(), Failed> {
         }
 
         while round != 1 && came.len() <= round {
-            for record in tokio::time::timeout(PATIENCE, consumer.take(1)).await?? {
+            for record in tokio::time::timeout(TIMEOUT, consumer.take(1)).await?? {
                 came.push((
                     String::from_utf8_lossy(record.payload()).into_owned(),
                     record.attempt(),
@@ -118,7 +118,7 @@ async fn lost_reply(program: String) -> Result<(), Failed> {
     append(&publisher, ["3".to_owned()]).await?;
 
     while came.last().is_none_or(|last| last.0 != "3") {
-        for record in tokio::time::timeout(PATIENCE, consumer.take(1)).await?? {
+        for record in tokio::time::timeout(TIMEOUT, consumer.take(1)).await?? {
             came.push((
                 String::from_utf8_lossy(record.payload()).into_owned(),
                 record.attempt(),
@@ -141,7 +141,7 @@ async fn outage(program: String) -> Result<(), Failed> {
 
     let options = Options::new().lease(Duration::from_millis(500));
     let consumer = Consumer::join(&stream, "billing", options).await?;
-    let mut taken = tokio::time::timeout(PATIENCE, consumer.take(1)).await??;
+    let mut taken = tokio::time::timeout(TIMEOUT, consumer.take(1)).await??;
     proxy.refuse();
     proxy.cut();
 
@@ -152,7 +152,7 @@ async fn outage(program: String) -> Result<(), Failed> {
     proxy.heal();
 
     for number in 1..COUNT {
-        taken = tokio::time::timeout(PATIENCE, consumer.take(1)).await??;
+        taken = tokio::time::timeout(TIMEOUT, consumer.take(1)).await??;
         let payload = String::from_utf8_lossy(taken[0].payload()).into_owned();
         assert_eq!((payload, taken[0].attempt()), (number.to_string(), 1));
         assert!(consumer.ack(&taken[0]));
@@ -165,7 +165,7 @@ async fn outage(program: String) -> Result<(), Failed> {
 
 async fn evicting(program: String) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
-    let stream = open(&server.url(), PATIENCE).await?;
+    let stream = open(&server.url(), TIMEOUT).await?;
     append(&stream, ["paid".to_owned()]).await?;
 
     let health = async || {
@@ -200,7 +200,7 @@ async fn evicting(program: String) -> Result<(), Failed> {
 /// A backlog has filled the server, and only consumers can make room.
 async fn full(program: String) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
-    let publisher = open(&server.url(), PATIENCE).await?;
+    let publisher = open(&server.url(), TIMEOUT).await?;
     Consumer::join(&publisher, "billing", Options::new())
         .await?
         .close()
@@ -222,18 +222,18 @@ async fn full(program: String) -> Result<(), Failed> {
         .expect_err("the server is full");
     assert_eq!(refusal.kind(), ErrorKind::Overloaded);
 
-    let stream = open(&server.url(), PATIENCE).await?;
+    let stream = open(&server.url(), TIMEOUT).await?;
     let refusal = Consumer::join(&stream, "new", Options::new())
         .await
         .expect_err("the server is full");
     assert_eq!(refusal.kind(), ErrorKind::Overloaded);
 
     let consumer = Consumer::join(&stream, "billing", Options::new()).await?;
-    let first = tokio::time::timeout(PATIENCE, consumer.take(1)).await??.remove(0);
+    let first = tokio::time::timeout(TIMEOUT, consumer.take(1)).await??.remove(0);
     assert!(consumer.fail(&first, "busy"));
 
     for (payload, attempt) in [("paid", 2), ("shipped", 1)] {
-        let next = tokio::time::timeout(PATIENCE, consumer.take(1)).await??.remove(0);
+        let next = tokio::time::timeout(TIMEOUT, consumer.take(1)).await??.remove(0);
         assert_eq!(
             (&next.payload()[..], next.attempt()),
             (payload.as_bytes(), attempt)
@@ -268,7 +268,7 @@ async fn set_back(program: String) -> Result<(), Failed> {
 
     let apart = permits.lease(LENGTH).await?.0.since(start);
     assert!(
-        apart.abs_diff(LENGTH) < PATIENCE,
+        apart.abs_diff(LENGTH) < TIMEOUT,
         "the second stretch begins {apart:?} after the first"
     );
     Ok(())
@@ -280,11 +280,11 @@ async fn shares(program: String) -> Result<(), Failed> {
 
     let server = RedisServer::builder(program).start()?;
     let redis = Redis::connect(&Config::parse(&server.url())?).await?;
-    let script = Script::new("beat", include_str!("../../../src/redis/lua/share.lua"));
+    let script = Script::new("beat", include_str!("../../../src/redis/lua/assign.lua"));
 
     for seed in 0..20 {
         let mut random = SplitMix64(seed);
-        let mut share = Share::new(PARTITIONS);
+        let mut share = Assignor::new(PARTITIONS);
         let mut now = 1_000_000_000_u64;
         let key = format!("share-{seed}");
         let mut given_up = vec![Vec::new(); 4];
@@ -314,7 +314,7 @@ async fn shares(program: String) -> Result<(), Failed> {
             let reply: Value = script.run(&redis, &[&key], &arguments).await?;
             let reply = Vec::<u64>::from_redis_value(reply)?;
 
-            if !share.has(member) {
+            if !share.contains(member) {
                 since[member as usize] = now;
             }
 
@@ -323,7 +323,7 @@ async fn shares(program: String) -> Result<(), Failed> {
                 share.leave(member);
                 expected.push(0);
             } else {
-                let hold = share.beat(now, member, lease, &given);
+                let hold = share.heartbeat(now, member, lease, &given);
                 expected.push(hold.partitions.len() as u64);
 
                 expected.extend(
@@ -352,9 +352,9 @@ async fn narrow(program: String) -> Result<(), Failed> {
 
     server.ask(&words)?;
     let url = format!("redis://app:secret@{}", server.addr());
-    let redis = Arc::new(Redis::connect(&Config::parse(&url)?.request_timeout(PATIENCE)).await?);
-    let orders = RedisStream::sized(Arc::clone(&redis), "orders", 2).await?;
-    let dead = RedisStream::sized(redis, "orders.dead", 1).await?;
+    let redis = Arc::new(Redis::connect(&Config::parse(&url)?.request_timeout(TIMEOUT)).await?);
+    let orders = RedisStream::open_with_partitions(Arc::clone(&redis), "orders", 2).await?;
+    let dead = RedisStream::open_with_partitions(redis, "orders.dead", 1).await?;
     let options = Options::new().attempts(1).dead_letters(dead.clone());
     let consumer = Consumer::join(&orders, "billing", options).await?;
 
@@ -370,7 +370,7 @@ async fn narrow(program: String) -> Result<(), Failed> {
 
     let mut left = 2;
     while left > 0 {
-        for delivery in tokio::time::timeout(PATIENCE, consumer.take(2)).await?? {
+        for delivery in tokio::time::timeout(TIMEOUT, consumer.take(2)).await?? {
             left -= 1;
             if delivery.payload() == b"good".as_slice() {
                 consumer.ack(&delivery);
@@ -381,7 +381,7 @@ async fn narrow(program: String) -> Result<(), Failed> {
     }
 
     let doctor = Consumer::join(&dead, "doctor", Options::new()).await?;
-    let letters = tokio::time::timeout(PATIENCE, doctor.take(1)).await??;
+    let letters = tokio::time::timeout(TIMEOUT, doctor.take(1)).await??;
     assert_eq!(letters[0].payload(), b"bad".as_slice());
     doctor.ack_all(&letters);
     doctor.close().await?;

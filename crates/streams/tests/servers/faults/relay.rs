@@ -8,8 +8,8 @@ use std::{
 
 use backends::{Config, Kafka, Postgres, Redis};
 use streams::{
-    Capability, Consumer, KafkaStream, Member, Options, Place, PostgresStream, Record, RedisStream, Result,
-    Stream, relay,
+    Capability, Consumer, EntryId, KafkaStream, Options, PostgresStream, Record, RedisStream, Result, Stream,
+    backend::Member, relay,
 };
 use testkit::{Backend, Failed, unique};
 use tokio::sync::Notify;
@@ -39,14 +39,14 @@ async fn to_kafka(url: String) -> Result<(), Failed> {
 
 async fn to_redis(url: String) -> Result<(), Failed> {
     let redis = Redis::connect(&Config::parse(&Backend::Redis.locate()?)?).await?;
-    let topic = RedisStream::sized(redis, &unique("streams"), 2).await?;
+    let topic = RedisStream::open_with_partitions(redis, &unique("streams"), 2).await?;
     relayed(&url, &topic).await?;
     Ok(topic.remove().await?)
 }
 
 async fn relayed(url: &str, topic: &impl Stream) -> Result<(), Failed> {
     let postgres = Postgres::connect(&Config::parse(url)?).await?;
-    let outbox = PostgresStream::sized(postgres, &unique("streams"), 2).await?;
+    let outbox = PostgresStream::open_with_partitions(postgres, &unique("streams"), 2).await?;
 
     let record = |number: usize| Record::new(number.to_string()).with_key(format!("k{}", number % KEYS));
     for appended in outbox.append((0..KEYS * EACH).map(record).collect()).await {
@@ -120,7 +120,7 @@ impl<S: Stream> Stream for Dying<'_, S> {
         self.topic.name()
     }
 
-    async fn append(&self, records: Vec<Record>) -> Vec<Result<Place>> {
+    async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
         let appended = self.topic.append(records).await;
         if self.left.fetch_sub(1, Relaxed) == 1 {
             self.died.notify_one();

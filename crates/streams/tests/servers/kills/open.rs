@@ -78,8 +78,11 @@ pub(crate) async fn remove(backend: Backend, url: &str, name: &str) -> Result<()
 #[cfg(feature = "redis")]
 async fn redis(url: &str, name: &str) -> Result<(streams::RedisStream, streams::RedisStream), Failed> {
     let redis = Arc::new(backends::Redis::connect(&config(url)?).await?);
-    let stream = streams::RedisStream::sized(Arc::clone(&redis), name, 8).await?;
-    Ok((stream, streams::RedisStream::sized(redis, &dead(name), 2).await?))
+    let stream = streams::RedisStream::open_with_partitions(Arc::clone(&redis), name, 8).await?;
+    Ok((
+        stream,
+        streams::RedisStream::open_with_partitions(redis, &dead(name), 2).await?,
+    ))
 }
 
 #[cfg(feature = "kafka")]
@@ -104,9 +107,9 @@ async fn postgres(
     name: &str,
 ) -> Result<(streams::PostgresStream, streams::PostgresStream), Failed> {
     let postgres = backends::Postgres::connect(&config(url)?).await?;
-    let stream = streams::PostgresStream::sized(postgres.clone(), name, 8).await?;
+    let stream = streams::PostgresStream::open_with_partitions(postgres.clone(), name, 8).await?;
     Ok((
         stream,
-        streams::PostgresStream::sized(postgres, &dead(name), 2).await?,
+        streams::PostgresStream::open_with_partitions(postgres, &dead(name), 2).await?,
     ))
 }

@@ -19,7 +19,7 @@ use super::servers::Server;
 
 const GROUP: &str = "billing";
 /// How long a server may take to serve requests again.
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(super) struct Consumers<S> {
     name: String,
@@ -65,12 +65,12 @@ impl<S: Server> Consumers<S> {
 
         let options = Options::new()
             .attempts(max_attempts)
-            .pauses(first_pause, max_pause)
+            .retry_backoff(first_pause, max_pause)
             .parallel(random.of(&[1, 2, 4]))
-            .together(random.of(&[1, 1, 3]))
-            .ahead(random.of(&[4, 4_096, 4_096]))
+            .max_in_flight_per_key(random.of(&[1, 1, 3]))
+            .prefetch(random.of(&[4, 4_096, 4_096]))
             .lease(Duration::from_secs(lease))
-            .handling(Duration::from_secs(handling))
+            .ack_timeout(Duration::from_secs(handling))
             .drain(Duration::from_secs(30))
             .dead_letters(dead);
 
@@ -173,7 +173,7 @@ impl<S: Server> Service for Consumers<S> {
     async fn heal(&mut self, fault: Fault) -> Result<(), Failed> {
         self.server.heal(fault)?;
 
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let mut interval = tokio::time::interval(Duration::from_millis(50));
         while let Err(error) = Stream::waiting(&self.stream, GROUP).await {
             if interval.tick().await >= deadline {

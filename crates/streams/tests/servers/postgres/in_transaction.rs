@@ -5,7 +5,8 @@ use std::{sync::Arc, time::Duration};
 
 use backends::{Config, ErrorKind, Postgres, tokio_postgres_0_7::postgres_error};
 use streams::{
-    Capability, Group, Member, Place, PostgresStream, Record, Result, Stream,
+    Capability, EntryId, Group, PostgresStream, Record, Result, Stream,
+    backend::Member,
     conformance::{Case, Fixture},
 };
 use testkit::Setup;
@@ -14,7 +15,7 @@ pub(crate) fn setup() -> Setup<Case> {
     Setup::asynchronous(async |case: &Case, url: &str| {
         let postgres = Postgres::connect(&Config::parse(url)?).await?;
         let name = testkit::unique("streams");
-        let open = async |name: &str| PostgresStream::sized(postgres.clone(), name, 5).await;
+        let open = async |name: &str| PostgresStream::open_with_partitions(postgres.clone(), name, 5).await;
 
         let stream = InTransaction {
             postgres: postgres.clone(),
@@ -44,7 +45,7 @@ struct InTransaction {
 impl InTransaction {
     /// Returns `None` after a rollback: the cases compare places with those of deliveries, so they must not
     /// be pending.
-    async fn try_append(&self, records: &[Record]) -> Result<Option<Vec<Place>>> {
+    async fn try_append(&self, records: &[Record]) -> Result<Option<Vec<EntryId>>> {
         let mut connection = self.postgres.connection().await?;
         let tx = connection
             .transaction()
@@ -52,7 +53,7 @@ impl InTransaction {
             .map_err(|error| postgres_error("begin", error))?;
 
         let places = self.stream.append_in(&tx, records).await?;
-        if places.iter().any(Place::is_pending) {
+        if places.iter().any(EntryId::is_pending) {
             return Ok(None);
         }
 
@@ -72,7 +73,7 @@ impl Stream for InTransaction {
         self.stream.name()
     }
 
-    async fn append(&self, records: Vec<Record>) -> Vec<Result<Place>> {
+    async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
         loop {
             match self.try_append(&records).await {
                 Ok(Some(places)) => return places.into_iter().map(Ok).collect(),

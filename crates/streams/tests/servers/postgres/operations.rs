@@ -44,7 +44,7 @@ pub(super) async fn tables_of_0_1_0_are_migrated_while_it_runs(program: &str) ->
 
     server.sql(&PostgresStream::migration("patterns"))?;
     former.batch_execute(&append(2)).await?;
-    let stream = PostgresStream::sized(app.clone(), "orders", 1).await?;
+    let stream = PostgresStream::open_with_partitions(app.clone(), "orders", 1).await?;
     stream.append_one(record(1, 4)).await?;
     former.batch_execute(&append(5)).await?;
 
@@ -82,7 +82,7 @@ pub(super) async fn records_of_a_new_primary_are_delivered(program: &str) -> Res
     let mut primary = PostgresServer::start(program, &[], TRUST)?;
     let standby = primary.standby()?;
     let postgres = Postgres::connect(&Config::parse(&standby.failover_url())?).await?;
-    let stream = PostgresStream::sized(postgres, "orders", 1).await?;
+    let stream = PostgresStream::open_with_partitions(postgres, "orders", 1).await?;
     let consumer = join(&stream).await?;
 
     stream.append(records(1, 5)).await;

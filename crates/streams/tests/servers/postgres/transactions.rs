@@ -110,7 +110,7 @@ pub(super) async fn places_are_final_without_other_writers(url: &str) -> Result<
     let schema = testkit::unique("places").replace('-', "_");
     let separator = if url.contains('?') { '&' } else { '?' };
     let postgres = Postgres::connect(&Config::parse(&format!("{url}{separator}schema={schema}"))?).await?;
-    let stream = &PostgresStream::sized(postgres.clone(), "orders", 4).await?;
+    let stream = &PostgresStream::open_with_partitions(postgres.clone(), "orders", 4).await?;
 
     let mut places = Vec::new();
     for level in [
@@ -135,7 +135,7 @@ pub(super) async fn places_are_final_without_other_writers(url: &str) -> Result<
     let mut delivered = Vec::new();
     while delivered.len() < places.len() {
         let deliveries = consumer.take(100).await?;
-        delivered.extend(deliveries.iter().map(Delivery::place));
+        delivered.extend(deliveries.iter().map(Delivery::id));
         consumer.ack_all(&deliveries);
     }
 

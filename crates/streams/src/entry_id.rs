@@ -1,3 +1,5 @@
+//! The id of an entry: its partition, and its position there.
+
 use std::{fmt, str::FromStr};
 
 use backends::Error;
@@ -7,28 +9,39 @@ use backends::Error;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position(pub u64, pub u64);
 
-/// The place of an entry: the receipt of an append, and the id of the entry for as long as the stream exists.
+/// The id of an entry, which an append returns. It does not change for as long as the stream exists.
+///
+/// ```
+/// let id: streams::EntryId = "3/0-17".parse()?;
+/// assert_eq!(id, streams::EntryId::at_offset(3, 17));
+/// # Ok::<_, streams::Error>(())
+/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Place {
+pub struct EntryId {
     /// The partition, from 0.
     pub partition: u32,
     /// The position in the partition.
     pub position: Position,
 }
 
-impl Place {
-    /// A place in a partition with numbered entries.
+impl EntryId {
+    /// The id of the entry at this offset, for backends that number the entries of a partition.
     #[must_use]
-    pub const fn numbered(partition: u32, number: u64) -> Self {
+    pub const fn at_offset(partition: u32, offset: u64) -> Self {
         Self {
             partition,
-            position: Position(0, number),
+            position: Position(0, offset),
         }
+    }
+
+    /// The offset of an id that [`at_offset`](Self::at_offset) has made.
+    pub(crate) const fn offset(&self) -> u64 {
+        self.position.1
     }
 
     /// Returns whether this is the receipt of a record that gets its position after the commit of its
     /// transaction. The partition is final. The position is unique in the stream, but the record is delivered
-    /// with another one. Only `PostgresStream::append_in` returns such places.
+    /// with another one. Only `PostgresStream::append_in` returns such ids.
     #[must_use]
     pub const fn is_pending(&self) -> bool {
         self.position.0 == u64::MAX
@@ -60,25 +73,25 @@ impl fmt::Display for Position {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for EntryId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.partition, self.position)
     }
 }
 
 /// Reads what `Display` writes, such as `3/0-17`.
-impl FromStr for Place {
+impl FromStr for EntryId {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        parse(text).ok_or_else(|| Error::never(format_args!("{text:?} is not a place, such as 3/0-17")))
+        parse(text).ok_or_else(|| Error::never(format_args!("{text:?} is not an entry id, such as 3/0-17")))
     }
 }
 
-fn parse(text: &str) -> Option<Place> {
+fn parse(text: &str) -> Option<EntryId> {
     let (partition, position) = text.split_once('/')?;
     let (high, low) = position.split_once('-')?;
-    Some(Place {
+    Some(EntryId {
         partition: partition.parse().ok()?,
         position: Position(high.parse().ok()?, low.parse().ok()?),
     })

@@ -1,4 +1,4 @@
--- Renews the lease of a group member, and assigns partitions to it. Mirrors src/algorithm/share.rs. Times are in milliseconds.
+-- Renews the lease of a group member, and assigns partitions to it. Mirrors src/algorithm/assignor.rs. Times are in milliseconds.
 --
 -- KEYS: a hash with these fields:
 --   m:<member>     the end of the member's lease
@@ -82,31 +82,31 @@ for number = 0, partitions - 1 do
         counts[owner] = (counts[owner] or 0) + 1
     end
 end
-local least, most = math.floor(partitions / count), math.ceil(partitions / count)
-local short = false
+local min_count, max_count = math.floor(partitions / count), math.ceil(partitions / count)
+local is_other_short = false
 for other in pairs(members) do
-    short = short or other ~= member and (counts[other] or 0) < least
+    is_other_short = is_other_short or other ~= member and (counts[other] or 0) < min_count
 end
-local own, held, free = counts[member] or 0, {since, 0}, false
+local own, reply, free = counts[member] or 0, {since, 0}, false
 for number = 0, partitions - 1 do
-    if not owners[number] and (own < least or own < most and not short) and not given_up[number] then
+    if not owners[number] and (own < min_count or own < max_count and not is_other_short) and not given_up[number] then
         redis.call('HSET', KEYS[1], 'o:' .. number, member)
         owners[number] = member
         own = own + 1
     end
     free = free or not owners[number]
     if owners[number] == member then
-        held[#held + 1] = number
+        reply[#reply + 1] = number
     end
 end
-held[2] = own
+reply[2] = own
 local surplus = 0
-if own > most then
-    surplus = own - most
-elseif own > least and short and not free then
+if own > max_count then
+    surplus = own - max_count
+elseif own > min_count and is_other_short and not free then
     surplus = 1
 end
 for i = own - surplus + 3, own + 2 do
-    held[#held + 1] = held[i]
+    reply[#reply + 1] = reply[i]
 end
-return held
+return reply

@@ -1,0 +1,248 @@
+//! Assigns the partitions of a stream to the members of a consumer group, each of which has a lease that it
+//! renews by heartbeats.
+
+use std::collections::BTreeMap;
+
+use crate::backend::Assignment;
+
+/// The members of a group and their partitions, for backends whose servers do not assign them.
+///
+/// A member keeps its partitions while it renews its lease. Partitions are spread evenly, with a difference
+/// of one at most. A member that has too many gives some up, once it holds no entries of them.
+///
+/// ```
+/// let mut assignor = streams::backend::Assignor::new(4);
+/// assert_eq!(assignor.heartbeat(0, 1, 5_000, &[]).partitions, [0, 1, 2, 3]);
+///
+/// // A second member joins, and the first one is told to release half of its partitions.
+/// assignor.heartbeat(10, 2, 5_000, &[]);
+/// assert_eq!(assignor.heartbeat(20, 1, 5_000, &[]).leaving, [2, 3]);
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Assignor {
+    members: BTreeMap<u64, Lease>,
+    /// The member that owns each partition.
+    owners: Vec<Option<u64>>,
+}
+
+/// When the lease of a member ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Lease {
+    until: u64,
+    length: u64,
+}
+
+impl Assignor {
+    /// No members yet, and this many partitions.
+    #[must_use]
+    pub fn new(partitions: u32) -> Self {
+        Self {
+            members: BTreeMap::new(),
+            owners: vec![None; partitions as usize],
+        }
+    }
+
+    /// Whether the member is known. One whose lease has ended stays known until another member sends a
+    /// heartbeat; from then on, others may have had its partitions.
+    #[must_use]
+    pub fn contains(&self, member: u64) -> bool {
+        self.members.contains_key(&member)
+    }
+
+    /// How many members have a valid lease.
+    #[must_use]
+    pub fn count_members(&self, now: u64) -> usize {
+        self.members
+            .values()
+            .filter(|lease| lease.until.min(now.saturating_add(lease.length)) > now)
+            .count()
+    }
+
+    /// Renews the lease of a member, takes back the partitions it has given up, and returns those that it has
+    /// from now on. `now` and `lease` may be in any unit, the same for both. If the clock was set back,
+    /// leases start again.
+    pub fn heartbeat(&mut self, now: u64, member: u64, lease: u64, given_up: &[u32]) -> Assignment {
+        self.members.retain(|_, Lease { until, length }| {
+            *until = now.saturating_add(*length).min(*until);
+            *until > now
+        });
+
+        let until = now.saturating_add(lease);
+        self.members.insert(member, Lease { until, length: lease });
+
+        self.free_partitions(member, given_up);
+        let surplus = self.take_partitions(member, given_up);
+
+        let partitions: Vec<u32> = (0..)
+            .zip(&self.owners)
+            .filter(|(_, owner)| **owner == Some(member))
+            .map(|(partition, _)| partition)
+            .collect();
+        let leaving = partitions[partitions.len() - surplus..].to_vec();
+        Assignment { partitions, leaving }
+    }
+
+    /// Frees the partitions that `member` has given up, and those of members whose leases have ended.
+    fn free_partitions(&mut self, member: u64, given_up: &[u32]) {
+        for (partition, owner) in (0..).zip(&mut self.owners) {
+            let is_given_up = *owner == Some(member) && given_up.contains(&partition);
+            let is_orphan = owner.is_some_and(|owner| !self.members.contains_key(&owner));
+            if is_given_up || is_orphan {
+                *owner = None;
+            }
+        }
+    }
+
+    /// Gives `member` its part of the free partitions. Returns how many of its partitions it has to give up.
+    fn take_partitions(&mut self, member: u64, given_up: &[u32]) -> usize {
+        // Each member should have from `min` to `max` partitions.
+        let min = self.owners.len() / self.members.len();
+        let max = self.owners.len().div_ceil(self.members.len());
+        let is_other_short = self
+            .members
+            .keys()
+            .any(|other| *other != member && self.count(*other) < min);
+
+        let target = if is_other_short { min } else { max };
+        let mut owned = self.count(member);
+        for (partition, owner) in (0..).zip(&mut self.owners) {
+            if owner.is_none() && owned < target && !given_up.contains(&partition) {
+                *owner = Some(member);
+                owned += 1;
+            }
+        }
+
+        if owned > max {
+            return owned - max;
+        }
+
+        // Without a free partition, another member gets its minimum only if this one gives one up.
+        let has_free = self.owners.contains(&None);
+        usize::from(owned > min && is_other_short && !has_free)
+    }
+
+    /// Removes a member, with all its partitions.
+    pub fn leave(&mut self, member: u64) {
+        self.members.remove(&member);
+        for owner in &mut self.owners {
+            owner.take_if(|owner| *owner == member);
+        }
+    }
+
+    /// The stored form: the number of members, each with the end and the length of its lease, and the owner
+    /// of each partition. An owner of 0 stands for none.
+    #[cfg(any(test, fuzzing, feature = "postgres"))]
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let members = self
+            .members
+            .iter()
+            .flat_map(|(id, lease)| [*id, lease.until, lease.length]);
+        let owners = self.owners.iter().map(|owner| owner.unwrap_or(0));
+        let numbers = [self.members.len() as u64]
+            .into_iter()
+            .chain(members)
+            .chain(owners);
+
+        numbers.flat_map(u64::to_be_bytes).collect()
+    }
+
+    /// Reads what [`encode`](Self::encode) returned; `None` for anything else.
+    #[cfg(any(test, fuzzing, feature = "postgres"))]
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let numbers = bytes
+            .chunks(8)
+            .map(|number| Some(u64::from_be_bytes(number.try_into().ok()?)));
+        let numbers = numbers.collect::<Option<Vec<_>>>()?;
+        let (count, rest) = numbers.split_first()?;
+        let (members, owners) = rest.split_at_checked(usize::try_from(*count).ok()?.checked_mul(3)?)?;
+
+        let (members, _) = members.as_chunks();
+
+        Some(Self {
+            members: members
+                .iter()
+                .map(|&[member, until, length]| (member, Lease { until, length }))
+                .collect(),
+            owners: owners
+                .iter()
+                .map(|owner| Some(*owner).filter(|owner| *owner != 0))
+                .collect(),
+        })
+    }
+
+    fn count(&self, member: u64) -> usize {
+        self.owners.iter().filter(|owner| **owner == Some(member)).count()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Lets the members beat in turn, without entries in progress, until nothing changes. Returns how many
+    /// partitions each has.
+    fn settle(assignor: &mut Assignor, now: u64, members: &[u64]) -> Vec<usize> {
+        let mut leaving = vec![Vec::new(); members.len()];
+        let mut counts = vec![0; members.len()];
+        for _ in 0..10 {
+            for (index, member) in members.iter().enumerate() {
+                let assignment = assignor.heartbeat(now, *member, 10, &leaving[index]);
+                counts[index] = assignment.partitions.len() - assignment.leaving.len();
+                leaving[index] = assignment.leaving;
+            }
+        }
+
+        assert!(leaving.iter().all(Vec::is_empty), "{leaving:?}");
+        counts
+    }
+
+    #[test]
+    fn members_come_and_go_and_each_has_its_share() {
+        for partitions in [1, 4, 16, 17] {
+            let mut assignor = Assignor::new(partitions);
+            for count in (1..=6).chain([3, 1, 5]) {
+                let members: Vec<u64> = (0..count).collect();
+                (count..6).for_each(|member| assignor.leave(member));
+                let counts = settle(&mut assignor, 0, &members);
+                assert_eq!(counts.iter().sum::<usize>(), partitions as usize, "{counts:?}");
+
+                let min = partitions as usize / count as usize;
+                assert!(
+                    counts.iter().all(|own| (min..=min + 1).contains(own)),
+                    "{counts:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_clock_that_is_set_back_makes_no_lease_longer() {
+        let mut assignor = Assignor::new(4);
+        assignor.heartbeat(3_600_000, 1, 10, &[]);
+        assert!(assignor.heartbeat(1_000, 2, 10, &[]).partitions.is_empty());
+        assert_eq!(
+            (assignor.count_members(1_009), assignor.count_members(1_010)),
+            (2, 0)
+        );
+        assert_eq!(assignor.heartbeat(1_010, 2, 10, &[]).partitions, [0, 1, 2, 3]);
+        assert!(!assignor.contains(1) && assignor.contains(2));
+
+        #[cfg(feature = "postgres")]
+        {
+            let stored = assignor.encode();
+            assert_eq!(Assignor::decode(&stored), Some(assignor));
+            assert!((1..stored.len()).all(|end| end % 8 == 0 || Assignor::decode(&stored[..end]).is_none()));
+        }
+    }
+
+    #[test]
+    fn what_a_silent_member_had_is_free_after_its_lease_and_not_before() {
+        let mut assignor = Assignor::new(4);
+        assert_eq!(assignor.heartbeat(0, 1, 10, &[]).partitions, [0, 1, 2, 3]);
+        assert!(assignor.heartbeat(9, 2, 10, &[]).partitions.is_empty());
+        assert_eq!(assignor.heartbeat(10, 2, 10, &[]).partitions, [0, 1, 2, 3]);
+        assert!(assignor.heartbeat(11, 1, 10, &[]).partitions.is_empty());
+        assignor.leave(2);
+        assert_eq!(assignor.heartbeat(12, 1, 10, &[]).partitions, [0, 1, 2, 3]);
+    }
+}

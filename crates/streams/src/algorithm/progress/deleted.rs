@@ -1,0 +1,55 @@
+//! Adapts a group's progress to a log that has lost entries: at its start, by retention, or at its end, by a
+//! failover.
+//!
+//! The progress has one bit for each offset from `base` on, in words of 64 bits. A set bit is a done entry.
+
+use super::Progress;
+
+impl Progress {
+    /// Skips entries before `start`, which were deleted. Returns how many of those from `from` on were not
+    /// done.
+    #[cfg(any(test, feature = "kafka"))]
+    pub(crate) fn skip_deleted(&mut self, from: u64, start: u64) -> u64 {
+        let end = self.base + self.words.len() as u64 * 64;
+        let deleted = start.saturating_sub(from.max(self.base));
+        let unhandled = deleted - self.done_between(from, start).count() as u64;
+
+        if start > self.low_watermark() {
+            let later: Vec<u64> = self.done_between(start, end).collect();
+            self.restart_at(start);
+            for offset in later {
+                self.mark_done(offset);
+            }
+        }
+
+        unhandled
+    }
+
+    /// The offsets from `from` to `to` that are marked as done in the bitmap.
+    #[cfg(any(test, feature = "kafka"))]
+    fn done_between(&self, from: u64, to: u64) -> impl Iterator<Item = u64> {
+        let end = self.base + self.words.len() as u64 * 64;
+        (from.max(self.base)..to.min(end)).filter(|offset| self.is_done(*offset))
+    }
+
+    /// Forgets entries from `end` on: other ones have their numbers now.
+    pub(crate) fn truncate(&mut self, end: u64) {
+        if end <= self.low_watermark() {
+            *self = Self {
+                is_active: self.is_active,
+                ..Self::new(end)
+            };
+            return;
+        }
+
+        let word = ((end - self.base) / 64) as usize;
+        let bit = (end - self.base) % 64;
+        self.words.truncate(word + 1);
+        if let Some(last) = self.words.get_mut(word) {
+            *last &= (1 << bit) - 1;
+        }
+
+        self.attempts.split_off(&end);
+        self.limit_suspects(end);
+    }
+}

@@ -1,0 +1,156 @@
+//! The state that a [`Consumer`](crate::Consumer) shares with its *driver*, the background task that talks to
+//! the backend.
+//!
+//! The driver fills the queue, and the consumer takes entries from it and acknowledges them there. Each side
+//! wakes the other through a [`Notify`].
+
+use std::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
+
+use backends::{Error, ErrorKind, Result};
+use clock::Time;
+use parking_lot::Mutex;
+use tokio::{sync::Notify, time::Instant};
+
+use crate::{Options, Stream, algorithm::delivery_queue::DeliveryQueue, telemetry::Telemetry};
+
+/// The state that a consumer shares with its driver.
+pub(crate) struct ConsumerState {
+    pub(crate) backend: &'static str,
+    /// Members get their partitions by renewing a lease. Otherwise the servers assign them, at any time.
+    pub(crate) has_leases: bool,
+    pub(crate) group: Box<str>,
+    pub(crate) ack_timeout: Duration,
+    /// How many entries [`Consumer::run`] handles at the same time.
+    pub(crate) parallel: usize,
+    pub(crate) queue: Mutex<DeliveryQueue>,
+    /// Notified when there may be entries to take.
+    pub(crate) entries_ready: Notify,
+    /// Notified when the driver has something to do.
+    pub(crate) driver_wakeup: Notify,
+    /// Notified when acknowledgements were stored.
+    pub(crate) acks_stored: Notify,
+    /// Notified when entries were taken away from their handlers.
+    pub(crate) interrupted: Notify,
+    /// Number of calls of [`Consumer::flush`], and of those that are done.
+    pub(crate) flushes_requested: AtomicU64,
+    pub(crate) flushes_done: AtomicU64,
+    pub(crate) lifecycle: Mutex<Lifecycle>,
+    pub(crate) counts: Counts,
+    pub(crate) telemetry: Telemetry,
+    /// Time zero of the queue.
+    origin: Instant,
+}
+
+/// How far a consumer is in closing.
+#[derive(Debug)]
+pub(crate) enum Lifecycle {
+    Running,
+    /// It was asked to end. A consumer that is dropped does not wait for its handlers.
+    Closing {
+        is_dropped: bool,
+    },
+    /// It has ended, with this result for [`Consumer::close`].
+    Closed(Result<()>),
+}
+
+/// The counters behind [`Stats`](crate::Stats).
+#[derive(Debug, Default)]
+pub(crate) struct Counts {
+    pub(crate) delivered: AtomicU64,
+    pub(crate) again: AtomicU64,
+    pub(crate) acked: AtomicU64,
+    pub(crate) failed: AtomicU64,
+    pub(crate) late: AtomicU64,
+    pub(crate) dead: AtomicU64,
+    pub(crate) lost: AtomicU64,
+    pub(crate) troubles: AtomicU64,
+}
+
+impl ConsumerState {
+    pub(crate) fn new(stream: &impl Stream, group: &str, options: &Options) -> Self {
+        let backend = stream.capability().backend;
+
+        Self {
+            backend,
+            has_leases: stream.capability().leases,
+            group: group.into(),
+            ack_timeout: options.rules().ack_timeout,
+            parallel: options.parallel,
+            queue: Mutex::new(DeliveryQueue::new(options.rules())),
+            entries_ready: Notify::new(),
+            driver_wakeup: Notify::new(),
+            acks_stored: Notify::new(),
+            interrupted: Notify::new(),
+            flushes_requested: AtomicU64::new(0),
+            flushes_done: AtomicU64::new(0),
+            lifecycle: Mutex::new(Lifecycle::Running),
+            counts: Counts::default(),
+            telemetry: Telemetry::new(backend, stream.name(), group),
+            origin: Instant::now(),
+        }
+    }
+
+    /// The current time, as the queue counts it.
+    pub(crate) fn now(&self) -> Time {
+        self.time(Instant::now())
+    }
+
+    pub(crate) fn time(&self, at: Instant) -> Time {
+        Time::ZERO + at.duration_since(self.origin)
+    }
+
+    pub(crate) fn instant(&self, at: Time) -> Instant {
+        self.origin + at.since(Time::ZERO)
+    }
+
+    /// Asks the driver to end.
+    pub(crate) fn stop(&self, is_dropped: bool) {
+        let mut lifecycle = self.lifecycle.lock();
+        match &mut *lifecycle {
+            Lifecycle::Running => *lifecycle = Lifecycle::Closing { is_dropped },
+            Lifecycle::Closing {
+                is_dropped: was_dropped,
+            } => *was_dropped |= is_dropped,
+            Lifecycle::Closed(_) => return,
+        }
+
+        drop(lifecycle);
+
+        self.driver_wakeup.notify_one();
+        self.entries_ready.notify_waiters();
+    }
+
+    /// Notes that the driver has ended.
+    pub(crate) fn ended(&self, result: Result<()>) {
+        let mut lifecycle = self.lifecycle.lock();
+        if !matches!(*lifecycle, Lifecycle::Closed(_)) {
+            *lifecycle = Lifecycle::Closed(result);
+        }
+
+        drop(lifecycle);
+
+        self.queue.lock().end();
+        self.entries_ready.notify_waiters();
+        self.acks_stored.notify_waiters();
+        self.interrupted.notify_waiters();
+    }
+
+    /// The error of a consumer whose entries are delivered again.
+    pub(crate) fn unclean_end(&self) -> Error {
+        let text = "entries were still being handled, or acknowledgements could not be stored";
+        Error::new(ErrorKind::Timeout, self.backend, "close", text)
+    }
+
+    /// Counts and reports a failed call of the backend.
+    pub(crate) fn report_error(&self, error: &Error) {
+        self.counts.troubles.fetch_add(1, Ordering::Relaxed);
+        self.telemetry.backend_error(error);
+    }
+
+    pub(crate) fn is_closing_or_closed(&self) -> bool {
+        !matches!(*self.lifecycle.lock(), Lifecycle::Running)
+    }
+}

@@ -1,0 +1,171 @@
+//! The names of release 0.1.0, which keep working. Each forwards to its replacement.
+
+use std::time::Duration;
+
+use crate::{
+    Delivery, EntryId, Handoff, Inbox, Memory, Options,
+    backend::{Assignment, Assignor, FetchRequest, FetchResponse},
+    handoff::{HandoffBuilder, Target},
+    inbox::{InboxStats, InboxStore},
+};
+
+#[doc(hidden)]
+#[deprecated(since = "0.1.1", note = "use `backend::FetchRequest`")]
+pub type Ask = FetchRequest;
+
+#[doc(hidden)]
+#[deprecated(since = "0.1.1", note = "use `backend::FetchResponse`")]
+pub type Fetched = FetchResponse;
+
+#[doc(hidden)]
+#[deprecated(since = "0.1.1", note = "use `backend::Assignment`")]
+pub type Hold = Assignment;
+
+#[doc(hidden)]
+#[deprecated(since = "0.1.1", note = "use `EntryId`")]
+pub type Place = EntryId;
+
+#[doc(hidden)]
+#[deprecated(since = "0.1.1", note = "use `backend::Assignor`")]
+pub type Share = Assignor;
+
+#[doc(hidden)]
+#[deprecated(since = "0.1.1", note = "use `InboxStats`")]
+pub type Seen = InboxStats;
+
+impl Options {
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `prefetch`")]
+    pub fn ahead(self, entries: usize) -> Self {
+        self.prefetch(entries)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `max_buffered`")]
+    pub fn most(self, entries: usize) -> Self {
+        self.max_buffered(entries)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `retry_backoff`")]
+    pub fn pauses(self, first: Duration, max: Duration) -> Self {
+        self.retry_backoff(first, max)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `ack_timeout`")]
+    pub fn handling(self, timeout: Duration) -> Self {
+        self.ack_timeout(timeout)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `max_in_flight_per_key`")]
+    pub fn together(self, entries: usize) -> Self {
+        self.max_in_flight_per_key(entries)
+    }
+}
+
+impl EntryId {
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `at_offset`")]
+    #[must_use]
+    pub const fn numbered(partition: u32, offset: u64) -> Self {
+        Self::at_offset(partition, offset)
+    }
+}
+
+impl Delivery {
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `id`")]
+    #[must_use]
+    pub fn place(&self) -> EntryId {
+        self.id()
+    }
+}
+
+impl Assignor {
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `contains`")]
+    #[must_use]
+    pub fn has(&self, member: u64) -> bool {
+        self.contains(member)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `heartbeat`")]
+    pub fn beat(&mut self, now: u64, member: u64, lease: u64, released: &[u32]) -> Assignment {
+        self.heartbeat(now, member, lease, released)
+    }
+}
+
+impl Memory {
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `with_capacity`")]
+    #[must_use]
+    pub fn sized(name: &str, partitions: u32, capacity: usize) -> Self {
+        Self::with_capacity(name, partitions, capacity)
+    }
+}
+
+impl<H: InboxStore> Inbox<H> {
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `stats`")]
+    #[must_use]
+    pub fn seen(&self) -> InboxStats {
+        self.stats()
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `store`")]
+    pub fn handled(&self) -> &H {
+        self.store()
+    }
+}
+
+impl HandoffBuilder {
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `max_bytes`")]
+    pub fn bytes(self, bytes: u64) -> Self {
+        self.max_bytes(bytes)
+    }
+}
+
+impl<T: Target> Handoff<T> {
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `is_target_down`")]
+    #[must_use]
+    pub fn is_away(&self) -> bool {
+        self.is_target_down()
+    }
+}
+
+#[cfg(feature = "kafka")]
+impl crate::KafkaBuilder {
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `session_timeout`")]
+    pub fn session(self, timeout: Duration) -> Self {
+        self.session_timeout(timeout)
+    }
+}
+
+#[cfg(feature = "redis")]
+impl crate::RedisStream {
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `open_with_partitions`")]
+    pub async fn sized(
+        redis: impl Into<std::sync::Arc<backends::Redis>>,
+        name: &str,
+        partitions: u32,
+    ) -> crate::Result<Self> {
+        Self::open_with_partitions(redis, name, partitions).await
+    }
+}
+
+#[cfg(feature = "postgres")]
+impl crate::PostgresStream {
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `open_with_partitions`")]
+    pub async fn sized(postgres: backends::Postgres, name: &str, partitions: u32) -> crate::Result<Self> {
+        Self::open_with_partitions(postgres, name, partitions).await
+    }
+}

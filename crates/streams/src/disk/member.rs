@@ -1,0 +1,260 @@
+//! A member of a group of a stream on disk.
+//!
+//! The stream has one partition, so one member of a group owns it, and the others stand by. The group's
+//! progress, which says what is handled, is in memory. The owner changes it there, and writes it to SQLite
+//! before it reads further records.
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use backends::{
+    Result,
+    rusqlite_0_39::rusqlite::{self, Connection, Row, params},
+};
+use bytes::Bytes;
+
+use super::{BACKEND, Inner, from_sql_int, to_sql_int};
+use crate::{
+    EntryId, Record,
+    backend::{Assignment, Attempts, BoxFuture, Entry, FetchRequest, FetchResponse, Member},
+    groups::removed,
+    record::headers,
+};
+
+pub(super) struct DiskMember {
+    shared: Arc<Inner>,
+    /// The index of its group.
+    group: usize,
+    id: u64,
+    lease: Duration,
+    /// The count of the notifier before the last read.
+    seen_notifications: u64,
+    /// This member owns the partition.
+    is_owner: bool,
+    /// The progress has changed since it was stored.
+    is_dirty: bool,
+}
+
+impl DiskMember {
+    pub(super) fn new(shared: Arc<Inner>, group: usize, lease: Duration) -> Self {
+        Self {
+            group,
+            id: shared.last_member_id.fetch_add(1, Ordering::Relaxed) + 1,
+            lease,
+            seen_notifications: 0,
+            is_owner: false,
+            is_dirty: false,
+            shared,
+        }
+    }
+
+    /// Stores the progress if it has changed.
+    async fn save(&mut self) -> Result<()> {
+        if self.is_dirty {
+            self.shared.save(self.group).await?;
+            self.is_dirty = false;
+        }
+        Ok(())
+    }
+
+    /// Returns the fetched entries to the group, if this member still owns them.
+    async fn release_partitions(&mut self) -> Result<()> {
+        {
+            let group = &mut self.shared.groups.lock()[self.group];
+            if group.owner == self.id && !group.is_removed {
+                group.progress.release();
+                group.owner = 0;
+                self.is_dirty = true;
+            }
+        }
+
+        self.save().await
+    }
+
+    /// Reads the next entries, if there are any.
+    async fn fetch(&self, max_entries: usize) -> Result<Vec<Entry>> {
+        loop {
+            let from = {
+                let group = &self.shared.groups.lock()[self.group];
+                if group.owner != self.id || group.next >= self.shared.next.load(Ordering::Acquire) {
+                    return Ok(Vec::new());
+                }
+                group.next
+            };
+
+            let stream = self.shared.name.to_string();
+            let read = move |connection: &Connection| read_records(connection, &stream, from, max_entries);
+
+            let rows = self.shared.disk.read("take", read).await?;
+            let mut groups = self.shared.groups.lock();
+
+            let group = &mut groups[self.group];
+            // Another member may have taken the partition over during the read.
+            if group.owner != self.id || group.next != from || rows.is_empty() {
+                return Ok(Vec::new());
+            }
+
+            let mut entries = Vec::with_capacity(rows.len());
+            for (position, record) in rows {
+                // Missing positions belong to appends that failed.
+                group.progress.skip(group.next, position);
+                group.next = position + 1;
+
+                if !group.progress.is_done(position) {
+                    let tries = group.progress.tries(position);
+                    entries.push(Entry {
+                        place: EntryId::at_offset(0, position),
+                        record,
+                        tries,
+                    });
+                }
+            }
+
+            group.progress.mark_delivered(group.next);
+            if !entries.is_empty() {
+                return Ok(entries);
+            }
+        }
+    }
+}
+
+impl Member for DiskMember {
+    fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
+        Box::pin(async move {
+            self.shared.check_open("beat")?;
+            if !given_up.is_empty() {
+                self.release_partitions().await?;
+            }
+
+            let now = self.shared.now();
+            let mut groups = self.shared.groups.lock();
+
+            let group = &mut groups[self.group];
+            if group.is_removed {
+                return Err(removed(BACKEND, "beat"));
+            }
+
+            let was_member = group.assignor.contains(self.id);
+            let mut assignment =
+                group
+                    .assignor
+                    .heartbeat(now, self.id, self.lease.as_nanos() as u64, given_up);
+
+            if !was_member && self.is_owner {
+                // Another member may have had the partition. The next response returns it as a new one.
+                assignment = Assignment::default();
+            }
+
+            let is_owner = !assignment.partitions.is_empty();
+            if is_owner && !self.is_owner {
+                group.owner = self.id;
+                group.next = group.progress.low_watermark();
+                group.progress.take_over();
+                // Stored before the first entry is read: if an entry ends the process, the next one has to
+                // count that attempt.
+                group.progress.mark_active();
+                self.is_dirty = true;
+            }
+
+            self.is_owner = is_owner;
+            Ok(assignment)
+        })
+    }
+
+    fn exchange<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>> {
+        Box::pin(async move {
+            {
+                let progress = &mut self.shared.groups.lock()[self.group].progress;
+                for id in &request.done {
+                    progress.mark_done(id.offset());
+                }
+                for (id, tries) in &request.again {
+                    progress.record_redelivery(id.offset(), *tries);
+                }
+            }
+
+            self.is_dirty |= !request.done.is_empty() || !request.again.is_empty();
+            self.save().await?;
+            self.shared.check_open("take")?;
+            self.seen_notifications = self.shared.notifier.count();
+
+            let max_entries = if request.leaving.is_empty() {
+                request.room
+            } else {
+                0
+            };
+            let entries = if max_entries > 0 {
+                self.fetch(max_entries).await?
+            } else {
+                Vec::new()
+            };
+
+            Ok(FetchResponse {
+                entries,
+                ..FetchResponse::default()
+            })
+        })
+    }
+
+    fn wait(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(self.shared.notifier.wait(self.seen_notifications))
+    }
+
+    fn leave(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let saved = self.release_partitions().await;
+            self.shared.groups.lock()[self.group].assignor.leave(self.id);
+            saved
+        })
+    }
+
+    fn save_attempts(&mut self, attempts: &[(EntryId, Attempts)]) {
+        let group = &mut self.shared.groups.lock()[self.group];
+        if group.owner == self.id {
+            for (id, attempts) in attempts {
+                group.progress.set_attempts(id.offset(), *attempts);
+            }
+            self.is_dirty = true;
+        }
+    }
+
+    fn attempts(&self, id: EntryId) -> Option<Attempts> {
+        self.shared.groups.lock()[self.group]
+            .progress
+            .attempts(id.offset())
+    }
+}
+
+/// Reads up to `max` records of a stream from the position `from` on, each with its position.
+fn read_records(
+    connection: &Connection,
+    stream: &str,
+    from: u64,
+    max: usize,
+) -> rusqlite::Result<Vec<(u64, Record)>> {
+    let mut select = connection.prepare_cached(
+        "SELECT position, key, payload, headers FROM streams_entry
+         WHERE stream = ?1 AND position >= ?2 ORDER BY position LIMIT ?3",
+    )?;
+
+    select
+        .query_map(
+            params![stream, to_sql_int(from), to_sql_int(max as u64)],
+            parse_row,
+        )?
+        .collect()
+}
+
+fn parse_row(row: &Row<'_>) -> rusqlite::Result<(u64, Record)> {
+    let position = from_sql_int(row.get(0)?);
+    let key: Vec<u8> = row.get(1)?;
+    let payload: Vec<u8> = row.get(2)?;
+    let encoded_headers: Vec<u8> = row.get(3)?;
+
+    let record = Record::new(payload).with_key(key);
+    Ok((position, headers::decode(record, &Bytes::from(encoded_headers))))
+}
+
+backends::impl_debug!(DiskMember { id });

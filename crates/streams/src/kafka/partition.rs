@@ -1,0 +1,196 @@
+//! A partition that a member of a Kafka group owns: the queue of its fetched records, and the group's
+//! [`Progress`] in it.
+//!
+//! The progress says which offsets are handled. A commit stores the lowest unhandled offset, and the rest of
+//! the progress as its metadata. *The driver* is librdkafka.
+
+use std::{fmt::Write as _, sync::Arc, time::Duration};
+
+use backends::{
+    Error, ErrorKind,
+    rdkafka_0_39::{
+        Fetched as RecordQueue, Record,
+        kit::{PartitionReader, Rebalances},
+    },
+};
+use rdkafka::consumer::{BaseConsumer, base_consumer::PartitionQueue};
+use tokio::time::Instant;
+
+use super::BACKEND;
+use crate::{algorithm::progress::Progress, notifier::Notifier};
+
+pub(super) type Consumer = BaseConsumer<Rebalances>;
+
+/// Brokers accept 4,096 characters of metadata with a commit, and a byte takes two.
+const MAX_PROGRESS_BYTES: usize = 2_040;
+/// The shortest time between two rewinds of a partition whose error persists.
+const REWIND_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) struct AssignedPartition {
+    pub(super) records: RecordQueue<Rebalances>,
+    /// Another handle of that queue, which notifies the member when records arrive.
+    _wakeup: PartitionQueue<Rebalances>,
+    /// `None` if the group has committed nothing for the partition and no record was read.
+    pub(super) progress: Option<Progress>,
+    /// Checks that each record follows the previous one.
+    pub(super) reader: PartitionReader,
+    /// After an error, the partition is not rewound before this time.
+    next_rewind: Instant,
+    /// The progress has changed since the last commit.
+    pub(super) is_dirty: bool,
+    /// The last commit was asynchronous, so it is not known to have succeeded.
+    is_unconfirmed: bool,
+    /// The group does not know yet that this member has received entries.
+    is_new: bool,
+}
+
+/// What is committed for a partition.
+pub(super) struct Commit {
+    pub(super) offset: i64,
+    /// The encoded progress, in hexadecimal digits.
+    pub(super) metadata: String,
+    pub(super) leader_epoch: i32,
+}
+
+impl AssignedPartition {
+    /// Must be called before the driver is assigned the partition, or its first records would go to the
+    /// common queue.
+    pub(super) fn new(
+        consumer: &Arc<Consumer>,
+        topic: &str,
+        partition: i32,
+        progress: Option<Progress>,
+        leader_epoch: i32,
+        notifier: &Arc<Notifier>,
+    ) -> Option<Self> {
+        let mut wakeup = consumer.split_partition_queue(topic, partition)?;
+        let records = RecordQueue::of_partition(consumer, topic, partition)?;
+        let notifier = Arc::clone(notifier);
+        wakeup.set_nonempty_callback(move || notifier.notify());
+
+        let next_offset = progress.as_ref().map_or(0, Progress::low_watermark);
+        Some(Self {
+            records,
+            _wakeup: wakeup,
+            progress,
+            reader: PartitionReader::new(next_offset as i64, leader_epoch),
+            next_rewind: Instant::now(),
+            is_dirty: false,
+            is_unconfirmed: false,
+            is_new: true,
+        })
+    }
+
+    pub(super) fn next_offset(&self) -> u64 {
+        self.reader.next_offset() as u64
+    }
+
+    /// Rewinds the partition after an error, since a rebalance may have made the driver skip a record.
+    /// Returns whether it may be read.
+    pub(super) fn recover(&mut self, consumer: &Consumer, topic: &str, partition: i32) -> bool {
+        if self.reader.has_failed() && Instant::now() >= self.next_rewind {
+            self.next_rewind = Instant::now() + REWIND_INTERVAL;
+            self.reader.rewind(consumer, topic, partition);
+        }
+        !self.reader.has_failed()
+    }
+
+    /// Forgets the progress from `offset` on: the records there were replaced.
+    pub(super) fn truncate(&mut self, offset: u64) {
+        if let Some(progress) = &mut self.progress {
+            progress.truncate(offset);
+        }
+        self.reader.reset(offset as i64);
+        self.is_dirty = true;
+    }
+
+    /// Moves on to the record at `offset`. `first_kept` is the start of the log, if the brokers have deleted
+    /// records. Returns how many of those were unhandled.
+    pub(super) fn skip_to(&mut self, offset: u64, first_kept: Option<u64>) -> u64 {
+        let next = self.next_offset();
+        let progress = self.progress.get_or_insert_with(|| Progress::new(offset));
+        let next = next.max(progress.low_watermark());
+        if next >= offset {
+            return 0;
+        }
+
+        let lost = match first_kept {
+            Some(first) if first > next => progress.skip_deleted(next, first.min(offset)),
+            _ => 0,
+        };
+
+        // Transactions and compaction leave gaps.
+        progress.skip(next.max(progress.low_watermark()), offset);
+        self.is_dirty |= lost > 0;
+        lost
+    }
+
+    /// Accepts a record. Returns how often it was delivered, or `None` if it is handled.
+    pub(super) fn accept(&mut self, record: &Record) -> Option<u32> {
+        let offset = record.offset() as u64;
+        self.reader.advance(record);
+
+        let progress = self.progress.as_mut()?;
+        if progress.is_done(offset) {
+            return None;
+        }
+
+        let tries = progress.tries(offset);
+        progress.mark_delivered(offset + 1);
+        Some(tries)
+    }
+
+    /// Returns `true` once, when the member has received its first entries. That has to be committed at once:
+    /// if the member dies with them, the next one has to know that they were delivered.
+    pub(super) fn mark_first_delivery(&mut self) -> bool {
+        let next = self.next_offset();
+        let Some(progress) = &mut self.progress else {
+            return false;
+        };
+        if !self.is_new || next <= progress.low_watermark() {
+            return false;
+        }
+
+        progress.mark_active();
+        self.is_new = false;
+        self.is_dirty = true;
+        true
+    }
+
+    /// Marks the entries without attempts as never delivered, for the next owner.
+    pub(super) fn release(&mut self) {
+        if let Some(progress) = &mut self.progress {
+            progress.release();
+        }
+        self.is_dirty = true;
+    }
+
+    /// What has to be committed, if anything. A synchronous commit also repeats an unconfirmed one.
+    pub(super) fn take_commit(&mut self, is_sync: bool) -> Option<Commit> {
+        let is_due = self.is_dirty || is_sync && self.is_unconfirmed;
+        let progress = self.progress.as_ref().filter(|_| is_due)?;
+        self.is_dirty = false;
+        self.is_unconfirmed = !is_sync;
+
+        let mut metadata = String::new();
+        for byte in progress.encode_within(MAX_PROGRESS_BYTES) {
+            let _ = write!(metadata, "{byte:02x}");
+        }
+
+        Some(Commit {
+            offset: progress.low_watermark() as i64,
+            metadata,
+            leader_epoch: self.reader.leader_epoch(),
+        })
+    }
+}
+
+/// The error for the records from `offset` to `next`. Brokers can lose stored records in a power cut, or when
+/// an outdated replica becomes the leader.
+pub(super) fn truncation_error(topic: &str, partition: i32, offset: u64, next: u64) -> Error {
+    let text = format!(
+        "the brokers have lost records {offset} to {} of partition {partition} of {topic}: the group continues with the next ones",
+        next - 1
+    );
+    Error::new(ErrorKind::Corrupt, BACKEND, "take", text)
+}

@@ -1,0 +1,124 @@
+//! Starts to read newly assigned partitions of a Kafka group where their previous owner has stopped.
+//!
+//! The group's last commit has the offset, the [`Progress`] as metadata, and usually the *leader epoch*: the
+//! term of the broker that wrote the record. By the epoch, librdkafka notices that brokers have lost records
+//! and given their offsets to other ones.
+
+use std::{sync::Arc, time::Duration};
+
+use backends::{
+    Error,
+    rdkafka_0_39::kit::{leader_epochs, set_leader_epochs},
+};
+use rdkafka::{Offset, TopicPartitionList, consumer::Consumer as _, error::KafkaResult};
+
+use super::{
+    Inner,
+    partition::{AssignedPartition, Consumer, truncation_error},
+    progress,
+};
+use crate::{algorithm::progress::Progress, notifier::Notifier};
+
+/// How long a broker may take to return the end of a log, and librdkafka to seek.
+const SEEK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The partitions that a member has taken over.
+#[derive(Default)]
+pub(super) struct Takeover {
+    pub(super) partitions: Vec<(i32, AssignedPartition)>,
+    /// Reports records that the brokers have lost.
+    pub(super) truncation: Option<Error>,
+}
+
+/// Assigns `partitions` to the consumer, at their committed offsets. Blocks.
+pub(super) fn take_over(
+    stream: &Inner,
+    consumer: &Arc<Consumer>,
+    notifier: &Arc<Notifier>,
+    partitions: &[i32],
+) -> KafkaResult<Takeover> {
+    let topic = &*stream.name;
+    let mut takeover = Takeover::default();
+    let mut offsets = TopicPartitionList::new();
+
+    // A rebalance waits for this call, even if it has assigned nothing.
+    if partitions.is_empty() {
+        consumer.incremental_assign(&offsets)?;
+        return Ok(takeover);
+    }
+
+    let committed =
+        consumer.committed_offsets(partition_list(topic, partitions), stream.kafka.request_deadline())?;
+    let mut offsets_with_epoch = TopicPartitionList::new();
+    let mut epochs = Vec::new();
+
+    for (commit, epoch) in committed.elements().iter().zip(leader_epochs(&committed)) {
+        let partition = commit.partition();
+        let has_epoch = epoch >= 0;
+        let mut progress = progress(commit.offset(), commit.metadata());
+
+        let mut offset = Offset::Beginning;
+        if let Some(progress) = &mut progress {
+            let truncation = fit_to_log(progress, consumer, topic, partition, has_epoch);
+            takeover.truncation = truncation.or(takeover.truncation);
+            offset = Offset::Offset(progress.low_watermark() as i64);
+
+            if has_epoch {
+                offsets_with_epoch.add_partition_offset(topic, partition, offset)?;
+                epochs.push(epoch);
+            }
+        }
+        offsets.add_partition_offset(topic, partition, offset)?;
+
+        if let Some(state) = AssignedPartition::new(consumer, topic, partition, progress, epoch, notifier) {
+            takeover.partitions.push((partition, state));
+        }
+    }
+
+    consumer.incremental_assign(&offsets)?;
+
+    if !epochs.is_empty() {
+        // A seek with an epoch checks for lost records, and continues with the first one that differs.
+        set_leader_epochs(&mut offsets_with_epoch, &epochs);
+        let _ = consumer.seek_partitions(offsets_with_epoch, SEEK_TIMEOUT);
+    }
+
+    Ok(takeover)
+}
+
+/// Removes from `progress` what lies beyond the end of the log. Returns an error to report if that includes
+/// handled records.
+fn fit_to_log(
+    progress: &mut Progress,
+    consumer: &Consumer,
+    topic: &str,
+    partition: i32,
+    has_epoch: bool,
+) -> Option<Error> {
+    // With an epoch, the seek finds lost records, and this request can be saved.
+    if has_epoch && !progress.has_suspects() {
+        return None;
+    }
+
+    let (_, end) = consumer.fetch_watermarks(topic, partition, SEEK_TIMEOUT).ok()?;
+    let end = end as u64;
+
+    let mut truncation = None;
+    if !has_epoch && end < progress.low_watermark() {
+        truncation = Some(truncation_error(topic, partition, end, progress.low_watermark()));
+        progress.truncate(end);
+    }
+    if progress.has_suspects() {
+        progress.limit_suspects(end);
+    }
+
+    truncation
+}
+
+pub(super) fn partition_list(topic: &str, partitions: &[i32]) -> TopicPartitionList {
+    let mut list = TopicPartitionList::new();
+    for partition in partitions {
+        list.add_partition(topic, *partition);
+    }
+    list
+}

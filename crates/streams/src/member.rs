@@ -1,0 +1,113 @@
+//! The contract between a consumer and its backend: [`Member`], with its requests and responses.
+//!
+//! A stream has *partitions*, and one member of a group owns a partition at a time. It keeps its partitions
+//! while it renews its *lease*. An *entry* is a record with its id in the stream.
+
+use std::fmt;
+
+use backends::Result;
+use clock::{Clock as _, Time, WallClock};
+
+use crate::{EntryId, Record, algorithm::attempts::Attempts, store::BoxFuture};
+
+/// A member of a group on its backend. A single task calls it. All calls are cancel safe unless stated
+/// otherwise.
+pub trait Member: fmt::Debug + Send + 'static {
+    /// The heartbeat: renews the lease, and releases the partitions `given_up`, of which the member holds no
+    /// entries any more. Returns the partitions that it owns now. Must be called several times within a
+    /// lease.
+    #[doc(alias = "heartbeat")]
+    fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>>;
+
+    /// Stores acknowledgements and fetches the next entries. Of a new partition, entries that its previous
+    /// owner has left come first. After an error, the same call is repeated.
+    ///
+    /// Not cancel safe: fetched entries would be lost until the member ends.
+    #[doc(alias = "fetch")]
+    fn exchange<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>>;
+
+    /// Returns when there may be new entries since the last exchange began.
+    fn wait(&mut self) -> BoxFuture<'_, ()>;
+
+    /// Ends the membership. Entries that are not acknowledged go to the other members. As after releasing a
+    /// partition, those without saved attempts count as never delivered.
+    fn leave(&mut self) -> BoxFuture<'_, Result<()>>;
+
+    /// Replaces the attempts of entries, which are kept until the entries are acknowledged. The next exchange
+    /// stores them, or the call that releases their partition. Entries of partitions that the member does not
+    /// own are ignored.
+    ///
+    /// The default implementation stores nothing. The next owner then knows only [`Entry::tries`], and keeps
+    /// no pause.
+    fn save_attempts(&mut self, attempts: &[(EntryId, Attempts)]) {
+        let _ = attempts;
+    }
+
+    /// The saved attempts of an entry that the last exchange returned. Only entries whose
+    /// [`tries`](Entry::tries) are not 0 are looked up.
+    fn attempts(&self, id: EntryId) -> Option<Attempts> {
+        let _ = id;
+        None
+    }
+
+    /// The time by a clock that all members of the group share. By default it is the time of day.
+    fn now(&self) -> Time {
+        WallClock.now()
+    }
+}
+
+/// The partitions that are assigned to a member.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Assignment {
+    /// All partitions that it owns.
+    pub partitions: Vec<u32>,
+    /// The revoked ones among them, which other members should have. The member releases them once it holds
+    /// no entries of them.
+    #[doc(alias = "revoked")]
+    pub leaving: Vec<u32>,
+}
+
+/// The request of [`Member::exchange`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FetchRequest {
+    /// Acknowledgements: the entries that were handled.
+    #[doc(alias = "acks")]
+    pub done: Vec<EntryId>,
+    /// Retries: entries that are about to be delivered again, each with the number of the attempt.
+    #[doc(alias = "retries")]
+    pub again: Vec<(EntryId, u32)>,
+    /// Maximum number of entries to return.
+    #[doc(alias = "max_entries")]
+    pub room: usize,
+    /// Revoked partitions, of which no entries may be returned.
+    #[doc(alias = "revoked")]
+    pub leaving: Vec<u32>,
+    /// This and all earlier acknowledgements must be stored when the call returns, even if that costs extra.
+    pub flush: bool,
+}
+
+/// The response to a [`FetchRequest`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FetchResponse {
+    /// The entries. Those of a partition are in order.
+    pub entries: Vec<Entry>,
+    /// Number of unhandled entries that were deleted.
+    pub lost: u64,
+    /// Acknowledgements that could not be stored. The next [`FetchRequest`] repeats them.
+    #[doc(alias = "unstored_acks")]
+    pub unsettled: Vec<EntryId>,
+}
+
+/// A record in a stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    /// Its id in the stream.
+    #[doc(alias = "id")]
+    pub place: EntryId,
+    /// The record that was appended.
+    pub record: Record,
+    /// How often it may have been delivered before, and at least 1 if it has [saved
+    /// attempts](Member::attempts).
+    #[doc(alias = "deliveries")]
+    pub tries: u32,
+}

@@ -1,0 +1,314 @@
+//! The pipeline of a member on Redis: one round trip acknowledges entries (`XACK`), stores their attempts,
+//! and reads new ones (`XREADGROUP`).
+//!
+//! A large pipeline is sent in several *chunks*, so that the member parses the replies to one while the
+//! server works on the next. On a cluster, some commands may fail and others succeed.
+
+use std::{fmt::Write as _, sync::Arc};
+
+use ::redis::{Cmd, Value, cmd};
+use backends::{Error, Result, redis_1::Batch};
+use futures_util::{StreamExt as _, stream::FuturesOrdered};
+use tokio::time::Instant;
+
+use super::{MAX_POLL_INTERVAL, MIN_POLL_INTERVAL, RedisMember};
+use crate::{
+    EntryId,
+    backend::{Entry, FetchRequest},
+    redis::{error_code, is_full, reply},
+};
+
+/// A pipeline that reads at least this many entries has [`CHUNKS`] chunks.
+const MIN_ENTRIES_TO_SPLIT: usize = 512;
+const CHUNKS: usize = 4;
+
+/// Commands that are sent together, and the purpose of each.
+#[derive(Default)]
+struct Chunk {
+    batch: Batch,
+    purposes: Vec<Purpose>,
+}
+
+enum Purpose {
+    Ack(Vec<EntryId>),
+    /// Sets the server's count of deliveries for an entry that is retried.
+    CountRetry,
+    SaveAttempts {
+        partition: u32,
+    },
+    DeleteAttempts,
+    Read {
+        partition: u32,
+    },
+}
+
+/// A read of new entries.
+struct Read {
+    partition: u32,
+    max_entries: usize,
+}
+
+/// The commands of a pipeline that have failed.
+#[derive(Default)]
+struct Failures {
+    count: usize,
+    last_error: Option<Error>,
+    /// A retry was not stored, so it must not start.
+    has_unstored_retry: bool,
+}
+
+impl Chunk {
+    fn push(&mut self, command: &Cmd, purpose: Purpose) {
+        self.batch.push(command);
+        self.purposes.push(purpose);
+    }
+}
+
+impl RedisMember {
+    /// Sends the pipeline for a request, and adds the new entries to the response.
+    pub(super) async fn run_pipeline(&mut self, request: &FetchRequest) -> Result<()> {
+        let notifications = self.shared.notifier.count();
+        let reads = self.plan_reads(request, notifications);
+
+        let is_revoking_all = self
+            .assigned
+            .iter()
+            .all(|partition| request.leaving.contains(&partition.number));
+        if is_revoking_all {
+            // The notification was for other members. Unless it counts as seen, `wait` returns again and
+            // again.
+            self.seen_notifications = notifications;
+        }
+
+        let chunks = self.build_chunks(request, &reads);
+        let entries_before = self.response.entries.len();
+        let failures = self.send_chunks(&chunks, request).await;
+
+        if !reads.is_empty() {
+            self.seen_notifications = notifications;
+            self.schedule_poll(self.response.entries.len() == entries_before);
+        }
+
+        let command_count: usize = chunks.iter().map(|chunk| chunk.purposes.len()).sum();
+        match failures.last_error {
+            Some(error) if error_code(&error) == Some("NOGROUP") => self.recreate_group().await,
+            Some(error) if failures.count == command_count || failures.has_unstored_retry => Err(error),
+            // On a cluster, the other partitions continue.
+            _ => Ok(()),
+        }
+    }
+
+    /// Divides the entries that the request wants among the partitions. Plans nothing if the last read was
+    /// empty, and neither a notification nor the time to poll has come since.
+    fn plan_reads(&mut self, request: &FetchRequest, notifications: u64) -> Vec<Read> {
+        let wanted = request.room.saturating_sub(self.response.entries.len());
+        let is_idle = self.was_last_read_empty
+            && notifications == self.seen_notifications
+            && Instant::now() < self.next_poll;
+        if wanted == 0 || is_idle {
+            return Vec::new();
+        }
+
+        let mut readable: Vec<u32> = self
+            .assigned
+            .iter()
+            .filter(|partition| partition.unclaimed.is_none() && !request.leaving.contains(&partition.number))
+            .map(|partition| partition.number)
+            .collect();
+
+        // The first partitions get the remainder, so they take turns at being first.
+        let count = readable.len().max(1);
+        self.rotation = (self.rotation + 1) % count;
+        readable.rotate_left(self.rotation);
+
+        let reads = readable.into_iter().enumerate().map(|(index, partition)| Read {
+            partition,
+            max_entries: wanted / count + usize::from(index < wanted % count),
+        });
+        reads.filter(|read| read.max_entries > 0).collect()
+    }
+
+    fn schedule_poll(&mut self, was_read_empty: bool) {
+        self.was_last_read_empty = was_read_empty;
+        self.poll_interval = if was_read_empty {
+            (self.poll_interval * 2).min(MAX_POLL_INTERVAL)
+        } else {
+            MIN_POLL_INTERVAL
+        };
+        self.next_poll = Instant::now() + self.poll_interval;
+    }
+
+    /// The commands for a request, without empty chunks.
+    fn build_chunks(&mut self, request: &FetchRequest, reads: &[Read]) -> Vec<Chunk> {
+        let wanted: usize = reads.iter().map(|read| read.max_entries).sum();
+        let count = if wanted >= MIN_ENTRIES_TO_SPLIT { CHUNKS } else { 1 };
+        let mut chunks: Vec<Chunk> = (0..count).map(|_| Chunk::default()).collect();
+
+        for (id, attempt) in &request.again {
+            chunks[0].push(&self.count_retry_command(*id, *attempt), Purpose::CountRetry);
+        }
+
+        let mut acks = request.done.clone();
+        acks.sort_unstable_by_key(|id| id.partition);
+        for (index, ids) in acks
+            .chunk_by(|one, next| one.partition == next.partition)
+            .enumerate()
+        {
+            chunks[index % count].push(&self.ack_command(ids), Purpose::Ack(ids.to_vec()));
+        }
+
+        self.forget_attempts(&request.done);
+        for partition in &mut self.assigned {
+            if let Some(save) = partition.attempts.save_command() {
+                chunks[0].push(
+                    &save,
+                    Purpose::SaveAttempts {
+                        partition: partition.number,
+                    },
+                );
+            }
+            // In the last chunk, so that it follows the acknowledgements.
+            if let Some(delete) = partition.attempts.take_delete_command() {
+                chunks[count - 1].push(&delete, Purpose::DeleteAttempts);
+            }
+        }
+
+        for (index, read) in reads.iter().enumerate() {
+            let purpose = Purpose::Read {
+                partition: read.partition,
+            };
+            chunks[index * count / reads.len()].push(&self.read_command(read), purpose);
+        }
+
+        chunks.retain(|chunk| !chunk.batch.is_empty());
+        chunks
+    }
+
+    /// Claims an entry that the member has already, only to set its count of deliveries.
+    fn count_retry_command(&self, id: EntryId, attempt: u32) -> Cmd {
+        const MIN_IDLE_MILLIS: u32 = 0;
+
+        let mut command = self.command("XCLAIM", id.partition);
+        command
+            .arg(&self.name)
+            .arg(MIN_IDLE_MILLIS)
+            .arg(id.position.to_string());
+        command.arg("RETRYCOUNT").arg(attempt).arg("JUSTID");
+        command
+    }
+
+    /// Acknowledges one or more entries of one partition.
+    fn ack_command(&self, ids: &[EntryId]) -> Cmd {
+        let mut command = self.command("XACK", ids[0].partition);
+
+        // One buffer for all ids saves an allocation for each.
+        let mut text = String::with_capacity(48);
+        for id in ids {
+            text.clear();
+            let _ = write!(text, "{}", id.position);
+            command.arg(&text);
+        }
+
+        command
+    }
+
+    fn read_command(&self, read: &Read) -> Cmd {
+        const NEW_ENTRIES: &str = ">";
+
+        let mut command = cmd("XREADGROUP");
+        command.arg("GROUP").arg(&*self.group).arg(&self.name);
+        command.arg("COUNT").arg(read.max_entries);
+        command
+            .arg("STREAMS")
+            .arg(&self.shared.keys[read.partition as usize])
+            .arg(NEW_ENTRIES);
+        command
+    }
+
+    /// Sends all chunks at once, and handles their replies in order.
+    async fn send_chunks(&mut self, chunks: &[Chunk], request: &FetchRequest) -> Failures {
+        let shared = Arc::clone(&self.shared);
+        let mut in_flight = FuturesOrdered::new();
+        for chunk in chunks {
+            in_flight.push_back(shared.send("take", &chunk.batch));
+        }
+
+        let mut failures = Failures::default();
+        for chunk in chunks {
+            let mut replies = match in_flight.next().await {
+                Some(Ok(replies)) => replies.into_iter(),
+                Some(Err(error)) => {
+                    failures.last_error = Some(error);
+                    Vec::new().into_iter()
+                }
+                None => break,
+            };
+
+            for purpose in &chunk.purposes {
+                match replies.next().map(|reply| self.handle_reply(purpose, reply?)) {
+                    Some(Ok(())) => {}
+                    Some(Err(error)) => self.handle_failure(purpose, Some(error), request, &mut failures),
+                    None => self.handle_failure(purpose, None, request, &mut failures),
+                }
+            }
+        }
+
+        failures
+    }
+
+    fn handle_reply(&mut self, purpose: &Purpose, reply: Value) -> Result<()> {
+        match *purpose {
+            Purpose::Read { partition } => {
+                let records = reply::read(reply).ok_or_else(|| self.unexpected_reply())?;
+                if let Some((last, _)) = records.last()
+                    && let Some(assigned) = self.partition_mut(partition)
+                {
+                    assigned.mark_received(*last);
+                }
+
+                let entries = records.into_iter().map(|(position, record)| Entry {
+                    place: EntryId { partition, position },
+                    record,
+                    tries: 0,
+                });
+                self.response.entries.extend(entries);
+            }
+            Purpose::SaveAttempts { partition } => {
+                if let Some(assigned) = self.partition_mut(partition) {
+                    assigned.attempts.saved();
+                }
+            }
+            Purpose::Ack(_) | Purpose::CountRetry | Purpose::DeleteAttempts => {}
+        }
+
+        Ok(())
+    }
+
+    /// Handles a command that has failed with `error`, or has no reply at all.
+    fn handle_failure(
+        &mut self,
+        purpose: &Purpose,
+        error: Option<Error>,
+        request: &FetchRequest,
+        failures: &mut Failures,
+    ) {
+        match purpose {
+            Purpose::Ack(ids) => self.response.unsettled.extend(ids),
+            Purpose::CountRetry => failures.has_unstored_retry = true,
+            // A full server still counts deliveries. If retries waited for memory, none would be freed.
+            Purpose::SaveAttempts { .. } if error.as_ref().is_some_and(is_full) => {}
+            // Attempts other than those of retries go with the next exchange.
+            Purpose::SaveAttempts { .. } => failures.has_unstored_retry |= !request.again.is_empty(),
+            Purpose::DeleteAttempts => {}
+            // The server may have delivered entries in a reply that was lost.
+            Purpose::Read { partition } => {
+                if let Some(assigned) = self.partition_mut(*partition) {
+                    assigned.recover_lost_reply();
+                }
+            }
+        }
+
+        failures.count += 1;
+        failures.last_error = error.or(failures.last_error.take());
+    }
+}

@@ -1,0 +1,40 @@
+//! A partition that a member of a group owns on Redis.
+//!
+//! The server keeps an entry that it has delivered as *pending* for that consumer until it is acknowledged.
+//! The owner of a partition *claims* the pending entries that it does not have, before it reads new ones.
+
+use super::attempts::AttemptHash;
+use crate::Position;
+
+#[derive(Debug)]
+pub(super) struct AssignedPartition {
+    pub(super) number: u32,
+    /// Pending entries from this position on are still to be claimed; `None` once all are claimed.
+    pub(super) unclaimed: Option<Position>,
+    /// The last entry that was received. Later entries that are pending under this member's name were in a
+    /// lost reply.
+    pub(super) last_received: Option<Position>,
+    pub(super) attempts: AttemptHash,
+}
+
+impl AssignedPartition {
+    /// A partition whose pending entries are all still to be claimed.
+    pub(super) fn new(number: u32, attempts_key: String) -> Self {
+        Self {
+            number,
+            unclaimed: Some(Position::default()),
+            last_received: None,
+            attempts: AttemptHash::new(attempts_key),
+        }
+    }
+
+    pub(super) fn mark_received(&mut self, position: Position) {
+        self.last_received = self.last_received.max(Some(position));
+    }
+
+    /// Claims what is pending behind the last received entry before anything else is read.
+    pub(super) fn recover_lost_reply(&mut self) {
+        let from = self.last_received.map_or(Position::default(), Position::next);
+        self.unclaimed = Some(self.unclaimed.map_or(from, |unclaimed| unclaimed.min(from)));
+    }
+}
