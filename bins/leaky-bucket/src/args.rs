@@ -95,7 +95,7 @@ impl Args {
 
     /// Checks for flags that contradict each other.
     pub(crate) fn check(&self) -> Result<(), String> {
-        const MOST: u64 = 100_000_000;
+        const MAX_COUNT: u64 = 100_000_000;
 
         let features = [
             ("redis", cfg!(feature = "redis")),
@@ -112,9 +112,9 @@ impl Args {
             );
         }
 
-        if self.publishers > MOST || self.burst > 1_000_000 || self.flood() > MOST {
+        if self.publishers > MAX_COUNT || self.burst > 1_000_000 || self.flood() > MAX_COUNT {
             return Err(format!(
-                "--publishers and --flood take up to {MOST}, --burst up to 1,000,000"
+                "--publishers and --flood take up to {MAX_COUNT}, --burst up to 1,000,000"
             ));
         }
 
@@ -130,10 +130,10 @@ impl Args {
             return Err("--kill-consumer needs a second consumer: --consumers 2".to_owned());
         }
 
-        if !(payload::LEAST as u64..=1 << 20).contains(&self.payload) {
+        if !(payload::HEADER_BYTES as u64..=1 << 20).contains(&self.payload) {
             return Err(format!(
                 "--payload takes from {} bytes, which the check needs, to 1 MiB",
-                payload::LEAST
+                payload::HEADER_BYTES
             ));
         }
 

@@ -1,4 +1,6 @@
-//! Compares taking and acknowledging entries without a rate with a minimal loop that does the same.
+//! `--compare`: how fast a [`Consumer`] takes and acknowledges entries without a rate, next to a *bare* loop
+//! that does the same with the driver alone. This file has the parts that all backends share, and the
+//! comparison in memory.
 
 use std::collections::VecDeque;
 
@@ -11,7 +13,7 @@ use streams::{Consumer, Memory, Options, Record, Stream};
 use crate::{Args, payload};
 
 pub(crate) const ROUNDS: usize = 7;
-const BATCH: u64 = 1_000;
+const APPEND_BATCH: u64 = 1_000;
 
 /// The results of each round, in entries per second.
 #[derive(Debug, Default)]
@@ -20,17 +22,20 @@ pub(crate) struct Rounds {
     bare: Vec<f64>,
 }
 
-pub(crate) struct Clock(PreciseClock, Time);
+pub(crate) struct Stopwatch {
+    clock: PreciseClock,
+    start: Time,
+}
 
-impl Clock {
+impl Stopwatch {
     pub(crate) fn start() -> Self {
         let clock = PreciseClock::new();
-        let now = clock.now();
-        Self(clock, now)
+        let start = clock.now();
+        Self { clock, start }
     }
 
     pub(crate) fn seconds(&self) -> f64 {
-        self.0.now().since(self.1).as_secs_f64()
+        self.clock.now().since(self.start).as_secs_f64()
     }
 }
 
@@ -70,7 +75,7 @@ impl Rounds {
 }
 
 /// Runs the task on a thread of the runtime, as a service does. From any other thread, each batch would have
-/// to move between processors.
+/// to move between CPUs.
 pub(crate) fn in_task<T: Send + 'static>(
     runtime: &Runtime,
     task: impl Future<Output = anyhow::Result<T>> + Send + 'static,
@@ -80,59 +85,58 @@ pub(crate) fn in_task<T: Send + 'static>(
 
 /// Appends an entry for each publisher, and returns their number.
 pub(crate) async fn fill(stream: &impl Stream, args: &Args) -> anyhow::Result<u64> {
-    for first in (0..args.publishers).step_by(BATCH as usize) {
-        let last = args.publishers.min(first + BATCH);
+    for first in (0..args.publishers).step_by(APPEND_BATCH as usize) {
+        let last = args.publishers.min(first + APPEND_BATCH);
         let records =
             (first..last).map(|publisher| payload::write(publisher as u32, 1, args.payload as usize));
 
-        stream
-            .append(records.collect())
-            .await
-            .into_iter()
-            .try_for_each(|appended| appended.map(drop))?;
+        for result in stream.append(records.collect()).await {
+            result?;
+        }
     }
 
     Ok(args.publishers)
 }
 
-/// Takes and acknowledges all entries. If joining a group is slow, the time starts with the first entry.
-pub(crate) async fn ours(
+/// Takes and acknowledges all entries with a [`Consumer`], and returns the seconds that it took. If joining a
+/// group is slow, the time starts with the first entry.
+pub(crate) async fn consume(
     stream: &impl Stream,
     args: &Args,
     count: u64,
-    is_from_first: bool,
+    starts_with_first_entry: bool,
 ) -> anyhow::Result<f64> {
-    let consumer = Consumer::join(stream, "ours", Options::new().ahead(args.ahead as usize)).await?;
-    let mut clock = Clock::start();
+    let consumer = Consumer::join(stream, "ours", Options::new().prefetch(args.ahead as usize)).await?;
+    let mut clock = Stopwatch::start();
 
-    let mut left = count;
-    while left > 0 {
+    let mut remaining = count;
+    while remaining > 0 {
         let taken = consumer.take(1_024).await?;
-        if is_from_first && left == count {
-            clock = Clock::start();
+        if starts_with_first_entry && remaining == count {
+            clock = Stopwatch::start();
         }
-        left -= consumer.ack_all(&taken) as u64;
+        remaining -= consumer.ack_all(&taken) as u64;
     }
 
     consumer.flush().await?;
-    let took = clock.seconds();
+    let elapsed = clock.seconds();
     consumer.close().await?;
-    Ok(took)
+    Ok(elapsed)
 }
 
 /// Compares with a queue behind a lock.
 pub(crate) fn compare_memory(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus> {
     let mut rounds = Rounds::default();
     for _ in 0..ROUNDS {
-        let stream = Memory::sized("compare", 16, args.publishers as usize + 1);
+        let stream = Memory::with_capacity("compare", 16, args.publishers as usize + 1);
         let count = runtime.block_on(fill(&stream, args))?;
         let run = args.clone();
-        let took = in_task(runtime, async move { ours(&stream, &run, count, false).await })?;
-        rounds.add(false, count, took);
+        let elapsed = in_task(runtime, async move { consume(&stream, &run, count, false).await })?;
+        rounds.add(false, count, elapsed);
 
         let records = (0..count).map(|publisher| payload::write(publisher as u32, 1, args.payload as usize));
         let queue: Mutex<VecDeque<Record>> = Mutex::new(records.collect());
-        let clock = Clock::start();
+        let clock = Stopwatch::start();
 
         while let Some(record) = queue.lock().pop_front() {
             std::hint::black_box(record);

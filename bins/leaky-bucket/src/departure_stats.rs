@@ -1,4 +1,8 @@
-//! Records each arrival and departure, and checks them against the rate.
+//! Records each arrival of an entry in the stream and each departure from a shaper, and checks them against
+//! the rate.
+//!
+//! Publisher 0 sends a *flood*, far more entries than the *others*. The use of the rate and the fairness are
+//! measured until the others have no entries left. After that, the flood departs alone.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
@@ -8,15 +12,15 @@ use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use streams::{Delivery, Meter};
 
-use crate::{Args, drive::FAIR, payload, timeline::Timeline, waits::Waits};
+use crate::{Args, cpu_waits::CpuWaits, drive::MIN_PUBLISHERS_FOR_FAIRNESS, payload, timeline::Timeline};
 
 /// Delays from this many nanoseconds on are examined for their cause.
-const LATE: u64 = 50_000;
+const MIN_EXAMINED_DELAY: u64 = 50_000;
 
 #[derive(Debug)]
 pub(crate) struct DepartureStats {
     clock: PreciseClock,
-    began: Time,
+    start: Time,
     /// Time between two departures, in nanoseconds.
     pub(crate) interval: u64,
     pub(crate) arrived: AtomicU64,
@@ -25,26 +29,34 @@ pub(crate) struct DepartureStats {
     /// Entries that departed, without repetitions.
     pub(crate) departed: AtomicU64,
     pub(crate) repeated: AtomicU64,
-    misplaced: AtomicU64,
+    out_of_order: AtomicU64,
     pub(crate) spacing: Mutex<Spacing>,
     /// The number of the last departed entry of each publisher.
-    served: Box<[AtomicU32]>,
+    last_departed: Box<[AtomicU32]>,
     /// For all publishers except the first: how many entries have arrived, and how many have departed.
-    others: (AtomicU64, AtomicU64),
+    others_arrived: AtomicU64,
+    others_departed: AtomicU64,
     /// How many entries these publishers send in total.
     all_others: u64,
-    /// Departures of the first publisher while others waited, and their number when the others had no entries
-    /// left.
+    /// Departures of the first publisher while others waited.
     contested: AtomicU64,
-    flooded: AtomicU64,
-    /// When the others had no entries left: the time, the number of departures, and for how long they had
-    /// been held up.
-    served_all: (AtomicU64, AtomicU64, AtomicU64),
-    /// How long entries could not depart because a thread waited for a processor, in nanoseconds.
-    held_up: AtomicU64,
+    others_done: Snapshot,
+    /// How long entries could not depart because a thread waited for a CPU, in nanoseconds.
+    cpu_wait_nanos: AtomicU64,
     arrivals_metered: Mutex<Metered>,
     /// When a consumer was killed.
     pub(crate) killed: AtomicU64,
+}
+
+/// The state when the last entry of the other publishers departed.
+#[derive(Debug, Default)]
+struct Snapshot {
+    /// In nanoseconds since the start.
+    at: AtomicU64,
+    /// The number of intervals between departures.
+    gaps: AtomicU64,
+    cpu_wait_nanos: AtomicU64,
+    contested: AtomicU64,
 }
 
 /// The intervals between departures, in nanoseconds. Times count from the start of the run.
@@ -53,19 +65,31 @@ pub(crate) struct Spacing {
     first: u64,
     pub(crate) last: u64,
     /// Number of intervals that were too short, and the shortest one.
-    near: u64,
-    least: u64,
+    too_close: u64,
+    min_gap: u64,
     pub(crate) gaps: Histogram<u64>,
     meter: Metered,
 }
 
 /// The leaky bucket as a meter, and how many events it found conforming.
 #[derive(Debug)]
-struct Metered(Meter, u64);
+struct Metered {
+    meter: Meter,
+    conforming: u64,
+}
 
 impl Metered {
+    fn new(args: &Args) -> Self {
+        Self {
+            meter: Meter::new(args.interval(), 1),
+            conforming: 0,
+        }
+    }
+
     fn count(&mut self, now: Time, events: u64) {
-        self.1 += (0..events).filter(|_| self.0.conforms(now)).count() as u64;
+        for _ in 0..events {
+            self.conforming += u64::from(self.meter.conforms(now));
+        }
     }
 }
 
@@ -83,8 +107,8 @@ impl Spacing {
         // A thread that was suspended after reading the clock may record its departure after the next one.
         let gap = at.abs_diff(self.last);
         self.last = self.last.max(at);
-        self.near += u64::from(gap < interval);
-        self.least = self.least.min(gap);
+        self.too_close += u64::from(gap < interval);
+        self.min_gap = self.min_gap.min(gap);
         self.gaps.saturating_record(gap.max(1));
         gap.saturating_sub(interval)
     }
@@ -95,10 +119,9 @@ impl DepartureStats {
         const HOUR: u64 = 3_600_000_000_000;
 
         let clock = PreciseClock::new();
-        let meter = || Metered(Meter::new(args.interval(), 1), 0);
 
         Ok(Self {
-            began: clock.now(),
+            start: clock.now(),
             clock,
             interval: args.interval().as_nanos() as u64,
             arrived: AtomicU64::new(0),
@@ -106,23 +129,23 @@ impl DepartureStats {
             departures: Timeline::default(),
             departed: AtomicU64::new(0),
             repeated: AtomicU64::new(0),
-            misplaced: AtomicU64::new(0),
+            out_of_order: AtomicU64::new(0),
             spacing: Mutex::new(Spacing {
                 first: 0,
                 last: 0,
-                near: 0,
-                least: u64::MAX,
+                too_close: 0,
+                min_gap: u64::MAX,
                 gaps: Histogram::new_with_bounds(1, HOUR, 3)?,
-                meter: meter(),
+                meter: Metered::new(args),
             }),
-            served: (0..args.publishers).map(|_| AtomicU32::new(0)).collect(),
-            others: (AtomicU64::new(0), AtomicU64::new(0)),
+            last_departed: (0..args.publishers).map(|_| AtomicU32::new(0)).collect(),
+            others_arrived: AtomicU64::new(0),
+            others_departed: AtomicU64::new(0),
             all_others: (args.publishers - 1) * args.burst,
             contested: AtomicU64::new(0),
-            flooded: AtomicU64::new(0),
-            served_all: (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0)),
-            held_up: AtomicU64::new(0),
-            arrivals_metered: Mutex::new(meter()),
+            others_done: Snapshot::default(),
+            cpu_wait_nanos: AtomicU64::new(0),
+            arrivals_metered: Mutex::new(Metered::new(args)),
             killed: AtomicU64::new(0),
         })
     }
@@ -133,65 +156,71 @@ impl DepartureStats {
         self.arrived.fetch_add(count, Ordering::AcqRel);
 
         if publisher > 0 {
-            self.others.0.fetch_add(count, Ordering::AcqRel);
+            self.others_arrived.fetch_add(count, Ordering::AcqRel);
         }
 
         self.arrivals
-            .add(now.since(self.began).as_nanos() as u64, count as u32);
+            .add(now.since(self.start).as_nanos() as u64, count as u32);
         self.arrivals_metered.lock().count(now, count);
     }
 
-    /// Records a departure at `now`. `waits` are those of the thread.
-    pub(crate) fn depart(&self, entry: &Delivery, now: Time, waits: &mut Waits) {
-        let at = now.since(self.began).as_nanos() as u64;
+    /// Records a departure at `now`. `cpu_waits` are those of the thread.
+    pub(crate) fn depart(&self, entry: &Delivery, now: Time, cpu_waits: &mut CpuWaits) {
+        let at = now.since(self.start).as_nanos() as u64;
         let late = self.spacing.lock().note(now, at, self.interval);
-        if late >= LATE {
-            self.held_up.fetch_add(late.min(waits.since()), Ordering::AcqRel);
+        if late >= MIN_EXAMINED_DELAY {
+            self.cpu_wait_nanos
+                .fetch_add(late.min(cpu_waits.since()), Ordering::AcqRel);
         }
 
         self.departures.add(at, 1);
         let Some((publisher, number)) = payload::read(entry.payload()) else {
-            self.misplaced.fetch_add(1, Ordering::Relaxed);
+            self.out_of_order.fetch_add(1, Ordering::Relaxed);
             return;
         };
 
-        let Some(served) = self.served.get(publisher) else {
+        let Some(last_departed) = self.last_departed.get(publisher) else {
             return;
         };
 
-        let before = served.load(Ordering::Acquire);
+        let before = last_departed.load(Ordering::Acquire);
         if number <= before {
             self.repeated.fetch_add(1, Ordering::Relaxed);
             return;
         }
 
-        served.store(number, Ordering::Release);
-        self.misplaced
+        last_departed.store(number, Ordering::Release);
+        self.out_of_order
             .fetch_add(u64::from(number != before + 1), Ordering::Relaxed);
 
-        let (others_came, others_left) = &self.others;
-        if publisher == 0 {
-            let do_others_wait = others_came.load(Ordering::Acquire) > others_left.load(Ordering::Acquire);
-            self.contested
-                .fetch_add(u64::from(do_others_wait), Ordering::AcqRel);
-        } else if others_left.fetch_add(1, Ordering::AcqRel) + 1 == self.all_others {
-            self.flooded
-                .store(self.contested.load(Ordering::Acquire), Ordering::Release);
-            self.served_all.0.store(at, Ordering::Release);
-            self.served_all
-                .1
-                .store(self.spacing.lock().gaps.len(), Ordering::Release);
-            self.served_all
-                .2
-                .store(self.held_up.load(Ordering::Acquire), Ordering::Release);
-        }
-
+        self.count_for_fairness(publisher, at);
         self.departed.fetch_add(1, Ordering::AcqRel);
     }
 
+    /// Counts the first departure of an entry, `at` nanoseconds after the start.
+    fn count_for_fairness(&self, publisher: usize, at: u64) {
+        if publisher == 0 {
+            let do_others_wait = load(&self.others_arrived) > load(&self.others_departed);
+            self.contested
+                .fetch_add(u64::from(do_others_wait), Ordering::AcqRel);
+            return;
+        }
+
+        let others_departed = self.others_departed.fetch_add(1, Ordering::AcqRel) + 1;
+        if others_departed == self.all_others {
+            let done = &self.others_done;
+            done.at.store(at, Ordering::Release);
+            done.gaps.store(self.spacing.lock().gaps.len(), Ordering::Release);
+            done.cpu_wait_nanos
+                .store(load(&self.cpu_wait_nanos), Ordering::Release);
+            done.contested.store(load(&self.contested), Ordering::Release);
+        }
+    }
+
+    /// Records that a consumer is killed now.
     pub(crate) fn kill(&self) {
         self.killed.store(
-            self.clock.now().since(self.began).as_nanos() as u64,
+            self.clock.now().since(self.start).as_nanos() as u64,
             Ordering::Release,
         );
     }
@@ -201,19 +230,15 @@ impl DepartureStats {
         self.used_without(0)
     }
 
-    /// The same, without the time in which threads waited for a processor.
-    pub(crate) fn used_with_processor(&self) -> f64 {
-        self.used_without(self.served_all.2.load(Ordering::Acquire))
+    /// The part of the rate that was used, without the time in which threads waited for a CPU.
+    pub(crate) fn used_without_cpu_waits(&self) -> f64 {
+        self.used_without(load(&self.others_done.cpu_wait_nanos))
     }
 
-    fn used_without(&self, held_up: u64) -> f64 {
-        let count = self.served_all.1.load(Ordering::Acquire);
-        let took = self
-            .served_all
-            .0
-            .load(Ordering::Acquire)
-            .saturating_sub(self.spacing.lock().first);
-        count as f64 * self.interval as f64 / took.saturating_sub(held_up).max(1) as f64
+    fn used_without(&self, cpu_wait_nanos: u64) -> f64 {
+        let count = load(&self.others_done.gaps);
+        let elapsed = load(&self.others_done.at).saturating_sub(self.spacing.lock().first);
+        count as f64 * self.interval as f64 / elapsed.saturating_sub(cpu_wait_nanos).max(1) as f64
     }
 
     /// Departures per second until a consumer was killed.
@@ -231,9 +256,9 @@ impl DepartureStats {
     /// when only the first one had entries left: 1 if all are equal. Departures of the first publisher while
     /// no other waited do not count.
     pub(crate) fn fairness(&self, burst: u64) -> f64 {
-        let count = self.served.len() as f64;
+        let count = self.last_departed.len() as f64;
         let burst = burst as f64;
-        let flooded = self.flooded.load(Ordering::Acquire) as f64;
+        let flooded = load(&self.others_done.contested) as f64;
         let sum = (count - 1.0) * burst + flooded;
         let squares = (count - 1.0) * burst * burst + flooded * flooded;
         sum * sum / (count * squares)
@@ -241,44 +266,48 @@ impl DepartureStats {
 
     /// Number of arrivals and of departures that conform to the rate.
     pub(crate) fn conforming(&self) -> (u64, u64) {
-        (self.arrivals_metered.lock().1, self.spacing.lock().meter.1)
+        (
+            self.arrivals_metered.lock().conforming,
+            self.spacing.lock().meter.conforming,
+        )
     }
 
-    pub(crate) fn invariants(&self, args: &Args, was_cut: bool) -> Vec<Invariant> {
-        let get = |count: &AtomicU64| count.load(Ordering::Acquire);
-        let arrived = get(&self.arrived);
-        let departed = get(&self.departed);
-        let Spacing { near, least, .. } = *self.spacing.lock();
+    pub(crate) fn invariants(&self, args: &Args, was_interrupted: bool) -> Vec<Invariant> {
+        let arrived = load(&self.arrived);
+        let departed = load(&self.departed);
+        let Spacing {
+            too_close, min_gap, ..
+        } = *self.spacing.lock();
 
         let mut invariants = vec![
             Invariant::new(
                 "no window of length T has more than rate x T + 1 departures",
-                near == 0,
+                too_close == 0,
                 format!(
-                    "{} were too close; the smallest gap is {least} ns of {}",
-                    grouped(near),
+                    "{} were too close; the smallest gap is {min_gap} ns of {}",
+                    grouped(too_close),
                     self.interval
                 ),
             ),
             Invariant::new(
                 "each entry departed",
-                departed == arrived || was_cut,
+                departed == arrived || was_interrupted,
                 format!(
                     "{} of {}, {} of them again",
                     grouped(departed),
                     grouped(arrived),
-                    get(&self.repeated)
+                    load(&self.repeated)
                 ),
             ),
             Invariant::new(
                 "entries of a publisher departed in their order",
-                get(&self.misplaced) == 0,
-                format!("{} did not", grouped(get(&self.misplaced))),
+                load(&self.out_of_order) == 0,
+                format!("{} did not", grouped(load(&self.out_of_order))),
             ),
         ];
 
         if !args.kill_consumer {
-            let again = get(&self.repeated);
+            let again = load(&self.repeated);
             let detail = format!("{} did not", grouped(again));
             invariants.push(Invariant::new("each entry departed once", again == 0, detail));
         }
@@ -286,7 +315,8 @@ impl DepartureStats {
         // If entries arrive more slowly than the rate, or a dead consumer holds them, a flood uses the
         // remaining time.
         let is_scarce = self.used() >= 0.9 && !args.kill_consumer;
-        if args.flood() > 0 && args.publishers >= FAIR && !was_cut && is_scarce {
+        if args.flood() > 0 && args.publishers >= MIN_PUBLISHERS_FOR_FAIRNESS && !was_interrupted && is_scarce
+        {
             let fairness = self.fairness(args.burst);
             let detail = format!("Jain's index is {fairness:.4}");
 
@@ -299,4 +329,8 @@ impl DepartureStats {
 
         invariants
     }
+}
+
+fn load(count: &AtomicU64) -> u64 {
+    count.load(Ordering::Acquire)
 }

@@ -1,4 +1,8 @@
-//! A run: a stream, publishers that send bursts, and consumers with a constant rate.
+//! A run of the benchmark: publishers append bursts to a stream, and shapers let the entries depart at a
+//! constant rate.
+//!
+//! The first publisher also sends a *flood*, far more entries than the others, to check that it starves none
+//! of them.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -13,17 +17,19 @@ use streams::{
 };
 use tokio::time::sleep;
 
-use crate::{Args, bare, departure_stats::DepartureStats, facts, publishers::Publishers, waits::Waits};
+use crate::{
+    Args, bare, cpu_waits::CpuWaits, departure_stats::DepartureStats, facts, publishers::Publishers,
+};
 
 /// Number of entries that fit into memory.
-const ROOM: usize = 1 << 20;
+const MEMORY_CAPACITY: usize = 1 << 20;
 const PARTITIONS: u32 = 16;
 /// Number of publishers that take turns, which is also the maximum lead of one over the others. If more of
 /// them are served within a tenth of a second, that number applies.
-const AHEAD: usize = 8_192;
+const MIN_PREFETCH: usize = 8_192;
 
 /// Minimum number of publishers for which fairness is checked.
-pub(crate) const FAIR: u64 = 100;
+pub(crate) const MIN_PUBLISHERS_FOR_FAIRNESS: u64 = 100;
 
 /// Runs the benchmark with these flags.
 ///
@@ -39,7 +45,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     match args.backend {
         Backend::Memory if args.compare => bare::compare_memory(args, &runtime),
         Backend::Memory => {
-            let stream = Memory::sized("leaky-bucket", PARTITIONS, ROOM);
+            let stream = Memory::with_capacity("leaky-bucket", PARTITIONS, MEMORY_CAPACITY);
             measure(args, &runtime, stream, LocalPermits::default(), Vec::new())
         }
         #[cfg(feature = "redis")]
@@ -60,30 +66,30 @@ pub(crate) fn measure<S: Stream + Clone + 'static>(
     permits: impl Permits,
     ceilings: Vec<Ceiling>,
 ) -> anyhow::Result<ExitStatus> {
-    let account = Arc::new(DepartureStats::new(args).map_err(anyhow::Error::from_boxed)?);
+    let stats = Arc::new(DepartureStats::new(args).map_err(anyhow::Error::from_boxed)?);
     let permits = Arc::new(permits);
 
     let mut shapers = runtime.block_on(async {
         let mut shapers = Vec::new();
-        let ahead = AHEAD.max(args.rate() as usize / 10);
+        let prefetch = MIN_PREFETCH.max(args.rate() as usize / 10);
 
         for _ in 0..args.consumers {
             // A departed entry is complete, so the entries of a publisher may follow each other directly.
             let mut options = Options::new()
-                .ahead(ahead)
-                .most(4 * ROOM)
-                .together(together(args));
+                .prefetch(prefetch)
+                .max_buffered(4 * MEMORY_CAPACITY)
+                .max_in_flight_per_key(max_in_flight_per_key(args));
 
             if args.kill_consumer {
                 options = options.lease(Duration::from_secs(1));
             }
 
             let consumer = Consumer::join(&stream, "bucket", options).await?;
-            let account = Arc::clone(&account);
+            let stats = Arc::clone(&stats);
 
-            let mut waits = Waits::default();
+            let mut cpu_waits = CpuWaits::default();
             let sink = move |entry: &streams::Delivery, at| {
-                account.depart(entry, at, &mut waits);
+                stats.depart(entry, at, &mut cpu_waits);
                 true
             };
 
@@ -100,21 +106,21 @@ pub(crate) fn measure<S: Stream + Clone + 'static>(
 
     let killing = args.kill_consumer.then(|| {
         let victim = shapers.swap_remove(0);
-        let account = Arc::clone(&account);
+        let stats = Arc::clone(&stats);
         let half = (args.publishers * args.burst + args.flood()) / 2;
 
         runtime.spawn(async move {
-            while account.departed.load(Ordering::Acquire) < half {
+            while stats.departed.load(Ordering::Acquire) < half {
                 sleep(Duration::from_millis(1)).await;
             }
-            account.kill();
+            stats.kill();
             victim.abandon();
         })
     });
 
     let publishers = Publishers {
         stream,
-        account: Arc::clone(&account),
+        stats: Arc::clone(&stats),
         burst: args.burst,
         flood: args.flood(),
         payload: args.payload as usize,
@@ -126,7 +132,7 @@ pub(crate) fn measure<S: Stream + Clone + 'static>(
     let status = binkit::drive("leaky-bucket", &run, &config, publishers, |report| {
         args.describe(report);
         report.ceilings.extend(ceilings);
-        facts::add(args, &account, report);
+        facts::add(args, &stats, report);
     });
 
     runtime.block_on(async {
@@ -142,6 +148,10 @@ pub(crate) fn measure<S: Stream + Clone + 'static>(
 
 /// How many entries of one publisher may be in progress while no other waits. If fairness is checked, it is
 /// one, so that a flood gets no lead over later publishers.
-fn together(args: &Args) -> usize {
-    if args.publishers < FAIR { AHEAD } else { 1 }
+fn max_in_flight_per_key(args: &Args) -> usize {
+    if args.publishers < MIN_PUBLISHERS_FOR_FAIRNESS {
+        MIN_PREFETCH
+    } else {
+        1
+    }
 }

@@ -1,4 +1,5 @@
-//! The facts about arrivals and departures in the report.
+//! The lines of the report about arrivals in the stream and departures from the shapers: plots, the use of
+//! the rate, and spacing.
 
 use std::sync::atomic::Ordering;
 
@@ -9,20 +10,20 @@ use bench::{
 
 use crate::{Args, departure_stats::DepartureStats};
 
+/// The width of a plot in characters.
 const COLUMNS: usize = 60;
 
-/// Adds facts from the account.
-pub(crate) fn add(args: &Args, account: &DepartureStats, report: &mut Report) {
-    let arrived = account.arrived.load(Ordering::Acquire);
-    let end = account.end();
-    let arrivals = &account.arrivals;
-    let departures = &account.departures;
-    let per_s = |in_a_step: u32| format!("{}/s", quantity(f64::from(in_a_step) * 100.0));
+/// Adds facts from the recorded arrivals and departures.
+pub(crate) fn add(args: &Args, stats: &DepartureStats, report: &mut Report) {
+    let arrived = stats.arrived.load(Ordering::Acquire);
+    let end = stats.end();
+    let arrivals = &stats.arrivals;
+    let departures = &stats.departures;
 
     let entries = format!(
         "{}, at most {} in 10 ms",
         grouped(arrived),
-        per_s(arrivals.peak())
+        per_second(arrivals.peak())
     );
 
     report.add_fact("in: entries", entries);
@@ -33,31 +34,26 @@ pub(crate) fn add(args: &Args, account: &DepartureStats, report: &mut Report) {
         "out: at the most",
         format!(
             "{} in 10 ms, of {}/s",
-            per_s(departures.peak()),
+            per_second(departures.peak()),
             quantity(args.rate() as f64)
         ),
     );
 
-    let percent = |share: f64| format!("{:.2}%", share * 100.0);
-    report.add_fact(
-        "rate used while several publishers waited",
-        percent(account.used()),
-    );
+    report.add_fact("rate used while several publishers waited", percent(stats.used()));
 
-    let used = percent(account.used_with_processor());
+    let used = percent(stats.used_without_cpu_waits());
     report.add_fact(
         "... without the time that its threads waited for a processor",
         used,
     );
 
-    let (of_arrivals, of_departures) = account.conforming();
-    let count = account.spacing.lock().gaps.len() + 1;
-    let share = |part: u64, of: u64| format!("{:.1}%", 100.0 * part as f64 / of.max(1) as f64);
+    let (of_arrivals, of_departures) = stats.conforming();
+    let count = stats.spacing.lock().gaps.len() + 1;
 
     let conform = format!(
         "{} of the arrivals, {} of the departures",
-        share(of_arrivals, arrived),
-        share(of_departures, count)
+        percent_of(of_arrivals, arrived),
+        percent_of(of_departures, count)
     );
 
     report.add_fact("a meter of the same rate finds conforming", conform);
@@ -65,27 +61,33 @@ pub(crate) fn add(args: &Args, account: &DepartureStats, report: &mut Report) {
     if args.flood() > 0 {
         report.add_fact(
             "fairness to publishers (Jain)",
-            format!("{:.4}", account.fairness(args.burst)),
+            format!("{:.4}", stats.fairness(args.burst)),
         );
     }
 
-    let killed = account.killed.load(Ordering::Acquire);
+    add_recovery(stats, report);
+    add_spacing(stats, report);
+}
+
+/// Adds how soon the rate was back after a consumer was killed, if one was.
+fn add_recovery(stats: &DepartureStats, report: &mut Report) {
+    let killed = stats.killed.load(Ordering::Acquire);
     if killed > 0 {
         // The expected departures in a tenth of a second, minus 5 %.
-        let wanted = (account.rate_before(killed) * 0.095).floor() as u32;
-        let back = departures.back_after(killed, wanted.max(1));
+        let wanted = (stats.rate_before(killed) * 0.095).floor() as u32;
+        let back = stats.departures.back_after(killed, wanted.max(1));
         let text = back.map_or("not before the end".to_owned(), |seconds| {
             format!("after {seconds:.2} s")
         });
 
         report.add_fact("rate back when a consumer was killed", text);
-        report.add_fact(
-            "departed again",
-            grouped(account.repeated.load(Ordering::Acquire)),
-        );
+        report.add_fact("departed again", grouped(stats.repeated.load(Ordering::Acquire)));
     }
+}
 
-    if let Some(latency) = Latency::of(&account.spacing.lock().gaps) {
+/// Adds the distribution of the intervals between departures.
+fn add_spacing(stats: &DepartureStats, report: &mut Report) {
+    if let Some(latency) = Latency::of(&stats.spacing.lock().gaps) {
         let at = |quantile| {
             latency
                 .at(quantile)
@@ -105,4 +107,17 @@ pub(crate) fn add(args: &Args, account: &DepartureStats, report: &mut Report) {
             latency,
         });
     }
+}
+
+/// The rate of `count` events in 10 ms.
+fn per_second(count: u32) -> String {
+    format!("{}/s", quantity(f64::from(count) * 100.0))
+}
+
+fn percent(share: f64) -> String {
+    format!("{:.2}%", share * 100.0)
+}
+
+fn percent_of(part: u64, whole: u64) -> String {
+    format!("{:.1}%", 100.0 * part as f64 / whole.max(1) as f64)
 }

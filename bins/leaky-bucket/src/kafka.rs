@@ -15,13 +15,13 @@ use crate::{Args, bare, drive::measure};
 
 const PARTITIONS: u16 = 16;
 /// Brokers may be slow while other processes use the machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus> {
     let config = args
         .backend
         .config(args.url.as_deref())?
-        .request_timeout(PATIENCE);
+        .request_timeout(REQUEST_TIMEOUT);
     let name = servers::run_name("leaky-bucket").replace(':', "-");
     let kafka = Arc::new(runtime.block_on(Kafka::connect(&config))?);
 
@@ -53,15 +53,15 @@ async fn compare(args: &Args, kafka: &Arc<Kafka>, name: &str) -> anyhow::Result<
 
         // The first reader finds cold caches, so the order alternates.
         for is_bare in [round % 2 == 0, round % 2 == 1] {
-            let took = if is_bare {
+            let elapsed = if is_bare {
                 let config = kafka.client_config();
                 let topic = format!("{name}-{round}");
-                tokio::task::spawn_blocking(move || loop_alone(config, &topic, count)).await??
+                tokio::task::spawn_blocking(move || bare_loop(config, &topic, count)).await??
             } else {
-                bare::ours(&stream, args, count, true).await?
+                bare::consume(&stream, args, count, true).await?
             };
 
-            rounds.add(is_bare, count, took);
+            rounds.add(is_bare, count, elapsed);
         }
 
         stream.remove().await?;
@@ -72,7 +72,7 @@ async fn compare(args: &Args, kafka: &Arc<Kafka>, name: &str) -> anyhow::Result<
 
 /// Polls record by record, and commits ten times a second. Both measurements start with the first record,
 /// because the brokers determine how long joining a group takes.
-fn loop_alone(mut config: ClientConfig, topic: &str, count: u64) -> anyhow::Result<f64> {
+fn bare_loop(mut config: ClientConfig, topic: &str, count: u64) -> anyhow::Result<f64> {
     let consumer: BaseConsumer = config
         .set("group.id", format!("{topic}.bare"))
         .set("enable.auto.commit", "false")
@@ -85,39 +85,39 @@ fn loop_alone(mut config: ClientConfig, topic: &str, count: u64) -> anyhow::Resu
     consumer.subscribe(&[topic])?;
     let mut clock = None;
     let mut left = count;
-    let mut last = vec![0_i64; PARTITIONS.into()];
-    let mut commits = 0.0;
+    let mut next_offsets = vec![0_i64; PARTITIONS.into()];
+    let mut last_commit = 0.0;
 
-    let commit = |last: &[i64], mode| {
+    let commit = |next_offsets: &[i64], mode| {
         let mut list = TopicPartitionList::new();
-        for (partition, offset) in (0..).zip(last).filter(|(_, offset)| **offset > 0) {
+        for (partition, offset) in (0..).zip(next_offsets).filter(|(_, offset)| **offset > 0) {
             list.add_partition_offset(topic, partition, Offset::Offset(*offset))?;
         }
         consumer.commit(&list, mode)
     };
 
-    let mut heard = bare::Clock::start();
+    let mut last_record = bare::Stopwatch::start();
     while left > 0 {
-        let record = match consumer.poll(PATIENCE) {
+        let record = match consumer.poll(REQUEST_TIMEOUT) {
             Some(record) => record?,
             // `poll` also returns when partitions were assigned, or a commit is complete.
-            None if heard.seconds() < PATIENCE.as_secs_f64() => continue,
-            None => anyhow::bail!("no record came within {PATIENCE:?}"),
+            None if last_record.seconds() < REQUEST_TIMEOUT.as_secs_f64() => continue,
+            None => anyhow::bail!("no record came within {REQUEST_TIMEOUT:?}"),
         };
 
-        let clock = clock.get_or_insert_with(bare::Clock::start);
-        last[rdkafka::Message::partition(&record) as usize] = rdkafka::Message::offset(&record) + 1;
+        let clock = clock.get_or_insert_with(bare::Stopwatch::start);
+        next_offsets[rdkafka::Message::partition(&record) as usize] = rdkafka::Message::offset(&record) + 1;
         left -= 1;
 
         if left.is_multiple_of(1_024) {
-            heard = bare::Clock::start();
-            if clock.seconds() > commits + 0.1 {
-                commits = clock.seconds();
-                commit(&last, CommitMode::Async)?;
+            last_record = bare::Stopwatch::start();
+            if clock.seconds() > last_commit + 0.1 {
+                last_commit = clock.seconds();
+                commit(&next_offsets, CommitMode::Async)?;
             }
         }
     }
 
-    commit(&last, CommitMode::Sync)?;
+    commit(&next_offsets, CommitMode::Sync)?;
     Ok(clock.map_or(0.0, |clock| clock.seconds()))
 }

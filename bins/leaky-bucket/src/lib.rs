@@ -2,6 +2,7 @@
 
 mod args;
 mod bare;
+mod cpu_waits;
 mod departure_stats;
 mod drive;
 mod facts;
@@ -14,7 +15,6 @@ mod publishers;
 #[cfg(feature = "redis")]
 mod redis;
 mod timeline;
-mod waits;
 
 pub use args::Args;
 pub use drive::drive;

@@ -4,13 +4,13 @@
 use streams::Record;
 
 /// The length of the header.
-pub(crate) const LEAST: usize = 8;
+pub(crate) const HEADER_BYTES: usize = 8;
 
 /// The record with this number of a publisher, counted from 1.
 pub(crate) fn write(publisher: u32, number: u32, length: usize) -> Record {
     let mut payload = vec![b'.'; length];
     payload[..4].copy_from_slice(&publisher.to_be_bytes());
-    payload[4..LEAST].copy_from_slice(&number.to_be_bytes());
+    payload[4..HEADER_BYTES].copy_from_slice(&number.to_be_bytes());
     Record::new(payload).with_key(publisher.to_be_bytes().to_vec())
 }
 

@@ -13,7 +13,7 @@ use crate::{Args, departure_stats::DepartureStats, payload};
 
 pub(crate) struct Publishers<S> {
     pub(crate) stream: S,
-    pub(crate) account: Arc<DepartureStats>,
+    pub(crate) stats: Arc<DepartureStats>,
     pub(crate) burst: u64,
     pub(crate) flood: u64,
     pub(crate) payload: usize,
@@ -21,26 +21,26 @@ pub(crate) struct Publishers<S> {
 }
 
 /// Entries per call of `append`.
-const BATCH: u64 = 1_000;
+const APPEND_BATCH: u64 = 1_000;
 /// Pause before appending again to a full stream.
-const PAUSE: Duration = Duration::from_micros(500);
+const FULL_STREAM_PAUSE: Duration = Duration::from_micros(500);
 /// If nothing departs for this long, the run ends.
-const PATIENCE: Duration = Duration::from_secs(30);
-const LOOK: Duration = Duration::from_millis(20);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl<S: Stream> Publishers<S> {
     /// Appends entries, and waits while the stream is full.
     async fn append(&self, publisher: u32, numbers: std::ops::Range<u64>) -> Result<()> {
         let write = |number| payload::write(publisher, number as u32 + 1, self.payload);
-        let mut left: Vec<_> = numbers.map(write).collect();
-        while !left.is_empty() {
-            let results = self.stream.append(left.clone()).await;
+        let mut remaining: Vec<_> = numbers.map(write).collect();
+        while !remaining.is_empty() {
+            let results = self.stream.append(remaining.clone()).await;
             let done = results.iter().take_while(|result| result.is_ok()).count();
-            self.account.arrive(publisher, done as u64);
-            left.drain(..done);
+            self.stats.arrive(publisher, done as u64);
+            remaining.drain(..done);
 
             match results.into_iter().nth(done) {
-                Some(Err(error)) if error.kind() == ErrorKind::Overloaded => sleep(PAUSE).await,
+                Some(Err(error)) if error.kind() == ErrorKind::Overloaded => sleep(FULL_STREAM_PAUSE).await,
                 Some(Err(error)) => return Err(error),
                 _ => {}
             }
@@ -52,21 +52,21 @@ impl<S: Stream> Publishers<S> {
     /// Waits until all entries have departed.
     async fn departed(&self) {
         let mut before = 0;
-        let mut quiet = Duration::ZERO;
+        let mut idle_time = Duration::ZERO;
         loop {
-            let departed = self.account.departed.load(Ordering::Acquire);
-            if departed >= self.account.arrived.load(Ordering::Acquire) || quiet >= PATIENCE {
+            let departed = self.stats.departed.load(Ordering::Acquire);
+            if departed >= self.stats.arrived.load(Ordering::Acquire) || idle_time >= IDLE_TIMEOUT {
                 return;
             }
 
-            quiet = if departed == before {
-                quiet + LOOK
+            idle_time = if departed == before {
+                idle_time + POLL_INTERVAL
             } else {
                 Duration::ZERO
             };
 
             before = departed;
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -108,8 +108,8 @@ impl<S: Stream + 'static> Workload for Publishers<S> {
             self.burst
         };
 
-        for first in (0..count).step_by(BATCH as usize) {
-            self.append(*publisher as u32, first..count.min(first + BATCH))
+        for first in (0..count).step_by(APPEND_BATCH as usize) {
+            self.append(*publisher as u32, first..count.min(first + APPEND_BATCH))
                 .await?;
         }
         Ok(())
@@ -126,16 +126,16 @@ impl<S: Stream + 'static> Workload for Publishers<S> {
         if !run.interrupted {
             binkit::wait(self.departed());
         }
-        self.account.invariants(&self.args, run.interrupted)
+        self.stats.invariants(&self.args, run.interrupted)
     }
 
     fn measures(&self) -> Vec<Measurement> {
-        let worst_burst = self.account.departures.peak();
+        let worst_burst = self.stats.departures.peak();
         vec![
             Measurement::new(
                 "rate_used",
                 "rate used",
-                self.account.used(),
+                self.stats.used(),
                 bench::MeasurementUnit::Share,
             ),
             Measurement::count("worst_burst", "most departures in 10 ms", worst_burst.into()),

@@ -12,7 +12,7 @@ use crate::{Args, bare, drive::measure};
 
 const PARTITIONS: u32 = 16;
 /// Number of entries that the minimal loop reads from a partition at once.
-const COUNT: usize = 256;
+const READ_COUNT: usize = 256;
 
 pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus> {
     let config = args.backend.config(args.url.as_deref())?;
@@ -24,7 +24,11 @@ pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus
         return bare::in_task(runtime, async move { compare(&args, &redis, &name).await });
     }
 
-    let stream = runtime.block_on(RedisStream::sized(Arc::clone(&redis), &name, PARTITIONS))?;
+    let stream = runtime.block_on(RedisStream::open_with_partitions(
+        Arc::clone(&redis),
+        &name,
+        PARTITIONS,
+    ))?;
     let permits = RedisPermits::new(redis, &name)?;
     let status = measure(args, runtime, stream.clone(), permits, Vec::new());
     runtime.block_on(stream.remove())?;
@@ -37,16 +41,16 @@ async fn compare(args: &Args, redis: &Arc<Redis>, name: &str) -> anyhow::Result<
     for round in 0..bare::ROUNDS {
         for is_bare in [false, true] {
             let name = format!("{name}:{round}:{is_bare}");
-            let stream = RedisStream::sized(Arc::clone(redis), &name, PARTITIONS).await?;
+            let stream = RedisStream::open_with_partitions(Arc::clone(redis), &name, PARTITIONS).await?;
             let count = bare::fill(&stream, args).await?;
 
-            let took = if is_bare {
-                loop_alone(redis, &name, count).await?
+            let elapsed = if is_bare {
+                bare_loop(redis, &name, count).await?
             } else {
-                bare::ours(&stream, args, count, false).await?
+                bare::consume(&stream, args, count, false).await?
             };
 
-            rounds.add(is_bare, count, took);
+            rounds.add(is_bare, count, elapsed);
             stream.remove().await?;
         }
     }
@@ -55,40 +59,40 @@ async fn compare(args: &Args, redis: &Arc<Redis>, name: &str) -> anyhow::Result<
 }
 
 /// Reads all partitions in one round trip, together with the acknowledgements of the previous entries.
-async fn loop_alone(redis: &Redis, name: &str, count: u64) -> anyhow::Result<f64> {
+async fn bare_loop(redis: &Redis, name: &str, count: u64) -> anyhow::Result<f64> {
     let connection = redis.connection()?;
     let keys: Vec<String> = (0..PARTITIONS)
         .map(|number| format!("{{{name}:{number}}}:streams1"))
         .collect();
     let mut batch = Batch::default();
-    keys.iter()
-        .for_each(|key| _ = batch.push(cmd("XGROUP").arg("CREATE").arg(key).arg("bare").arg(0)));
+    for key in &keys {
+        batch.push(cmd("XGROUP").arg("CREATE").arg(key).arg("bare").arg(0));
+    }
 
-    connection
-        .send("bare", &batch)
-        .await
-        .into_iter()
-        .try_for_each(|made| made.map(drop))?;
+    for reply in connection.send("bare", &batch).await {
+        reply?;
+    }
 
-    let clock = bare::Clock::start();
-    let mut left = count;
+    let clock = bare::Stopwatch::start();
+    let mut remaining = count;
 
+    // The ids to acknowledge, by the index of their partition.
     let mut acks = Vec::<(usize, Vec<Vec<u8>>)>::new();
-    while left > 0 || !acks.is_empty() {
+    while remaining > 0 || !acks.is_empty() {
         let mut batch = Batch::with_capacity(2 * keys.len());
         let acked = acks.len();
 
-        for (place, ids) in acks.drain(..) {
-            batch.push(cmd("XACK").arg(&keys[place]).arg("bare").arg(ids));
+        for (index, ids) in acks.drain(..) {
+            batch.push(cmd("XACK").arg(&keys[index]).arg("bare").arg(ids));
         }
 
-        for key in keys.iter().filter(|_| left > 0) {
+        for key in keys.iter().filter(|_| remaining > 0) {
             let mut read = cmd("XREADGROUP");
             read.arg("GROUP")
                 .arg("bare")
                 .arg("one")
                 .arg("COUNT")
-                .arg(COUNT)
+                .arg(READ_COUNT)
                 .arg("STREAMS")
                 .arg(key)
                 .arg(">");
@@ -96,17 +100,12 @@ async fn loop_alone(redis: &Redis, name: &str, count: u64) -> anyhow::Result<f64
             batch.push(&read);
         }
 
-        for (place, reply) in connection
-            .send("bare", &batch)
-            .await
-            .into_iter()
-            .skip(acked)
-            .enumerate()
-        {
+        let replies = connection.send("bare", &batch).await;
+        for (index, reply) in replies.into_iter().skip(acked).enumerate() {
             let ids = ids(reply?.into_value());
-            left -= ids.len() as u64;
+            remaining -= ids.len() as u64;
             if !ids.is_empty() {
-                acks.push((place, ids));
+                acks.push((index, ids));
             }
         }
     }
@@ -114,20 +113,24 @@ async fn loop_alone(redis: &Redis, name: &str, count: u64) -> anyhow::Result<f64
     Ok(clock.seconds())
 }
 
+/// The ids in a reply to `XREADGROUP` for one stream, which is `[[key, [[id, fields], ..]]]`.
 fn ids(reply: Value) -> Vec<Vec<u8>> {
-    let list = |value: Option<Value>| {
-        if let Some(Value::Array(list)) = value {
-            list
-        } else {
-            Vec::new()
-        }
-    };
+    let stream = elements(Some(reply)).pop();
+    let entries = elements(stream).pop();
+    elements(entries).into_iter().filter_map(entry_id).collect()
+}
 
-    let entries = list(list(list(Some(reply)).pop()).pop());
-    let id = |entry| match list(Some(entry)).into_iter().next() {
+fn entry_id(entry: Value) -> Option<Vec<u8>> {
+    match elements(Some(entry)).into_iter().next() {
         Some(Value::BulkString(id)) => Some(id),
         _ => None,
-    };
+    }
+}
 
-    entries.into_iter().filter_map(id).collect()
+/// The elements of an array, and none for any other value.
+fn elements(value: Option<Value>) -> Vec<Value> {
+    match value {
+        Some(Value::Array(elements)) => elements,
+        _ => Vec::new(),
+    }
 }

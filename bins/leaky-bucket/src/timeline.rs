@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 pub(crate) struct Timeline(Box<[AtomicU32]>);
 
 /// In nanoseconds.
-const STEP: u64 = 10_000_000;
+const STEP_NANOS: u64 = 10_000_000;
 const STEPS: usize = 60_000;
 const BARS: [char; 9] = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
@@ -20,7 +20,7 @@ impl Default for Timeline {
 impl Timeline {
     /// Adds events at a time in nanoseconds since the start.
     pub(crate) fn add(&self, at: u64, count: u32) {
-        self.0[((at / STEP) as usize).min(STEPS - 1)].fetch_add(count, Ordering::Relaxed);
+        self.0[((at / STEP_NANOS) as usize).min(STEPS - 1)].fetch_add(count, Ordering::Relaxed);
     }
 
     /// The highest count in a hundredth of a second.
@@ -30,23 +30,23 @@ impl Timeline {
 
     /// Number of events until `at`.
     pub(crate) fn until(&self, at: u64) -> u32 {
-        self.counts().take((at / STEP) as usize + 1).sum()
+        self.counts().take((at / STEP_NANOS) as usize + 1).sum()
     }
 
     /// The time from `from` until `count` events came within a tenth of a second again; `None` if they never
     /// did.
     pub(crate) fn back_after(&self, from: u64, count: u32) -> Option<f64> {
-        let first = (from / STEP) as usize + 1;
+        let first = (from / STEP_NANOS) as usize + 1;
         let counts: Vec<u32> = self.counts().skip(first).collect();
-        let place = counts
+        let index = counts
             .windows(10)
             .position(|window| window.iter().sum::<u32>() >= count)?;
-        Some((place * 10) as f64 / 1e3)
+        Some((index * 10) as f64 / 1e3)
     }
 
     /// A bar chart of the time until `end`, scaled to the highest count.
     pub(crate) fn plot(&self, end: u64, columns: usize) -> String {
-        let steps = ((end / STEP) as usize + 1).clamp(1, STEPS);
+        let steps = ((end / STEP_NANOS) as usize + 1).clamp(1, STEPS);
         let columns = columns.min(steps);
         let counts: Vec<u32> = self.counts().take(steps).collect();
 
@@ -56,8 +56,8 @@ impl Timeline {
         };
 
         let means: Vec<f64> = (0..columns).map(mean).collect();
-        let most = means.iter().copied().fold(f64::MIN_POSITIVE, f64::max);
-        let bar = |mean: &f64| BARS[(mean / most * 8.0).ceil().clamp(0.0, 8.0) as usize];
+        let max = means.iter().copied().fold(f64::MIN_POSITIVE, f64::max);
+        let bar = |mean: &f64| BARS[(mean / max * 8.0).ceil().clamp(0.0, 8.0) as usize];
         means.iter().map(bar).collect()
     }
 
@@ -74,13 +74,16 @@ mod tests {
     fn a_burst_is_a_peak_and_a_constant_rate_is_flat() {
         let burst = Timeline::default();
         let even = Timeline::default();
-        burst.add(STEP, 800);
-        (0..40).for_each(|step| even.add(step * STEP, 10));
-        assert_eq!(even.plot(40 * STEP - 1, 4), "████");
-        assert_eq!(burst.plot(40 * STEP - 1, 4), "█   ");
+        burst.add(STEP_NANOS, 800);
+        (0..40).for_each(|step| even.add(step * STEP_NANOS, 10));
+        assert_eq!(even.plot(40 * STEP_NANOS - 1, 4), "████");
+        assert_eq!(burst.plot(40 * STEP_NANOS - 1, 4), "█   ");
         assert_eq!((burst.peak(), even.peak()), (800, 10));
         assert_eq!(
-            (even.back_after(5 * STEP, 100), even.back_after(5 * STEP, 101)),
+            (
+                even.back_after(5 * STEP_NANOS, 100),
+                even.back_after(5 * STEP_NANOS, 101)
+            ),
             (Some(0.0), None)
         );
     }

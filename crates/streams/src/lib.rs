@@ -31,7 +31,7 @@
 //!
 //! 1. [`Stream::append`] stores a [`Record`] in the partition of its key, and returns its [`EntryId`].
 //! 2. The background task of a [`Consumer`] fetches the entries of the partitions that it owns, through the
-//!    [`Member`](backend::Member) of the backend, into a queue in memory.
+//!    [`Member`] of the backend, into a queue in memory.
 //! 3. [`Consumer::take`] returns entries of that queue as [`Delivery`]s, one of each key at a time.
 //! 4. The background task stores acknowledgements. It also stores the attempts of entries that have failed,
 //!    and moves those that have used them up to the dead letters.

@@ -1,10 +1,12 @@
-//! Measures how long a thread waits for a processor.
+//! Measures how long a thread is ready to run and has no CPU. Linux has that time in
+//! `/proc/thread-self/schedstat`, whose numbers are the nanoseconds on a CPU, the nanoseconds of waiting for
+//! one, and the time slices.
 
 use std::{fs::File, mem, os::unix::fs::FileExt};
 
 /// The waiting time of a thread.
 #[derive(Debug, Default)]
-pub(crate) struct Waits {
+pub(crate) struct CpuWaits {
     /// The statistics of the thread that made the first call. Opening them each time would make the next
     /// departure late as well.
     stat: Option<File>,
@@ -12,7 +14,7 @@ pub(crate) struct Waits {
     before: u64,
 }
 
-impl Waits {
+impl CpuWaits {
     /// The waiting time since the last call, or since the thread started; 0 if the system does not provide
     /// it.
     pub(crate) fn since(&mut self) -> u64 {
@@ -47,16 +49,16 @@ impl Waits {
 
 #[test]
 fn what_was_waited_counts_once() {
-    let mut waits = Waits::default();
-    let looks = ["900 50 7\n", "950 50 8\n", "", "990 80 9\n"];
-    assert_eq!(looks.map(|stat| waits.note(stat)), [50, 0, 0, 30]);
+    let mut cpu_waits = CpuWaits::default();
+    let readings = ["900 50 7\n", "950 50 8\n", "", "990 80 9\n"];
+    assert_eq!(readings.map(|stat| cpu_waits.note(stat)), [50, 0, 0, 30]);
 }
 
 #[cfg(target_os = "linux")]
 #[test]
 fn an_open_file_has_the_current_statistics() {
-    let mut waits = Waits::default();
-    let first = waits.read();
-    // The first number is the processor time that the thread has used.
-    assert!((0..1_000_000).any(|_| waits.read() != first), "{first}");
+    let mut cpu_waits = CpuWaits::default();
+    let first = cpu_waits.read();
+    // The first number is the CPU time that the thread has used.
+    assert!((0..1_000_000).any(|_| cpu_waits.read() != first), "{first}");
 }
