@@ -1,4 +1,4 @@
-//! Settings of a cache.
+//! The builder of a [`Cache`], with its settings and their validation.
 
 use std::{
     sync::{Arc, atomic::AtomicBool},
@@ -16,12 +16,25 @@ use crate::{
     filter::OptionalFilter,
     flights::Flights,
     invalidation_queue::InvalidationQueue,
-    names::{self, SourceId},
+    registry::{self, SourceId},
     rng::SeededRng,
     stats::Counters,
 };
 
 /// Configures a [`Cache`]. [`build`](Self::build) validates the settings.
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use cache::{Cache, Memory, ReadOnly, Reads, Row, Version};
+///
+/// let squares = ReadOnly::new(Reads::Latest, async |n: u64| Ok(Row::new(n * n, Version::MAX)));
+/// let cache = Cache::builder(squares, Memory::builder().build()?)
+///     .ttl(Duration::from_secs(300))
+///     .stale_for(Duration::from_secs(30))
+///     .build()?;
+/// # Ok::<(), cache::Error>(())
+/// ```
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Builder<S, T> {
@@ -31,9 +44,10 @@ pub struct Builder<S, T> {
     store: T,
     settings: Settings,
     seed: Option<u64>,
-    front: OptionalFilter,
+    filter: OptionalFilter,
 }
 
+/// The settings of a cache. The method of [`Builder`] with the same name documents each.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) protocol: Protocol,
@@ -46,9 +60,9 @@ pub(crate) struct Settings {
     load_timeout: Option<Duration>,
     pub(crate) floor: Duration,
     pub(crate) ack: Ack,
-    pub(crate) refreshes: usize,
-    pub(crate) batch: usize,
-    pub(crate) pending: usize,
+    pub(crate) max_refreshes: usize,
+    pub(crate) max_batch_loads: usize,
+    pub(crate) max_pending: usize,
 }
 
 impl<S, T> Builder<S, T> {
@@ -64,9 +78,9 @@ impl<S, T> Builder<S, T> {
             load_timeout: None,
             floor: Duration::from_secs(3),
             ack: Ack::None,
-            refreshes: 64,
-            batch: 64,
-            pending: 1024,
+            max_refreshes: 64,
+            max_batch_loads: 64,
+            max_pending: 1024,
         };
 
         Self {
@@ -76,7 +90,7 @@ impl<S, T> Builder<S, T> {
             store,
             settings,
             seed: None,
-            front: OptionalFilter::NONE,
+            filter: OptionalFilter::NONE,
         }
     }
 
@@ -147,9 +161,9 @@ impl<S, T> Builder<S, T> {
         self
     }
 
-    /// Sets how long a load may take. It is then dropped, all reads that wait for it fail with `Timeout`, and
-    /// the next read loads again. The default is a hundred times the [`lease`](Self::lease), which is five
-    /// minutes.
+    /// Sets how long a load may take. It is then dropped, all reads that wait for it fail with
+    /// [`Timeout`](ErrorKind::Timeout), and the next read loads again. The default is a hundred times the
+    /// [`lease`](Self::lease), which is five minutes.
     ///
     /// A load is dropped at an `await`. One that blocks its thread cannot be interrupted.
     pub const fn load_timeout(mut self, timeout: Duration) -> Self {
@@ -176,19 +190,19 @@ impl<S, T> Builder<S, T> {
 
     /// Sets how many entries may be refreshed in the background at the same time; 64 by default.
     pub const fn max_refreshes(mut self, refreshes: usize) -> Self {
-        self.settings.refreshes = refreshes;
+        self.settings.max_refreshes = refreshes;
         self
     }
 
     /// Sets how many rows a [`get_many`](Cache::get_many) may load at the same time; 64 by default.
     pub const fn max_batch_loads(mut self, loads: usize) -> Self {
-        self.settings.batch = loads;
+        self.settings.max_batch_loads = loads;
         self
     }
 
     /// Sets how many failed invalidations are queued for a retry; 1,024 by default.
     pub const fn max_pending(mut self, pending: usize) -> Self {
-        self.settings.pending = pending;
+        self.settings.max_pending = pending;
         self
     }
 
@@ -209,7 +223,7 @@ impl<S, T> Builder<S, T> {
     #[cfg(feature = "filters")]
     pub fn filter(self, filter: Arc<dyn filters::DynMembership>, hasher: impl filters::KeyHasher) -> Self {
         Self {
-            front: OptionalFilter::new(filter, hasher),
+            filter: OptionalFilter::new(filter, hasher),
             ..self
         }
     }
@@ -228,9 +242,9 @@ impl<S, T> Builder<S, T> {
     ///
     /// # Errors
     ///
-    /// `Config` for invalid times or fractions, for a filter with another hasher, and if another cache of
-    /// this process stores other rows under the same keys on the same server. `Unsupported` for an [`Ack`]
-    /// that the store cannot provide.
+    /// [`Config`](ErrorKind::Config) for invalid times or fractions, for a filter with another hasher, and if
+    /// another cache of this process stores other rows under the same keys on the same server.
+    /// [`Unsupported`](ErrorKind::Unsupported) for an [`Ack`] that the store cannot provide.
     pub fn build<K: Key, V: Clone + Send + Sync + 'static>(self) -> Result<Cache<K, V, S, T>>
     where
         S: Source<K, V>,
@@ -239,11 +253,11 @@ impl<S, T> Builder<S, T> {
         let capability = self.store.capability();
         let fail = |kind, message: &str| Err(Error::new(kind, capability.backend, "build", message));
 
-        if let Some(message) = self.settings.wrong() {
+        if let Some(message) = self.settings.first_invalid() {
             return fail(ErrorKind::Config, message);
         }
 
-        if !capability.gives(self.settings.ack) {
+        if !capability.supports(self.settings.ack) {
             let hint = match self.settings.ack {
                 Ack::Fsync { .. } => "; use a RedisStore from RedisBuilder::build_with_fsync",
                 _ => "",
@@ -252,7 +266,7 @@ impl<S, T> Builder<S, T> {
             return fail(ErrorKind::Unsupported, &message);
         }
 
-        self.front.check()?;
+        self.filter.check()?;
 
         let label = self.name.unwrap_or_default();
         let rng = self.seed.map_or_else(SeededRng::new, SeededRng::seeded);
@@ -261,15 +275,15 @@ impl<S, T> Builder<S, T> {
             source: self.source,
             store: self.store,
             refreshes: Arc::new(Semaphore::new(
-                self.settings.refreshes.min(Semaphore::MAX_PERMITS),
+                self.settings.max_refreshes.min(Semaphore::MAX_PERMITS),
             )),
-            pending: InvalidationQueue::new(self.settings.pending),
+            retry_queue: InvalidationQueue::new(self.settings.max_pending),
             settings: self.settings,
             flights: Flights::new(),
             cooldowns: Cooldowns::new(),
-            not_kept: Mutex::new(None),
+            last_rejection: Mutex::new(None),
             registration: Arc::new(()),
-            filter: self.front,
+            filter: self.filter,
             counters: Counters::new(capability.backend, &label),
             name: label,
             rng,
@@ -278,50 +292,51 @@ impl<S, T> Builder<S, T> {
 
         // The source has its final address only now.
         let rows = SourceId::of(&inner.source, self.table);
-        if !names::register(
+        if !registry::register(
             &inner.registration,
             inner.store.place(),
             inner.store.unnamed(),
             rows,
         ) {
-            return fail(ErrorKind::Config, SHARED);
+            return fail(ErrorKind::Config, NAME_CONFLICT);
         }
 
         Ok(Cache(inner))
     }
 }
 
-const SHARED: &str = "another cache would read the rows of this one: it has another source and the same name, or one name \
+/// The message for a cache whose keys overlap those of another one.
+const NAME_CONFLICT: &str = "another cache would read the rows of this one: it has another source and the same name, or one name \
                       is the other with a colon and more. Give each its own name in cache::open or RedisBuilder::prefix, \
                       or, if they have the same rows, the same Builder::table";
 
 /// The longest time for a lease, a floor or a load.
-pub(crate) const LONGEST: Duration = Duration::from_secs(365 * 86_400);
+pub(crate) const MAX_DURATION: Duration = Duration::from_secs(365 * 86_400);
 
 impl Settings {
     /// Returns how long a load may take.
     pub(crate) fn load_timeout(&self) -> Duration {
-        self.load_timeout.unwrap_or(self.lease * 100).min(LONGEST)
+        self.load_timeout.unwrap_or(self.lease * 100).min(MAX_DURATION)
     }
 
     /// Returns a description of the first invalid setting.
-    fn wrong(&self) -> Option<&'static str> {
-        let least = Duration::from_millis(1);
-        let fraction = |number: f64| (0.0..1.0).contains(&number);
+    fn first_invalid(&self) -> Option<&'static str> {
+        let min = Duration::from_millis(1);
+        let is_fraction = |number: f64| (0.0..1.0).contains(&number);
 
-        if self.ttl < least || self.negative_ttl.is_some_and(|ttl| ttl < least) {
+        if self.ttl < min || self.negative_ttl.is_some_and(|ttl| ttl < min) {
             Some("a lifetime must be at least a millisecond")
-        } else if !fraction(self.jitter) {
+        } else if !is_fraction(self.jitter) {
             Some("the jitter must be at least 0, and below 1")
         } else if !(self.early_refresh.is_finite() && self.early_refresh >= 0.0) {
-            Some("the eagerness of early refreshes must be a number, at least 0")
-        } else if self.lease < least || self.floor < least {
+            Some("early_refresh must be a number, at least 0")
+        } else if self.lease < min || self.floor < min {
             Some("leases and floors must last at least a millisecond")
-        } else if self.lease > LONGEST || self.floor > LONGEST {
+        } else if self.lease > MAX_DURATION || self.floor > MAX_DURATION {
             Some("leases and floors must last at most a year")
-        } else if self.load_timeout() < least {
+        } else if self.load_timeout() < min {
             Some("the timeout of loads must be at least a millisecond")
-        } else if self.batch == 0 {
+        } else if self.max_batch_loads == 0 {
             Some("a batch must load at least one row at once")
         } else {
             None

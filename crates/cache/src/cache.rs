@@ -1,4 +1,7 @@
-//! The cache.
+//! [`Cache`], and the path of a read up to its hit or miss. Misses continue in `load.rs`, and writes in
+//! `write.rs`.
+//!
+//! A *row* is in the database (the source), and an *entry* is its cached copy in the store.
 
 use std::{
     borrow::Cow,
@@ -14,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::{sync::Semaphore, task::JoinSet};
 
 use crate::{
-    Ack, Acks, Entry, Gap, Key, Protocol, Reads, Source, Stats, Store, WriteError,
+    Ack, Acks, Entry, Key, Protocol, Reads, Source, StaleRisk, Stats, Store, WriteError,
     builder::{Builder, Settings},
     cooldown::Cooldowns,
     deadlock,
@@ -22,7 +25,7 @@ use crate::{
     flights::Flights,
     freshness,
     invalidation_queue::InvalidationQueue,
-    load::to_its_end,
+    load::run_to_completion,
     rng::{SeededRng, fraction},
     stats::Counters,
 };
@@ -57,6 +60,7 @@ use crate::{
 /// ```
 pub struct Cache<K: Key, V, S, T>(pub(crate) Arc<Inner<K, V, S, T>>);
 
+/// The state that the clones of a cache share.
 pub(crate) struct Inner<K: Key, V, S, T> {
     /// Identifies the cache in logs; empty if it has no name.
     pub(crate) name: Arc<str>,
@@ -66,12 +70,16 @@ pub(crate) struct Inner<K: Key, V, S, T> {
     pub(crate) source: S,
     pub(crate) store: T,
     pub(crate) settings: Settings,
+    /// The loads in progress.
     pub(crate) flights: Flights<K, V>,
+    /// The keys whose refreshes pause after a failure.
     pub(crate) cooldowns: Cooldowns<K>,
     /// Why the store refused the last value that it did not keep.
-    pub(crate) not_kept: Mutex<Option<String>>,
+    pub(crate) last_rejection: Mutex<Option<String>>,
     pub(crate) filter: OptionalFilter,
-    pub(crate) pending: InvalidationQueue<K>,
+    /// Failed invalidations that wait for a retry. The entries of their keys must not be served.
+    pub(crate) retry_queue: InvalidationQueue<K>,
+    /// Limits the number of refreshes in the background.
     pub(crate) refreshes: Arc<Semaphore>,
     pub(crate) counters: Counters,
     pub(crate) rng: SeededRng,
@@ -88,8 +96,7 @@ impl<S, T> Cache<String, (), S, T> {
 
 #[expect(
     clippy::manual_async_fn,
-    reason = "that the futures may go to another thread is shown here, once, for every store: where a service spawns \
-              them, the compiler could not show it of parts that are chosen at run time"
+    reason = "an explicit `Send` bound is proved here once; at a caller's `spawn`, the compiler cannot prove it for `dyn` stores"
 )]
 impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> Cache<K, V, S, T> {
     /// Returns the value of `key`, or `None` if there is no row.
@@ -105,33 +112,36 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// # Errors
     ///
     /// Returns the errors of the database. A read that waited for the load of another caller gets an error
-    /// with the original one as its source, or `Unavailable` if that load panicked. `Timeout` if the load
-    /// exceeds [`Builder::load_timeout`]. `Invalid` if the load itself reads the cache and in the end depends
-    /// on its own result; the error names the keys of the cycle. `Closed` after [`close`](Self::close).
+    /// with the original one as its source, or [`Unavailable`](ErrorKind::Unavailable) if that load panicked.
+    /// [`Timeout`](ErrorKind::Timeout) if the load exceeds [`Builder::load_timeout`].
+    /// [`Invalid`](ErrorKind::Invalid) if the load itself reads the cache and in the end depends on its own
+    /// result; the error names the keys of the cycle. [`Closed`](ErrorKind::Closed) after
+    /// [`close`](Self::close).
     ///
     /// # Cancel safety
     ///
     /// Cancel-safe: the load continues without its caller, and its result is cached.
     pub fn get(&self, key: &K) -> impl Future<Output = Result<Option<V>>> + Send {
         async move {
-            if !self.0.filter.is_off() && self.0.denied(key).await {
-                return self.0.still_open("get").map(|()| None);
+            if !self.0.filter.is_none() && self.0.is_denied(key).await {
+                return self.0.check_open("get").map(|()| None);
             }
 
             let canonical = self.0.source.canonical_key(key);
             let key = canonical.as_ref().unwrap_or(key);
-            if !self.0.pending.holds(key) {
+
+            if self.0.retry_queue.contains(key) {
+                // The entry may be stale, so the store is skipped. It thus cannot report that it is closed.
+                self.0.check_open("get")?;
+            } else {
                 match self.0.store.get(key).await {
                     Ok(Some(entry)) => return Ok(self.0.serve(key, entry)),
                     Ok(None) => {}
-                    Err(error) => self.0.store_failed(error)?,
+                    Err(error) => self.0.record_store_error(error)?,
                 }
-            } else {
-                // The store was not queried, so it could not report that it is closed.
-                self.0.still_open("get")?;
             }
 
-            self.0.counters.misses.one();
+            self.0.counters.misses.increment();
             self.0.load(key).await
         }
     }
@@ -148,90 +158,107 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// Cancel-safe, like [`get`](Self::get).
     pub fn get_many(&self, keys: &[K]) -> impl Future<Output = Vec<Result<Option<V>>>> + Send {
         async move {
-            if self.0.filter.is_off() {
-                return self.get_all(keys).await;
+            if self.0.filter.is_none() {
+                return self.get_many_unfiltered(keys).await;
             }
 
-            let denied = self.0.filter.absent(keys).await.unwrap_or_else(|_| {
-                self.0.counters.filter_errors.one();
+            let is_denied = self.0.filter.absent(keys).await.unwrap_or_else(|_| {
+                self.0.counters.filter_errors.increment();
                 vec![false; keys.len()]
             });
 
-            let left: Vec<K> = keys
+            let allowed: Vec<K> = keys
                 .iter()
-                .zip(&denied)
-                .filter(|(_, denied)| !**denied)
+                .zip(&is_denied)
+                .filter(|(_, is_denied)| !**is_denied)
                 .map(|(key, _)| key.clone())
                 .collect();
 
-            let mut values = self.get_all(&left).await.into_iter();
-            let value = |denied| {
-                if denied {
-                    self.0.counters.filtered.one();
-                    return self.0.still_open("get_many").map(|()| None);
-                }
+            let mut values = self.get_many_unfiltered(&allowed).await.into_iter();
 
-                values
-                    .next()
-                    .unwrap_or_else(|| Err(self.0.closed("get_many", ENDED)))
-            };
+            // Put the keys that the filter denied back between the others.
+            let mut results = Vec::with_capacity(keys.len());
+            for is_denied in is_denied {
+                let result = if is_denied {
+                    self.0.counters.filtered.increment();
+                    self.0.check_open("get_many").map(|()| None)
+                } else {
+                    values
+                        .next()
+                        .unwrap_or_else(|| Err(self.0.closed("get_many", RUNTIME_ENDED)))
+                };
+                results.push(result);
+            }
 
-            denied.into_iter().map(value).collect()
+            results
         }
     }
 
-    async fn get_all(&self, keys: &[K]) -> Vec<Result<Option<V>>> {
-        // Check for queued invalidations before the store is queried. Its answer may be older than one that
-        // is delivered in the meantime.
-        if let Err(closed) = self.0.still_open("get_many") {
-            let again = |_| Err(Error::new(closed.kind(), closed.backend(), "get_many", CLOSED));
-            return keys.iter().map(again).collect();
+    /// Reads all `keys` from the store, and loads those that it lacks.
+    async fn get_many_unfiltered(&self, keys: &[K]) -> Vec<Result<Option<V>>> {
+        if self.0.is_closed() {
+            return keys
+                .iter()
+                .map(|_| Err(self.0.closed("get_many", CLOSED)))
+                .collect();
         }
 
+        // Check the queue before the query as well: the response may be older than an invalidation that is
+        // delivered in the meantime.
         let keys = &*self.0.canonical_keys(keys);
-        let held: Vec<bool> = keys.iter().map(|key| self.0.pending.holds(key)).collect();
+        let was_queued: Vec<bool> = keys.iter().map(|key| self.0.retry_queue.contains(key)).collect();
         let entries = self.0.store.get_many(keys).await;
-        let mut values = Vec::with_capacity(keys.len());
 
+        let mut values = Vec::with_capacity(keys.len());
         let mut missing = Vec::new();
         for (index, (key, entry)) in keys.iter().zip(entries).enumerate() {
-            let entry = if held[index] || self.0.pending.holds(key) {
-                Ok(None)
-            } else {
-                entry
+            let may_be_stale = was_queued[index] || self.0.retry_queue.contains(key);
+            let entry = match entry {
+                _ if may_be_stale => Ok(None),
+                Ok(entry) => Ok(entry),
+                Err(error) => self.0.record_store_error(error).map(|()| None),
             };
 
-            values.push(
-                match entry.or_else(|error| self.0.store_failed(error).map(|()| None)) {
-                    Ok(Some(entry)) => Ok(self.0.serve(key, entry)),
-                    Ok(None) => {
-                        missing.push(index);
-                        Err(self.0.closed("get_many", ENDED))
-                    }
-                    Err(closed) => Err(closed),
-                },
-            );
+            let value = match entry {
+                Ok(Some(entry)) => Ok(self.0.serve(key, entry)),
+                Ok(None) => {
+                    missing.push(index);
+                    // The load replaces this, unless the runtime ends first.
+                    Err(self.0.closed("get_many", RUNTIME_ENDED))
+                }
+                Err(closed) => Err(closed),
+            };
+            values.push(value);
         }
 
+        self.load_missing(keys, missing, &mut values).await;
+        values
+    }
+
+    /// Loads the keys at the indices `missing`, a limited number at a time, and writes the results to the
+    /// same indices of `values`.
+    async fn load_missing(&self, keys: &[K], missing: Vec<usize>, values: &mut [Result<Option<V>>]) {
         let mut missing = missing.into_iter();
         let mut loads = JoinSet::new();
+
         loop {
-            for index in missing.by_ref().take(self.0.settings.batch - loads.len()) {
+            let free = self.0.settings.max_batch_loads - loads.len();
+            for index in missing.by_ref().take(free) {
                 let inner = Arc::clone(&self.0);
                 let key = keys[index].clone();
-                inner.counters.misses.one();
-                loads.spawn(deadlock::inherit(Box::pin(async move {
-                    (index, inner.load(&key).await)
-                })));
+                inner.counters.misses.increment();
+
+                let load = async move { (index, inner.load(&key).await) };
+                loads.spawn(deadlock::inherit(Box::pin(load)));
             }
 
             match loads.join_next().await {
-                None => return values,
+                None => return,
                 Some(Ok((index, value))) => values[index] = value,
                 Some(Err(error)) => match error.try_into_panic() {
                     Ok(panic) => std::panic::resume_unwind(panic),
                     // Tasks are cancelled only when the runtime ends.
-                    Err(_) => return values,
+                    Err(_) => return,
                 },
             }
         }
@@ -255,11 +282,11 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     ///
     /// # Errors
     ///
-    /// Those of [`write`](Self::write).
+    /// A [`WriteError`], which states whether the database has deleted the row.
     ///
     /// # Cancel safety
     ///
-    /// Like [`write`](Self::write).
+    /// If the future is dropped, the deletion continues to its end, including the invalidation.
     pub fn delete(&self, key: &K) -> impl Future<Output = Result<Acks, WriteError>> + Send {
         async move { self.write_or_delete(key, None).await }
     }
@@ -268,8 +295,9 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         let inner = Arc::clone(&self.0);
         let key = key.clone();
         // A caller that is dropped between the write and the invalidation would leave a stale entry.
-        let written = to_its_end(Box::pin(async move { inner.write(&key, value.as_ref()).await })).await;
-        written.unwrap_or_else(|| Err(WriteError::Source(self.0.closed("write", ENDED))))
+        let written =
+            run_to_completion(Box::pin(async move { inner.write(&key, value.as_ref()).await })).await;
+        written.unwrap_or_else(|| Err(WriteError::Source(self.0.closed("write", RUNTIME_ENDED))))
     }
 
     /// Invalidates the entry of `key` after another program has written the row. `floor` states which
@@ -277,7 +305,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     ///
     /// # Errors
     ///
-    /// Those of [`write`](Self::write), except [`WriteError::Source`].
+    /// [`WriteError::NotInvalidated`] if the store fails, [`WriteError::Under`] if too few replicas or disks
+    /// confirm, and [`WriteError::Closed`].
     ///
     /// # Cancel safety
     ///
@@ -299,36 +328,36 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// Returns why the last refused value was not cached: it is too large, or its codec cannot restore it.
     /// Such a row is loaded for each read, and counted in [`Stats::not_kept`].
     #[must_use]
-    pub fn not_kept(&self) -> Option<String> {
-        self.0.not_kept.lock().clone()
+    pub fn last_rejection(&self) -> Option<String> {
+        self.0.last_rejection.lock().clone()
     }
 
     /// Returns the number of invalidations that wait for a retry.
     #[must_use]
     pub fn pending(&self) -> usize {
-        self.0.pending.len()
+        self.0.retry_queue.len()
     }
 
     /// Returns the cases in which this configuration may leave a stale entry until it expires. Two cases
     /// exist in every configuration and are not listed: a process that dies between a write and its
     /// invalidation, and a failover to a replica that had not acknowledged the invalidation.
     #[must_use]
-    pub fn gaps(&self) -> Vec<Gap> {
+    pub fn stale_risks(&self) -> Vec<StaleRisk> {
         let Settings { protocol, ack, .. } = self.0.settings;
-        let mut gaps = Vec::new();
+        let mut risks = Vec::new();
         if protocol != Protocol::Lease {
-            gaps.push(Gap::Protocol(protocol));
+            risks.push(StaleRisk::Protocol(protocol));
         }
 
         if self.0.source.reads() == Reads::MayLag {
-            gaps.push(Gap::ReplicaLag);
+            risks.push(StaleRisk::ReplicaLag);
         }
 
         let no_replica = matches!(ack, Ack::None | Ack::Replicas(0) | Ack::Fsync { replicas: 0, .. });
         if no_replica && self.0.store.capability().replicas {
-            gaps.push(Gap::Failover);
+            risks.push(StaleRisk::Failover);
         }
-        gaps
+        risks
     }
 
     /// Returns the store of the entries.
@@ -355,7 +384,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     ///
     /// | | after `close` |
     /// |---|---|
-    /// | [`get`](Self::get), [`get_many`](Self::get_many), [`health`](Self::health) | `Closed` |
+    /// | [`get`](Self::get), [`get_many`](Self::get_many), [`health`](Self::health) | [`Closed`](ErrorKind::Closed) |
     /// | [`write`](Self::write), [`delete`](Self::delete), [`invalidate`](Self::invalidate) | [`WriteError::Closed`]: nothing was written or invalidated |
     /// | a running read | finishes its load, but does not cache the row |
     /// | a running write | finishes. If the database already has the row, the result is [`WriteError::NotInvalidated`] with `queued: false`, and the old entry remains until it expires |
@@ -366,7 +395,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     ///
     /// # Errors
     ///
-    /// `Conflict` if invalidations were still queued, and the errors of the store.
+    /// [`Conflict`](ErrorKind::Conflict) if invalidations were still queued, and the errors of the store.
     ///
     /// # Cancel safety
     ///
@@ -376,10 +405,10 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             self.0.closed.store(true, Ordering::Release);
             self.0.store.close().await?;
 
-            match self.0.pending.len() {
+            match self.0.retry_queue.len() {
                 0 => Ok(()),
-                waiting => {
-                    let message = format!("{waiting} invalidations were not delivered");
+                queued => {
+                    let message = format!("{queued} invalidations were not delivered");
                     Err(Error::new(
                         ErrorKind::Conflict,
                         self.0.backend(),
@@ -396,13 +425,13 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// Returns the value of `entry`, and refreshes the entry if it is due.
     #[inline]
     fn serve(self: &Arc<Self>, key: &K, entry: Entry<V>) -> Option<V> {
-        self.counters.hits.one();
+        self.counters.hits.increment();
         if entry.value.is_none() {
-            self.counters.negative_hits.one();
+            self.counters.negative_hits.increment();
         }
 
         if entry.fresh_ms <= 0 {
-            self.counters.stale_hits.one();
+            self.counters.stale_hits.increment();
         }
 
         let rng = || fraction(self.rng.next());
@@ -425,31 +454,31 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     }
 
     /// Returns whether the filter denies `key`.
-    async fn denied(&self, key: &K) -> bool {
-        let denied = match self.filter.absent_at_once(key) {
-            Some(denied) => Ok(denied),
+    async fn is_denied(&self, key: &K) -> bool {
+        let is_denied = match self.filter.try_absent(key) {
+            Some(is_denied) => Ok(is_denied),
             None => self
                 .filter
                 .absent(std::slice::from_ref(key))
                 .await
-                .map(|denied| denied == [true]),
+                .map(|is_denied| is_denied == [true]),
         };
 
-        match denied {
-            Ok(true) => self.counters.filtered.one(),
+        match is_denied {
+            Ok(true) => self.counters.filtered.increment(),
             Ok(false) => {}
-            Err(_) => self.counters.filter_errors.one(),
+            Err(_) => self.counters.filter_errors.increment(),
         }
 
-        matches!(denied, Ok(true))
+        matches!(is_denied, Ok(true))
     }
 
     /// Counts an error of the store. Returns it only if the store is closed.
-    fn store_failed(&self, error: Error) -> Result<()> {
+    fn record_store_error(&self, error: Error) -> Result<()> {
         if self.was_closed(&error) {
             return Err(error);
         }
-        self.counters.store_errors.one();
+        self.counters.store_errors.increment();
         Ok(())
     }
 
@@ -457,15 +486,16 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         self.store.capability().backend
     }
 
-    pub(crate) fn closed(&self, op: &'static str, why: &'static str) -> Error {
-        Error::new(ErrorKind::Closed, self.backend(), op, why)
+    /// Creates an error of the kind [`Closed`](ErrorKind::Closed).
+    pub(crate) fn closed(&self, op: &'static str, message: &'static str) -> Error {
+        Error::new(ErrorKind::Closed, self.backend(), op, message)
     }
 
     pub(crate) fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Acquire)
     }
 
-    pub(crate) fn still_open(&self, op: &'static str) -> Result<()> {
+    pub(crate) fn check_open(&self, op: &'static str) -> Result<()> {
         if self.is_closed() {
             Err(self.closed(op, CLOSED))
         } else {
@@ -484,7 +514,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 }
 
 const CLOSED: &str = "the cache was closed";
-pub(crate) const ENDED: &str = "the runtime has ended";
+pub(crate) const RUNTIME_ENDED: &str = "the runtime has ended";
 
 impl<K: Key, V, S, T> Clone for Cache<K, V, S, T> {
     fn clone(&self) -> Self {

@@ -22,7 +22,7 @@ pub trait Codec<V>: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a value that cannot be encoded.
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a value that cannot be encoded.
     fn encode(&self, value: &V, out: &mut Vec<u8>) -> Result<()>;
 
     /// Decodes a value, which may refer to `bytes` without a copy. Returns `None` for invalid bytes.
@@ -42,6 +42,7 @@ impl Raw {
     }
 }
 
+/// Implements [`Codec`] on [`Raw`] for each type, with the given conversion from bytes.
 macro_rules! raw {
     ($($type:ty: |$bytes:ident| $decode:expr;)*) => {$(
         impl Codec<$type> for Raw {
@@ -92,12 +93,13 @@ impl Json {
     #[must_use]
     pub fn named(name: &str, version: u32) -> Self {
         Self {
-            fingerprint: Some(Self::print(name, version)),
+            fingerprint: Some(Self::fingerprint_of(name, version)),
         }
     }
 
-    fn print(name: &str, version: u32) -> u64 {
-        // The upper half distinguishes this hash from those of other codecs.
+    fn fingerprint_of(name: &str, version: u32) -> u64 {
+        // The upper half of the seed is "JSON" in ASCII. It distinguishes this hash from those of other
+        // codecs.
         xxh3_64_with_seed(name.as_bytes(), 0x4a53_4f4e << 32 | u64::from(version))
     }
 }
@@ -113,7 +115,7 @@ impl Default for Json {
 impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Json {
     fn fingerprint(&self) -> u64 {
         self.fingerprint
-            .unwrap_or_else(|| Self::print(std::any::type_name::<V>(), 0))
+            .unwrap_or_else(|| Self::fingerprint_of(std::any::type_name::<V>(), 0))
     }
 
     fn encode(&self, value: &V, out: &mut Vec<u8>) -> Result<()> {
@@ -140,7 +142,7 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Json {
 mod tests {
     use super::*;
 
-    fn round<V, C: Codec<V>>(codec: &C, value: &V) -> Option<V> {
+    fn round_trip<V, C: Codec<V>>(codec: &C, value: &V) -> Option<V> {
         let mut out = b"before".to_vec();
         codec.encode(value, &mut out).unwrap();
         assert!(out.starts_with(b"before"), "it appends");
@@ -150,12 +152,15 @@ mod tests {
     #[test]
     fn raw_is_what_it_was() {
         for text in ["", "text"] {
-            assert_eq!(round(&Raw, &text.to_owned()).as_deref(), Some(text));
+            assert_eq!(round_trip(&Raw, &text.to_owned()).as_deref(), Some(text));
             assert_eq!(
-                round(&Raw, &text.as_bytes().to_vec()).as_deref(),
+                round_trip(&Raw, &text.as_bytes().to_vec()).as_deref(),
                 Some(text.as_bytes())
             );
-            assert_eq!(round(&Raw, &Bytes::from(text)).as_deref(), Some(text.as_bytes()));
+            assert_eq!(
+                round_trip(&Raw, &Bytes::from(text)).as_deref(),
+                Some(text.as_bytes())
+            );
         }
 
         assert_eq!(Codec::<String>::decode(&Raw, Bytes::from_static(&[0xff])), None);
@@ -165,7 +170,7 @@ mod tests {
     #[test]
     fn json_is_known_by_its_name_and_version() {
         let value = vec![(1_u32, "one".to_owned())];
-        assert_eq!(round(&Json::new(), &value), Some(value));
+        assert_eq!(round_trip(&Json::new(), &value), Some(value));
         assert_eq!(
             Codec::<u8>::decode(&Json::new(), Bytes::from_static(b"256")),
             None

@@ -7,17 +7,18 @@
 
 use std::{num::NonZeroU64, sync::Arc, time::Duration};
 
-use backends::conformance::{done, kind_of};
+use backends::conformance::{done as expect_ok, kind_of};
 
 use crate::{
-    Ack, BoxFuture, Capability, DynStore, Entry, Fill, Filled, Floor, Leased, Result, Token, Version, Wish,
+    Ack, BoxFuture, Capability, DynStore, Entry, Fill, FillResponse, Floor, LeaseRequest, LeaseResponse,
+    LeaseToken, Result, Version,
 };
 
 mod fills;
 mod floors;
 mod leases;
+mod lifecycle;
 mod reads;
-mod whole;
 mod writes;
 
 /// Controls the time of a store.
@@ -46,7 +47,7 @@ pub fn cases() -> Vec<Case> {
         fills::cases,
         floors::cases,
         writes::cases,
-        whole::cases,
+        lifecycle::cases,
     ];
 
     all.into_iter().flat_map(|cases| cases()).collect()
@@ -80,61 +81,65 @@ impl Fixture {
     }
 
     async fn get(&self, key: &str) -> Option<Entry<String>> {
-        done(self.store.get(&self.key(key)).await)
+        expect_ok(self.store.get(&self.key(key)).await)
     }
 
     /// Returns the entry, which must exist.
     async fn entry(&self, key: &str) -> Entry<String> {
         self.get(key)
             .await
-            .unwrap_or_else(|| panic!("nothing is known of {key:?}"))
+            .unwrap_or_else(|| panic!("there is no entry for {key:?}"))
     }
 
     async fn value(&self, key: &str) -> Option<String> {
         self.get(key).await.and_then(|entry| entry.value)
     }
 
-    async fn wish(&self, key: &str, number: u64, ttl: Duration, seen: Option<u64>) -> Leased<Entry<String>> {
-        done(
-            self.store
-                .lease(
-                    &self.key(key),
-                    Wish {
-                        token: token(number),
-                        ttl,
-                        seen,
-                    },
-                )
-                .await,
-        )
+    /// Requests a lease. `seen` is the `fresh_until` of the entry that the caller wants to replace.
+    async fn request_lease(
+        &self,
+        key: &str,
+        token_id: u64,
+        ttl: Duration,
+        seen: Option<u64>,
+    ) -> LeaseResponse<Entry<String>> {
+        let request = LeaseRequest {
+            token: token(token_id),
+            ttl,
+            seen,
+        };
+        expect_ok(self.store.lease(&self.key(key), request).await)
     }
 
     /// Requests a lease of a minute, without a previously seen entry.
-    async fn lease(&self, key: &str, number: u64) -> Leased<Entry<String>> {
-        self.wish(key, number, MINUTE, None).await
+    async fn lease(&self, key: &str, token_id: u64) -> LeaseResponse<Entry<String>> {
+        self.request_lease(key, token_id, MINUTE, None).await
     }
 
-    async fn fill(&self, key: &str, number: u64, fill: Fill<String>) -> Filled {
-        done(self.store.fill(&self.key(key), token(number), fill).await)
+    async fn fill(&self, key: &str, token_id: u64, fill: Fill<String>) -> FillResponse {
+        expect_ok(self.store.fill(&self.key(key), token(token_id), fill).await)
     }
 
     /// Takes a lease, which must be granted, and fills the entry.
-    async fn load(&self, key: &str, fill: Fill<String>) -> Filled {
+    async fn load(&self, key: &str, fill: Fill<String>) -> FillResponse {
         let seen = self.get(key).await.map(|entry| entry.fresh_until);
-        assert_eq!(self.wish(key, LOADER, MINUTE, seen).await, Leased::Granted);
+        assert_eq!(
+            self.request_lease(key, LOADER, MINUTE, seen).await,
+            LeaseResponse::Granted
+        );
         self.fill(key, LOADER, fill).await
     }
 
-    async fn renew(&self, key: &str, number: u64, ttl: Duration) -> bool {
-        done(self.store.renew(&self.key(key), token(number), ttl).await)
+    async fn renew(&self, key: &str, token_id: u64, ttl: Duration) -> bool {
+        expect_ok(self.store.renew(&self.key(key), token(token_id), ttl).await)
     }
 
-    async fn release(&self, key: &str, number: u64) {
-        done(self.store.release(&self.key(key), token(number)).await);
+    async fn release(&self, key: &str, token_id: u64) {
+        expect_ok(self.store.release(&self.key(key), token(token_id)).await);
     }
 
     async fn invalidate(&self, key: &str, floor: Floor, keep: Duration) {
-        let acks = done(
+        let acks = expect_ok(
             self.store
                 .invalidate(&self.key(key), floor, keep, Ack::None)
                 .await,
@@ -143,11 +148,11 @@ impl Fixture {
     }
 
     async fn put(&self, key: &str, fill: Fill<String>) {
-        done(self.store.put(&self.key(key), fill).await);
+        expect_ok(self.store.put(&self.key(key), fill).await);
     }
 
     async fn remove(&self, key: &str) {
-        done(self.store.remove(&self.key(key)).await);
+        expect_ok(self.store.remove(&self.key(key)).await);
     }
 }
 
@@ -156,20 +161,20 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// The token of a lease that cases use only to load entries.
 const LOADER: u64 = 1_000_000;
 
-fn token(number: u64) -> Token {
-    Token(NonZeroU64::new(number).unwrap_or_else(|| panic!("a token is no zero")))
+fn token(token_id: u64) -> LeaseToken {
+    LeaseToken(NonZeroU64::new(token_id).unwrap_or_else(|| panic!("a token must not be zero")))
 }
 
 fn version(version: u64) -> Version {
-    Version::new(version).unwrap_or_else(|| panic!("{version} is no version"))
+    Version::new(version).unwrap_or_else(|| panic!("{version} is not a valid version"))
 }
 
 /// Creates a row that is fresh for 30 seconds and kept for 60.
-fn row(value: &str, of: u64) -> Fill<String> {
+fn row(value: &str, number: u64) -> Fill<String> {
     let value = Some(value.to_owned());
     Fill {
         value,
-        version: version(of),
+        version: version(number),
         fresh: MINUTE / 2,
         keep: MINUTE,
         load_time: Duration::ZERO,

@@ -1,4 +1,4 @@
-//! Pauses between failed refreshes of a key.
+//! Pauses the background refreshes of a key after one has failed, for a time that grows with each failure.
 
 use std::{
     collections::HashMap,
@@ -15,12 +15,12 @@ use crate::Key;
 /// The pauses after a failure.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
 /// The maximum number of keys. Refreshes of further keys are not delayed.
-const MOST: usize = 4_096;
+const MAX_KEYS: usize = 4_096;
 
 /// Keeps reads of stale entries from querying a failed database each time.
 #[derive(Debug)]
 pub(crate) struct Cooldowns<K> {
-    /// The size of the map.
+    /// The number of keys, so that reads need no lock while there are none.
     count: AtomicUsize,
     keys: Mutex<HashMap<K, Cooldown>>,
 }
@@ -40,34 +40,34 @@ impl<K: Key> Cooldowns<K> {
     }
 
     /// Returns whether refreshes of `key` are paused.
-    pub(crate) fn holds(&self, key: &K) -> bool {
+    pub(crate) fn is_paused(&self, key: &K) -> bool {
         self.count.load(Ordering::Relaxed) > 0
             && self
                 .keys
                 .lock()
                 .get(key)
-                .is_some_and(|rest| Instant::now() < rest.until)
+                .is_some_and(|cooldown| Instant::now() < cooldown.until)
     }
 
     /// Records a failed load of `key`. The pause depends on a random number.
-    pub(crate) fn failed(&self, key: &K, random: u64) {
+    pub(crate) fn record_failure(&self, key: &K, random: u64) {
         let now = Instant::now();
         let mut keys = self.keys.lock();
-        let mut backoff = keys.get(key).map_or(BACKOFF, |rest| rest.backoff);
+        let mut backoff = keys.get(key).map_or(BACKOFF, |cooldown| cooldown.backoff);
         let until = now + backoff.pause_by(random);
 
-        if keys.len() >= MOST {
-            keys.retain(|_, rest| now < rest.until);
+        if keys.len() >= MAX_KEYS {
+            keys.retain(|_, cooldown| now < cooldown.until);
         }
 
-        if keys.len() < MOST {
+        if keys.len() < MAX_KEYS {
             keys.insert(key.clone(), Cooldown { until, backoff });
         }
         self.count.store(keys.len(), Ordering::Relaxed);
     }
 
     /// Records a successful load of `key`.
-    pub(crate) fn worked(&self, key: &K) {
+    pub(crate) fn record_success(&self, key: &K) {
         if self.count.load(Ordering::Relaxed) > 0 {
             let mut keys = self.keys.lock();
             keys.remove(key);

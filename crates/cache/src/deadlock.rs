@@ -1,4 +1,8 @@
 //! Detects cycles of loads that read the cache and wait for each other.
+//!
+//! A *flight* is the load of one key, which concurrent callers share; here it is a numeric id. If a load
+//! reads a cache and waits for another flight, that is an edge in a wait-for graph. A wait that would close a
+//! cycle is refused.
 
 use std::{collections::HashMap, fmt};
 
@@ -8,24 +12,25 @@ use tokio::task::futures::TaskLocalFuture;
 
 tokio::task_local! {
     /// The flight whose load runs in this task.
-    static LOAD: u64;
+    static CURRENT_FLIGHT: u64;
 }
 
 /// The flights that each load waits for, with their keys. This covers all caches of the process, but only
 /// loads that read a cache.
-static WAITS: Mutex<Option<Graph>> = Mutex::new(None);
+static WAITS: Mutex<Option<WaitGraph>> = Mutex::new(None);
 
-type Graph = HashMap<u64, Vec<(u64, String)>>;
+/// For each flight, the id and the key of every flight that it waits for.
+type WaitGraph = HashMap<u64, Vec<(u64, String)>>;
 
 /// Runs the load of a flight, and records its own reads.
-pub(crate) fn loading<F: Future>(flight: u64, load: F) -> TaskLocalFuture<u64, F> {
-    LOAD.scope(flight, load)
+pub(crate) fn run_as_load<F: Future>(flight: u64, load: F) -> TaskLocalFuture<u64, F> {
+    CURRENT_FLIGHT.scope(flight, load)
 }
 
 /// Makes `work`, which will run in another task, a part of the caller's load, if the caller is one.
 pub(crate) fn inherit<T: 'static>(work: BoxFuture<'static, T>) -> BoxFuture<'static, T> {
-    match LOAD.try_with(|load| *load) {
-        Ok(load) => Box::pin(loading(load, work)),
+    match CURRENT_FLIGHT.try_with(|load| *load) {
+        Ok(load) => Box::pin(run_as_load(load, work)),
         Err(_) => work,
     }
 }
@@ -33,15 +38,15 @@ pub(crate) fn inherit<T: 'static>(work: BoxFuture<'static, T>) -> BoxFuture<'sta
 /// Whether the caller is itself a load.
 #[inline]
 pub(crate) fn is_loading() -> bool {
-    LOAD.try_with(|_| ()).is_ok()
+    CURRENT_FLIGHT.try_with(|_| ()).is_ok()
 }
 
 /// Records that the load in the current task waits for `flight`, until the returned guard is dropped. Returns
 /// `None` outside of a load.
 ///
 /// Returns an error that names the keys if this would create a cycle.
-pub(crate) fn waits(flight: u64, key: &impl fmt::Debug) -> Result<Option<WaitGuard>, String> {
-    let Ok(load) = LOAD.try_with(|load| *load) else {
+pub(crate) fn begin_wait(flight: u64, key: &impl fmt::Debug) -> Result<Option<WaitGuard>, String> {
+    let Ok(load) = CURRENT_FLIGHT.try_with(|load| *load) else {
         return Ok(None);
     };
 
@@ -49,12 +54,12 @@ pub(crate) fn waits(flight: u64, key: &impl fmt::Debug) -> Result<Option<WaitGua
     let mut waits = WAITS.lock();
 
     let waits = waits.get_or_insert_default();
-    if let Some(mut names) = path(waits, flight, load) {
-        let own = names.last().unwrap_or(&key).clone();
-        names.insert(0, key);
+    if let Some(mut keys) = find_path(waits, flight, load) {
+        let own_key = keys.last().unwrap_or(&key).clone();
+        keys.insert(0, key);
         return Err(format!(
-            "a cycle: the load of {own} reads {}",
-            names.join(", whose load reads ")
+            "a cycle: the load of {own_key} reads {}",
+            keys.join(", whose load reads ")
         ));
     }
 
@@ -63,30 +68,31 @@ pub(crate) fn waits(flight: u64, key: &impl fmt::Debug) -> Result<Option<WaitGua
 }
 
 /// Returns the keys on the path between two flights, if the first one waits for the second.
-fn path(waits: &Graph, from: u64, to: u64) -> Option<Vec<String>> {
+fn find_path(waits: &WaitGraph, from: u64, to: u64) -> Option<Vec<String>> {
     if from == to {
         return Some(Vec::new());
     }
 
-    // The graph has no cycle yet, so this ends. Each flight is still visited only once.
-    let mut before: HashMap<u64, (u64, &str)> = HashMap::new();
-    let mut open = vec![from];
-    while let Some(flight) = open.pop() {
+    // A depth-first search, which notes for each flight its predecessor and its key.
+    let mut reached_from: HashMap<u64, (u64, &str)> = HashMap::new();
+    let mut unvisited = vec![from];
+    while let Some(flight) = unvisited.pop() {
         for (next, key) in waits.get(&flight).into_iter().flatten() {
-            if before.contains_key(next) {
+            if reached_from.contains_key(next) {
                 continue;
             }
 
-            before.insert(*next, (flight, key));
+            reached_from.insert(*next, (flight, key));
 
             if *next == to {
-                let steps = std::iter::successors(before.get(next), |(flight, _)| before.get(flight));
-                let mut names: Vec<_> = steps.map(|(_, key)| (*key).to_owned()).collect();
-                names.reverse();
-                return Some(names);
+                let steps =
+                    std::iter::successors(reached_from.get(next), |(flight, _)| reached_from.get(flight));
+                let mut keys: Vec<_> = steps.map(|(_, key)| (*key).to_owned()).collect();
+                keys.reverse();
+                return Some(keys);
             }
 
-            open.push(*next);
+            unvisited.push(*next);
         }
     }
 
@@ -105,8 +111,8 @@ impl Drop for WaitGuard {
         let mut waits = WAITS.lock();
         let Some(waits) = waits.as_mut() else { return };
         if let Some(flights) = waits.get_mut(&self.load) {
-            if let Some(at) = flights.iter().position(|(flight, _)| *flight == self.flight) {
-                flights.swap_remove(at);
+            if let Some(index) = flights.iter().position(|(flight, _)| *flight == self.flight) {
+                flights.swap_remove(index);
             }
             if flights.is_empty() {
                 waits.remove(&self.load);

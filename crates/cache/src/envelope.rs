@@ -1,16 +1,29 @@
-//! The value of a key on a server: a header of 56 bytes, followed by the payload.
+//! Decodes the value of a key on Redis: a header of 56 bytes, followed by the payload of the codec.
 //!
-//! The Lua scripts write it; `redis/lua/prelude.lua` describes the layout. This module reads the result of a
-//! `GET`.
+//! The Lua scripts write it, and `redis/lua/prelude.lua` describes every field. A key without content holds
+//! only a lease (the right to fill it) or a floor (the version that a fill must exceed).
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 use crate::{Codec, Version, slot::Content};
 
 /// The length of the header in bytes.
-pub(crate) const HEAD: usize = 56;
+pub(crate) const HEADER_LEN: usize = 56;
 /// The first byte begins neither UTF-8 text nor JSON. The second is the version of the format.
 const FORMAT: [u8; 2] = [193, 1];
+
+// The offsets of the fields in the header. Numbers are big-endian.
+const KIND: usize = 2;
+const LOAD_MS: usize = 4;
+const VERSION: usize = 8;
+const FRESH_UNTIL: usize = 16;
+const EXPIRES_AT: usize = 24;
+const FINGERPRINT: usize = 48;
+
+// The values of the field `KIND`.
+const NO_CONTENT: u8 = 0;
+pub(crate) const HAS_VALUE: u8 = 1;
+pub(crate) const ROW_IS_ABSENT: u8 = 2;
 
 /// A decoded value.
 #[derive(Debug, PartialEq, Eq)]
@@ -30,52 +43,53 @@ pub(crate) enum Envelope<V> {
 /// Decodes a value with `codec`. The payload is a slice of `bytes`, not a copy.
 pub(crate) fn read<V, C: Codec<V>>(mut bytes: Bytes, codec: &C) -> Envelope<V> {
     let foreign = Envelope::Undecodable { fresh_until: None };
-    if bytes.len() < HEAD || bytes[..2] != FORMAT {
+    let Some(&header) = bytes.first_chunk::<HEADER_LEN>() else {
+        return foreign;
+    };
+    bytes.advance(HEADER_LEN);
+
+    if !header.starts_with(&FORMAT) {
         return foreign;
     }
 
-    let payload = bytes.split_off(HEAD);
-    let word = |at: usize| {
-        let mut word = [0; 8];
-        word.copy_from_slice(&bytes[at..at + 8]);
-        u64::from_be_bytes(word)
-    };
-
-    let is_value = match bytes[2] {
-        0 => return Envelope::Bare,
-        1 => true,
-        2 => false,
+    let has_value = match header[KIND] {
+        NO_CONTENT => return Envelope::Bare,
+        HAS_VALUE => true,
+        ROW_IS_ABSENT => false,
         _ => return foreign,
     };
 
-    if word(48) != codec.fingerprint() {
+    if u64_at(&header, FINGERPRINT) != codec.fingerprint() {
         return foreign;
     }
 
-    let fresh_until = word(16);
+    let fresh_until = u64_at(&header, FRESH_UNTIL);
     let unreadable = Envelope::Undecodable {
         fresh_until: Some(fresh_until),
     };
 
-    let value = match is_value.then(|| codec.decode(payload)) {
-        Some(None) => return unreadable,
-        Some(value) => value,
-        None => None,
-    };
+    let value = if has_value { codec.decode(bytes) } else { None };
+    if has_value && value.is_none() {
+        return unreadable;
+    }
 
     // An invalid version shows that another program wrote the value.
-    let Some(version) = Version::new(word(8)) else {
+    let Some(version) = Version::new(u64_at(&header, VERSION)) else {
         return unreadable;
     };
 
-    let load_ms = u32::from_be_bytes([bytes[4], bytes[5], bytes[6], bytes[7]]);
     Envelope::Content(Content {
         value,
         version,
         fresh_until,
-        expires_at: word(24),
-        load_ms,
+        expires_at: u64_at(&header, EXPIRES_AT),
+        load_ms: (&header[LOAD_MS..]).get_u32(),
     })
+}
+
+#[inline]
+fn u64_at(header: &[u8; HEADER_LEN], offset: usize) -> u64 {
+    (&header[offset..]).get_u64()
 }
 
 #[cfg(test)]
@@ -120,7 +134,7 @@ mod tests {
         assert_eq!(read_raw(golden()), Envelope::Content(content.clone()));
         let mut absent = golden();
         absent[2] = 2;
-        absent.truncate(HEAD);
+        absent.truncate(HEADER_LEN);
 
         assert_eq!(
             read_raw(absent),
@@ -138,7 +152,7 @@ mod tests {
     #[test]
     fn the_payload_is_not_copied() {
         let bytes = Bytes::from(golden());
-        let at = bytes[HEAD..].as_ptr();
+        let at = bytes[HEADER_LEN..].as_ptr();
         let Envelope::Content(content) = read::<Bytes, _>(bytes, &Raw) else {
             panic!()
         };
@@ -154,7 +168,7 @@ mod tests {
             assert_eq!(read_raw(bytes), foreign, "byte {at}");
         }
 
-        for length in 0..HEAD {
+        for length in 0..HEADER_LEN {
             assert_eq!(read_raw(golden()[..length].to_vec()), foreign);
         }
 
@@ -170,7 +184,7 @@ mod tests {
         };
 
         let mut bytes = golden();
-        bytes[HEAD] = 0xff;
+        bytes[HEADER_LEN] = 0xff;
         named(read::<String, _>(bytes.into(), &Raw));
 
         let mut bytes = golden();

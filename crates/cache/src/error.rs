@@ -11,7 +11,7 @@ use crate::{Ack, Acks};
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum WriteError {
-    /// The database refused the write, or its answer was lost
+    /// The database refused the write, or its response was lost
     /// ([`Retry::Ambiguous`](crate::Retry::Ambiguous)). In both cases the entry was invalidated, or its
     /// invalidation was queued after a failure.
     Source(Error),
@@ -22,6 +22,7 @@ pub enum WriteError {
     /// The database has the row and the entry is invalidated, but less durably than requested. After a
     /// failover, the old entry may return until it expires. Call
     /// [`Cache::invalidate`](crate::Cache::invalidate) to try again.
+    #[doc(alias = "UnderReplicated")]
     Under {
         /// The durability that was reached.
         got: Acks,

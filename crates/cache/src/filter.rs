@@ -1,10 +1,13 @@
-//! The membership filter in front of a cache.
+//! The optional membership filter in front of a cache, which knows the keys that certainly have no row.
+//!
+//! A key is *announced* (added to the filter) before its row is written, and *settled* once the outcome of
+//! the write is known. Without the feature `filters`, the same methods exist and do nothing.
 
 /// An optional filter.
 #[derive(Clone)]
 pub(crate) struct OptionalFilter {
     #[cfg(feature = "filters")]
-    filter: Option<on::Filter>,
+    filter: Option<enabled::Filter>,
 }
 
 /// A key that was added to the filter, and whose row is about to be written.
@@ -21,7 +24,7 @@ impl OptionalFilter {
 }
 
 #[cfg(not(feature = "filters"))]
-mod off {
+mod disabled {
     use std::future::{Ready, ready};
 
     use backends::Result;
@@ -31,7 +34,7 @@ mod off {
 
     impl OptionalFilter {
         #[inline]
-        pub(crate) const fn is_off(&self) -> bool {
+        pub(crate) const fn is_none(&self) -> bool {
             true
         }
 
@@ -47,7 +50,7 @@ mod off {
             ready(Ok(vec![false; keys.len()]))
         }
 
-        pub(crate) fn absent_at_once<K: Key>(&self, _: &K) -> Option<bool> {
+        pub(crate) fn try_absent<K: Key>(&self, _: &K) -> Option<bool> {
             Some(false)
         }
 
@@ -78,7 +81,7 @@ impl std::fmt::Debug for OptionalFilter {
 }
 
 #[cfg(feature = "filters")]
-mod on {
+mod enabled {
     use std::{cell::RefCell, sync::Arc};
 
     use backends::Result;
@@ -87,19 +90,19 @@ mod on {
     use super::{AnnouncedKey, OptionalFilter};
     use crate::Key;
 
-    type Hash = dyn Fn(&[u8]) -> u64 + Send + Sync;
+    type HashFn = dyn Fn(&[u8]) -> u64 + Send + Sync;
 
     #[derive(Clone)]
     pub(crate) struct Filter {
         pub(crate) membership: Arc<dyn DynMembership>,
         fingerprint: u64,
-        hash: Arc<Hash>,
+        hash: Arc<HashFn>,
     }
 
     impl Filter {
         fn hash<K: Key>(&self, key: &K) -> u64 {
             thread_local! {
-                static BYTES: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+                static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
             }
 
             let hash = |bytes: &mut Vec<u8>| {
@@ -109,7 +112,7 @@ mod on {
             };
 
             // If encoding a key reads the cache, the inner call needs a buffer of its own.
-            BYTES.with(|bytes| match bytes.try_borrow_mut() {
+            BUFFER.with(|bytes| match bytes.try_borrow_mut() {
                 Ok(mut bytes) => hash(&mut bytes),
                 Err(_) => hash(&mut Vec::new()),
             })
@@ -136,7 +139,7 @@ mod on {
         }
 
         #[inline]
-        pub(crate) const fn is_off(&self) -> bool {
+        pub(crate) const fn is_none(&self) -> bool {
             self.filter.is_none()
         }
 
@@ -154,9 +157,9 @@ mod on {
                 .collect())
         }
 
-        /// Returns the same for one key, if that needs no round trip.
+        /// Returns whether `key` certainly has no row, or `None` if that takes a round trip.
         #[inline]
-        pub(crate) fn absent_at_once<K: Key>(&self, key: &K) -> Option<bool> {
+        pub(crate) fn try_absent<K: Key>(&self, key: &K) -> Option<bool> {
             let filter = self.filter.as_ref()?;
             Some(filter.membership.look(filter.hash(key))? == Answer::Absent)
         }

@@ -1,4 +1,11 @@
-//! Flights: the loads in progress. All callers of this process that need the same key share one flight.
+//! Lets concurrent misses of a key share one load, which is called a *flight* (as in "single flight").
+//!
+//! The first caller becomes the *leader* and loads the row. Later ones are *followers* and wait for its
+//! result.
+//!
+//! A follower must not get a value that was read before it arrived, because a write may have finished in
+//! between. The leader therefore counts a *step* before each read. A follower accepts a value only if its
+//! step began after the follower joined, and otherwise tries again.
 
 use std::{
     cell::Cell,
@@ -32,7 +39,7 @@ type Shard<K, V> = Mutex<HashMap<K, Arc<Flight<V>>>>;
 #[derive(Debug)]
 struct Flight<V> {
     /// Unique in this process.
-    number: u64,
+    id: u64,
     /// The time from which callers no longer wait for this flight. `None` if the load has a timeout of its
     /// own.
     deadline: Option<Instant>,
@@ -40,7 +47,7 @@ struct Flight<V> {
     steps: AtomicU64,
     progress: Mutex<Progress<V>>,
     /// Wakes the followers when there is a result.
-    landed: Notify,
+    finished: Notify,
 }
 
 /// The progress of a flight.
@@ -59,14 +66,14 @@ pub(crate) struct Step(u64);
 #[derive(Clone, Debug)]
 pub(crate) enum FlightResult<V> {
     /// The value that was read in a step. A write may have finished since then, so followers that joined
-    /// after the step began must look again.
+    /// after the step began must try again.
     Value(Option<V>, Step),
     /// The load failed.
     Failed(Arc<Error>),
     /// The load panicked.
     Panicked,
-    /// Nothing was loaded. Followers must look again.
-    Nothing,
+    /// Nothing was loaded. Followers must try again.
+    Retry,
 }
 
 /// The role of a caller in a flight.
@@ -75,7 +82,8 @@ pub(crate) enum Role<K: Eq + Hash, V> {
     Follower(Follower<V>),
 }
 
-/// The caller that loads. If this is dropped before it [lands](Leader::land), its followers are released.
+/// The caller that loads. If this is dropped before it [finishes](Leader::finish), its followers are
+/// released.
 pub(crate) struct Leader<K: Eq + Hash, V> {
     shard: Arc<Shard<K, V>>,
     key: K,
@@ -87,7 +95,7 @@ pub(crate) struct Leader<K: Eq + Hash, V> {
 pub(crate) struct Follower<V> {
     flight: Arc<Flight<V>>,
     /// The number of steps that had begun when the follower joined.
-    came_after: u64,
+    steps_before_join: u64,
 }
 
 impl<K: Clone + Eq + Hash, V: Clone> Flights<K, V> {
@@ -105,8 +113,8 @@ impl<K: Clone + Eq + Hash, V: Clone> Flights<K, V> {
         self.join_during(key, None)
     }
 
-    /// Like [`join`](Self::join), but replaces a flight whose deadline is not after the start of `period`. A
-    /// new flight has the end of `period` as its deadline.
+    /// Joins the flight for `key`, or begins one whose deadline is the end of `period`. A flight that is
+    /// overdue at the start of `period` is replaced.
     pub(crate) fn join_during(&self, key: &K, period: Option<&Range<Instant>>) -> Role<K, V> {
         let shard = self.shard(key);
         let mut flights = shard.lock();
@@ -119,19 +127,19 @@ impl<K: Clone + Eq + Hash, V: Clone> Flights<K, V> {
             flight.progress.lock().has_followers = true;
             return Role::Follower(Follower {
                 flight: Arc::clone(flight),
-                came_after: flight.steps.load(SeqCst),
+                steps_before_join: flight.steps.load(SeqCst),
             });
         }
 
         let flight = Arc::new(Flight {
-            number: next_number(),
+            id: next_id(),
             deadline: period.map(|period| period.end),
             steps: AtomicU64::new(0),
             progress: Mutex::new(Progress {
                 has_followers: false,
                 result: None,
             }),
-            landed: Notify::new(),
+            finished: Notify::new(),
         });
 
         flights.insert(key.clone(), Arc::clone(&flight));
@@ -174,13 +182,13 @@ impl<K: Eq + Hash, V> Leader<K, V> {
         &self.key
     }
 
-    /// Returns the number of the flight, for [`deadlock`](crate::deadlock).
-    pub(crate) fn number(&self) -> u64 {
-        self.flight.number
+    /// Returns the id of the flight, for [`deadlock`](crate::deadlock).
+    pub(crate) fn flight_id(&self) -> u64 {
+        self.flight.id
     }
 
     /// Begins a step. Call this before a read.
-    pub(crate) fn step(&self) -> Step {
+    pub(crate) fn begin_step(&self) -> Step {
         Step(self.flight.steps.fetch_add(1, SeqCst) + 1)
     }
 
@@ -198,7 +206,7 @@ impl<K: Eq + Hash, V> Leader<K, V> {
     }
 
     /// Ends the flight, and passes the result to its followers.
-    pub(crate) fn land(mut self, result: FlightResult<V>) {
+    pub(crate) fn finish(mut self, result: FlightResult<V>) {
         self.result = Some(result);
     }
 }
@@ -216,46 +224,45 @@ impl<K: Eq + Hash, V> Drop for Leader<K, V> {
 
         drop(flights);
 
-        let without_result = || {
-            if thread::panicking() {
-                FlightResult::Panicked
-            } else {
-                FlightResult::Nothing
-            }
+        let without_result = if thread::panicking() {
+            FlightResult::Panicked
+        } else {
+            FlightResult::Retry
         };
 
         let mut progress = self.flight.progress.lock();
         // No caller can join any more, so a flight without followers needs no result.
         if progress.has_followers {
-            progress.result = Some(self.result.take().unwrap_or_else(without_result));
+            progress.result = Some(self.result.take().unwrap_or(without_result));
             drop(progress);
-            self.flight.landed.notify_waiters();
+            self.flight.finished.notify_waiters();
         }
     }
 }
 
-/// Returns a number that no other flight of this process has. Each thread takes many at once.
-fn next_number() -> u64 {
+/// Returns an id that no other flight of this process has. Each thread reserves a block of ids, so that
+/// threads seldom write to the shared counter.
+fn next_id() -> u64 {
     const BLOCK: u64 = 1 << 16;
-    static TAKEN: AtomicU64 = AtomicU64::new(0);
+    static NEXT_BLOCK: AtomicU64 = AtomicU64::new(0);
 
     thread_local! {
         static NEXT: Cell<u64> = const { Cell::new(0) };
     }
 
-    let mut number = NEXT.get();
-    if number.is_multiple_of(BLOCK) {
-        number = TAKEN.fetch_add(BLOCK, Relaxed);
+    let mut id = NEXT.get();
+    if id.is_multiple_of(BLOCK) {
+        id = NEXT_BLOCK.fetch_add(BLOCK, Relaxed);
     }
 
-    NEXT.set(number + 1);
-    number
+    NEXT.set(id + 1);
+    id
 }
 
 impl<V: Clone> Follower<V> {
-    /// Returns the number of the flight, for [`deadlock`](crate::deadlock).
-    pub(crate) fn number(&self) -> u64 {
-        self.flight.number
+    /// Returns the id of the flight, for [`deadlock`](crate::deadlock).
+    pub(crate) fn flight_id(&self) -> u64 {
+        self.flight.id
     }
 
     /// Returns the time from which callers no longer wait for the flight.
@@ -263,23 +270,23 @@ impl<V: Clone> Follower<V> {
         self.flight.deadline
     }
 
-    /// Waits for the end of the flight. Returns its result, or `Nothing` if that is too old for this
+    /// Waits for the end of the flight. Returns its result, or `Retry` if that is too old for this
     /// follower. Cancel-safe.
     pub(crate) async fn wait(self) -> FlightResult<V> {
-        // Created before the look, so that no result is missed in between.
-        let landed = self.flight.landed.notified();
+        // Created before the check, so that no result is missed in between.
+        let finished = self.flight.finished.notified();
         if let Some(flight_result) = self.result() {
             return flight_result;
         }
 
-        landed.await;
-        self.result().unwrap_or(FlightResult::Nothing)
+        finished.await;
+        self.result().unwrap_or(FlightResult::Retry)
     }
 
     fn result(&self) -> Option<FlightResult<V>> {
         match &self.flight.progress.lock().result {
-            Some(FlightResult::Value(_, Step(step))) if self.came_after >= *step => {
-                Some(FlightResult::Nothing)
+            Some(FlightResult::Value(_, Step(step))) if self.steps_before_join >= *step => {
+                Some(FlightResult::Retry)
             }
             flight_result => flight_result.clone(),
         }

@@ -8,7 +8,7 @@ const HORIZON: f64 = 37.0;
 
 /// Returns whether an entry that is fresh for another `fresh_ms` should be refreshed now (XFetch; Vattani,
 /// Chierichetti and Lowenstein, VLDB 2015). This is more likely near its end, and if its load takes long.
-/// `chance` returns a number above zero and at most one, and is called only if it matters.
+/// `rng` returns a number above zero and at most one, and is called only if it matters.
 #[inline]
 pub(crate) fn is_due(fresh_ms: i64, load_ms: u32, beta: f64, rng: impl FnOnce() -> f64) -> bool {
     if fresh_ms <= 0 {
@@ -16,9 +16,9 @@ pub(crate) fn is_due(fresh_ms: i64, load_ms: u32, beta: f64, rng: impl FnOnce() 
     }
 
     // A load that is too short to measure still takes some time.
-    let ahead = f64::from(load_ms.max(1)) * beta;
-    let left = fresh_ms as f64;
-    left <= ahead * HORIZON && left <= ahead * -rng().ln()
+    let head_start = f64::from(load_ms.max(1)) * beta;
+    let remaining = fresh_ms as f64;
+    remaining <= head_start * HORIZON && remaining <= head_start * -rng().ln()
 }
 
 /// Shortens `ttl` by up to the fraction `jitter`, so that entries that were filled together do not expire

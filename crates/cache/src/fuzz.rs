@@ -12,12 +12,12 @@ use crate::{
     envelope::{self, Envelope},
 };
 
-/// A stored entry has no value, or its value is all that follows the head.
+/// A stored entry has no value, or its value is all that follows the header.
 pub fn entry(bytes: &[u8]) {
     let entry = envelope::read::<String, _>(Bytes::copy_from_slice(bytes), &Raw);
     if let Envelope::Content(content) = entry
         && let Some(value) = content.value
     {
-        assert_eq!(value.as_bytes(), &bytes[envelope::HEAD..]);
+        assert_eq!(value.as_bytes(), &bytes[envelope::HEADER_LEN..]);
     }
 }

@@ -1,4 +1,7 @@
-//! A queue of failed invalidations that are retried.
+//! The queue of invalidations that failed and wait for a retry. One task at a time delivers them to the
+//! store.
+//!
+//! Each has a *floor*: the highest version of the row that the write has made stale.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -20,10 +23,10 @@ pub(crate) struct InvalidationQueue<K> {
 
 #[derive(Debug)]
 struct State<K> {
-    waiting: HashMap<K, QueuedInvalidation>,
+    queued: HashMap<K, QueuedInvalidation>,
     /// The order of delivery.
     order: VecDeque<K>,
-    pushes: u64,
+    push_count: u64,
     /// Whether a task is delivering invalidations.
     is_delivering: bool,
 }
@@ -33,7 +36,7 @@ struct State<K> {
 pub(crate) struct QueuedInvalidation {
     pub(crate) floor: Floor,
     /// Changes with each further write of the key.
-    push: u64,
+    sequence: u64,
 }
 
 /// The result of queuing an invalidation.
@@ -50,9 +53,9 @@ pub(crate) enum PushResult {
 impl<K: Key> InvalidationQueue<K> {
     pub(crate) fn new(capacity: usize) -> Self {
         let state = State {
-            waiting: HashMap::new(),
+            queued: HashMap::new(),
             order: VecDeque::new(),
-            pushes: 0,
+            push_count: 0,
             is_delivering: false,
         };
 
@@ -65,20 +68,20 @@ impl<K: Key> InvalidationQueue<K> {
 
     pub(crate) fn push(&self, key: &K, floor: Floor) -> PushResult {
         let mut state = self.state.lock();
-        state.pushes += 1;
-        let push = state.pushes;
+        state.push_count += 1;
+        let sequence = state.push_count;
 
-        if let Some(present) = state.waiting.get_mut(key) {
-            *present = QueuedInvalidation {
-                floor: floor.max(present.floor),
-                push,
+        if let Some(existing) = state.queued.get_mut(key) {
+            *existing = QueuedInvalidation {
+                floor: floor.max(existing.floor),
+                sequence,
             };
-        } else if state.waiting.len() >= self.capacity {
+        } else if state.queued.len() >= self.capacity {
             return PushResult::Full;
         } else {
             state
-                .waiting
-                .insert(key.clone(), QueuedInvalidation { floor, push });
+                .queued
+                .insert(key.clone(), QueuedInvalidation { floor, sequence });
             state.order.push_back(key.clone());
             self.count.fetch_add(1, Ordering::Release);
         }
@@ -92,8 +95,8 @@ impl<K: Key> InvalidationQueue<K> {
 
     /// Returns whether an invalidation of `key` is queued.
     #[inline]
-    pub(crate) fn holds(&self, key: &K) -> bool {
-        self.count.load(Ordering::Acquire) > 0 && self.state.lock().waiting.contains_key(key)
+    pub(crate) fn contains(&self, key: &K) -> bool {
+        self.count.load(Ordering::Acquire) > 0 && self.state.lock().queued.contains_key(key)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -106,18 +109,18 @@ impl<K: Key> InvalidationQueue<K> {
         let first = state
             .order
             .front()
-            .and_then(|key| Some((key.clone(), *state.waiting.get(key)?)));
+            .and_then(|key| Some((key.clone(), *state.queued.get(key)?)));
 
         state.is_delivering = first.is_some();
         first
     }
 
-    /// Removes the invalidation of `key` after its delivery, unless another write has changed it since it was
-    /// `waiting`.
-    pub(crate) fn delivered(&self, key: &K, waiting: QueuedInvalidation) {
+    /// Removes the invalidation of `key` after its delivery, unless another write has changed it since
+    /// [`peek`](Self::peek) returned `queued`.
+    pub(crate) fn remove_delivered(&self, key: &K, queued: QueuedInvalidation) {
         let mut state = self.state.lock();
-        if state.waiting.get(key) == Some(&waiting) {
-            state.waiting.remove(key);
+        if state.queued.get(key) == Some(&queued) {
+            state.queued.remove(key);
 
             if state.order.front() == Some(key) {
                 state.order.pop_front();
@@ -130,7 +133,7 @@ impl<K: Key> InvalidationQueue<K> {
     }
 
     /// Moves the first invalidation to the end, after its delivery has failed.
-    pub(crate) fn pass(&self) {
+    pub(crate) fn move_to_back(&self) {
         let mut state = self.state.lock();
         if let Some(first) = state.order.pop_front() {
             state.order.push_back(first);
@@ -138,7 +141,7 @@ impl<K: Key> InvalidationQueue<K> {
     }
 
     /// Records that the delivering task ended early.
-    pub(crate) fn abandoned(&self) {
+    pub(crate) fn abandon_delivery(&self) {
         self.state.lock().is_delivering = false;
     }
 }
@@ -151,27 +154,24 @@ mod tests {
     #[test]
     fn keeps_the_highest_floor_of_each_key_and_no_more_keys_than_fit() {
         let floor = |version| Floor::at(Version::new(version).unwrap());
-        let pending: InvalidationQueue<u64> = InvalidationQueue::new(1);
-        assert_eq!(pending.push(&1, floor(5)), PushResult::QueuedFirst);
-        assert_eq!(pending.push(&2, floor(1)), PushResult::Full);
-        assert_eq!(pending.push(&1, floor(3)), PushResult::Queued);
+        let queue: InvalidationQueue<u64> = InvalidationQueue::new(1);
+        assert_eq!(queue.push(&1, floor(5)), PushResult::QueuedFirst);
+        assert_eq!(queue.push(&2, floor(1)), PushResult::Full);
+        assert_eq!(queue.push(&1, floor(3)), PushResult::Queued);
 
-        let (key, waiting) = pending.peek().unwrap();
-        assert_eq!((key, waiting.floor), (1, floor(5)));
-        assert_eq!(pending.push(&1, floor(5)), PushResult::Queued);
-        pending.delivered(&1, waiting);
+        let (key, queued) = queue.peek().unwrap();
+        assert_eq!((key, queued.floor), (1, floor(5)));
+        assert_eq!(queue.push(&1, floor(5)), PushResult::Queued);
+        queue.remove_delivered(&1, queued);
         assert!(
-            pending.holds(&1),
+            queue.contains(&1),
             "one more write asked for it while it was on its way"
         );
-        pending.delivered(&1, pending.peek().unwrap().1);
-        assert_eq!(
-            (pending.holds(&1), pending.peek(), pending.len()),
-            (false, None, 0)
-        );
+        queue.remove_delivered(&1, queue.peek().unwrap().1);
+        assert_eq!((queue.contains(&1), queue.peek(), queue.len()), (false, None, 0));
 
         assert_eq!(
-            pending.push(&1, floor(8)),
+            queue.push(&1, floor(8)),
             PushResult::QueuedFirst,
             "the last delivery has ended"
         );
@@ -179,18 +179,18 @@ mod tests {
 
     #[test]
     fn one_that_cannot_be_delivered_lets_the_others_pass() {
-        let pending: InvalidationQueue<u64> = InvalidationQueue::new(10);
+        let queue: InvalidationQueue<u64> = InvalidationQueue::new(10);
         for key in 1..4 {
-            pending.push(&key, Floor::UNKNOWN);
+            queue.push(&key, Floor::UNKNOWN);
         }
 
-        pending.pass();
-        let (key, waiting) = pending.peek().unwrap();
+        queue.move_to_back();
+        let (key, queued) = queue.peek().unwrap();
         assert_eq!(key, 2);
-        pending.delivered(&2, waiting);
+        queue.remove_delivered(&2, queued);
 
         let turns: Vec<u64> = (0..3)
-            .map(|_| (pending.peek().unwrap().0, pending.pass()).0)
+            .map(|_| (queue.peek().unwrap().0, queue.move_to_back()).0)
             .collect();
         assert_eq!(turns, [3, 1, 3]);
     }

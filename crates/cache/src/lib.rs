@@ -1,11 +1,24 @@
-// How a read travels: `Cache::get` queries the `Store`. After a miss it joins a flight, which takes the lease
-// of the key, loads the row from the `Source` and fills the entry. A write goes to the `Source` first, and
-// then invalidates the entry, which revokes the lease. `SimpleCache` has the same flights, leases and stores,
-// but its callers bring their loads.
+//! [`examples/late_load.rs`]: crate::Protocol
+//!
 
 // The examples in the README need these features.
 #![cfg_attr(any(not(doctest), all(feature = "redis", feature = "scylla")), doc = include_str!("../README.md"))]
+//!
+//! ## How a request travels
+//!
+//! 1. [`Cache::get`] asks the filter, if there is one, and then the [`Store`]. A hit ends here.
+//! 2. After a miss, it joins the load of the key that runs in this process, or starts one.
+//! 3. The load takes the lease of the key from the store, reads the row from the [`Source`], and fills the
+//!    entry. The store refuses the fill if the lease was revoked in the meantime.
+//! 4. [`Cache::write`] changes the row in the source, and then invalidates the entry, which revokes the
+//!    lease.
+//!
+//! [`SimpleCache`] takes the same steps, but runs the load that its caller passes. [`slot`] defines leases
+//! and floors.
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
+
+pub mod backend;
 mod builder;
 mod cache;
 mod codec;
@@ -13,6 +26,7 @@ mod codec;
 pub mod conformance;
 mod cooldown;
 mod deadlock;
+mod deprecated;
 #[cfg(any(test, fuzzing, feature = "redis"))]
 mod envelope;
 mod error;
@@ -25,13 +39,13 @@ mod invalidation_queue;
 mod key;
 mod load;
 mod memory;
-mod names;
 mod open;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod protocol;
 #[cfg(feature = "redis")]
 pub mod redis;
+mod registry;
 mod rng;
 #[cfg(feature = "scylla")]
 pub mod scylla;
@@ -44,6 +58,8 @@ mod tiered;
 mod version;
 mod write;
 
+#[doc(hidden)]
+pub use crate::backend::*;
 pub use crate::cache::Cache;
 #[cfg(feature = "postgres")]
 pub use crate::postgres::PostgresSource;
@@ -61,17 +77,17 @@ pub use clock::{Clock, CoarseClock, ManualClock, PreciseClock, Time};
 #[cfg(feature = "json")]
 pub use codec::Json;
 pub use codec::{Codec, Raw};
+#[doc(hidden)]
+pub use deprecated::*;
 pub use error::WriteError;
 pub use key::Key;
 pub use memory::{Memory, MemoryBuilder, Policy, Stats as MemoryStats};
 pub use open::{open, open_with};
-pub use protocol::{Gap, Protocol, UnknownProtocol};
+pub use protocol::{Protocol, StaleRisk, UnknownProtocol};
 pub use simple::{SimpleBuilder, SimpleCache};
-pub use slot::{Filled, Leased, Refusal, Token};
+
 pub use source::{DynSource, ReadOnly, Reads, Row, Source, SourceError};
 pub use stats::Stats;
-pub use store::{
-    Acks, Announce, Announcement, Announcements, BoxFuture, Capability, DynStore, Entry, Fill, Store, Wish,
-};
+pub use store::{Acks, DynStore, Store};
 pub use tiered::Tiered;
 pub use version::{Floor, Version};

@@ -1,4 +1,11 @@
-//! Handles misses: takes the lease, loads the row and fills the entry.
+//! Handles the misses and refreshes of a [`Cache`](crate::Cache).
+//!
+//! Concurrent misses of a key share a *flight*: its leader loads the row, and its followers wait. The leader
+//! first takes the key's *lease* from the store. Only its holder may fill the entry, and an invalidation
+//! revokes it, so a load that a write has overtaken stores nothing.
+//!
+//! The leader begins a numbered *step* before each read. By it, followers know whether a value was read after
+//! they joined; see [`crate::flights`].
 
 use std::{fmt, future::poll_fn, pin::Pin, sync::Arc, task::Poll, time::Duration};
 
@@ -6,8 +13,8 @@ use backends::{Backoff, BoxFuture, Error, ErrorKind, Result};
 use tokio::{runtime::Handle, time::Instant};
 
 use crate::{
-    Fill, Filled, Key, Leased, Protocol, Refusal, Row, Source, Store, Token, Wish,
-    cache::{ENDED, Inner},
+    Fill, FillResponse, Key, LeaseRequest, LeaseResponse, LeaseToken, Protocol, Refusal, Row, Source, Store,
+    cache::{Inner, RUNTIME_ENDED},
     deadlock::{self, WaitGuard},
     flights::{FlightResult, Leader, Role, Step},
     freshness::jittered,
@@ -24,7 +31,7 @@ struct Loaded<V> {
 }
 
 /// The result of a request for a lease.
-pub(crate) enum LeaseAnswer<L, V> {
+pub(crate) enum LeaseOutcome<L, V> {
     /// The lease was granted. Load the row and fill the entry.
     Lease(L),
     /// There is no lease. Load the row, but do not fill the entry.
@@ -36,24 +43,24 @@ pub(crate) enum LeaseAnswer<L, V> {
 impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> Inner<K, V, S, T> {
     /// Returns the value of a key that is not in the store.
     pub(crate) async fn load(self: &Arc<Self>, key: &K) -> Result<Option<V>> {
-        let mut waited = false;
+        let mut has_waited = false;
         loop {
             match self.flights.join(key) {
                 Role::Leader(leader) => {
-                    let _waits = self.waits(leader.number(), key)?;
-                    return self.fly(leader, waited).await;
+                    let _wait_guard = self.begin_wait(leader.flight_id(), key)?;
+                    return self.run_flight(leader, has_waited).await;
                 }
                 Role::Follower(follower) => {
-                    let _waits = self.waits(follower.number(), key)?;
-                    if !std::mem::replace(&mut waited, true) {
-                        self.counters.coalesced.one();
+                    let _wait_guard = self.begin_wait(follower.flight_id(), key)?;
+                    if !std::mem::replace(&mut has_waited, true) {
+                        self.counters.coalesced.increment();
                     }
 
                     match follower.wait().await {
                         FlightResult::Value(value, _) => return Ok(value),
-                        FlightResult::Failed(error) => return Err(shared(&error)),
-                        FlightResult::Panicked => return Err(self.panicked()),
-                        FlightResult::Nothing => {}
+                        FlightResult::Failed(error) => return Err(follower_error(&error)),
+                        FlightResult::Panicked => return Err(self.leader_panicked()),
+                        FlightResult::Retry => {}
                     }
                 }
             }
@@ -61,41 +68,43 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     }
 
     /// Records what a load waits for, if it reads the cache itself.
-    fn waits(&self, flight: u64, key: &K) -> Result<Option<WaitGuard>> {
-        deadlock::waits(flight, key)
+    fn begin_wait(&self, flight: u64, key: &K) -> Result<Option<WaitGuard>> {
+        deadlock::begin_wait(flight, key)
             .map_err(|cycle| Error::new(ErrorKind::Invalid, self.backend(), "get", cycle))
     }
 
     /// Loads the row of a flight, even if the caller is dropped.
-    async fn fly(self: &Arc<Self>, leader: Leader<K, V>, waited: bool) -> Result<Option<V>> {
+    async fn run_flight(self: &Arc<Self>, leader: Leader<K, V>, has_waited: bool) -> Result<Option<V>> {
         let inner = Arc::clone(self);
-        let load = Box::pin(deadlock::loading(leader.number(), async move {
-            if waited {
-                // Let the other callers that look again join before the load begins.
+        let load = Box::pin(deadlock::run_as_load(leader.flight_id(), async move {
+            if has_waited {
+                // Let the other callers that try again join before the load begins.
                 tokio::task::yield_now().await;
             }
 
             let (value, flight_result) = inner.lead(&leader).await;
-            leader.land(flight_result);
+            leader.finish(flight_result);
             value
         }));
 
-        to_its_end(load)
+        run_to_completion(load)
             .await
-            .unwrap_or_else(|| Err(self.closed("get", ENDED)))
+            .unwrap_or_else(|| Err(self.closed("get", RUNTIME_ENDED)))
     }
 
     /// Loads the row. Returns the result for the leader, and that for its followers.
     async fn lead(self: &Arc<Self>, leader: &Leader<K, V>) -> (Result<Option<V>>, FlightResult<V>) {
-        let right = match self.settings.protocol {
-            Protocol::Lease => self.right_to_fill(leader).await,
-            Protocol::DeleteAfter | Protocol::DeleteFirst => LeaseAnswer::None,
+        let outcome = match self.settings.protocol {
+            Protocol::Lease => self.acquire_lease(leader).await,
+            Protocol::DeleteAfter | Protocol::DeleteFirst => LeaseOutcome::None,
         };
 
-        let lease = match right {
-            LeaseAnswer::Filled(value, step) => return (Ok(value.clone()), FlightResult::Value(value, step)),
-            LeaseAnswer::Lease(lease) => Some(lease),
-            LeaseAnswer::None => None,
+        let lease = match outcome {
+            LeaseOutcome::Filled(value, step) => {
+                return (Ok(value.clone()), FlightResult::Value(value, step));
+            }
+            LeaseOutcome::Lease(lease) => Some(lease),
+            LeaseOutcome::None => None,
         };
 
         match self.load_and_fill(lease, leader).await {
@@ -105,24 +114,24 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             ),
             Err(error) => {
                 let error = Arc::new(error);
-                (Err(shared(&error)), FlightResult::Failed(error))
+                (Err(follower_error(&error)), FlightResult::Failed(error))
             }
         }
     }
 
     /// Requests the lease until it is granted, another process has filled the entry, or the wait was too
     /// long.
-    pub(crate) async fn right_to_fill<'a>(
+    pub(crate) async fn acquire_lease<'a>(
         self: &'a Arc<Self>,
         leader: &'a Leader<K, V>,
-    ) -> LeaseAnswer<Lease<'a, K, V, S, T>, V> {
+    ) -> LeaseOutcome<Lease<'a, K, V, S, T>, V> {
         let key = leader.key();
         // An invalidation has not reached the server yet, so its entry cannot be trusted.
-        if self.pending.holds(key) {
-            return LeaseAnswer::None;
+        if self.retry_queue.contains(key) {
+            return LeaseOutcome::None;
         }
 
-        let mut patience = None;
+        let mut wait_deadline = None;
         let mut backoff = BACKOFF;
         loop {
             // Create the guard first: if this call is dropped during the request, the lease may already be
@@ -131,46 +140,37 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 inner: self,
                 key,
                 token: self.rng.token(),
-                ends: true,
+                needs_release: true,
             };
+            let request = LeaseRequest {
+                token: lease.token,
+                ttl: self.settings.lease,
+                seen: None,
+            };
+            let step = leader.begin_step();
 
-            let token = lease.token;
-            let step = leader.step();
-
-            match self
-                .store
-                .lease(
-                    key,
-                    Wish {
-                        token,
-                        ttl: self.settings.lease,
-                        seen: None,
-                    },
-                )
-                .await
-            {
-                Ok(Leased::Granted) => return LeaseAnswer::Lease(lease),
-                Ok(Leased::Filled(entry)) => {
-                    lease.ends = false;
-                    return LeaseAnswer::Filled(entry.value, step);
+            match self.store.lease(key, request).await {
+                Ok(LeaseResponse::Granted) => return LeaseOutcome::Lease(lease),
+                Ok(LeaseResponse::Filled(entry)) => {
+                    lease.needs_release = false;
+                    return LeaseOutcome::Filled(entry.value, step);
                 }
-                Ok(Leased::Held { for_ms }) => {
-                    lease.ends = false;
-                    if Instant::now() >= *patience.get_or_insert_with(|| Instant::now() + self.settings.lease)
-                    {
-                        return LeaseAnswer::None;
+                Ok(LeaseResponse::Held { for_ms }) => {
+                    lease.needs_release = false;
+
+                    // Wait for the holder for the duration of one lease, and then load without one.
+                    let now = Instant::now();
+                    let deadline = *wait_deadline.get_or_insert(now + self.settings.lease);
+                    if now >= deadline {
+                        return LeaseOutcome::None;
                     }
 
-                    tokio::time::sleep(
-                        backoff
-                            .pause_by(self.rng.next())
-                            .min(Duration::from_millis(for_ms)),
-                    )
-                    .await;
+                    let pause = backoff.pause_by(self.rng.next());
+                    tokio::time::sleep(pause.min(Duration::from_millis(for_ms))).await;
                 }
                 Err(_) => {
-                    self.counters.store_errors.one();
-                    return LeaseAnswer::None;
+                    self.counters.store_errors.increment();
+                    return LeaseOutcome::None;
                 }
             }
         }
@@ -183,8 +183,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         leader: &Leader<K, V>,
     ) -> Result<Loaded<V>> {
         let key = leader.key();
-        let step = leader.step();
-        let began = Instant::now();
+        let step = leader.begin_step();
+        let started = Instant::now();
         let load = self.source.load(key);
 
         #[cfg(feature = "tracing")]
@@ -196,21 +196,22 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             ))
         };
 
+        // A load that is ready at once needs neither a timer nor renewals.
         let mut load = std::pin::pin!(load);
-        let loaded = match at_once(load.as_mut()).await {
+        let loaded = match poll_once(load.as_mut()).await {
             Poll::Ready(loaded) => loaded,
-            Poll::Pending => self.finish_load(load, lease.as_ref(), began).await,
+            Poll::Pending => self.finish_load(load, lease.as_ref(), started).await,
         };
 
         let row = match loaded {
             Ok(row) => row,
             Err(error) => {
-                self.counters.failed_loads.one();
+                self.counters.failed_loads.increment();
                 return Err(error);
             }
         };
 
-        self.counters.loads.one();
+        self.counters.loads.increment();
         let mut loaded = Loaded {
             value: row.value.clone(),
             step,
@@ -221,9 +222,9 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             .as_ref()
             .map_or_else(|| self.rng.next(), |lease| lease.token.0.get());
 
-        match (lease, self.fill_of(row, began.elapsed(), random)) {
+        match (lease, self.fill_for(row, started.elapsed(), random)) {
             (Some(mut lease), Some(fill)) => {
-                let step = leader.step();
+                let step = leader.begin_step();
                 // The lease was still valid, so there was no invalidation since the load began.
                 if lease.fill(fill).await {
                     loaded.step = step;
@@ -231,9 +232,9 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             }
             (None, Some(fill)) if self.settings.protocol != Protocol::Lease => {
                 let put = self.store.put(key, fill).await;
-                put.unwrap_or_else(|error| self.not_filled(&error));
+                put.unwrap_or_else(|error| self.record_fill_error(&error));
             }
-            // The absence of this row is not to be cached.
+            // There is no lease, or the absence of rows is not cached.
             _ => {}
         }
 
@@ -245,52 +246,45 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         &self,
         load: Pin<&mut impl Future<Output = Result<Row<V>>>>,
         lease: Option<&Lease<'_, K, V, S, T>>,
-        began: Instant,
+        started: Instant,
     ) -> Result<Row<V>> {
         let timeout = self.settings.load_timeout();
-        let deadline = began + timeout;
+        let deadline = started + timeout;
 
         let loaded = match lease {
-            Some(lease) => tokio::time::timeout_at(deadline, lease.held_during(load, deadline)).await,
+            Some(lease) => tokio::time::timeout_at(deadline, lease.renew_during(load, deadline)).await,
             None => tokio::time::timeout_at(deadline, load).await,
         };
 
         loaded.unwrap_or_else(|_| {
-            let message = format!("the source did not answer within {timeout:?}; see Builder::load_timeout");
+            let message = format!("the source did not respond within {timeout:?}; see Builder::load_timeout");
             Err(Error::new(ErrorKind::Timeout, self.backend(), "load", message).of_read())
         })
     }
 
     /// Records why a value was not cached.
-    pub(crate) fn not_filled(&self, error: &Error) {
+    pub(crate) fn record_fill_error(&self, error: &Error) {
         if error.kind() != ErrorKind::Invalid {
-            self.counters.store_errors.one();
+            self.counters.store_errors.increment();
             return;
         }
 
-        self.counters.not_kept.one();
+        self.counters.not_kept.increment();
         let message = error.to_string();
         #[cfg(feature = "tracing")]
         tracing::warn!(cache = &*self.name, error = %message, "a row cannot be cached, so each read loads it");
-        *self.not_kept.lock() = Some(message);
+        *self.last_rejection.lock() = Some(message);
     }
 
     /// Returns the entry for `row`, or `None` if it is not to be cached.
-    fn fill_of(&self, row: Row<V>, load_time: Duration, random: u64) -> Option<Fill<V>> {
+    fn fill_for(&self, row: Row<V>, load_time: Duration, random: u64) -> Option<Fill<V>> {
         let settings = &self.settings;
-        let ttl = if row.value.is_some() {
-            Some(settings.ttl)
-        } else {
-            settings.negative_ttl
+        let (ttl, stale_for) = match row.value {
+            Some(_) => (settings.ttl, settings.stale_for),
+            None => (settings.negative_ttl?, Duration::ZERO),
         };
 
-        let fresh = jittered(ttl?, settings.jitter, fraction(random));
-        let stale_for = if row.value.is_some() {
-            settings.stale_for
-        } else {
-            Duration::ZERO
-        };
-
+        let fresh = jittered(ttl, settings.jitter, fraction(random));
         let keep = fresh.saturating_add(stale_for);
         Some(Fill {
             value: row.value,
@@ -304,12 +298,13 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// Refreshes the entry of `key` in the background, unless a load is in progress. `seen` identifies the
     /// entry to replace.
     pub(crate) fn refresh(self: &Arc<Self>, key: &K, seen: u64) {
-        if self.settings.protocol != Protocol::Lease || self.flights.has(key) || self.cooldowns.holds(key) {
+        if self.settings.protocol != Protocol::Lease || self.flights.has(key) || self.cooldowns.is_paused(key)
+        {
             return;
         }
 
         let Ok(permit) = Arc::clone(&self.refreshes).try_acquire_owned() else {
-            self.counters.refreshes_skipped.one();
+            self.counters.refreshes_skipped.increment();
             return;
         };
 
@@ -325,47 +320,49 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         });
     }
 
+    /// Reloads the row, unless another caller or process loads it, or has replaced the entry `seen`.
     async fn refresh_now(self: &Arc<Self>, key: &K, seen: u64) {
         let Role::Leader(leader) = self.flights.join(key) else {
             return;
         };
 
-        let number = leader.number();
+        let number = leader.flight_id();
         let mut lease = Lease {
             inner: self,
             key,
             token: self.rng.token(),
-            ends: true,
+            needs_release: true,
         };
 
-        let wish = Wish {
+        let request = LeaseRequest {
             token: lease.token,
             ttl: self.settings.lease,
             seen: Some(seen),
         };
 
-        let Ok(Leased::Granted) = self.store.lease(key, wish).await else {
-            lease.ends = false;
+        let Ok(LeaseResponse::Granted) = self.store.lease(key, request).await else {
+            lease.needs_release = false;
             return;
         };
 
-        self.counters.refreshes.one();
+        self.counters.refreshes.increment();
 
-        let flight_result = match deadlock::loading(number, self.load_and_fill(Some(lease), &leader)).await {
-            Ok(loaded) => {
-                self.cooldowns.worked(key);
-                FlightResult::Value(loaded.value, loaded.step)
-            }
-            Err(error) => {
-                self.cooldowns.failed(key, self.rng.next());
-                FlightResult::Failed(Arc::new(error))
-            }
-        };
+        let flight_result =
+            match deadlock::run_as_load(number, self.load_and_fill(Some(lease), &leader)).await {
+                Ok(loaded) => {
+                    self.cooldowns.record_success(key);
+                    FlightResult::Value(loaded.value, loaded.step)
+                }
+                Err(error) => {
+                    self.cooldowns.record_failure(key, self.rng.next());
+                    FlightResult::Failed(Arc::new(error))
+                }
+            };
 
-        leader.land(flight_result);
+        leader.finish(flight_result);
     }
 
-    fn panicked(&self) -> Error {
+    fn leader_panicked(&self) -> Error {
         Error::new(
             ErrorKind::Unavailable,
             self.backend(),
@@ -388,14 +385,14 @@ pub(crate) fn detach(runtime: &Handle, work: impl Future<Output = ()> + Send + '
 ///
 /// The future is in a box from the beginning, since each function that takes it by value would copy all of
 /// it.
-pub(crate) async fn to_its_end<F>(mut work: Pin<Box<F>>) -> Option<F::Output>
+pub(crate) async fn run_to_completion<F>(mut work: Pin<Box<F>>) -> Option<F::Output>
 where
     F: Future<Output: Send> + Send + 'static,
 {
-    // A task takes longer than a load or a write in memory. Loads that use the cache have tasks for that,
-    // since a long chain of them would need a deep stack.
+    // Spawning costs more than a load or a write in memory, so try without a task. A load inside of another
+    // load always gets one, because a long chain of them would overflow the stack.
     if !deadlock::is_loading()
-        && let Poll::Ready(done) = at_once(work.as_mut()).await
+        && let Poll::Ready(done) = poll_once(work.as_mut()).await
     {
         return Some(done);
     }
@@ -418,7 +415,7 @@ where
 }
 
 /// Polls a future once, and returns the result of the poll.
-async fn at_once<F: Future>(mut future: Pin<&mut F>) -> Poll<F::Output> {
+async fn poll_once<F: Future>(mut future: Pin<&mut F>) -> Poll<F::Output> {
     poll_fn(|context| Poll::Ready(future.as_mut().poll(context))).await
 }
 
@@ -431,28 +428,29 @@ where
 {
     inner: &'a Arc<Inner<K, V, S, T>>,
     key: &'a K,
-    token: Token,
-    ends: bool,
+    token: LeaseToken,
+    /// Whether the store may still hold the lease.
+    needs_release: bool,
 }
 
 impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> Lease<'_, K, V, S, T> {
     /// Fills the entry. Returns whether the lease was still valid.
     pub(crate) async fn fill(&mut self, fill: Fill<V>) -> bool {
         let filled = self.inner.store.fill(self.key, self.token, fill).await;
-        self.ends = filled.is_err();
+        self.needs_release = filled.is_err();
 
         match &filled {
-            Ok(Filled::Stored) => {}
-            Ok(Filled::Refused(refusal)) => self.inner.counters.refused(*refusal),
-            Err(error) => self.inner.not_filled(error),
+            Ok(FillResponse::Stored) => {}
+            Ok(FillResponse::Refused(refusal)) => self.inner.counters.refused(*refusal),
+            Err(error) => self.inner.record_fill_error(error),
         }
 
-        filled.is_ok_and(|filled| filled != Filled::Refused(Refusal::Revoked))
+        filled.is_ok_and(|filled| filled != FillResponse::Refused(Refusal::Revoked))
     }
 
     /// Renews the lease during `load`, but only until `deadline`, because other processes wait for its
     /// holder.
-    pub(crate) async fn held_during<L: Future + Unpin>(&self, mut load: L, deadline: Instant) -> L::Output {
+    pub(crate) async fn renew_during<L: Future + Unpin>(&self, mut load: L, deadline: Instant) -> L::Output {
         let ttl = self.inner.settings.lease;
         while Instant::now() + ttl / 2 < deadline {
             if let Ok(loaded) = tokio::time::timeout(ttl / 2, &mut load).await {
@@ -477,7 +475,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     for Lease<'_, K, V, S, T>
 {
     fn drop(&mut self) {
-        if self.ends
+        if self.needs_release
             && let Ok(runtime) = Handle::try_current()
         {
             let inner = Arc::clone(self.inner);
@@ -494,13 +492,14 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 }
 
 /// Creates an error for one more follower from the shared `error`.
-fn shared(error: &Arc<Error>) -> Error {
+fn follower_error(error: &Arc<Error>) -> Error {
     let message = format!("the load failed: {error}");
     Error::new(error.kind(), error.backend(), "load", message)
         .with_retry(error.retry())
         .with_source(SharedError(Arc::clone(error)))
 }
 
+/// Lets the errors of all callers of a flight have the same source.
 #[derive(Debug)]
 struct SharedError(Arc<Error>);
 

@@ -1,3 +1,10 @@
+//! [`Memory`], the store in the memory of one process. It selects the shard of a key, and locks it for each
+//! operation.
+//!
+//! Besides content, a key may have a *lease* (the right to fill it) and a *floor* (the version that a fill
+//! must exceed); see [`crate::slot`]. Evicted entries are dropped only after the shard is unlocked, because
+//! dropping a value may take long.
+
 use std::{
     borrow::Borrow,
     fmt,
@@ -18,8 +25,8 @@ pub use self::builder::MemoryBuilder;
 use self::shard::{Lookup, Shard};
 pub(crate) use self::{builder::DEFAULT_CAPACITY, weight::WeightLimit};
 use crate::{
-    Ack, Acks, Capability, Entry, Fill, Floor, Store, Wish,
-    slot::{Content, Filled, Leased, Refusal, Token},
+    Ack, Acks, Capability, Entry, Fill, Floor, LeaseRequest, Store,
+    slot::{Content, FillResponse, LeaseResponse, LeaseToken, Refusal},
 };
 
 mod builder;
@@ -40,7 +47,7 @@ type HashBuilder = hashbrown::DefaultHashBuilder;
 /// but never filled therefore do not displace other entries.
 ///
 /// Expired entries are dropped when a read or the search for an entry to evict encounters them. There is no
-/// background thread for this. Until then an expired entry takes up room, but is not served. Times have a
+/// background thread for this. Until then an expired entry takes up capacity, but is not served. Times have a
 /// resolution of one millisecond. Content is kept no longer than requested, and leases and floors no shorter,
 /// apart from the lag of the clock.
 ///
@@ -50,6 +57,14 @@ type HashBuilder = hashbrown::DefaultHashBuilder;
 ///
 /// Methods whose names end in `_now` correspond to those of [`Store`], but never wait or fail. After
 /// [`close`](Store::close) they continue to work, on a store that was cleared.
+///
+/// ```
+/// use cache::{Memory, Policy};
+///
+/// let store: Memory<u64, String> = Memory::builder().capacity(10_000).policy(Policy::Lru).build()?;
+/// assert!(store.is_empty());
+/// # Ok::<(), cache::Error>(())
+/// ```
 pub struct Memory<K, V, C = CoarseClock> {
     shards: Box<[LockedShard<K, V>]>,
     hasher: HashBuilder,
@@ -76,8 +91,8 @@ pub enum Policy {
     /// Evicts the least recently used entry of the shard. A scan over many keys displaces all other entries.
     Lru,
     /// S3-FIFO, which evicts entries that were not used again soon. New entries start in a small queue, with
-    /// a tenth of the room. Those that are used more than once there move to the main queue, where each use
-    /// lets them stay for another round. Recently evicted keys go directly to the main queue.
+    /// a tenth of the capacity. Those that are used more than once there move to the main queue, where each
+    /// use lets them stay for another round. Recently evicted keys go directly to the main queue.
     ///
     /// Yang, Zhang, Qiu, Yue, Rashmi: *FIFO queues are all you need for cache eviction*, SOSP 2023.
     #[default]
@@ -129,15 +144,16 @@ pub struct Stats {
     pub hits: u64,
     /// Reads that found no content.
     pub misses: u64,
-    /// Entries that were evicted for lack of room.
+    /// Entries that were evicted because the store was full.
     pub evicted: u64,
     /// Entries with content that were dropped because they had expired.
     pub expired: u64,
-    /// The total weight of the values, for a store built by [`MemoryBuilder::build_weighed`].
+    /// The total weight of the values, for a store built by [`MemoryBuilder::build_with_weigher`].
     pub weight: u64,
 }
 
-type Counts = Stats;
+/// The counters of one shard.
+type ShardStats = Stats;
 
 impl<K, V, C: Clock> Memory<K, V, C>
 where
@@ -154,7 +170,7 @@ where
         self.get_and_touch(key, 0)
     }
 
-    /// Like [`get_now`](Self::get_now), but also keeps the entry for another `idle_ms`, as long as it is
+    /// Returns the entry of `key`, and keeps it for another `idle_ms`, as long as it is
     /// fresh.
     #[inline]
     pub(crate) fn get_and_touch<Q>(&self, key: &Q, idle_ms: u64) -> Option<Entry<V>>
@@ -162,122 +178,125 @@ where
         K: Borrow<Q>,
         Q: Hash + Eq + ?Sized,
     {
-        let at = self.at(key);
-        let mut shard = self.shard(at).lock();
-        match shard.get(at, key, idle_ms) {
+        let lookup = self.lookup(key);
+        let mut shard = self.shard(lookup).lock();
+        match shard.get(lookup, key, idle_ms) {
             Ok(entry) => Some(entry),
             Err(index) => {
-                let dropped = shard.missed(at, index);
+                let evicted = shard.record_miss(lookup, index);
                 drop(shard);
-                drop(dropped);
+                drop(evicted);
                 None
             }
         }
     }
 
     /// Requests a lease to fill `key`. See [`Store::lease`].
-    pub fn lease_now(&self, key: &K, wish: Wish) -> Leased<Entry<V>> {
-        let at = self.at(key);
-        let ms = ms_up(wish.ttl);
-        let (leased, dropped) = self.shard(at).lock().lease(at, key, wish.token, ms, wish.seen);
-        drop(dropped);
+    pub fn lease_now(&self, key: &K, request: LeaseRequest) -> LeaseResponse<Entry<V>> {
+        let lookup = self.lookup(key);
+        let ms = ms_up(request.ttl);
+        let (leased, evicted) = self
+            .shard(lookup)
+            .lock()
+            .lease(lookup, key, request.token, ms, request.seen);
+        drop(evicted);
         leased
     }
 
     /// Takes a lease that does not expire, even if another caller holds one. Returns the entry instead if
     /// there is one.
-    pub(crate) fn take_over_lease(&self, key: &K, token: Token) -> Option<Entry<V>> {
-        let at = self.at(key);
+    pub(crate) fn take_over_lease(&self, key: &K, token: LeaseToken) -> Option<Entry<V>> {
+        let lookup = self.lookup(key);
 
-        let mut shard = self.shard(at).lock();
-        shard.revoke(at, key);
-        let (leased, dropped) = shard.lease(at, key, token, MOST_MS, None);
+        let mut shard = self.shard(lookup).lock();
+        shard.revoke(lookup, key);
+        let (leased, evicted) = shard.lease(lookup, key, token, MAX_MS, None);
         drop(shard);
-        drop(dropped);
+        drop(evicted);
 
         match leased {
-            Leased::Filled(entry) => Some(entry),
-            Leased::Granted | Leased::Held { .. } => None,
+            LeaseResponse::Filled(entry) => Some(entry),
+            LeaseResponse::Granted | LeaseResponse::Held { .. } => None,
         }
     }
 
     /// Stores a loaded row if the lease of `token` is still valid. See [`Store::fill`].
-    pub fn fill_now(&self, key: &K, token: Token, fill: Fill<V>) -> Filled {
-        if self.excess(key, &fill).is_some() {
+    pub fn fill_now(&self, key: &K, token: LeaseToken, fill: Fill<V>) -> FillResponse {
+        if self.excess_weight(key, &fill).is_some() {
             self.release_now(key, token);
-            return Filled::Refused(Refusal::Revoked);
+            return FillResponse::Refused(Refusal::Revoked);
         }
 
-        let at = self.at(key);
-        let content = content(fill, at.now);
-        let (filled, dropped) = self.shard(at).lock().fill(at, key, token, content);
-        drop(dropped);
-        self.shed();
+        let lookup = self.lookup(key);
+        let content = content(fill, lookup.now);
+        let (filled, evicted) = self.shard(lookup).lock().fill(lookup, key, token, content);
+        drop(evicted);
+        self.enforce_weight_limit();
         filled
     }
 
     /// Extends a lease. See [`Store::renew`].
-    pub fn renew_now(&self, key: &K, token: Token, ttl: Duration) -> bool {
-        let at = self.at(key);
-        self.shard(at).lock().renew(at, key, token, ms_up(ttl))
+    pub fn renew_now(&self, key: &K, token: LeaseToken, ttl: Duration) -> bool {
+        let lookup = self.lookup(key);
+        self.shard(lookup).lock().renew(lookup, key, token, ms_up(ttl))
     }
 
     /// Releases a lease. See [`Store::release`].
-    pub fn release_now(&self, key: &K, token: Token) {
-        let at = self.at(key);
-        let dropped = self.shard(at).lock().release(at, key, token);
-        drop(dropped);
+    pub fn release_now(&self, key: &K, token: LeaseToken) {
+        let lookup = self.lookup(key);
+        let evicted = self.shard(lookup).lock().release(lookup, key, token);
+        drop(evicted);
     }
 
     /// Drops the content of `key`, revokes its lease, and refuses fills up to `floor` for the duration
     /// `keep`. See [`Store::invalidate`].
     pub fn invalidate_now(&self, key: &K, floor: Floor, keep: Duration) {
-        let at = self.at(key);
+        let lookup = self.lookup(key);
         let ms = ms_up(keep);
-        let dropped = self.shard(at).lock().invalidate(at, key, floor, ms);
-        drop(dropped);
+        let evicted = self.shard(lookup).lock().invalidate(lookup, key, floor, ms);
+        drop(evicted);
     }
 
     /// Stores a row without a lease, regardless of the floor. See [`Store::put`].
     pub fn put_now(&self, key: &K, fill: Fill<V>) {
-        if self.excess(key, &fill).is_some() {
+        if self.excess_weight(key, &fill).is_some() {
             return self.remove_now(key);
         }
 
-        let at = self.at(key);
-        let content = content(fill, at.now);
-        let dropped = self.shard(at).lock().put(at, key, content);
-        drop(dropped);
-        self.shed();
+        let lookup = self.lookup(key);
+        let content = content(fill, lookup.now);
+        let evicted = self.shard(lookup).lock().put(lookup, key, content);
+        drop(evicted);
+        self.enforce_weight_limit();
     }
 
     /// Returns the weight of a value that exceeds the limit for all values together.
-    fn excess(&self, key: &K, fill: &Fill<V>) -> Option<u64> {
+    fn excess_weight(&self, key: &K, fill: &Fill<V>) -> Option<u64> {
         let weight_limit = self.weight_limit.as_ref()?;
-        Some(weight_limit.of(key, fill.value.as_ref())).filter(|weight| *weight > weight_limit.most())
+        Some(weight_limit.weigh_value(key, fill.value.as_ref())).filter(|weight| *weight > weight_limit.max())
     }
 
     /// Evicts entries, one shard after the other, until the total weight is within the limit.
     #[inline]
-    fn shed(&self) {
+    fn enforce_weight_limit(&self) {
         let Some(weight_limit) = &self.weight_limit else {
             return;
         };
 
-        let mut without_content = 0;
-        while weight_limit.held() > weight_limit.most() && without_content < self.shards.len() {
-            let shard = &self.shards[weight_limit.turn(self.shards.len())].0;
-            let dropped = shard.lock().shed(Lookup {
+        let mut empty_shards = 0;
+        while weight_limit.total() > weight_limit.max() && empty_shards < self.shards.len() {
+            let shard = &self.shards[weight_limit.next_shard(self.shards.len())].0;
+            let evicted = shard.lock().evict_content(Lookup {
                 now: self.now(),
                 hash: 0,
                 hasher: &self.hasher,
             });
-            without_content = if dropped.is_some() { 0 } else { without_content + 1 };
+            empty_shards = if evicted.is_some() { 0 } else { empty_shards + 1 };
         }
     }
 
     fn check_weight(&self, op: &'static str, key: &K, fill: &Fill<V>) -> Result<()> {
-        let Some(weight) = self.excess(key, fill) else {
+        let Some(weight) = self.excess_weight(key, fill) else {
             return Ok(());
         };
         let message = format!("a value weighs {weight}, which exceeds the maximum total weight");
@@ -286,9 +305,9 @@ where
 
     /// Removes the key, including its floor. See [`Store::remove`].
     pub fn remove_now(&self, key: &K) {
-        let at = self.at(key);
-        let dropped = self.shard(at).lock().remove(at, key);
-        drop(dropped);
+        let lookup = self.lookup(key);
+        let evicted = self.shard(lookup).lock().remove(lookup, key);
+        drop(evicted);
     }
 
     /// Drops all content and revokes all leases, so that the results of running loads are not stored. Floors
@@ -321,30 +340,27 @@ where
         let weight = self
             .weight_limit
             .as_ref()
-            .map_or(0, |weight_limit| weight_limit.held());
+            .map_or(0, |weight_limit| weight_limit.total());
 
-        self.shards.iter().fold(
-            Stats {
-                weight,
-                ..Stats::default()
-            },
-            |sum, shard| {
-                let counts = shard.0.lock().counts();
-                Stats {
-                    entries: sum.entries + counts.entries,
-                    bare: sum.bare + counts.bare,
-                    hits: sum.hits + counts.hits,
-                    misses: sum.misses + counts.misses,
-                    evicted: sum.evicted + counts.evicted,
-                    expired: sum.expired + counts.expired,
-                    weight: sum.weight,
-                }
-            },
-        )
+        let mut total = Stats {
+            weight,
+            ..Stats::default()
+        };
+        for shard in &self.shards {
+            let counts = shard.0.lock().counts();
+            total.entries += counts.entries;
+            total.bare += counts.bare;
+            total.hits += counts.hits;
+            total.misses += counts.misses;
+            total.evicted += counts.evicted;
+            total.expired += counts.expired;
+        }
+
+        total
     }
 
     #[inline]
-    fn at<Q: Hash + ?Sized>(&self, key: &Q) -> Lookup<'_> {
+    fn lookup<Q: Hash + ?Sized>(&self, key: &Q) -> Lookup<'_> {
         Lookup {
             now: self.now(),
             hash: self.hasher.hash_one(key),
@@ -352,6 +368,7 @@ where
         }
     }
 
+    /// Returns the time in milliseconds.
     #[inline]
     fn now(&self) -> u64 {
         self.clock.now().as_nanos() / 1_000_000
@@ -359,8 +376,8 @@ where
 
     /// The shard is selected by bits of the hash that the shard's own table hardly uses.
     #[inline]
-    fn shard(&self, at: Lookup<'_>) -> &Mutex<Shard<K, V>> {
-        let shard = (at.hash >> 40) as usize & (self.shards.len() - 1);
+    fn shard(&self, lookup: Lookup<'_>) -> &Mutex<Shard<K, V>> {
+        let shard = (lookup.hash >> 40) as usize & (self.shards.len() - 1);
         &self.shards[shard].0
     }
 
@@ -413,13 +430,15 @@ fn content<V>(fill: Fill<V>, now: u64) -> Content<V> {
 }
 
 /// The maximum duration in milliseconds, which is 71,000 years. Adding it to a time does not overflow.
-const MOST_MS: u64 = 1 << 51;
+const MAX_MS: u64 = 1 << 51;
 
+/// Rounds down to milliseconds, so that content is never kept longer than requested.
 #[inline]
 pub(crate) fn ms_down(duration: Duration) -> u64 {
-    (duration.as_secs().min(MOST_MS) * 1_000 + u64::from(duration.subsec_millis())).min(MOST_MS)
+    (duration.as_secs().min(MAX_MS) * 1_000 + u64::from(duration.subsec_millis())).min(MAX_MS)
 }
 
+/// Rounds up to milliseconds, so that leases and floors never end early.
 #[inline]
 fn ms_up(duration: Duration) -> u64 {
     ms_down(duration.saturating_add(Duration::from_nanos(999_999)))
@@ -446,18 +465,18 @@ where
             .collect()
     }
 
-    async fn lease(&self, key: &K, wish: Wish) -> Result<Leased<Entry<V>>> {
+    async fn lease(&self, key: &K, request: LeaseRequest) -> Result<LeaseResponse<Entry<V>>> {
         self.check_open("lease")?;
-        Ok(self.lease_now(key, wish))
+        Ok(self.lease_now(key, request))
     }
 
-    async fn fill(&self, key: &K, token: Token, fill: Fill<V>) -> Result<Filled> {
+    async fn fill(&self, key: &K, token: LeaseToken, fill: Fill<V>) -> Result<FillResponse> {
         self.check_open("fill")?;
         self.check_weight("fill", key, &fill)?;
         Ok(self.fill_now(key, token, fill))
     }
 
-    async fn renew(&self, key: &K, token: Token, ttl: Duration) -> Result<bool> {
+    async fn renew(&self, key: &K, token: LeaseToken, ttl: Duration) -> Result<bool> {
         self.check_open("renew")?;
         Ok(self.renew_now(key, token, ttl))
     }
@@ -467,7 +486,7 @@ where
             .then(|| format!("{BACKEND} {:p}\n", self.shards.as_ptr()))
     }
 
-    async fn release(&self, key: &K, token: Token) -> Result<()> {
+    async fn release(&self, key: &K, token: LeaseToken) -> Result<()> {
         self.check_open("release")?;
         self.release_now(key, token);
         Ok(())
@@ -475,7 +494,7 @@ where
 
     async fn invalidate(&self, key: &K, floor: Floor, keep: Duration, ack: Ack) -> Result<Acks> {
         self.check_open("invalidate")?;
-        if !Store::capability(self).gives(ack) {
+        if !Store::capability(self).supports(ack) {
             let message = format!("there is no {ack:?} in the memory of a process");
             return Err(Error::new(ErrorKind::Unsupported, BACKEND, "invalidate", message));
         }

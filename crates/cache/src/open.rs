@@ -1,3 +1,5 @@
+//! Opens a store on a backend that is chosen at run time.
+
 use std::sync::Arc;
 
 use backends::{Backend, Name, Result, Storage};
@@ -6,14 +8,14 @@ use backends::{Backend, Name, Result, Storage};
 use crate::RedisStore;
 use crate::{Codec, DynStore, Key, Memory, Raw};
 
-/// Opens the store `name` where `backend` says: in memory or on Redis. Caches of different names do not share
+/// Opens the store `name` on `backend`: in memory or on Redis. Caches of different names do not share
 /// entries.
 ///
 /// Each cache needs a name of its own. [`Builder::build`](crate::Builder::build) fails for a second cache of
 /// this process that has the same name and another source.
 ///
-/// A folder holds no entries. If `backend` names nothing else, they are in the memory of this process, in
-/// which up to 100,000 have room.
+/// Entries are never stored on disk. If `backend` names only a directory, up to 100,000 are kept in the
+/// memory of this process.
 ///
 /// On Redis, `name` is the prefix of the keys, and must not begin with another one followed by a colon;
 /// `RedisStore::new` uses `cache`. Values are stored as they are, so they must be `String`, `Vec<u8>` or
@@ -36,8 +38,9 @@ use crate::{Codec, DynStore, Key, Memory, Raw};
 ///
 /// # Errors
 ///
-/// `Unsupported` if no storage can hold entries, or its feature of this crate is not enabled; `Invalid` for
-/// an invalid [`Name`]; `Closed` after [`Backend::close`].
+/// [`Unsupported`](crate::ErrorKind::Unsupported) if no storage can hold entries, or its feature of this
+/// crate is not enabled; [`Invalid`](crate::ErrorKind::Invalid) for an invalid [`Name`];
+/// [`Closed`](crate::ErrorKind::Closed) after [`Backend::close`].
 ///
 /// # Cancel safety
 ///
@@ -50,11 +53,14 @@ where
     open_with(backend, name, Raw).await
 }
 
-/// Like [`open`], with a codec for the values on a server, such as `Json`.
+/// Opens the store `name` on `backend`, as [`open`] does, with a codec for the values on a server, such as
+/// `Json`.
 ///
 /// # Errors
 ///
-/// Those of [`open`].
+/// [`Unsupported`](crate::ErrorKind::Unsupported) if no storage can hold entries,
+/// [`Invalid`](crate::ErrorKind::Invalid) for an invalid [`Name`], and [`Closed`](crate::ErrorKind::Closed)
+/// after [`Backend::close`].
 ///
 /// # Cancel safety
 ///

@@ -25,8 +25,9 @@ use table::{Origin, Table};
 
 const BACKEND: &str = "postgres";
 
-/// The sequence and the function of the trigger. Released entries never change.
-const STEPS: &[&str] = &[
+/// The steps that create the sequence of versions and the functions of the triggers. Released steps never
+/// change.
+const MIGRATIONS: &[&str] = &[
     "
 CREATE SEQUENCE patterns.row_versions1;
 -- Runs while the row is locked, so the versions of a row rise with its writes, also if it is deleted and inserted again.
@@ -81,17 +82,17 @@ END $$;
 /// value or a default for each column that is `NOT NULL`.
 ///
 /// Values have the form of `to_json`. A `bytea` is a `Vec<u8>`, an array of bytes, or a string such as
-/// `\x0102`. A write of NaN or infinity is `Invalid`.
+/// `\x0102`. A write of NaN or infinity is [`Invalid`](ErrorKind::Invalid).
 ///
 /// # Keys
 ///
 /// A key is the text that it displays as. One that is too long or too large for its column has no row.
 ///
 /// With `String` keys, all spellings of a `uuid`, an integer, a `char(n)` or a `citext` share one entry. For
-/// other types, and for collations that ignore case, a `String` key is `Invalid` unless it is spelled as
-/// `to_json` spells the key of the row. A key type of your own has to display equal keys as the same text. A
-/// `timestamptz` is spelled in the time zone of each session: changes to a table with such a key are followed
-/// only if all writers use the zone of the cache.
+/// other types, and for collations that ignore case, a `String` key is [`Invalid`](ErrorKind::Invalid) unless
+/// it is spelled as `to_json` spells the key of the row. A key type of your own has to display equal keys as
+/// the same text. A `timestamptz` is spelled in the time zone of each session: changes to a table with such a
+/// key are followed only if all writers use the zone of the cache.
 pub struct PostgresSource<K, V> {
     postgres: Postgres,
     /// The table as the user has named it.
@@ -110,15 +111,15 @@ impl<K, V> PostgresSource<K, V> {
     ///
     /// # Errors
     ///
-    /// `Config` if the table or its column `key` does not exist, if `key` alone is not unique, or if the
-    /// column `row_version` or its trigger is missing, also in a table that inherits from it. The message has
-    /// the statement that adds it. Also the errors of the connection.
+    /// [`Config`](ErrorKind::Config) if the table or its column `key` does not exist, if `key` alone is not
+    /// unique, or if the column `row_version` or its trigger is missing, also in a table that inherits from
+    /// it. The message has the statement that adds it. Also the errors of the connection.
     ///
     /// # Cancel safety
     ///
     /// Cancel-safe.
     pub async fn open(postgres: Postgres, table: &str, key: &str) -> Result<Self> {
-        postgres.migrate("cache", STEPS).await?;
+        postgres.migrate("cache", MIGRATIONS).await?;
         let inspected = Table::inspect(&postgres, table, key).await?;
 
         Ok(Self {
@@ -133,7 +134,7 @@ impl<K, V> PostgresSource<K, V> {
     /// `patterns`, for your own migrations. [`open`](Self::open) creates them, too.
     #[must_use]
     pub fn migration(schema: &str) -> String {
-        migration(schema, "cache", STEPS)
+        migration(schema, "cache", MIGRATIONS)
     }
 
     /// The SQL that adds the column `row_version` and its trigger to a table, after
@@ -177,12 +178,13 @@ END $changes$;
     ///
     /// # Errors
     ///
-    /// Returns an error if it does not, and `Closed` after [`close`](Self::close).
+    /// Returns an error if it does not, and [`Closed`](ErrorKind::Closed) after [`close`](Self::close).
     pub async fn health(&self) -> Result<()> {
         self.postgres.health().await
     }
 
-    /// Closes the source's handle on the connection. Later calls fail with `Closed`. Cancel-safe.
+    /// Closes the source's handle on the connection. Later calls fail with [`Closed`](ErrorKind::Closed).
+    /// Cancel-safe.
     pub async fn close(&self) {
         self.postgres.close().await;
     }
@@ -196,7 +198,12 @@ END $changes$;
         let rows = rows.map_err(Error::of_read)?;
         let stored: &str = column(op, rows.first().ok_or_else(|| Error::unlike(BACKEND, op))?, 0)?;
 
-        let cached_as = |key: &str| self.table.key_type.respell(key).unwrap_or_else(|| key.to_owned());
+        let cached_as = |key: &str| {
+            self.table
+                .key_type
+                .canonical(key)
+                .unwrap_or_else(|| key.to_owned())
+        };
         if cached_as(stored) == cached_as(key) {
             return Ok(());
         }
@@ -214,7 +221,7 @@ END $changes$;
     fn fields(&self, key: &str, value: &impl Serialize) -> Result<Map<String, Json>> {
         lossless::check(value).map_err(|message| invalid("store", message.into()))?;
         let value = serde_json::to_value(value).map_err(|error| invalid("store", error.to_string()))?;
-        let Json::Object(given) = value else {
+        let Json::Object(all_fields) = value else {
             return Err(invalid(
                 "store",
                 "a row is a struct with a field for each column".into(),
@@ -222,7 +229,7 @@ END $changes$;
         };
 
         let mut fields = Map::new();
-        for (name, value) in given {
+        for (name, value) in all_fields {
             let Some(column) = self.table.columns.get(&name) else {
                 return Err(invalid("store", format!("{} has no column {name}", self.name)));
             };
@@ -231,14 +238,14 @@ END $changes$;
                 Origin::Database => {}
                 Origin::Identity { .. } if value.is_null() => {}
                 Origin::Writer | Origin::Identity { .. } => {
-                    let misfit = || {
+                    let type_mismatch = || {
                         invalid(
                             "store",
                             format!("the field {name} does not suit the type of its column"),
                         )
                     };
 
-                    let value = row::encode(value, column.content).ok_or_else(misfit)?;
+                    let value = row::encode(value, column.content).ok_or_else(type_mismatch)?;
                     fields.insert(name, value);
                 }
             }
@@ -261,7 +268,7 @@ END $changes$;
                 };
 
                 let version = version(column("store", row, 0)?)?;
-                // The number after a delete belongs to no row.
+                // A delete draws a version that no row has, so that version is stale as well.
                 Ok(if is_delete {
                     Floor::at(version)
                 } else {
@@ -292,7 +299,7 @@ impl<K: Display + 'static, V> PostgresSource<K, V> {
             return Ok(None);
         };
 
-        // A value of another type has one spelling, whichever that is.
+        // Only a `String` can spell one key in several ways.
         if TypeId::of::<K>() == TypeId::of::<String>() && key_type.has_unknown_spellings(&literal) {
             self.check_spelling(op, &literal).await?;
         }
@@ -319,7 +326,7 @@ where
 
     fn canonical_key(&self, key: &K) -> Option<K> {
         let text: &String = (key as &dyn Any).downcast_ref()?;
-        let canonical: Box<dyn Any> = Box::new(self.table.key_type.respell(text)?);
+        let canonical: Box<dyn Any> = Box::new(self.table.key_type.canonical(text)?);
         canonical.downcast().ok().map(|key| *key)
     }
 

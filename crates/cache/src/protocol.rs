@@ -66,7 +66,7 @@ impl FromStr for Protocol {
 /// A case in which a stale entry may remain in the cache until it expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
-pub enum Gap {
+pub enum StaleRisk {
     /// The protocol does not prevent late loads from filling the entry.
     Protocol(Protocol),
     /// Loads may read from a lagging replica, and an evicted entry loses its floor.
@@ -75,7 +75,7 @@ pub enum Gap {
     Failover,
 }
 
-impl fmt::Display for Gap {
+impl fmt::Display for StaleRisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Protocol(protocol) => {

@@ -14,7 +14,7 @@
 //! | invalidation | is published for processes that keep copies; see [`RedisStore::channel`] |
 //! | clearing the cache | [`RedisStore::clear`] |
 //! | failover | loses what the new master had not received, which may restore an invalidated entry. [`Ack`] tells what was received |
-//! | `Ack::Fsync` | is available only for servers that were verified to wait for their disks: `RedisBuilder::build_with_fsync`. Valkey 9 answers before its disk does |
+//! | `Ack::Fsync` | is available only for servers that were verified to wait for their disks: `RedisBuilder::build_with_fsync`. Valkey 9 replies before the data is on disk |
 //!
 //! # Clocks
 //!
@@ -39,23 +39,43 @@ use backends::{
 };
 use bytes::Bytes;
 
-use self::{call::driver, script::Script};
+use self::{call::driver_error, script::Script};
 use crate::{
-    Ack, Acks, Capability, Codec, Entry, Fill, Filled, Floor, Key, Leased, Raw, Refusal, Store, Token,
-    Version, Wish,
+    Ack, Acks, Capability, Codec, Entry, Fill, FillResponse, Floor, Key, LeaseRequest, LeaseResponse,
+    LeaseToken, Raw, Refusal, Store, Version,
     envelope::{self, Envelope},
     slot::Content,
 };
 
-mod announcement;
-mod announcements;
 mod builder;
 mod call;
 mod clear;
+mod message;
 mod script;
+mod subscription;
 
-pub use announcement::decode_announcement;
+#[doc(hidden)]
+pub use crate::deprecated::in_redis::*;
 pub use builder::RedisBuilder;
+pub use message::decode_invalidation;
+
+// The first item in the reply of `lease.lua`.
+const LEASE_HELD: i64 = 0;
+const LEASE_GRANTED: i64 = 1;
+const LEASE_FILLED: i64 = 2;
+
+// The replies of `fill.lua`.
+const FILL_STORED: i64 = 0;
+const FILL_REVOKED: i64 = 1;
+const FILL_OLDER: i64 = 2;
+const FILL_TIE: i64 = 3;
+
+/// Content that this cache cannot decode.
+#[derive(Clone, Copy)]
+struct Undecodable {
+    /// Identifies the content in a request for a lease, if its header can be read.
+    fresh_until: Option<u64>,
+}
 
 /// A store on a Redis server of version 7.2 or later, a Valkey server, or a cluster.
 ///
@@ -76,19 +96,19 @@ pub struct RedisStore<K, V, C = Raw> {
     /// Whether the user has set the prefix.
     is_named: bool,
     channel: Box<[u8]>,
-    announces: bool,
+    publishes: bool,
     /// Whether `put` is published like an invalidation.
-    announces_puts: bool,
+    publishes_puts: bool,
     max_value: usize,
     ack_timeout: Duration,
     /// Whether the servers wait for their disks, as verified by a probe or stated by the user.
-    gives_fsync: bool,
+    supports_fsync: bool,
     clock: Box<dyn Fn() -> u64 + Send + Sync>,
     /// Whether `clock` also replaces the clock of the server.
-    is_clock_of_server: bool,
-    hashes: [String; Script::ALL.len()],
+    overrides_server_clock: bool,
+    script_hashes: [String; Script::ALL.len()],
     undecodable: AtomicU64,
-    of: PhantomData<fn(&K) -> V>,
+    types: PhantomData<fn(&K) -> V>,
 }
 
 /// Counters of a [`RedisStore`].
@@ -125,10 +145,10 @@ impl<K, V, C> RedisStore<K, V, C> {
         }
     }
 
-    /// Returns the channel on which the servers publish invalidations. [`decode_announcement`] decodes its
+    /// Returns the channel on which the servers publish invalidations. [`decode_invalidation`] decodes its
     /// messages.
     ///
-    /// An ACL user needs access to this channel, unless [`RedisBuilder::announce`] is off.
+    /// An ACL user needs access to this channel, unless [`RedisBuilder::publish_invalidations`] is off.
     #[must_use]
     pub fn channel(&self) -> &[u8] {
         &self.channel
@@ -137,9 +157,9 @@ impl<K, V, C> RedisStore<K, V, C> {
 
 impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
     /// Publishes each `put`, so that other processes drop their copies of the replaced value.
-    pub(crate) fn announcing_puts(self) -> Self {
+    pub(crate) fn publishing_puts(self) -> Self {
         Self {
-            announces_puts: true,
+            publishes_puts: true,
             ..self
         }
     }
@@ -147,42 +167,41 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
     /// Keeps the content of `key` for another `idle`, but not beyond the time at which it becomes stale.
     pub(crate) async fn touch(&self, key: &K, idle: Duration) -> Result<()> {
         let arguments = |command: &mut Cmd| {
-            command.arg(at_most(idle));
+            command.arg(ms_down(idle));
         };
-        self.run(Script::Touch, &self.name(key), arguments)
+        self.run(Script::Touch, &self.key_name(key), arguments)
             .await
             .map(|_| ())
     }
 
     /// Returns the name of the key on the server.
-    fn name(&self, key: &K) -> Vec<u8> {
+    fn key_name(&self, key: &K) -> Vec<u8> {
         let mut name = Vec::with_capacity(self.prefix.len() + 32);
         name.extend_from_slice(&self.prefix);
         key.encode(&mut name);
         name
     }
 
-    /// Decodes an entry at the time `now`. For an entry of this cache that cannot be decoded, returns the
-    /// number that identifies it.
-    fn entry(&self, bytes: Vec<u8>, now: u64) -> Result<Option<Entry<V>>, Option<u64>> {
+    /// Decodes an entry at the time `now`.
+    fn decode_entry(&self, bytes: Vec<u8>, now: u64) -> Result<Option<Entry<V>>, Undecodable> {
         match envelope::read(Bytes::from(bytes), &self.codec) {
             Envelope::Bare => Ok(None),
             Envelope::Content(content) if content.expires_at <= now => Ok(None),
             Envelope::Content(content) => Ok(Some(entry(content, now))),
             Envelope::Undecodable { fresh_until } => {
                 self.undecodable.fetch_add(1, Ordering::Relaxed);
-                Err(fresh_until)
+                Err(Undecodable { fresh_until })
             }
         }
     }
 
     /// Decodes the reply to a `GET`.
-    fn got(&self, reply: Result<Value>) -> Result<Option<Entry<V>>> {
+    fn decode_get_reply(&self, reply: Result<Value>) -> Result<Option<Entry<V>>> {
         match reply {
             Ok(Value::Nil) => Ok(None),
-            Ok(Value::BulkString(bytes)) => Ok(self.entry(bytes, (self.clock)()).unwrap_or_default()),
-            Ok(reply) => Err(self.unlike("get", &reply)),
-            Err(error) if driver(&error).is_some_and(script::is_wrong_type) => {
+            Ok(Value::BulkString(bytes)) => Ok(self.decode_entry(bytes, (self.clock)()).unwrap_or_default()),
+            Ok(reply) => Err(self.unexpected_reply("get", &reply)),
+            Err(error) if driver_error(&error).is_some_and(script::is_wrong_type) => {
                 self.undecodable.fetch_add(1, Ordering::Relaxed);
                 Ok(None)
             }
@@ -205,26 +224,33 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
     }
 
     /// Appends the fields of the header, followed by the payload.
-    fn content(&self, fill: &Fill<V>, payload: &[u8], command: &mut Cmd) {
+    fn append_content(&self, fill: &Fill<V>, payload: &[u8], command: &mut Cmd) {
+        let kind = if fill.value.is_some() {
+            envelope::HAS_VALUE
+        } else {
+            envelope::ROW_IS_ABSENT
+        };
         let load_ms = u32::try_from(fill.load_time.as_millis()).unwrap_or(u32::MAX);
-        command
-            .arg(if fill.value.is_some() { 1 } else { 2 })
-            .arg(load_ms)
-            .arg(fill.version.get());
-        command.arg(at_most(fill.fresh)).arg(at_most(fill.keep));
+        command.arg(kind).arg(load_ms).arg(fill.version.get());
+        command.arg(ms_down(fill.fresh)).arg(ms_down(fill.keep));
         command
             .arg(&self.codec.fingerprint().to_be_bytes()[..])
             .arg(payload);
     }
 
-    async fn lease_once(&self, name: &[u8], wish: Wish) -> Result<Result<Leased<Entry<V>>, Option<u64>>> {
+    /// Runs the script for a lease. The outer error is one of the server or the connection.
+    async fn lease_once(
+        &self,
+        name: &[u8],
+        request: LeaseRequest,
+    ) -> Result<Result<LeaseResponse<Entry<V>>, Undecodable>> {
         let fingerprint = self.codec.fingerprint().to_be_bytes();
         let arguments = |command: &mut Cmd| {
             command
-                .arg(&wish.token.0.get().to_be_bytes()[..])
-                .arg(at_least(wish.ttl));
+                .arg(&request.token.0.get().to_be_bytes()[..])
+                .arg(ms_up(request.ttl));
 
-            match wish.seen {
+            match request.seen {
                 Some(fresh_until) => command.arg(fresh_until),
                 None => command.arg(-1),
             };
@@ -232,26 +258,30 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
         };
 
         let mut reply = self.run(Script::Lease, name, arguments).await?;
-        let unlike = |reply: &Value| Err(self.unlike("lease", reply));
+        let unexpected_reply = |reply: &Value| Err(self.unexpected_reply("lease", reply));
 
         let Value::Array(items) = &mut reply else {
-            return unlike(&reply);
+            return unexpected_reply(&reply);
         };
 
         match items.as_mut_slice() {
-            [Value::Int(0), Value::Int(_), Value::Int(for_ms)] => Ok(Ok(Leased::Held {
+            [Value::Int(LEASE_HELD), Value::Int(_), Value::Int(for_ms)] => Ok(Ok(LeaseResponse::Held {
                 for_ms: u64::try_from(*for_ms).unwrap_or_default(),
             })),
-            [Value::Int(1), Value::Int(_)] => Ok(Ok(Leased::Granted)),
-            [Value::Int(2), Value::Int(now), Value::BulkString(bytes)] => {
+            [Value::Int(LEASE_GRANTED), Value::Int(_)] => Ok(Ok(LeaseResponse::Granted)),
+            [
+                Value::Int(LEASE_FILLED),
+                Value::Int(now),
+                Value::BulkString(bytes),
+            ] => {
                 let now = u64::try_from(*now).unwrap_or_default();
-                match self.entry(std::mem::take(bytes), now) {
-                    Ok(Some(entry)) => Ok(Ok(Leased::Filled(entry))),
-                    Ok(None) => unlike(&reply),
-                    Err(fresh_until) => Ok(Err(fresh_until)),
+                match self.decode_entry(std::mem::take(bytes), now) {
+                    Ok(Some(entry)) => Ok(Ok(LeaseResponse::Filled(entry))),
+                    Ok(None) => unexpected_reply(&reply),
+                    Err(undecodable) => Ok(Err(undecodable)),
                 }
             }
-            _ => unlike(&reply),
+            _ => unexpected_reply(&reply),
         }
     }
 }
@@ -259,7 +289,7 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
 impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K, V, C> {
     fn capability(&self) -> Capability {
         let capability = Capability::new(self.redis.backend()).shared().replicas().renews();
-        if self.gives_fsync {
+        if self.supports_fsync {
             capability.fsync()
         } else {
             capability
@@ -269,16 +299,16 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
     async fn get(&self, key: &K) -> Result<Option<Entry<V>>> {
         let mut connection = self.redis.connection()?;
         let mut get = Cmd::new();
-        get.arg("GET").arg(self.name(key));
+        get.arg("GET").arg(self.key_name(key));
         let reply = get.query_async::<Value>(&mut connection).await;
-        self.got(reply.map_err(|error| redis_error(self.redis.backend(), "get", error)))
+        self.decode_get_reply(reply.map_err(|error| redis_error(self.redis.backend(), "get", error)))
     }
 
     async fn get_many(&self, keys: &[K]) -> Vec<Result<Option<Entry<V>>>> {
         let connection = match self.redis.connection() {
             Ok(connection) => connection,
             // If the handle is closed, every key has the same error.
-            Err(error) => return keys.iter().map(|_| Err(again(&error))).collect(),
+            Err(error) => return keys.iter().map(|_| Err(closed_error(&error))).collect(),
         };
 
         let get = KeyedCommand::new(["GET"]);
@@ -293,52 +323,52 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
 
         let replies = connection.send("get", &gets).await.into_iter();
         replies
-            .map(|reply| self.got(reply.map(Reply::into_value)))
+            .map(|reply| self.decode_get_reply(reply.map(Reply::into_value)))
             .collect()
     }
 
-    async fn lease(&self, key: &K, wish: Wish) -> Result<Leased<Entry<V>>> {
-        let name = self.name(key);
-        let fresh_until = match self.lease_once(&name, wish).await? {
+    async fn lease(&self, key: &K, request: LeaseRequest) -> Result<LeaseResponse<Entry<V>>> {
+        let name = self.key_name(key);
+        let fresh_until = match self.lease_once(&name, request).await? {
             Ok(leased) => return Ok(leased),
-            Err(fresh_until) => fresh_until,
+            Err(undecodable) => undecodable.fresh_until,
         };
 
         // The codec wrote this content but cannot read it. Treat it as seen, so that it is replaced.
-        let wish = Wish {
+        let request = LeaseRequest {
             seen: fresh_until,
-            ..wish
+            ..request
         };
-        let leased = self.lease_once(&name, wish).await?;
+        let leased = self.lease_once(&name, request).await?;
 
         // Another process has replaced it by content that also cannot be read. The caller asks again.
-        Ok(leased.unwrap_or(Leased::Held { for_ms: 0 }))
+        Ok(leased.unwrap_or(LeaseResponse::Held { for_ms: 0 }))
     }
 
-    async fn fill(&self, key: &K, token: Token, fill: Fill<V>) -> Result<Filled> {
+    async fn fill(&self, key: &K, token: LeaseToken, fill: Fill<V>) -> Result<FillResponse> {
         let payload = self.payload("fill", &fill)?;
         let arguments = |command: &mut Cmd| {
             command.arg(&token.0.get().to_be_bytes()[..]);
-            self.content(&fill, &payload, command);
+            self.append_content(&fill, &payload, command);
         };
 
-        match self.run(Script::Fill, &self.name(key), arguments).await? {
-            Value::Int(0) => Ok(Filled::Stored),
-            Value::Int(1) => Ok(Filled::Refused(Refusal::Revoked)),
-            Value::Int(2) => Ok(Filled::Refused(Refusal::Older)),
-            Value::Int(3) => Ok(Filled::Refused(Refusal::Tie)),
-            reply => Err(self.unlike("fill", &reply)),
+        match self.run(Script::Fill, &self.key_name(key), arguments).await? {
+            Value::Int(FILL_STORED) => Ok(FillResponse::Stored),
+            Value::Int(FILL_REVOKED) => Ok(FillResponse::Refused(Refusal::Revoked)),
+            Value::Int(FILL_OLDER) => Ok(FillResponse::Refused(Refusal::Older)),
+            Value::Int(FILL_TIE) => Ok(FillResponse::Refused(Refusal::Tie)),
+            reply => Err(self.unexpected_reply("fill", &reply)),
         }
     }
 
-    async fn renew(&self, key: &K, token: Token, ttl: Duration) -> Result<bool> {
+    async fn renew(&self, key: &K, token: LeaseToken, ttl: Duration) -> Result<bool> {
         let arguments = |command: &mut Cmd| {
-            command.arg(&token.0.get().to_be_bytes()[..]).arg(at_least(ttl));
+            command.arg(&token.0.get().to_be_bytes()[..]).arg(ms_up(ttl));
         };
 
-        match self.run(Script::Renew, &self.name(key), arguments).await? {
-            Value::Int(holds) => Ok(holds == 1),
-            reply => Err(self.unlike("renew", &reply)),
+        match self.run(Script::Renew, &self.key_name(key), arguments).await? {
+            Value::Int(is_valid) => Ok(is_valid == 1),
+            reply => Err(self.unexpected_reply("renew", &reply)),
         }
     }
 
@@ -347,8 +377,9 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
     }
 
     fn place(&self) -> Option<String> {
-        // Entries of another codec are misses. Keys with colons also reach every longer prefix; numbers do
-        // not.
+        // Entries of another codec are misses, so the fingerprint is part of the namespace. Keys that may
+        // contain colons also reach every longer prefix. For other keys, a line break ends the namespace, so
+        // that no other begins with it.
         let end = if K::decode(b"a:0").is_some() { "" } else { "\n" };
         Some(format!(
             "{} {} {}{end}",
@@ -358,30 +389,30 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
         ))
     }
 
-    async fn release(&self, key: &K, token: Token) -> Result<()> {
+    async fn release(&self, key: &K, token: LeaseToken) -> Result<()> {
         let arguments = |command: &mut Cmd| {
             command.arg(&token.0.get().to_be_bytes()[..]);
         };
-        self.run(Script::Release, &self.name(key), arguments)
+        self.run(Script::Release, &self.key_name(key), arguments)
             .await
             .map(|_| ())
     }
 
     async fn invalidate(&self, key: &K, floor: Floor, keep: Duration, ack: Ack) -> Result<Acks> {
-        if matches!(ack, Ack::Fsync { .. }) && !self.gives_fsync {
-            return Err(builder::unverified(self.redis.backend()));
+        if matches!(ack, Ack::Fsync { .. }) && !self.supports_fsync {
+            return Err(builder::fsync_unverified(self.redis.backend()));
         }
 
-        let channel = if self.announces { &*self.channel } else { &[] };
+        let channel = if self.publishes { &*self.channel } else { &[] };
         let arguments = |command: &mut Cmd| {
             command
                 .arg(floor.version().get())
-                .arg(at_least(keep))
+                .arg(ms_up(keep))
                 .arg(channel)
                 .arg(self.prefix.len());
         };
 
-        let name = self.name(key);
+        let name = self.key_name(key);
         match Wait::for_ack(ack, self.ack_timeout) {
             Some(wait) => self.run_durably(Script::Invalidate, &name, arguments, wait).await,
             None => self
@@ -394,13 +425,13 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
     async fn put(&self, key: &K, fill: Fill<V>) -> Result<()> {
         let payload = self.payload("put", &fill)?;
         let arguments = |command: &mut Cmd| {
-            self.content(&fill, &payload, command);
-            if self.announces_puts {
+            self.append_content(&fill, &payload, command);
+            if self.publishes_puts {
                 command.arg(&*self.channel).arg(self.prefix.len());
             }
         };
 
-        self.run(Script::Put, &self.name(key), arguments)
+        self.run(Script::Put, &self.key_name(key), arguments)
             .await
             .map(|_| ())
     }
@@ -408,7 +439,7 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
     async fn remove(&self, key: &K) -> Result<()> {
         let mut connection = self.redis.connection()?;
         let mut unlink = Cmd::new();
-        unlink.arg("UNLINK").arg(self.name(key));
+        unlink.arg("UNLINK").arg(self.key_name(key));
 
         let removed = unlink.query_async::<Value>(&mut connection).await;
         removed
@@ -449,22 +480,22 @@ fn entry<V>(content: Content<V>, now: u64) -> Entry<V> {
     }
 }
 
-fn again(error: &Error) -> Error {
+fn closed_error(error: &Error) -> Error {
     Error::new(error.kind(), error.backend(), "get", "the connection was closed").with_retry(error.retry())
 }
 
 /// The maximum duration in milliseconds, which is 71,000 years. Added to a time, it is still an exact number
 /// in Lua.
-const MOST_MS: u64 = 1 << 51;
+const MAX_MS: u64 = 1 << 51;
 
 /// Rounds down to whole milliseconds, so that content is never kept longer than requested.
-fn at_most(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).map_or(MOST_MS, |millis| millis.min(MOST_MS))
+fn ms_down(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).map_or(MAX_MS, |millis| millis.min(MAX_MS))
 }
 
 /// Rounds up to whole milliseconds, so that leases and floors never end earlier than requested.
-fn at_least(duration: Duration) -> u64 {
-    at_most(duration.saturating_add(Duration::from_nanos(999_999)))
+fn ms_up(duration: Duration) -> u64 {
+    ms_down(duration.saturating_add(Duration::from_nanos(999_999)))
 }
 
 backends::impl_debug!(<K, V, C> RedisStore { redis });
@@ -478,17 +509,14 @@ mod tests {
     #[test]
     fn durations_are_cut_for_content_and_filled_up_for_leases_and_floors() {
         let us = Duration::from_micros;
-        for (duration, most, least) in [(0, 0, 0), (1, 0, 1), (1_000, 1, 1), (1_001, 1, 2), (1_999, 1, 2)] {
+        for (duration, down, up) in [(0, 0, 0), (1, 0, 1), (1_000, 1, 1), (1_001, 1, 2), (1_999, 1, 2)] {
             assert_eq!(
-                (at_most(us(duration)), at_least(us(duration))),
-                (most, least),
+                (ms_down(us(duration)), ms_up(us(duration))),
+                (down, up),
                 "{duration}"
             );
         }
 
-        assert_eq!(
-            (at_most(Duration::MAX), at_least(Duration::MAX)),
-            (MOST_MS, MOST_MS)
-        );
+        assert_eq!((ms_down(Duration::MAX), ms_up(Duration::MAX)), (MAX_MS, MAX_MS));
     }
 }

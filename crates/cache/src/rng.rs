@@ -1,4 +1,4 @@
-//! Random numbers for the names of leases, for jitter and for early refreshes.
+//! Random numbers for the tokens of leases, for jitter and for early refreshes.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -6,7 +6,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use crate::Token;
+use crate::LeaseToken;
 
 /// A pseudorandom sequence of 64-bit numbers (SplitMix64; Steele, Lea and Flood, OOPSLA 2014).
 ///
@@ -36,8 +36,8 @@ impl SeededRng {
     }
 
     #[inline]
-    pub(crate) fn token(&self) -> Token {
-        Token(NonZeroU64::new(self.next()).unwrap_or(NonZeroU64::MIN))
+    pub(crate) fn token(&self) -> LeaseToken {
+        LeaseToken(NonZeroU64::new(self.next()).unwrap_or(NonZeroU64::MIN))
     }
 }
 

@@ -1,7 +1,7 @@
 //! A source of rows in ScyllaDB or Cassandra. Feature `scylla`.
 //!
 //! The version of a row is its `WRITETIME` in microseconds, as read from the database. Each write sets its
-//! own timestamp. Its floor is therefore known even if the answer was lost, and a statement that arrives
+//! own timestamp. Its floor is therefore known even if the response was lost, and a statement that arrives
 //! twice or late changes nothing.
 //!
 //! # Last write wins
@@ -120,12 +120,12 @@ impl<K, V> CqlSource<K, V> {
     ///
     /// # Errors
     ///
-    /// Returns an error if no node responds, and `Closed` after [`close`](Self::close).
+    /// Returns an error if no node responds, and [`Closed`](ErrorKind::Closed) after [`close`](Self::close).
     pub async fn health(&self) -> Result<()> {
         self.cql.health().await
     }
 
-    /// Closes the connection. Later calls fail with `Closed`. Cancel-safe.
+    /// Closes the connection. Later calls fail with [`Closed`](ErrorKind::Closed). Cancel-safe.
     pub async fn close(&self) {
         self.cql.close().await;
     }
@@ -140,11 +140,12 @@ impl<K: Key, V: Send + Sync + 'static> Source<K, V> for CqlSource<K, V> {
         Some(self.table.clone())
     }
 
-    /// In addition to the errors of the connection: `Invalid` for a key that no table can contain; `Corrupt`
-    /// for bytes that cannot be decoded, and for a row whose timestamp is below 1 or above [`Version::MAX`].
+    /// In addition to the errors of the connection: [`Invalid`](ErrorKind::Invalid) for a key that no table
+    /// can contain; [`Corrupt`](ErrorKind::Corrupt) for bytes that cannot be decoded, and for a row whose
+    /// timestamp is below 1 or above [`Version::MAX`].
     async fn load(&self, key: &K) -> Result<Row<V>> {
         let session = self.cql.session()?;
-        let key = encoded(key, "load")?;
+        let key = encode_key(key, "load")?;
         let rows = session
             .execute_unpaged(&self.select, (key,))
             .await
@@ -175,7 +176,7 @@ impl<K: Key, V: Send + Sync + 'static> Source<K, V> for CqlSource<K, V> {
     /// several nodes.
     async fn store(&self, key: &K, value: Option<&V>) -> Result<Floor, SourceError> {
         let session = self.cql.session()?;
-        let key = encoded(key, "store")?;
+        let key = encode_key(key, "store")?;
         let value = value.map(|value| self.values.bytes(value)).transpose()?;
         let version = self.timestamps.next()?;
         let floor = self.timestamps.floor(version);
@@ -201,7 +202,7 @@ impl<K: Key, V: Send + Sync + 'static> Source<K, V> for CqlSource<K, V> {
     }
 }
 
-fn encoded<K: Key>(key: &K, op: &'static str) -> Result<Vec<u8>> {
+fn encode_key<K: Key>(key: &K, op: &'static str) -> Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(32);
     key.encode(&mut bytes);
 

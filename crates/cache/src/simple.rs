@@ -47,12 +47,12 @@ mod redis;
 pub struct SimpleCache<K, V>(Arc<Inner<K, V>>);
 
 struct Inner<K, V> {
-    place: Place<K, V>,
+    location: Location<K, V>,
     load_timeout: Duration,
 }
 
 /// Where the entries are.
-enum Place<K, V> {
+enum Location<K, V> {
     Memory(MemoryEntries<K, V>),
     #[cfg(feature = "redis")]
     Redis(RedisEntries<K, V>),
@@ -132,7 +132,8 @@ where
         .await
     }
 
-    /// Like [`get_with`](Self::get_with), for a load that cannot fail.
+    /// Returns the value of `key`, and after a miss runs a `load` that cannot fail.
+    /// [`get_with`](Self::get_with) has the details.
     ///
     /// # Cancel safety
     ///
@@ -155,8 +156,8 @@ where
     ///
     /// # Errors
     ///
-    /// None in memory. On Redis, the errors of the connection, and `Invalid` for a value that is larger than
-    /// 8 MiB or cannot be encoded. The old entry is then invalidated.
+    /// None in memory. On Redis, the errors of the connection, and [`Invalid`](crate::ErrorKind::Invalid) for
+    /// a value that is larger than 8 MiB or cannot be encoded. The old entry is then invalidated.
     ///
     /// # Cancel safety
     ///
@@ -219,18 +220,18 @@ where
     where
         K: Borrow<Q>,
     {
-        match &self.0.place {
-            Place::Memory(memory) => memory.hit(key),
+        match &self.0.location {
+            Location::Memory(memory) => memory.hit(key),
             #[cfg(feature = "redis")]
-            Place::Redis(redis) => redis.hit(key),
+            Location::Redis(redis) => redis.hit(key),
         }
     }
 
     fn entries(&self) -> &dyn Entries<K, V> {
-        match &self.0.place {
-            Place::Memory(memory) => memory,
+        match &self.0.location {
+            Location::Memory(memory) => memory,
             #[cfg(feature = "redis")]
-            Place::Redis(redis) => redis.entries(),
+            Location::Redis(redis) => redis.entries(),
         }
     }
 }
@@ -243,14 +244,14 @@ impl<K, V> Clone for SimpleCache<K, V> {
 
 impl<K, V> fmt::Debug for SimpleCache<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let place = match self.0.place {
-            Place::Memory(_) => "memory",
+        let location = match self.0.location {
+            Location::Memory(_) => "memory",
             #[cfg(feature = "redis")]
-            Place::Redis(_) => "redis",
+            Location::Redis(_) => "redis",
         };
 
         f.debug_struct("SimpleCache")
-            .field("place", &place)
+            .field("place", &location)
             .finish_non_exhaustive()
     }
 }

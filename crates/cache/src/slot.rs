@@ -18,6 +18,8 @@
 
 use std::num::NonZeroU64;
 
+#[doc(hidden)]
+pub use crate::deprecated::{Filled, Leased, Token};
 use crate::{Floor, Version};
 
 /// The state of one key. A key that was never used has the state [`Slot::default`].
@@ -27,7 +29,7 @@ pub struct Slot<V> {
     /// Fills with this version or a lower one are refused until [`floor_until`](Self::floor_until).
     floor: Version,
     floor_until: u64,
-    lease: Option<Token>,
+    lease: Option<LeaseToken>,
     leased_until: u64,
 }
 
@@ -48,11 +50,11 @@ pub struct Content<V> {
 
 /// Identifies a lease. No other lease of the key has the same number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Token(pub NonZeroU64);
+pub struct LeaseToken(pub NonZeroU64);
 
-/// The answer to a request for a lease.
+/// The response to a request for a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Leased<C> {
+pub enum LeaseResponse<C> {
     /// The caller holds the lease. Load the row, then fill the entry or release the lease.
     Granted,
     /// Another caller holds the lease, and loads the row.
@@ -64,9 +66,9 @@ pub enum Leased<C> {
     Filled(C),
 }
 
-/// The answer to a fill.
+/// The response to a fill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Filled {
+pub enum FillResponse {
     /// The content was stored.
     Stored,
     /// The content was not stored.
@@ -107,61 +109,69 @@ impl<V> Slot<V> {
 
     /// Requests a lease. `seen` is the [`fresh_until`](Content::fresh_until) of the content that the caller
     /// wants to replace. If there is other content, it is returned instead.
-    pub fn lease(&mut self, now: u64, token: Token, ms: u64, seen: Option<u64>) -> Leased<&Content<V>> {
-        let leased = self.lease.is_some() && now < self.leased_until;
+    pub fn lease(
+        &mut self,
+        now: u64,
+        token: LeaseToken,
+        ms: u64,
+        seen: Option<u64>,
+    ) -> LeaseResponse<&Content<V>> {
+        let is_held = self.lease.is_some() && now < self.leased_until;
         // This takes two lookups, because the borrow checker does not accept a conditional return of the
         // borrowed content.
         if self
             .get(now)
             .is_some_and(|content| seen != Some(content.fresh_until))
         {
-            return self.get(now).map_or(Leased::Granted, Leased::Filled);
+            return self
+                .get(now)
+                .map_or(LeaseResponse::Granted, LeaseResponse::Filled);
         }
 
-        if leased {
-            return Leased::Held {
+        if is_held {
+            return LeaseResponse::Held {
                 for_ms: self.leased_until - now,
             };
         }
 
         self.lease = Some(token);
         self.leased_until = now.saturating_add(ms);
-        Leased::Granted
+        LeaseResponse::Granted
     }
 
     /// Stores `content` if the lease is still valid and the content is strictly newer than the floor. This
     /// ends the lease.
-    pub fn fill(&mut self, now: u64, token: Token, content: Content<V>) -> Filled {
+    pub fn fill(&mut self, now: u64, token: LeaseToken, content: Content<V>) -> FillResponse {
         if self.lease != Some(token) || now >= self.leased_until {
-            return Filled::Refused(Refusal::Revoked);
+            return FillResponse::Refused(Refusal::Revoked);
         }
 
         self.lease = None;
         if now < self.floor_until && content.version <= self.floor {
             let tie = content.version == self.floor || content.value.is_none();
-            return Filled::Refused(if tie { Refusal::Tie } else { Refusal::Older });
+            return FillResponse::Refused(if tie { Refusal::Tie } else { Refusal::Older });
         }
 
         if self
             .get(now)
-            .is_some_and(|present| content.version < present.version)
+            .is_some_and(|cached| content.version < cached.version)
         {
-            return Filled::Refused(Refusal::Older);
+            return FillResponse::Refused(Refusal::Older);
         }
 
         // The new content is newer than the floor, so the floor is no longer needed.
         self.content = Some(content);
         self.floor_until = 0;
-        Filled::Stored
+        FillResponse::Stored
     }
 
     /// Extends a valid lease so that it lasts at least `ms` from now. Returns whether it was valid.
-    pub fn renew(&mut self, now: u64, token: Token, ms: u64) -> bool {
-        let holds = self.lease == Some(token) && now < self.leased_until;
-        if holds {
+    pub fn renew(&mut self, now: u64, token: LeaseToken, ms: u64) -> bool {
+        let is_valid = self.lease == Some(token) && now < self.leased_until;
+        if is_valid {
             self.leased_until = self.leased_until.max(now.saturating_add(ms));
         }
-        holds
+        is_valid
     }
 
     /// Keeps the content for at least `ms` from now, but not beyond the time at which it becomes stale.
@@ -180,7 +190,7 @@ impl<V> Slot<V> {
     }
 
     /// Releases the lease if it is still valid.
-    pub fn release(&mut self, token: Token) {
+    pub fn release(&mut self, token: LeaseToken) {
         if self.lease == Some(token) {
             self.lease = None;
         }
@@ -189,19 +199,19 @@ impl<V> Slot<V> {
     /// Drops the content, revokes the lease and leaves a floor for `keep_ms`. The new floor is the highest of
     /// `floor`, the existing floor, and all versions below that of the content.
     pub fn invalidate(&mut self, now: u64, floor: Floor, keep_ms: u64) {
-        let before = if now < self.floor_until {
+        let existing = if now < self.floor_until {
             self.floor
         } else {
             Version::ABSENT
         };
 
         // The write may be older than the content. Versions below the content must stay refused.
-        let filled = self
+        let below_content = self
             .get(now)
             .map_or(Floor::UNKNOWN, |content| Floor::below(content.version));
         self.content = None;
         self.lease = None;
-        self.floor = before.max(floor.version()).max(filled.version());
+        self.floor = existing.max(floor.version()).max(below_content.version());
         self.floor_until = self.floor_until.max(now.saturating_add(keep_ms));
     }
 

@@ -25,7 +25,8 @@ backends::contract! {
         fn load(&self, key: &K) -> impl Future<Output = Result<Row<V>>> + Send;
 
         /// Writes the row of `key`, or deletes it if `value` is `None`. Returns which versions are now stale.
-        /// The default implementation returns `Unsupported`, for rows that are only read.
+        /// The default implementation returns [`Unsupported`](ErrorKind::Unsupported), for rows that are only
+        /// read.
         ///
         /// # Errors
         ///

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 use crate::Refusal;
 
+/// Declares the public snapshot [`Stats`] and the live `Counters`, with the same fields.
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
         /// Counters since the cache was built.
@@ -60,8 +61,9 @@ counters! {
     /// Fills that were refused because their version is in doubt.
     refused_tie,
     /// Values that the store refused because of their size, or because their codec cannot restore them; see
-    /// [`Cache::not_kept`](crate::Cache::not_kept).
-    not_kept,
+    /// [`Cache::last_rejection`](crate::Cache::last_rejection).
+    #[doc(alias = "rejected")]
+not_kept,
     /// Writes that the database confirmed.
     writes,
     /// Invalidations that the store confirmed.
@@ -72,7 +74,8 @@ counters! {
     /// remains until it expires.
     invalidations_dropped,
     /// Invalidations that were less durable than requested.
-    invalidations_under,
+    #[doc(alias = "under_replicated")]
+invalidations_under,
     /// Failed calls of the store. A read that fails is a miss.
     store_errors,
 }
@@ -120,7 +123,7 @@ impl Count {
     }
 
     #[inline]
-    pub(crate) fn one(&self) {
+    pub(crate) fn increment(&self) {
         let stripe = STRIPE.try_with(|stripe| *stripe).unwrap_or_default();
         self.stripes[stripe].0.fetch_add(1, Relaxed);
         #[cfg(feature = "metrics")]
@@ -135,9 +138,9 @@ impl Count {
 impl Counters {
     pub(crate) fn refused(&self, refusal: Refusal) {
         match refusal {
-            Refusal::Revoked => self.refused_revoked.one(),
-            Refusal::Older => self.refused_older.one(),
-            Refusal::Tie => self.refused_tie.one(),
+            Refusal::Revoked => self.refused_revoked.increment(),
+            Refusal::Older => self.refused_older.increment(),
+            Refusal::Tie => self.refused_tie.increment(),
         }
     }
 }

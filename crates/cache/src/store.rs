@@ -6,7 +6,7 @@ use backends::{Ack, Result};
 
 use crate::{
     Floor, Version,
-    slot::{Filled, Leased, Token},
+    slot::{FillResponse, LeaseResponse, LeaseToken},
 };
 
 /// A boxed future, as the methods of object-safe traits return it.
@@ -18,7 +18,7 @@ backends::contract! {
     /// # Contract
     ///
     /// Each call is one atomic step on one key, as defined by [`slot`](crate::slot). A store may drop any key
-    /// at any time, for lack of room or during a restart, if it drops the content, the lease and the floor
+    /// at any time, when it is full or during a restart, if it drops the content, the lease and the floor
     /// together. When [`invalidate`](Self::invalidate) has returned, earlier content is no longer served, and
     /// fills under earlier leases are not stored.
     ///
@@ -31,8 +31,9 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// `Closed` after [`close`](Self::close), otherwise the errors of the connection. An entry that
-        /// cannot be decoded is treated as missing, and counted in the statistics of the store.
+        /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close), otherwise the errors of the
+        /// connection. An entry that cannot be decoded is treated as missing, and counted in the statistics
+        /// of the store.
         ///
         /// # Cancel safety
         ///
@@ -55,23 +56,25 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// Those of [`get`](Self::get).
+        /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close), and the errors of the
+        /// connection.
         ///
         /// # Cancel safety
         ///
         /// A dropped call may have been granted the lease, which then expires.
-        fn lease(&self, key: &K, wish: Wish) -> impl Future<Output = Result<Leased<Entry<V>>>> + Send;
+        fn lease(&self, key: &K, request: LeaseRequest) -> impl Future<Output = Result<LeaseResponse<Entry<V>>>> + Send;
 
         /// Stores a loaded row, if the lease of `token` is still valid.
         ///
         /// # Errors
         ///
-        /// Those of [`get`](Self::get), and `Invalid` for a value above the size limit.
+        /// [`Closed`](crate::ErrorKind::Closed), the errors of the connection, and
+        /// [`Invalid`](crate::ErrorKind::Invalid) for a value above the size limit.
         ///
         /// # Cancel safety
         ///
         /// A dropped call has stored either the whole entry or nothing.
-        fn fill(&self, key: &K, token: Token, fill: Fill<V>) -> impl Future<Output = Result<Filled>> + Send;
+        fn fill(&self, key: &K, token: LeaseToken, fill: Fill<V>) -> impl Future<Output = Result<FillResponse>> + Send;
 
         /// Extends the lease of `token` to at least `ttl` from now. Returns whether the lease was still
         /// valid. A revoked or expired lease cannot be extended.
@@ -82,25 +85,26 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// Those of [`get`](Self::get).
+        /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close), and the errors of the
+        /// connection.
         ///
         /// # Cancel safety
         ///
         /// A dropped call may or may not have taken effect.
-        fn renew(&self, key: &K, token: Token, ttl: Duration) -> impl Future<Output = Result<bool>> + Send {
+        fn renew(&self, key: &K, token: LeaseToken, ttl: Duration) -> impl Future<Output = Result<bool>> + Send {
             let _ = (key, token, ttl);
             async { Ok(false) }
         }
 
-        /// Identifies the place of entries with default names, which helps to detect caches that share it by
-        /// mistake. `None` if the user has set a name, or if no other store can reach the entries.
+        /// Identifies the server of entries with the default prefix, which helps to detect caches that share
+        /// it by mistake. `None` if the user has set a name, or if no other store can reach the entries.
         #[doc(hidden)]
         fn unnamed(&self) -> Option<String> {
             None
         }
 
-        /// Identifies the place and the format of entries that other stores of this process can read as well.
-        /// A place contains all places that begin with it.
+        /// Returns the namespace of entries that other stores of this process can read as well: their server,
+        /// format and prefix. A namespace contains all others that begin with it.
         #[doc(hidden)]
         fn place(&self) -> Option<String> {
             None
@@ -110,19 +114,21 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// Those of [`get`](Self::get).
+        /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close), and the errors of the
+        /// connection.
         ///
         /// # Cancel safety
         ///
         /// A dropped call may or may not have released the lease. If not, it expires.
-        fn release(&self, key: &K, token: Token) -> impl Future<Output = Result<()>> + Send;
+        fn release(&self, key: &K, token: LeaseToken) -> impl Future<Output = Result<()>> + Send;
 
         /// Drops the content of `key`, revokes its lease, and refuses fills up to `floor` for the duration
         /// `keep`. Returns how durable the invalidation is. The caller compares this with `ack`.
         ///
         /// # Errors
         ///
-        /// Those of [`get`](Self::get), and `Unsupported` for an `ack` that the backend cannot provide.
+        /// [`Closed`](crate::ErrorKind::Closed), the errors of the connection, and
+        /// [`Unsupported`](crate::ErrorKind::Unsupported) for an `ack` that the backend cannot provide.
         ///
         /// # Cancel safety
         ///
@@ -140,7 +146,8 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// Those of [`fill`](Self::fill).
+        /// [`Closed`](crate::ErrorKind::Closed), the errors of the connection, and
+        /// [`Invalid`](crate::ErrorKind::Invalid) for a value above the size limit.
         ///
         /// # Cancel safety
         ///
@@ -152,7 +159,8 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// Those of [`get`](Self::get).
+        /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close), and the errors of the
+        /// connection.
         ///
         /// # Cancel safety
         ///
@@ -166,7 +174,8 @@ backends::contract! {
         /// Returns an error if the backend cannot serve requests now.
         fn health(&self) -> impl Future<Output = Result<()>> + Send;
 
-        /// Closes the store. Later calls fail with `Closed`. Closing twice is not an error. Cancel-safe.
+        /// Closes the store. Later calls fail with [`Closed`](crate::ErrorKind::Closed). Closing twice is not
+        /// an error. Cancel-safe.
         ///
         /// # Errors
         ///
@@ -206,7 +215,7 @@ pub struct Entry<V> {
     /// The time until the entry expires, in milliseconds.
     pub expires_ms: u64,
     /// The time at which the entry becomes stale, in milliseconds on the clock of the store. It identifies
-    /// this content in [`Wish::seen`].
+    /// this content in [`LeaseRequest::seen`].
     pub fresh_until: u64,
     /// The duration of the load in milliseconds.
     pub load_ms: u32,
@@ -214,9 +223,9 @@ pub struct Entry<V> {
 
 /// A request for a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Wish {
+pub struct LeaseRequest {
     /// The token that identifies the lease.
-    pub token: Token,
+    pub token: LeaseToken,
     /// The duration of the lease.
     pub ttl: Duration,
     /// The [`fresh_until`](Entry::fresh_until) of the entry to replace, if there is one.
@@ -284,7 +293,7 @@ backends::capability! {
 impl Capability {
     /// Returns whether `ack` is supported.
     #[must_use]
-    pub const fn gives(&self, ack: Ack) -> bool {
+    pub const fn supports(&self, ack: Ack) -> bool {
         match ack {
             Ack::None => true,
             Ack::Replicas(_) => self.replicas,
@@ -294,27 +303,28 @@ impl Capability {
 }
 
 /// A store that reports the invalidations of all processes, so that copies can be kept.
-pub trait Announce<K>: Send + Sync + 'static {
+pub trait InvalidationSource<K>: Send + Sync + 'static {
     /// Subscribes to the invalidations. The first event tells whether the subscription is active.
     ///
     /// # Errors
     ///
-    /// `Closed`, or another error if the backend cannot announce invalidations.
-    fn listen(&self) -> Result<Box<dyn Announcements<K>>>;
+    /// [`Closed`](crate::ErrorKind::Closed), or another error if the backend cannot publish invalidations.
+    fn listen(&self) -> Result<Box<dyn InvalidationStream<K>>>;
 }
 
 /// A subscription to invalidations.
-pub trait Announcements<K>: Send {
+pub trait InvalidationStream<K>: Send {
     /// Waits for the next event, in order. Returns `None` if no further event can arrive. Cancel-safe.
     ///
-    /// A subscriber that reads too slowly receives [`Lost`](Announcement::Lost).
-    fn next(&mut self) -> BoxFuture<'_, Option<Announcement<K>>>;
+    /// A subscriber that reads too slowly receives [`Lost`](InvalidationEvent::Lost).
+    fn next(&mut self) -> BoxFuture<'_, Option<InvalidationEvent<K>>>;
 }
 
 /// An event of a subscription to invalidations.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Announcement<K> {
-    /// From now on, every invalidation is reported.
+pub enum InvalidationEvent<K> {
+    /// The subscription is active: from now on, every invalidation is reported.
+    #[doc(alias = "Subscribed")]
     Linked,
     /// An entry was invalidated.
     Invalidated {

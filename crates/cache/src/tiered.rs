@@ -2,8 +2,8 @@
 //!
 //! The copies form a second cache, whose source is the shared store. They follow the same
 //! [rule](crate::slot): the lease of a copy is taken before the shared store is queried, and an invalidation
-//! that arrives in the meantime revokes it. The invalidations of other processes arrive over a link. Without
-//! the link, any copy may be stale, so all copies are dropped and none is used.
+//! that arrives in the meantime revokes it. The invalidations of other processes arrive by a subscription.
+//! While it is down, any copy may be stale, so all copies are dropped and none is used.
 
 use std::{
     borrow::Borrow,
@@ -21,24 +21,38 @@ use clock::{Clock, CoarseClock};
 use tokio::{runtime::Handle, task::JoinHandle};
 
 use crate::{
-    Ack, Acks, Announce, Announcement, Announcements, Capability, Entry, Fill, Filled, Floor, Key, Leased,
-    Memory, MemoryStats, Store, Token, Wish, rng::SeededRng,
+    Ack, Acks, Capability, Entry, Fill, FillResponse, Floor, InvalidationEvent, InvalidationSource,
+    InvalidationStream, Key, LeaseRequest, LeaseResponse, LeaseToken, Memory, MemoryStats, Store,
+    rng::SeededRng,
 };
 
 /// A store that keeps copies of a shared store's entries in memory.
+///
+/// ```no_run
+/// # #[cfg(feature = "redis")]
+/// # async fn example(redis: cache::backends::Redis) -> cache::Result<()> {
+/// use std::time::Duration;
+///
+/// use cache::{RedisStore, Tiered};
+///
+/// // Up to 10,000 copies, each for at most 10 seconds. Pass the store to `Cache::builder`.
+/// let store = Tiered::new(RedisStore::<u64, String>::new(redis), 10_000, Duration::from_secs(10))?;
+/// # Ok(())
+/// # }
+/// ```
 pub struct Tiered<K: Key, V: Clone + Send + Sync + 'static, T, C: Clock = CoarseClock> {
     copies: Arc<LocalCopies<K, V, C>>,
     shared: T,
     /// The maximum age of a copy.
     ttl: Duration,
     rng: SeededRng,
-    follower: JoinHandle<()>,
+    subscriber: JoinHandle<()>,
 }
 
 pub(crate) struct LocalCopies<K, V, C = CoarseClock> {
     memory: Memory<K, LocalCopy<V>, C>,
-    linked: AtomicBool,
-    lost: AtomicU64,
+    subscribed: AtomicBool,
+    subscriptions_lost: AtomicU64,
 }
 
 /// A copy of an entry. It also has the `fresh_until` that identifies the content in the shared store.
@@ -51,42 +65,45 @@ struct LocalCopy<V> {
 /// How long the floor of an invalidated copy lasts. Reads of the shared store that began before the
 /// invalidation have finished by then.
 const FLOOR: Duration = Duration::from_secs(3);
-/// How long the shared store may take to answer.
+/// How long the shared store may take to respond.
 const LEASE: Duration = Duration::from_secs(3);
 
-impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + Announce<K>> Tiered<K, V, T> {
-    /// Keeps up to `capacity` copies of the entries in `shared`, each for at most `ttl`. If an announcement
+impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSource<K>> Tiered<K, V, T> {
+    /// Keeps up to `capacity` copies of the entries in `shared`, each for at most `ttl`. If an invalidation
     /// is lost without being noticed, a copy may be stale for that time. Needs a Tokio runtime.
     ///
     /// # Errors
     ///
-    /// `Config` for a capacity of zero, `Closed`, and an error if `shared` cannot announce invalidations.
+    /// [`Config`](crate::ErrorKind::Config) for a capacity of zero, [`Closed`](crate::ErrorKind::Closed), and
+    /// an error if `shared` cannot publish invalidations.
     pub fn new(shared: T, capacity: usize, ttl: Duration) -> Result<Self> {
-        Self::with(Memory::builder().capacity(capacity).build()?, shared, ttl)
+        Self::with_memory(Memory::builder().capacity(capacity).build()?, shared, ttl)
     }
 }
 
-impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + Announce<K>, C: Clock> Tiered<K, V, T, C> {
-    fn with(memory: Memory<K, LocalCopy<V>, C>, shared: T, ttl: Duration) -> Result<Self> {
-        let announcements = shared.listen()?;
+impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSource<K>, C: Clock>
+    Tiered<K, V, T, C>
+{
+    fn with_memory(memory: Memory<K, LocalCopy<V>, C>, shared: T, ttl: Duration) -> Result<Self> {
+        let events = shared.listen()?;
         let copies = Arc::new(LocalCopies {
             memory,
-            linked: AtomicBool::new(false),
-            lost: AtomicU64::new(0),
+            subscribed: AtomicBool::new(false),
+            subscriptions_lost: AtomicU64::new(0),
         });
 
         let runtime = Handle::try_current().map_err(|error| {
             let message = "keeping copies needs a Tokio runtime";
             crate::Error::new(crate::ErrorKind::Config, "tiered", "build", message).with_source(error)
         })?;
-        let follower = runtime.spawn(follow(Arc::clone(&copies), announcements));
+        let subscriber = runtime.spawn(apply_invalidations(Arc::clone(&copies), events));
 
         Ok(Self {
             copies,
             shared,
             ttl,
             rng: SeededRng::new(),
-            follower,
+            subscriber,
         })
     }
 
@@ -95,14 +112,14 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + Announce<K>, C: 
         self.copies.memory.stats()
     }
 
-    /// Returns whether copies are used, which requires a link to the other processes.
-    pub fn is_linked(&self) -> bool {
-        self.copies.linked.load(Ordering::Acquire)
+    /// Returns whether copies are used, which requires an active subscription to invalidations.
+    pub fn is_subscribed(&self) -> bool {
+        self.copies.subscribed.load(Ordering::Acquire)
     }
 
-    /// Returns how often the link was lost, and with it all copies.
-    pub fn links_lost(&self) -> u64 {
-        self.copies.lost.load(Ordering::Relaxed)
+    /// Returns how often the subscription was lost, and with it all copies.
+    pub fn subscriptions_lost(&self) -> u64 {
+        self.copies.subscriptions_lost.load(Ordering::Relaxed)
     }
 
     /// Returns the shared store.
@@ -117,26 +134,26 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + Announce<K>, C: 
     }
 
     /// Requests the lease of a copy.
-    fn lease_copy(&self, key: &K) -> Option<Token> {
-        let wish = Wish {
+    fn lease_copy(&self, key: &K) -> Option<LeaseToken> {
+        let request = LeaseRequest {
             token: self.rng.token(),
             ttl: LEASE,
             seen: None,
         };
-        self.copies.lease(key, wish).then_some(wish.token)
+        self.copies.lease(key, request).then_some(request.token)
     }
 
     /// Ends the lease of a copy, and stores the copy if the shared store had an entry.
-    fn copy(&self, key: &K, token: Option<Token>, found: &Result<Option<Entry<V>>>) {
+    fn finish_copy(&self, key: &K, token: Option<LeaseToken>, found: &Result<Option<Entry<V>>>) {
         match (found, token) {
-            (Ok(Some(entry)), Some(token)) => self.keep(key, token, entry),
+            (Ok(Some(entry)), Some(token)) => self.store_copy(key, token, entry),
             (_, Some(token)) => self.copies.memory.release_now(key, token),
             (_, None) => {}
         }
     }
 
     /// Stores a copy of `entry`, which was read under the lease of `token`.
-    fn keep(&self, key: &K, token: Token, entry: &Entry<V>) {
+    fn store_copy(&self, key: &K, token: LeaseToken, entry: &Entry<V>) {
         let fresh = Duration::from_millis(u64::try_from(entry.fresh_ms).unwrap_or_default());
         let keep = self.ttl.min(Duration::from_millis(entry.expires_ms));
         let copy = LocalCopy {
@@ -177,33 +194,33 @@ fn entry<V>(copy: Entry<LocalCopy<V>>) -> Option<Entry<V>> {
     })
 }
 
-/// Applies the announced invalidations to the copies.
-async fn follow<K: Key, V: Clone + Send + Sync + 'static, C: Clock>(
+/// Applies the published invalidations to the copies.
+async fn apply_invalidations<K: Key, V: Clone + Send + Sync + 'static, C: Clock>(
     copies: Arc<LocalCopies<K, V, C>>,
-    mut announcements: Box<dyn Announcements<K>>,
+    mut events: Box<dyn InvalidationStream<K>>,
 ) {
-    let guard = FollowGuard(copies);
+    let guard = SubscriberGuard(copies);
     let copies = &guard.0;
 
-    while let Some(announcement) = announcements.next().await {
-        match announcement {
-            Announcement::Invalidated { key, floor } => copies.memory.invalidate_now(&key, floor, FLOOR),
-            Announcement::Linked => {
-                // A running read may have begun before the link was established.
+    while let Some(event) = events.next().await {
+        match event {
+            InvalidationEvent::Invalidated { key, floor } => copies.memory.invalidate_now(&key, floor, FLOOR),
+            InvalidationEvent::Linked => {
+                // A running read may have begun before the subscription was established.
                 copies.clear();
-                copies.linked.store(true, Ordering::Release);
+                copies.subscribed.store(true, Ordering::Release);
             }
-            Announcement::Lost => copies.lose(),
+            InvalidationEvent::Lost => copies.disable(),
         }
     }
 }
 
-/// Stops the use of copies when the task that follows the announcements ends for any reason.
-struct FollowGuard<K: Key, V: Clone + Send + Sync + 'static, C: Clock>(Arc<LocalCopies<K, V, C>>);
+/// Stops the use of copies when the task that receives the invalidations ends for any reason.
+struct SubscriberGuard<K: Key, V: Clone + Send + Sync + 'static, C: Clock>(Arc<LocalCopies<K, V, C>>);
 
-impl<K: Key, V: Clone + Send + Sync + 'static, C: Clock> Drop for FollowGuard<K, V, C> {
+impl<K: Key, V: Clone + Send + Sync + 'static, C: Clock> Drop for SubscriberGuard<K, V, C> {
     fn drop(&mut self) {
-        self.0.lose();
+        self.0.disable();
     }
 }
 
@@ -223,22 +240,24 @@ impl<K: Clone + Eq + Hash, V: Clone, C: Clock> LocalCopies<K, V, C> {
         self.memory.clear();
     }
 
-    fn lose(&self) {
-        if self.linked.swap(false, Ordering::AcqRel) {
-            self.lost.fetch_add(1, Ordering::Relaxed);
+    /// Stops the use of copies and drops them, because invalidations may be missed.
+    fn disable(&self) {
+        if self.subscribed.swap(false, Ordering::AcqRel) {
+            self.subscriptions_lost.fetch_add(1, Ordering::Relaxed);
         }
         self.memory.clear();
     }
 
-    fn lease(&self, key: &K, wish: Wish) -> bool {
-        self.linked.load(Ordering::Acquire) && matches!(self.memory.lease_now(key, wish), Leased::Granted)
+    fn lease(&self, key: &K, request: LeaseRequest) -> bool {
+        self.subscribed.load(Ordering::Acquire)
+            && matches!(self.memory.lease_now(key, request), LeaseResponse::Granted)
     }
 
     fn get<Q: Eq + Hash + ?Sized>(&self, key: &Q) -> Option<Entry<LocalCopy<V>>>
     where
         K: Borrow<Q>,
     {
-        if self.linked.load(Ordering::Acquire) {
+        if self.subscribed.load(Ordering::Acquire) {
             self.memory.get_now(key)
         } else {
             None
@@ -246,7 +265,7 @@ impl<K: Clone + Eq + Hash, V: Clone, C: Clock> LocalCopies<K, V, C> {
     }
 }
 
-impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + Announce<K>, C: Clock> Store<K, V>
+impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSource<K>, C: Clock> Store<K, V>
     for Tiered<K, V, T, C>
 {
     fn capability(&self) -> Capability {
@@ -261,11 +280,11 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + Announce<K>, C: 
             return Ok(entry(copy));
         }
 
-        // Take the lease before the query, so that a later invalidation prevents the answer from being
+        // Take the lease before the query, so that a later invalidation prevents the response from being
         // copied.
         let token = self.lease_copy(key);
         let found = self.shared.get(key).await;
-        self.copy(key, token, &found);
+        self.finish_copy(key, token, &found);
         found
     }
 
@@ -276,40 +295,41 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + Announce<K>, C: 
             .collect();
         let missing = |found: &Result<Option<Entry<V>>>| matches!(found, Ok(None));
 
-        let places: Vec<usize> = (0..keys.len()).filter(|place| missing(&found[*place])).collect();
-        if places.is_empty() {
+        let indices: Vec<usize> = (0..keys.len()).filter(|index| missing(&found[*index])).collect();
+        if indices.is_empty() {
             return found;
         }
 
-        let wanted: Vec<K> = places.iter().map(|place| keys[*place].clone()).collect();
-        let tokens: Vec<_> = wanted.iter().map(|key| self.lease_copy(key)).collect();
+        let missing_keys: Vec<K> = indices.iter().map(|index| keys[*index].clone()).collect();
+        let tokens: Vec<_> = missing_keys.iter().map(|key| self.lease_copy(key)).collect();
 
-        let shared = self.shared.get_many(&wanted).await;
-        for (((place, key), token), answer) in places.into_iter().zip(&wanted).zip(tokens).zip(shared) {
-            self.copy(key, token, &answer);
-            found[place] = answer;
+        let shared = self.shared.get_many(&missing_keys).await;
+        for (((index, key), token), result) in indices.into_iter().zip(&missing_keys).zip(tokens).zip(shared)
+        {
+            self.finish_copy(key, token, &result);
+            found[index] = result;
         }
 
         found
     }
 
-    async fn lease(&self, key: &K, wish: Wish) -> Result<Leased<Entry<V>>> {
-        let leased = self.shared.lease(key, wish).await?;
-        if let Leased::Filled(_) = leased {
+    async fn lease(&self, key: &K, request: LeaseRequest) -> Result<LeaseResponse<Entry<V>>> {
+        let leased = self.shared.lease(key, request).await?;
+        if let LeaseResponse::Filled(_) = leased {
             // The entry is newer than the copy.
             self.copies.memory.remove_now(key);
         }
         Ok(leased)
     }
 
-    async fn fill(&self, key: &K, token: Token, fill: Fill<V>) -> Result<Filled> {
+    async fn fill(&self, key: &K, token: LeaseToken, fill: Fill<V>) -> Result<FillResponse> {
         let filled = self.shared.fill(key, token, fill).await;
         // The next reader creates the copy, under a lease of its own.
         self.copies.memory.remove_now(key);
         filled
     }
 
-    async fn renew(&self, key: &K, token: Token, ttl: Duration) -> Result<bool> {
+    async fn renew(&self, key: &K, token: LeaseToken, ttl: Duration) -> Result<bool> {
         self.shared.renew(key, token, ttl).await
     }
 
@@ -321,7 +341,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + Announce<K>, C: 
         self.shared.place()
     }
 
-    async fn release(&self, key: &K, token: Token) -> Result<()> {
+    async fn release(&self, key: &K, token: LeaseToken) -> Result<()> {
         self.shared.release(key, token).await
     }
 
@@ -350,15 +370,15 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + Announce<K>, C: 
     }
 
     async fn close(&self) -> Result<()> {
-        self.follower.abort();
-        self.copies.lose();
+        self.subscriber.abort();
+        self.copies.disable();
         self.shared.close().await
     }
 }
 
 impl<K: Key, V: Clone + Send + Sync + 'static, T, C: Clock> Drop for Tiered<K, V, T, C> {
     fn drop(&mut self) {
-        self.follower.abort();
+        self.subscriber.abort();
     }
 }
 

@@ -1,4 +1,8 @@
-//! Handles writes: changes the database, then invalidates the entry.
+//! Handles the writes of a [`Cache`](crate::Cache): changes the database, then invalidates the entry.
+//!
+//! An invalidation carries a *floor*, the highest version of the row that is now stale. If it fails, it is
+//! queued and retried by a task. It also *detaches* the key's flight (its load in progress), so that later
+//! reads start a new load.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,11 +20,11 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_
 impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> Inner<K, V, S, T> {
     pub(crate) async fn write(self: &Arc<Self>, key: &K, value: Option<&V>) -> Result<Acks, WriteError> {
         // After `close`, no task would deliver a queued invalidation.
-        self.still_open("write").map_err(WriteError::Closed)?;
+        self.check_open("write").map_err(WriteError::Closed)?;
         // A row that the filter does not know would never be found. Deletes need no announcement; a rebuild
         // of the filter drops their keys.
         let announced = match value {
-            Some(_) if !self.filter.is_off() => Some(
+            Some(_) if !self.filter.is_none() => Some(
                 self.filter
                     .announce(key)
                     .await
@@ -35,26 +39,28 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         let key = canonical.as_ref().unwrap_or(key);
 
         if self.settings.protocol == Protocol::DeleteFirst {
-            // Nothing has been written yet.
+            // If this fails, nothing has been written, and the error must say so.
             self.remove(key).await.map_err(|failed| match failed {
                 WriteError::NotInvalidated { error, .. } => WriteError::Source(error),
                 failed => failed,
             })?;
         }
 
-        let unfinished = WriteGuard {
+        // If the source panics or the runtime ends, the guard queues an invalidation.
+        let guard = WriteGuard {
             inner: self,
             key,
             done: false,
         };
 
         let stored = self.source.store(given_key, value).await;
-        // If the write may still take effect, it stays in doubt.
-        let known = stored
-            .as_ref()
-            .map_or_else(|failed| failed.error.retry() != Retry::Ambiguous, |_| true);
+        // A write that may still take effect stays unsettled, so that rebuilds of the filter keep its key.
+        let is_outcome_known = match &stored {
+            Ok(_) => true,
+            Err(failed) => failed.error.retry() != Retry::Ambiguous,
+        };
 
-        if known && let Some(announced) = announced {
+        if is_outcome_known && let Some(announced) = announced {
             announced.settle();
         }
 
@@ -70,11 +76,11 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             Protocol::DeleteFirst => Ok(Acks::default()),
         };
 
-        unfinished.done();
+        guard.done();
 
         match stored {
             Ok(_) => {
-                self.counters.writes.one();
+                self.counters.writes.increment();
                 invalidated
             }
             Err(failed) => Err(WriteError::Source(failed.error)),
@@ -82,44 +88,46 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     }
 
     pub(crate) async fn invalidate(self: &Arc<Self>, key: &K, floor: Floor) -> Result<Acks, WriteError> {
-        self.still_open("invalidate").map_err(WriteError::Closed)?;
+        self.check_open("invalidate").map_err(WriteError::Closed)?;
         let canonical = self.source.canonical_key(key);
         self.invalidate_now(canonical.as_ref().unwrap_or(key), floor)
             .await
     }
 
+    /// Invalidates the entry of a canonical key, and checks that this is as durable as configured.
     async fn invalidate_now(self: &Arc<Self>, key: &K, floor: Floor) -> Result<Acks, WriteError> {
         // From now on, reads must not join a load that began earlier.
         self.flights.detach(key);
         let want = self.settings.ack;
         match self.store.invalidate(key, floor, self.settings.floor, want).await {
             Ok(got) if got.satisfy(want) => {
-                self.counters.invalidations.one();
+                self.counters.invalidations.increment();
                 Ok(got)
             }
             Ok(got) => {
-                self.counters.invalidations_under.one();
+                self.counters.invalidations_under.increment();
                 Err(WriteError::Under { got, want })
             }
-            Err(error) => Err(self.not_invalidated(key, floor, error)),
+            Err(error) => Err(self.handle_failed_invalidation(key, floor, error)),
         }
     }
 
+    /// Deletes the entry without a floor, for the protocols without leases.
     async fn remove(self: &Arc<Self>, key: &K) -> Result<Acks, WriteError> {
         self.flights.detach(key);
 
         match self.store.remove(key).await {
             Ok(()) => {
-                self.counters.invalidations.one();
+                self.counters.invalidations.increment();
                 Ok(Acks::default())
             }
-            Err(error) => Err(self.not_invalidated(key, Floor::UNKNOWN, error)),
+            Err(error) => Err(self.handle_failed_invalidation(key, Floor::UNKNOWN, error)),
         }
     }
 
-    fn not_invalidated(self: &Arc<Self>, key: &K, floor: Floor, error: Error) -> WriteError {
+    fn handle_failed_invalidation(self: &Arc<Self>, key: &K, floor: Floor, error: Error) -> WriteError {
         if !self.was_closed(&error) {
-            self.counters.store_errors.one();
+            self.counters.store_errors.increment();
         }
         let queued = self.queue(key, floor, &error);
         WriteError::NotInvalidated { error, queued }
@@ -128,29 +136,29 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// Queues an invalidation for a retry. Returns `false` if the queue is full or the cache is closed.
     fn queue(self: &Arc<Self>, key: &K, floor: Floor, reason: &dyn std::fmt::Display) -> bool {
         if self.is_closed() {
-            self.counters.invalidations_dropped.one();
+            self.counters.invalidations_dropped.increment();
             self.report_stale(false, reason);
             return false;
         }
 
-        let queued = self.pending.push(key, floor);
+        let queued = self.retry_queue.push(key, floor);
         // New reads see the queued invalidation, and must not join a load that began earlier.
         self.flights.detach(key);
 
         if queued == PushResult::Full {
-            self.counters.invalidations_dropped.one();
+            self.counters.invalidations_dropped.increment();
             self.report_stale(false, reason);
             return false;
         }
 
-        self.counters.invalidations_queued.one();
+        self.counters.invalidations_queued.increment();
         self.report_stale(true, reason);
 
         if queued == PushResult::QueuedFirst {
             match Handle::try_current() {
                 Ok(runtime) => detach(&runtime, deliver(Arc::clone(self))),
                 // Either the next failed invalidation finds a runtime, or all runtimes have ended.
-                Err(_) => self.pending.abandoned(),
+                Err(_) => self.retry_queue.abandon_delivery(),
             }
         }
 
@@ -170,6 +178,7 @@ impl<K: Key, V, S, T> Inner<K, V, S, T> {
             );
         }
 
+        #[cfg(not(feature = "tracing"))]
         let _ = (&self.name, is_queued, reason);
     }
 }
@@ -182,32 +191,36 @@ where
     S: Source<K, V>,
     T: Store<K, V>,
 {
-    let mut work = DeliveryGuard { inner, ends: false };
-    let inner = Arc::clone(&work.inner);
+    let mut guard = DeliveryGuard {
+        inner,
+        has_finished: false,
+    };
+    let inner = Arc::clone(&guard.inner);
     let mut backoff = BACKOFF;
 
     let mut failures = 0;
-    while let Some((key, waiting)) = inner.pending.peek() {
+    while let Some((key, queued)) = inner.retry_queue.peek() {
         // The first attempt has already reported whether replicas had the invalidation.
         match inner
             .store
-            .invalidate(&key, waiting.floor, inner.settings.floor, Ack::None)
+            .invalidate(&key, queued.floor, inner.settings.floor, Ack::None)
             .await
         {
             Ok(_) => {
                 inner.flights.detach(&key);
-                inner.pending.delivered(&key, waiting);
-                inner.counters.invalidations.one();
+                inner.retry_queue.remove_delivered(&key, queued);
+                inner.counters.invalidations.increment();
                 backoff = BACKOFF;
                 failures = 0;
             }
             Err(error) if inner.was_closed(&error) => return,
             Err(_) => {
                 // Try the next key, which may be on a server that works.
-                inner.pending.pass();
+                inner.retry_queue.move_to_back();
                 failures += 1;
 
-                if failures >= inner.pending.len() {
+                // Pause once every queued key has failed.
+                if failures >= inner.retry_queue.len() {
                     tokio::time::sleep(backoff.pause_by(inner.rng.next())).await;
                     failures = 0;
                 }
@@ -215,20 +228,20 @@ where
         }
     }
 
-    work.ends = true;
+    guard.has_finished = true;
 }
 
 /// Marks a running delivery. After a panic or cancellation, the next failed invalidation starts a new one.
 struct DeliveryGuard<K: Key, V, S, T> {
     inner: Arc<Inner<K, V, S, T>>,
     /// Whether the delivery ended normally, which the queue has recorded.
-    ends: bool,
+    has_finished: bool,
 }
 
 impl<K: Key, V, S, T> Drop for DeliveryGuard<K, V, S, T> {
     fn drop(&mut self) {
-        if !self.ends {
-            self.inner.pending.abandoned();
+        if !self.has_finished {
+            self.inner.retry_queue.abandon_delivery();
         }
     }
 }

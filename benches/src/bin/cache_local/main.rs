@@ -26,7 +26,7 @@ struct Args {
     /// Fewer and shorter rounds: for a first look
     #[arg(long)]
     quick: bool,
-    /// Duration of each slot in milliseconds; increase it if other processes often use the processor
+    /// Duration of each slot in milliseconds; increase it if other processes often use the CPU
     #[arg(long, value_name = "MS", default_value_t = 0)]
     slot_ms: u64,
     /// Only the cases whose name contains this

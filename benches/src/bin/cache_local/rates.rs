@@ -9,7 +9,7 @@ use std::{
 };
 
 use bench::{BoxError, KeyDistribution, Keys, Rng};
-use cache::{Leased, Memory, Policy, Token, Wish};
+use cache::{LeaseResponse, Memory, Policy, LeaseToken, LeaseRequest};
 use peers::Broken;
 use serde::Serialize;
 
@@ -106,8 +106,8 @@ fn ours(name: &'static str, policy: Policy, keys: &[u64]) -> Result<Rate, BoxErr
         .capacity(CAPACITY)
         .policy(policy)
         .build::<u64, u64>()?;
-    let wish = Wish {
-        token: Token(NonZeroU64::MIN),
+    let request = LeaseRequest {
+        token: LeaseToken(NonZeroU64::MIN),
         ttl: TTL,
         seen: None,
     };
@@ -117,8 +117,8 @@ fn ours(name: &'static str, policy: Policy, keys: &[u64]) -> Result<Rate, BoxErr
         || memory.len(),
         |key| {
             let hit = memory.get_now(&key).is_some();
-            if !hit && memory.lease_now(&key, wish) == Leased::Granted {
-                memory.fill_now(&key, wish.token, fill(key));
+            if !hit && memory.lease_now(&key, request) == LeaseResponse::Granted {
+                memory.fill_now(&key, request.token, fill(key));
             }
             hit
         },

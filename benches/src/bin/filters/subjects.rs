@@ -1,7 +1,7 @@
 //! Ours and the peers, behind calls that each take a batch of keys.
 
 use bench::BoxError;
-use filters::{AnyFilter, ErrorKind, Filter, Kind, Plan, Visit, rate};
+use filters::{AnyFilter, ErrorKind, Filter, Kind, Plan, Visitor, rate};
 use xorf::Filter as _;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -125,7 +125,7 @@ struct Wrap {
     keys: u64,
 }
 
-impl Visit for Wrap {
+impl Visitor for Wrap {
     type Output = Box<dyn Subject>;
 
     fn visit<F: Filter>(self, filter: F) -> Box<dyn Subject> {

@@ -1,4 +1,7 @@
-//! Detects values that JSON cannot restore.
+//! Detects values that would not survive a round trip through JSON.
+//!
+//! JSON writes NaN, infinity and `Some(None)` as `null`, which is read back as another value. The check is a
+//! serde serializer that writes nothing, and fails when it meets one of these.
 
 use std::fmt;
 
@@ -15,18 +18,21 @@ pub(crate) fn check(value: &impl Serialize) -> Result<(), &'static str> {
 /// not finite, and a `Some` that contains an empty value.
 #[derive(Clone, Copy, Debug, Default)]
 struct Lossless {
+    /// Whether the value is directly inside of a `Some`.
     in_some: bool,
 }
 
-const LOST: Result<(), fmt::Error> = Err(fmt::Error);
+const LOSSY: Result<(), fmt::Error> = Err(fmt::Error);
 
 impl Lossless {
-    fn nothing(self) -> Result<(), fmt::Error> {
-        if self.in_some { LOST } else { Ok(()) }
+    /// Checks a value that JSON writes as `null`. Inside of a `Some`, it would be read back as `None`.
+    fn check_null(self) -> Result<(), fmt::Error> {
+        if self.in_some { LOSSY } else { Ok(()) }
     }
 }
 
-macro_rules! kept {
+/// Implements the methods for values that JSON always restores.
+macro_rules! accept_primitives {
     ($($method:ident: $type:ty,)*) => {$(
         fn $method(self, _: $type) -> Result<(), fmt::Error> {
             Ok(())
@@ -34,7 +40,9 @@ macro_rules! kept {
     )*};
 }
 
-macro_rules! parts {
+/// Implements the methods that begin a sequence, a map or a struct. Their elements are not directly in a
+/// `Some`.
+macro_rules! begin_compounds {
     ($($method:ident($($arg:ident: $type:ty),*);)*) => {$(
         fn $method(self, $($arg: $type),*) -> Result<Self, fmt::Error> {
             $(let _ = $arg;)*
@@ -54,7 +62,7 @@ impl Serializer for Lossless {
     type SerializeStruct = Self;
     type SerializeStructVariant = Self;
 
-    kept! {
+    accept_primitives! {
         serialize_bool: bool,
         serialize_i8: i8,
         serialize_i16: i16,
@@ -71,7 +79,7 @@ impl Serializer for Lossless {
         serialize_bytes: &[u8],
     }
 
-    parts! {
+    begin_compounds! {
         serialize_seq(length: Option<usize>);
         serialize_tuple(length: usize);
         serialize_tuple_struct(name: &'static str, length: usize);
@@ -82,15 +90,15 @@ impl Serializer for Lossless {
     }
 
     fn serialize_f32(self, number: f32) -> Result<(), fmt::Error> {
-        if number.is_finite() { Ok(()) } else { LOST }
+        if number.is_finite() { Ok(()) } else { LOSSY }
     }
 
     fn serialize_f64(self, number: f64) -> Result<(), fmt::Error> {
-        if number.is_finite() { Ok(()) } else { LOST }
+        if number.is_finite() { Ok(()) } else { LOSSY }
     }
 
     fn serialize_none(self) -> Result<(), fmt::Error> {
-        self.nothing()
+        self.check_null()
     }
 
     fn serialize_some<T: ?Sized + Serialize>(self, value: &T) -> Result<(), fmt::Error> {
@@ -98,11 +106,11 @@ impl Serializer for Lossless {
     }
 
     fn serialize_unit(self) -> Result<(), fmt::Error> {
-        self.nothing()
+        self.check_null()
     }
 
     fn serialize_unit_struct(self, _: &'static str) -> Result<(), fmt::Error> {
-        self.nothing()
+        self.check_null()
     }
 
     fn serialize_unit_variant(self, _: &'static str, _: u32, _: &'static str) -> Result<(), fmt::Error> {
@@ -128,7 +136,8 @@ impl Serializer for Lossless {
     }
 }
 
-macro_rules! compound {
+/// Implements the traits for compound values, by checking each element.
+macro_rules! check_elements {
     ($($part:ident: $method:ident($($name:ident: $type:ty)?);)*) => {$(
         impl ser::$part for Lossless {
             type Ok = ();
@@ -146,7 +155,7 @@ macro_rules! compound {
     )*};
 }
 
-compound! {
+check_elements! {
     SerializeSeq: serialize_element();
     SerializeTuple: serialize_element();
     SerializeTupleStruct: serialize_field();

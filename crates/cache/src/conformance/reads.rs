@@ -1,9 +1,13 @@
-//! Reads.
+//! Conformance cases for `get` and `get_many`.
+//!
+//! The fixture `f` wraps the store. `f.load` takes a lease and fills an entry, and `f.put` stores one without
+//! a lease. `row(value, version)` is fresh for 30 seconds and expires after 60; `no_row()` is the absence of
+//! a row.
 
 use std::time::Duration;
 
-use super::{Case, Fixture, MINUTE, SECOND, done, no_row, row, version};
-use crate::{Fill, Filled, Floor, Version};
+use super::{Case, Fixture, MINUTE, SECOND, expect_ok, no_row, row, version};
+use crate::{Fill, FillResponse, Floor, Version};
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![
@@ -14,17 +18,17 @@ pub(super) fn cases() -> Vec<Case> {
         values_of_any_text_come_back_unchanged,
         the_lowest_and_the_highest_version_come_back_unchanged,
         keys_of_any_text_are_kept_apart,
-        an_entry_tells_how_long_it_is_fresh_and_kept,
-        an_entry_tells_how_long_its_load_took,
+        an_entry_reports_its_remaining_times,
+        an_entry_reports_its_load_time,
         a_stale_entry_is_served_until_it_expires,
         an_entry_that_is_never_fresh_is_served_stale,
         an_entry_is_gone_the_moment_it_expires,
         an_absent_row_is_forgotten_when_it_expires,
-        an_entry_keeps_its_name_until_it_is_replaced,
-        many_reads_answer_in_the_order_of_their_keys,
-        many_reads_tell_hits_absence_misses_and_the_expired_apart,
-        many_reads_of_one_key_answer_alike,
-        many_reads_of_no_keys_answer_nothing,
+        fresh_until_is_constant_until_the_entry_is_replaced,
+        get_many_keeps_the_order_of_the_keys,
+        get_many_distinguishes_hits_absence_and_misses,
+        get_many_accepts_a_key_twice,
+        get_many_accepts_no_keys,
     ]
 }
 
@@ -33,14 +37,14 @@ async fn a_key_that_was_never_filled_is_a_miss(f: Fixture) {
 }
 
 async fn what_was_filled_is_read(f: Fixture) {
-    assert_eq!(f.load("k", row("v", 7)).await, Filled::Stored);
+    assert_eq!(f.load("k", row("v", 7)).await, FillResponse::Stored);
     let entry = f.entry("k").await;
     assert_eq!((entry.value.as_deref(), entry.version), (Some("v"), version(7)));
     assert_eq!(f.get("other").await, None);
 }
 
 async fn an_absent_row_is_known_to_be_absent(f: Fixture) {
-    assert_eq!(f.load("k", no_row()).await, Filled::Stored);
+    assert_eq!(f.load("k", no_row()).await, FillResponse::Stored);
     let entry = f.entry("k").await;
     assert_eq!((entry.value, entry.version), (None, Version::ABSENT));
 }
@@ -61,17 +65,17 @@ async fn values_of_any_text_come_back_unchanged(f: Fixture) {
 }
 
 async fn the_lowest_and_the_highest_version_come_back_unchanged(f: Fixture) {
-    for of in [Version::ABSENT, version(1), version((1 << 53) - 2), Version::MAX] {
+    for expected in [Version::ABSENT, version(1), version((1 << 53) - 2), Version::MAX] {
         f.put(
             "k",
             Fill {
-                version: of,
+                version: expected,
                 ..row("v", 1)
             },
         )
         .await;
 
-        assert_eq!(f.entry("k").await.version, of);
+        assert_eq!(f.entry("k").await.version, expected);
     }
 }
 
@@ -89,7 +93,7 @@ async fn keys_of_any_text_are_kept_apart(f: Fixture) {
     }
 }
 
-async fn an_entry_tells_how_long_it_is_fresh_and_kept(f: Fixture) {
+async fn an_entry_reports_its_remaining_times(f: Fixture) {
     f.load("k", row("v", 1)).await;
 
     for (fresh_ms, expires_ms) in [
@@ -104,7 +108,7 @@ async fn an_entry_tells_how_long_it_is_fresh_and_kept(f: Fixture) {
     }
 }
 
-async fn an_entry_tells_how_long_its_load_took(f: Fixture) {
+async fn an_entry_reports_its_load_time(f: Fixture) {
     f.load(
         "k",
         Fill {
@@ -156,7 +160,7 @@ async fn an_absent_row_is_forgotten_when_it_expires(f: Fixture) {
     assert_eq!(f.get("k").await, None);
 }
 
-async fn an_entry_keeps_its_name_until_it_is_replaced(f: Fixture) {
+async fn fresh_until_is_constant_until_the_entry_is_replaced(f: Fixture) {
     f.load("k", row("v", 1)).await;
     let first = f.entry("k").await.fresh_until;
     f.advance(40 * SECOND).await;
@@ -165,23 +169,26 @@ async fn an_entry_keeps_its_name_until_it_is_replaced(f: Fixture) {
     assert_eq!(f.entry("k").await.fresh_until, first + 40_000);
 }
 
-/// This is more than the number of slots that a client may query at once on one server of a cluster.
-async fn many_reads_answer_in_the_order_of_their_keys(f: Fixture) {
+/// The 300 keys are in scrambled order, and spread over all nodes of a cluster.
+async fn get_many_keeps_the_order_of_the_keys(f: Fixture) {
     let numbers: Vec<String> = (0..300).map(|i| format!("k{}", i * 7_919 % 300)).collect();
     for number in &numbers {
         f.put(number, row(number, 1)).await;
     }
 
     let keys: Vec<String> = numbers.iter().map(|number| f.key(number)).collect();
-    let answers = f.store.get_many(&keys).await;
-    assert_eq!(answers.len(), keys.len());
+    let results = f.store.get_many(&keys).await;
+    assert_eq!(results.len(), keys.len());
 
-    for (number, answer) in numbers.iter().zip(answers) {
-        assert_eq!(done(answer).and_then(|entry| entry.value).as_ref(), Some(number));
+    for (number, result) in numbers.iter().zip(results) {
+        assert_eq!(
+            expect_ok(result).and_then(|entry| entry.value).as_ref(),
+            Some(number)
+        );
     }
 }
 
-async fn many_reads_tell_hits_absence_misses_and_the_expired_apart(f: Fixture) {
+async fn get_many_distinguishes_hits_absence_and_misses(f: Fixture) {
     f.put(
         "expired",
         Fill {
@@ -208,24 +215,24 @@ async fn many_reads_tell_hits_absence_misses_and_the_expired_apart(f: Fixture) {
     f.advance(10 * SECOND).await;
 
     let keys = ["expired", "stale", "never", "absent", "leased", "fresh", "floor"].map(|key| f.key(key));
-    let answers = f.store.get_many(&keys).await;
-    let values: Vec<_> = answers
+    let results = f.store.get_many(&keys).await;
+    let values: Vec<_> = results
         .into_iter()
-        .map(|answer| done(answer).map(|entry| entry.value))
+        .map(|result| expect_ok(result).map(|entry| entry.value))
         .collect();
     let text = |text: &str| Some(Some(text.to_owned()));
 
     assert_eq!(values, [None, text("s"), None, Some(None), None, text("f"), None]);
 }
 
-async fn many_reads_of_one_key_answer_alike(f: Fixture) {
+async fn get_many_accepts_a_key_twice(f: Fixture) {
     f.put("k", row("v", 1)).await;
     let keys = ["k", "other", "k"].map(|key| f.key(key));
-    let answers: Vec<_> = f.store.get_many(&keys).await.into_iter().map(done).collect();
-    assert!(answers[0].is_some() && answers[1].is_none());
-    assert_eq!(answers[0], answers[2]);
+    let results: Vec<_> = f.store.get_many(&keys).await.into_iter().map(expect_ok).collect();
+    assert!(results[0].is_some() && results[1].is_none());
+    assert_eq!(results[0], results[2]);
 }
 
-async fn many_reads_of_no_keys_answer_nothing(f: Fixture) {
+async fn get_many_accepts_no_keys(f: Fixture) {
     assert!(f.store.get_many(&[]).await.is_empty());
 }

@@ -1,7 +1,11 @@
-//! Operations that need no lease.
+//! Conformance cases for `put` and `remove`, which need no lease and ignore the floor (the version that a
+//! fill must exceed after an invalidation).
+//!
+//! The fixture `f` wraps the store. `f.load` takes a lease and fills an entry. `row(value, version)` is fresh
+//! for 30 seconds and expires after 60.
 
 use super::{Case, Fixture, MINUTE, no_row, row, version};
-use crate::{Filled, Floor, Leased, Refusal};
+use crate::{FillResponse, Floor, LeaseResponse, Refusal};
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![
@@ -17,7 +21,7 @@ pub(super) fn cases() -> Vec<Case> {
     ]
 }
 
-const REVOKED: Filled = Filled::Refused(Refusal::Revoked);
+const REVOKED: FillResponse = FillResponse::Refused(Refusal::Revoked);
 
 async fn a_put_needs_no_lease(f: Fixture) {
     f.put("k", row("v", 3)).await;
@@ -42,7 +46,7 @@ async fn a_put_ignores_the_floor_and_ends_it(f: Fixture) {
     f.invalidate("k", Floor::at(version(9)), MINUTE).await;
     f.put("k", row("old", 2)).await;
     assert_eq!(f.value("k").await.as_deref(), Some("old"));
-    assert_eq!(f.load("k", row("newer", 3)).await, Filled::Stored);
+    assert_eq!(f.load("k", row("newer", 3)).await, FillResponse::Stored);
 }
 
 async fn a_put_revokes_the_lease(f: Fixture) {
@@ -63,14 +67,14 @@ async fn a_removed_key_is_a_miss(f: Fixture) {
 async fn removing_a_key_ends_its_floor(f: Fixture) {
     f.invalidate("k", Floor::at(version(9)), MINUTE).await;
     f.remove("k").await;
-    assert_eq!(f.load("k", row("old", 2)).await, Filled::Stored);
+    assert_eq!(f.load("k", row("old", 2)).await, FillResponse::Stored);
 }
 
 async fn removing_a_key_revokes_its_lease(f: Fixture) {
     f.lease("k", 1).await;
     f.remove("k").await;
     assert_eq!(f.fill("k", 1, row("v", 1)).await, REVOKED);
-    assert_eq!(f.lease("k", 2).await, Leased::Granted);
+    assert_eq!(f.lease("k", 2).await, LeaseResponse::Granted);
 }
 
 async fn removing_what_is_not_there_is_no_error(f: Fixture) {

@@ -15,7 +15,7 @@ use super::{BACKEND, CachePadded, HashBuilder, Memory, Policy, shard::Shard, wei
 pub(crate) const DEFAULT_CAPACITY: usize = 100_000;
 const MAX_CAPACITY: usize = 1 << 31;
 /// The minimum number of entries that justifies another shard.
-const SHARD: usize = 512;
+const MIN_SHARD_CAPACITY: usize = 512;
 const MAX_SHARDS: usize = 1 << 12;
 
 /// Builds a [`Memory`] store.
@@ -24,17 +24,18 @@ pub struct MemoryBuilder<C = CoarseClock> {
     capacity: usize,
     policy: Policy,
     shards: Option<usize>,
-    clock: ClockOf<C>,
+    clock: ClockChoice<C>,
 }
 
 #[derive(Clone, Debug)]
-enum ClockOf<C> {
+enum ClockChoice<C> {
     Given(C),
+    /// The clock of the process, which is started only if a store is built with it.
     Shared(fn() -> Result<C>),
 }
 
 impl Memory<(), ()> {
-    /// Returns a builder. By default the store has room for 100,000 entries, uses S3-FIFO, and has a clock
+    /// Returns a builder. By default the store holds 100,000 entries, uses S3-FIFO, and has a clock
     /// with a resolution of one millisecond.
     #[must_use]
     pub const fn builder() -> MemoryBuilder {
@@ -42,7 +43,7 @@ impl Memory<(), ()> {
             capacity: DEFAULT_CAPACITY,
             policy: Policy::S3Fifo,
             shards: None,
-            clock: ClockOf::Shared(shared_clock),
+            clock: ClockChoice::Shared(shared_clock),
         }
     }
 }
@@ -86,7 +87,7 @@ impl<C: Clock> MemoryBuilder<C> {
 
     /// Sets the number of shards, which must be a power of two. Each shard applies the policy to its own
     /// entries. A single shard gives the exact order of the policy, but all threads share its lock. By
-    /// default there is one shard for every 512 entries, up to eight for each processor, and at least 64.
+    /// default there is one shard for every 512 entries, up to eight for each CPU, and at least 64.
     #[must_use]
     pub fn shards(self, shards: usize) -> Self {
         Self {
@@ -109,7 +110,7 @@ impl<C: Clock> MemoryBuilder<C> {
             capacity,
             policy,
             shards,
-            clock: ClockOf::Given(clock),
+            clock: ClockChoice::Given(clock),
         }
     }
 
@@ -117,8 +118,9 @@ impl<C: Clock> MemoryBuilder<C> {
     ///
     /// # Errors
     ///
-    /// `Config` if the capacity is zero or above 2^31, or if the number of shards is not a power of two,
-    /// above 4,096 or above the capacity. `Unavailable` if the clock cannot be started.
+    /// [`Config`](ErrorKind::Config) if the capacity is zero or above 2^31, or if the number of shards is not
+    /// a power of two, above 4,096 or above the capacity. [`Unavailable`](ErrorKind::Unavailable) if the
+    /// clock cannot be started.
     pub fn build<K, V>(self) -> Result<Memory<K, V, C>>
     where
         K: Clone + Eq + Hash,
@@ -127,10 +129,10 @@ impl<C: Clock> MemoryBuilder<C> {
         self.build_with(None)
     }
 
-    /// Like [`build`](Self::build), but also limits the total weight of all values to `most`. `weigh` returns
+    /// Builds a store that also limits the total weight of all values to `max`. `weigh` returns
     /// the weight of a value, such as its length in bytes. When the limit is exceeded, the policy selects
     /// values to evict. While a value is being stored, the total may exceed the limit by that value. A value
-    /// that is heavier than `most` is refused with `Invalid`.
+    /// that is heavier than `max` is refused with [`Invalid`](ErrorKind::Invalid).
     ///
     /// `weigh` is called under the lock of a shard, and more than once for a value. It must always return the
     /// same weight for the same value.
@@ -139,28 +141,29 @@ impl<C: Clock> MemoryBuilder<C> {
     /// use std::sync::Arc;
     ///
     /// // Pages of at most 64 MiB.
-    /// let pages = cache::Memory::builder().build_weighed(64 << 20, |_: &String, page: &Arc<str>| page.len())?;
+    /// let pages = cache::Memory::builder().build_with_weigher(64 << 20, |_: &String, page: &Arc<str>| page.len())?;
     /// # let _: cache::Memory<String, Arc<str>> = pages;
     /// # Ok::<(), cache::Error>(())
     /// ```
     ///
     /// # Errors
     ///
-    /// Those of [`build`](Self::build), and `Config` if `most` is zero.
-    pub fn build_weighed<K, V>(
+    /// [`Config`](ErrorKind::Config) if `max` is zero, or the capacity or the number of shards is invalid.
+    /// [`Unavailable`](ErrorKind::Unavailable) if the clock cannot be started.
+    pub fn build_with_weigher<K, V>(
         self,
-        most: u64,
+        max: u64,
         weigh: impl Fn(&K, &V) -> usize + Send + Sync + 'static,
     ) -> Result<Memory<K, V, C>>
     where
         K: Clone + Eq + Hash,
         V: Clone,
     {
-        if most == 0 {
+        if max == 0 {
             let message = "the maximum weight must be above zero";
             return Err(Error::new(ErrorKind::Config, BACKEND, "build", message));
         }
-        self.build_with(Some(Arc::new(WeightLimit::new(most, Box::new(weigh)))))
+        self.build_with(Some(Arc::new(WeightLimit::new(max, Box::new(weigh)))))
     }
 
     fn build_with<K, V>(self, weight_limit: Option<Arc<WeightLimit<K, V>>>) -> Result<Memory<K, V, C>>
@@ -175,22 +178,22 @@ impl<C: Clock> MemoryBuilder<C> {
             clock,
         } = self;
 
-        let config = |message| Err(Error::new(ErrorKind::Config, BACKEND, "build", message));
+        let invalid = |message| Err(Error::new(ErrorKind::Config, BACKEND, "build", message));
         if capacity == 0 || capacity > MAX_CAPACITY {
-            return config(format!("capacity is {capacity}; it must be from 1 to 2^31"));
+            return invalid(format!("capacity is {capacity}; it must be from 1 to 2^31"));
         }
 
         let count = shards.unwrap_or_else(|| shards_for(capacity));
         if !count.is_power_of_two() || count > MAX_SHARDS.min(capacity) {
-            let most = MAX_SHARDS.min(capacity);
-            return config(format!(
-                "shards is {count}; it must be a power of two, at most {most}"
+            let max = MAX_SHARDS.min(capacity);
+            return invalid(format!(
+                "shards is {count}; it must be a power of two, at most {max}"
             ));
         }
 
         let clock = match clock {
-            ClockOf::Given(clock) => clock,
-            ClockOf::Shared(start) => start()?,
+            ClockChoice::Given(clock) => clock,
+            ClockChoice::Shared(start) => start()?,
         };
         Ok(Memory::with_shards(count, capacity, policy, clock, weight_limit))
     }
@@ -216,8 +219,15 @@ impl<K: Clone + Eq + Hash, V: Clone, C> Memory<K, V, C> {
         clock: C,
         weight_limit: Option<Arc<WeightLimit<K, V>>>,
     ) -> Self {
-        let room = |shard| capacity / count + usize::from(shard < capacity % count);
-        let shard = |shard| CachePadded(Mutex::new(Shard::new(room(shard), policy, weight_limit.clone())));
+        // The first shards take the remainder.
+        let shard_capacity = |shard| capacity / count + usize::from(shard < capacity % count);
+        let shard = |shard| {
+            CachePadded(Mutex::new(Shard::new(
+                shard_capacity(shard),
+                policy,
+                weight_limit.clone(),
+            )))
+        };
         let shards = (0..count).map(shard).collect();
         let closed = AtomicBool::new(false);
         let hasher = HashBuilder::default();
@@ -235,12 +245,14 @@ impl<K: Clone + Eq + Hash, V: Clone, C> Memory<K, V, C> {
     }
 }
 
+/// Returns the default number of shards: a power of two that suits the CPUs, unless the shards would be too
+/// small.
 fn shards_for(capacity: usize) -> usize {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let most = threads
+    let max = threads
         .saturating_mul(8)
         .clamp(64, MAX_SHARDS / 2)
         .next_power_of_two();
-    let worth = (capacity / SHARD).max(1);
-    most.min(1 << worth.ilog2())
+    let useful = (capacity / MIN_SHARD_CAPACITY).max(1);
+    max.min(1 << useful.ilog2())
 }

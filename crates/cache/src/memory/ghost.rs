@@ -1,78 +1,88 @@
-//! Remembers the fingerprints of recently evicted keys.
+//! The ghost queue of S3-FIFO, which remembers the fingerprints of recently evicted keys. If such a key
+//! returns, it goes directly to the main queue.
 
 use hashbrown::HashTable;
 
 /// A ring of fingerprints, with an index. Two keys have the same fingerprint with a probability of 2^-32. A
 /// new key is then treated as a recently evicted one.
 pub(super) struct Ghost {
-    /// 0 marks an unused place.
+    /// The fingerprints in the order of their insertion. 0 marks an unused position.
     ring: Vec<u32>,
-    places: HashTable<u32>,
+    /// Finds the position in `ring` of a fingerprint.
+    positions: HashTable<u32>,
+    /// The position that is overwritten next.
     next: usize,
-    room: usize,
+    capacity: usize,
 }
 
 impl Ghost {
-    /// Creates a ring for `room` keys.
-    pub(super) const fn new(room: usize) -> Self {
+    /// Creates a ring for `capacity` keys.
+    pub(super) const fn new(capacity: usize) -> Self {
         Self {
             ring: Vec::new(),
-            places: HashTable::new(),
+            positions: HashTable::new(),
             next: 0,
-            room,
+            capacity,
         }
     }
 
+    /// Remembers the key with this `hash`. If the ring is full, the oldest key is forgotten.
     pub(super) fn insert(&mut self, hash: u64) {
-        if self.room == 0 {
+        if self.capacity == 0 {
             return;
         }
 
-        let print = print(hash);
-        let place = self.next;
-        self.next = (place + 1) % self.room;
+        let fingerprint = fingerprint(hash);
+        let position = self.next;
+        self.next = (position + 1) % self.capacity;
 
-        if place == self.ring.len() {
-            self.ring.push(print);
+        if position == self.ring.len() {
+            self.ring.push(fingerprint);
         } else {
-            let before = std::mem::replace(&mut self.ring[place], print);
-            if let Ok(entry) = self.places.find_entry(spread(before), |i| *i as usize == place) {
+            let oldest = std::mem::replace(&mut self.ring[position], fingerprint);
+            if let Ok(entry) = self
+                .positions
+                .find_entry(table_hash(oldest), |i| *i as usize == position)
+            {
                 entry.remove();
             }
         }
 
         let ring = &self.ring;
-        self.places
-            .insert_unique(spread(print), place as u32, |i| spread(ring[*i as usize]));
+        self.positions
+            .insert_unique(table_hash(fingerprint), position as u32, |i| {
+                table_hash(ring[*i as usize])
+            });
     }
 
     /// Returns whether the key is in the ring, and removes it.
     pub(super) fn remove(&mut self, hash: u64) -> bool {
-        let print = print(hash);
+        let fingerprint = fingerprint(hash);
         let ring = &mut self.ring;
 
         let Ok(entry) = self
-            .places
-            .find_entry(spread(print), |i| ring[*i as usize] == print)
+            .positions
+            .find_entry(table_hash(fingerprint), |i| ring[*i as usize] == fingerprint)
         else {
             return false;
         };
 
-        let (place, _) = entry.remove();
-        ring[place as usize] = 0;
+        let (position, _) = entry.remove();
+        ring[position as usize] = 0;
         true
     }
 
     pub(super) fn clear(&mut self) {
-        *self = Self::new(self.room);
+        *self = Self::new(self.capacity);
     }
 }
 
 /// Uses bits of the hash that select neither the shard nor the tag in its table.
-fn print(hash: u64) -> u32 {
+fn fingerprint(hash: u64) -> u32 {
     ((hash >> 8) as u32).max(1)
 }
 
-const fn spread(print: u32) -> u64 {
-    (print as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+/// Spreads a fingerprint over 64 bits, as the table needs.
+const fn table_hash(fingerprint: u32) -> u64 {
+    (fingerprint as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }

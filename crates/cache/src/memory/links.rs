@@ -1,5 +1,8 @@
-//! Doubly linked queues of indices. They are stored separately from the entries, so that all links of a shard
-//! fit in a cache of the processor. Moving an entry is therefore cheap.
+//! The eviction queues of a shard, as doubly linked lists of node indices. Entries join at the front, and are
+//! evicted from the back.
+//!
+//! The links are stored apart from the entries, so that all links of a shard fit in a CPU cache. Moving an
+//! entry is therefore cheap.
 
 /// Marks a missing index.
 const NIL: u32 = u32::MAX;
@@ -24,8 +27,9 @@ struct Link {
     next: u32,
 }
 
+/// The queue of an entry, and how often it was used since it entered that queue.
 #[derive(Clone, Copy)]
-struct QueuePosition {
+struct EntryState {
     queue: Queue,
     uses: u8,
 }
@@ -40,13 +44,14 @@ struct List {
 pub(super) struct LinkedQueues {
     links: Vec<Link>,
     /// Stored separately from the links, so that counting a use changes no other data.
-    places: Vec<QueuePosition>,
+    states: Vec<EntryState>,
     queues: [List; 3],
+    /// The first unused index. The others follow by `Link::next`.
     free: u32,
 }
 
 /// The maximum number of uses that are counted.
-const MOST_USES: u8 = 3;
+const MAX_USES: u8 = 3;
 
 impl LinkedQueues {
     pub(super) const fn new() -> Self {
@@ -58,32 +63,32 @@ impl LinkedQueues {
 
         Self {
             links: Vec::new(),
-            places: Vec::new(),
+            states: Vec::new(),
             queues,
             free: NIL,
         }
     }
 
-    /// Returns whether the next call to `take` reuses an index.
-    pub(super) const fn is_any_free(&self) -> bool {
+    /// Returns whether the next call to `allocate` reuses an index.
+    pub(super) const fn has_free_index(&self) -> bool {
         self.free != NIL
     }
 
     /// Adds an unused or new index to the front of `queue`.
     #[inline]
-    pub(super) fn take(&mut self, queue: Queue) -> u32 {
+    pub(super) fn allocate(&mut self, queue: Queue) -> u32 {
         let link = Link { prev: NIL, next: NIL };
-        let place = QueuePosition { queue, uses: 0 };
+        let state = EntryState { queue, uses: 0 };
 
         let index = self.free;
         let index = if index == NIL {
             self.links.push(link);
-            self.places.push(place);
+            self.states.push(state);
             self.links.len() as u32 - 1
         } else {
             self.free = self.links[index as usize].next;
             self.links[index as usize] = link;
-            self.places[index as usize] = place;
+            self.states[index as usize] = state;
             index
         };
 
@@ -93,16 +98,16 @@ impl LinkedQueues {
 
     /// Removes an index, which can then be reused.
     #[inline]
-    pub(super) fn give(&mut self, index: u32) {
+    pub(super) fn free(&mut self, index: u32) {
         self.unlink(index);
         self.links[index as usize].next = self.free;
         self.free = index;
     }
 
-    /// Reserves room for exactly `additional` more indices.
+    /// Reserves capacity for exactly `additional` more indices.
     pub(super) fn reserve_exact(&mut self, additional: usize) {
         self.links.reserve_exact(additional);
-        self.places.reserve_exact(additional);
+        self.states.reserve_exact(additional);
     }
 
     #[inline]
@@ -119,26 +124,26 @@ impl LinkedQueues {
 
     #[inline]
     pub(super) fn queue(&self, index: u32) -> Queue {
-        self.places[index as usize].queue
+        self.states[index as usize].queue
     }
 
     #[inline]
     pub(super) fn uses(&self, index: u32) -> u8 {
-        self.places[index as usize].uses
+        self.states[index as usize].uses
     }
 
     #[inline]
     pub(super) fn set_uses(&mut self, index: u32, uses: u8) {
-        self.places[index as usize].uses = uses;
+        self.states[index as usize].uses = uses;
     }
 
     /// Counts a use.
     #[inline]
-    pub(super) fn used(&mut self, index: u32) {
-        let place = &mut self.places[index as usize];
+    pub(super) fn record_use(&mut self, index: u32) {
+        let state = &mut self.states[index as usize];
         // Avoid the write if nothing changes, so that the cache line stays clean.
-        if place.uses < MOST_USES {
-            place.uses += 1;
+        if state.uses < MAX_USES {
+            state.uses += 1;
         }
     }
 
@@ -159,12 +164,12 @@ impl LinkedQueues {
             return;
         }
 
-        let ends = &mut self.queues[queue as usize];
-        let front = ends.front;
-        ends.front = index;
+        let list = &mut self.queues[queue as usize];
+        let front = list.front;
+        list.front = index;
 
         if next == NIL {
-            ends.back = prev;
+            list.back = prev;
         } else {
             self.links[next as usize].prev = prev;
         }
@@ -179,30 +184,30 @@ impl LinkedQueues {
 
     #[inline]
     fn push_front(&mut self, index: u32, queue: Queue) {
-        let ends = &mut self.queues[queue as usize];
-        let next = ends.front;
-        ends.front = index;
-        ends.len += 1;
+        let list = &mut self.queues[queue as usize];
+        let next = list.front;
+        list.front = index;
+        list.len += 1;
 
         if next == NIL {
-            ends.back = index;
+            list.back = index;
         } else {
             self.links[next as usize].prev = index;
         }
 
         self.links[index as usize] = Link { prev: NIL, next };
-        self.places[index as usize].queue = queue;
+        self.states[index as usize].queue = queue;
     }
 
     #[inline]
     fn unlink(&mut self, index: u32) {
         let Link { prev, next } = self.links[index as usize];
-        let QueuePosition { queue, .. } = self.places[index as usize];
-        let ends = &mut self.queues[queue as usize];
-        ends.len -= 1;
+        let EntryState { queue, .. } = self.states[index as usize];
+        let list = &mut self.queues[queue as usize];
+        list.len -= 1;
 
         if prev == NIL {
-            ends.front = next;
+            list.front = next;
         } else {
             self.links[prev as usize].next = next;
         }

@@ -1,4 +1,9 @@
-//! A shard: a hash table of indices, the nodes they refer to, and the eviction queues.
+//! One shard of the store in memory: a hash table of indices, the nodes that they refer to, and the eviction
+//! queues.
+//!
+//! A node holds a key and its [`Slot`]: the content, the lease (the right to fill the key) and the floor (the
+//! version that a fill must exceed). A node has *ended* when all three have expired. Nodes without content
+//! are in the queue `Bare`. The others are in `Small` or `Main` under S3-FIFO, and in `Main` under LRU.
 
 use std::{
     borrow::Borrow,
@@ -9,21 +14,21 @@ use std::{
 use hashbrown::HashTable;
 
 use super::{
-    Counts, HashBuilder, Policy,
+    HashBuilder, Policy, ShardStats,
     ghost::Ghost,
     links::{LinkedQueues, Queue},
     weight::WeightLimit,
 };
 use crate::{
     Entry, Floor,
-    slot::{Content, Filled, Leased, Slot, Token},
+    slot::{Content, FillResponse, LeaseResponse, LeaseToken, Slot},
 };
 
 /// The table and the queues refer to nodes by their index.
 #[repr(C)]
 pub(super) struct Shard<K, V> {
     /// These come first, in the cache line of the lock, so that a hit writes to no other line of the shard.
-    counts: Counts,
+    counts: ShardStats,
     table: HashTable<u32>,
     nodes: Vec<Option<Node<K, V>>>,
     links: LinkedQueues,
@@ -52,7 +57,7 @@ pub(super) struct Lookup<'a> {
 
 impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
     pub(super) fn new(capacity: usize, policy: Policy, weight_limit: Option<Arc<WeightLimit<K, V>>>) -> Self {
-        let main = capacity - small_room(capacity);
+        let main = capacity - small_capacity(capacity);
         let ghost = Ghost::new(if policy == Policy::S3Fifo { main } else { 0 });
 
         Self {
@@ -62,7 +67,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
             ghost,
             capacity,
             policy,
-            counts: Counts::default(),
+            counts: ShardStats::default(),
             weight_limit,
         }
     }
@@ -71,8 +76,8 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         self.table.len()
     }
 
-    pub(super) fn counts(&self) -> Counts {
-        Counts {
+    pub(super) fn counts(&self) -> ShardStats {
+        ShardStats {
             entries: self.len(),
             bare: self.links.len(Queue::Bare),
             ..self.counts
@@ -82,132 +87,137 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
     /// Returns the entry, or the index of the node if it has nothing to serve. Unless `idle_ms` is 0, the
     /// entry is kept for that long.
     #[inline]
-    pub(super) fn get<Q>(&mut self, at: Lookup<'_>, key: &Q, idle_ms: u64) -> Result<Entry<V>, Option<u32>>
+    pub(super) fn get<Q>(
+        &mut self,
+        lookup: Lookup<'_>,
+        key: &Q,
+        idle_ms: u64,
+    ) -> Result<Entry<V>, Option<u32>>
     where
         K: Borrow<Q>,
         Q: Eq + ?Sized,
     {
-        let index = self.find(at.hash, key).ok_or(None)?;
+        let index = self.find(lookup.hash, key).ok_or(None)?;
         let content = self
             .slot(index)
-            .and_then(|slot| slot.get(at.now))
+            .and_then(|slot| slot.get(lookup.now))
             .ok_or(Some(index))?;
-        let entry = entry(content, at.now);
+        let entry = entry(content, lookup.now);
 
         if idle_ms > 0 {
-            self.slot_mut(index).touch(at.now, idle_ms);
+            self.slot_mut(index).touch(lookup.now, idle_ms);
         }
 
         self.counts.hits += 1;
-        self.touch(index);
+        self.record_use(index);
         Ok(entry)
     }
 
     /// Counts a miss, and drops the node at `index` if it has ended.
     #[cold]
-    pub(super) fn missed(&mut self, at: Lookup<'_>, index: Option<u32>) -> Evicted<K, V> {
+    pub(super) fn record_miss(&mut self, lookup: Lookup<'_>, index: Option<u32>) -> Evicted<K, V> {
         self.counts.misses += 1;
-        self.forget_if_ended(at, index?)
+        self.remove_if_ended(lookup, index?)
     }
 
     pub(super) fn lease(
         &mut self,
-        at: Lookup<'_>,
+        lookup: Lookup<'_>,
         key: &K,
-        token: Token,
+        token: LeaseToken,
         ms: u64,
         seen: Option<u64>,
-    ) -> (Leased<Entry<V>>, Evicted<K, V>) {
-        let (index, dropped) = self.find_or_insert(at, key);
-        let leased = match self.slot_mut(index).lease(at.now, token, ms, seen) {
-            Leased::Granted => Leased::Granted,
-            Leased::Held { for_ms } => Leased::Held { for_ms },
-            Leased::Filled(content) => Leased::Filled(entry(content, at.now)),
+    ) -> (LeaseResponse<Entry<V>>, Evicted<K, V>) {
+        let (index, evicted) = self.find_or_insert(lookup, key);
+        let leased = match self.slot_mut(index).lease(lookup.now, token, ms, seen) {
+            LeaseResponse::Granted => LeaseResponse::Granted,
+            LeaseResponse::Held { for_ms } => LeaseResponse::Held { for_ms },
+            LeaseResponse::Filled(content) => LeaseResponse::Filled(entry(content, lookup.now)),
         };
 
         match leased {
-            Leased::Filled(_) => self.touch(index),
-            // The entry is the most recent one without content again.
-            Leased::Granted if self.links.queue(index) == Queue::Bare => {
+            LeaseResponse::Filled(_) => self.record_use(index),
+            // A new lease makes it the last of the bare nodes to be evicted.
+            LeaseResponse::Granted if self.links.queue(index) == Queue::Bare => {
                 self.links.move_to_front(index, Queue::Bare);
             }
             _ => (),
         }
 
-        (leased, dropped)
+        (leased, evicted)
     }
 
     pub(super) fn fill(
         &mut self,
-        at: Lookup<'_>,
+        lookup: Lookup<'_>,
         key: &K,
-        token: Token,
+        token: LeaseToken,
         content: Content<V>,
-    ) -> (Filled, Evicted<K, V>) {
-        let Some(index) = self.find(at.hash, key) else {
-            return (Slot::default().fill(at.now, token, content), None);
+    ) -> (FillResponse, Evicted<K, V>) {
+        let Some(index) = self.find(lookup.hash, key) else {
+            return (Slot::default().fill(lookup.now, token, content), None);
         };
 
-        let filled = self.change(index, |slot| slot.fill(at.now, token, content));
+        let filled = self.change(index, |slot| slot.fill(lookup.now, token, content));
         match filled {
-            Filled::Stored => {
-                self.has_content(at, index);
+            FillResponse::Stored => {
+                self.record_fill(lookup, index);
                 (filled, None)
             }
-            Filled::Refused(_) => (filled, self.forget_if_ended(at, index)),
+            FillResponse::Refused(_) => (filled, self.remove_if_ended(lookup, index)),
         }
     }
 
-    pub(super) fn renew(&mut self, at: Lookup<'_>, key: &K, token: Token, ms: u64) -> bool {
-        let index = self.find(at.hash, key);
-        index.is_some_and(|index| self.slot_mut(index).renew(at.now, token, ms))
+    pub(super) fn renew(&mut self, lookup: Lookup<'_>, key: &K, token: LeaseToken, ms: u64) -> bool {
+        let index = self.find(lookup.hash, key);
+        index.is_some_and(|index| self.slot_mut(index).renew(lookup.now, token, ms))
     }
 
-    pub(super) fn revoke(&mut self, at: Lookup<'_>, key: &K) {
-        if let Some(index) = self.find(at.hash, key) {
+    pub(super) fn revoke(&mut self, lookup: Lookup<'_>, key: &K) {
+        if let Some(index) = self.find(lookup.hash, key) {
             self.slot_mut(index).revoke();
         }
     }
 
-    pub(super) fn release(&mut self, at: Lookup<'_>, key: &K, token: Token) -> Evicted<K, V> {
-        let index = self.find(at.hash, key)?;
+    pub(super) fn release(&mut self, lookup: Lookup<'_>, key: &K, token: LeaseToken) -> Evicted<K, V> {
+        let index = self.find(lookup.hash, key)?;
         self.slot_mut(index).release(token);
-        self.forget_if_ended(at, index)
+        self.remove_if_ended(lookup, index)
     }
 
     pub(super) fn invalidate(
         &mut self,
-        at: Lookup<'_>,
+        lookup: Lookup<'_>,
         key: &K,
         floor: Floor,
         keep_ms: u64,
     ) -> Evicted<K, V> {
-        if keep_ms == 0 && self.find(at.hash, key).is_none() {
+        if keep_ms == 0 && self.find(lookup.hash, key).is_none() {
             return None;
         }
 
-        let (index, dropped) = self.find_or_insert(at, key);
-        self.change(index, |slot| slot.invalidate(at.now, floor, keep_ms));
+        let (index, evicted) = self.find_or_insert(lookup, key);
+        self.change(index, |slot| slot.invalidate(lookup.now, floor, keep_ms));
         self.links.move_to_front(index, Queue::Bare);
 
         // At most one of these is set: a new floor that displaced another entry has not ended.
-        self.forget_if_ended(at, index).or(dropped)
+        self.remove_if_ended(lookup, index).or(evicted)
     }
 
-    pub(super) fn put(&mut self, at: Lookup<'_>, key: &K, content: Content<V>) -> Evicted<K, V> {
-        let (index, dropped) = self.find_or_insert(at, key);
+    pub(super) fn put(&mut self, lookup: Lookup<'_>, key: &K, content: Content<V>) -> Evicted<K, V> {
+        let (index, evicted) = self.find_or_insert(lookup, key);
         self.change(index, |slot| slot.put(content));
-        self.has_content(at, index);
-        dropped
+        self.record_fill(lookup, index);
+        evicted
     }
 
-    pub(super) fn remove(&mut self, at: Lookup<'_>, key: &K) -> Evicted<K, V> {
-        let index = self.find(at.hash, key)?;
-        self.forget(at.hash, index)
+    pub(super) fn remove(&mut self, lookup: Lookup<'_>, key: &K) -> Evicted<K, V> {
+        let index = self.find(lookup.hash, key)?;
+        self.remove_node(lookup.hash, index)
     }
 
     /// Drops all content and revokes all leases. Floors remain.
-    pub(super) fn clear(&mut self, at: Lookup<'_>) {
+    pub(super) fn clear(&mut self, lookup: Lookup<'_>) {
         self.ghost.clear();
 
         for index in 0..self.nodes.len() as u32 {
@@ -215,13 +225,13 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
                 continue;
             }
 
-            self.change(index, |slot| slot.invalidate(at.now, Floor::UNKNOWN, 0));
+            self.change(index, |slot| slot.invalidate(lookup.now, Floor::UNKNOWN, 0));
             let ended = self.nodes[index as usize]
                 .as_ref()
-                .filter(|node| node.slot.ends_at() <= at.now);
+                .filter(|node| node.slot.ends_at() <= lookup.now);
 
-            if let Some(hash) = ended.map(|node| at.hasher.hash_one(&node.key)) {
-                drop(self.forget(hash, index));
+            if let Some(hash) = ended.map(|node| lookup.hasher.hash_one(&node.key)) {
+                drop(self.remove_node(hash, index));
             } else {
                 self.links.move_to_front(index, Queue::Bare);
             }
@@ -234,11 +244,11 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         K: Borrow<Q>,
         Q: Eq + ?Sized,
     {
-        let is_it = |index: &u32| {
+        let has_key = |index: &u32| {
             let node = &self.nodes[*index as usize];
             node.as_ref().is_some_and(|node| node.key.borrow() == key)
         };
-        self.table.find(hash, is_it).copied()
+        self.table.find(hash, has_key).copied()
     }
 
     #[inline]
@@ -256,13 +266,13 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
 
     /// Changes a slot, and updates the total weight.
     #[inline]
-    fn change<T>(&mut self, index: u32, step: impl FnOnce(&mut Slot<V>) -> T) -> T {
+    fn change<T>(&mut self, index: u32, operation: impl FnOnce(&mut Slot<V>) -> T) -> T {
         let before = self.weight(index);
-        let done = step(self.slot_mut(index));
+        let result = operation(self.slot_mut(index));
         if let Some(weight_limit) = &self.weight_limit {
             weight_limit.changed(before, self.weight(index));
         }
-        done
+        result
     }
 
     /// Returns the weight of an entry, or 0 if there is no limit.
@@ -273,11 +283,13 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         };
         self.nodes[index as usize]
             .as_ref()
-            .map_or(0, |node| weight_limit.of_slot(&node.key, &node.slot))
+            .map_or(0, |node| weight_limit.weigh_slot(&node.key, &node.slot))
     }
 
-    fn find_or_insert(&mut self, at: Lookup<'_>, key: &K) -> (u32, Evicted<K, V>) {
-        if let Some(index) = self.find(at.hash, key) {
+    /// Returns the index of the node of `key`. A missing one is created without content, and may evict
+    /// another.
+    fn find_or_insert(&mut self, lookup: Lookup<'_>, key: &K) -> (u32, Evicted<K, V>) {
+        if let Some(index) = self.find(lookup.hash, key) {
             return (index, None);
         }
 
@@ -286,22 +298,22 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
             slot: Slot::default(),
         };
 
-        let dropped = if self.len() >= self.capacity {
-            self.evict(at)
+        let evicted = if self.len() >= self.capacity {
+            self.evict(lookup)
         } else {
             None
         };
 
-        if !self.links.is_any_free() && self.nodes.len() == self.nodes.capacity() {
+        if !self.links.has_free_index() && self.nodes.len() == self.nodes.capacity() {
             // Double the capacity, but never beyond the maximum.
             let additional = self.nodes.len().max(8).min(self.capacity - self.nodes.len());
             self.nodes.reserve_exact(additional);
             self.links.reserve_exact(additional);
         }
 
-        let index = self.links.take(Queue::Bare);
+        let index = self.links.allocate(Queue::Bare);
         match self.nodes.get_mut(index as usize) {
-            Some(place) => *place = Some(node),
+            Some(vacant) => *vacant = Some(node),
             None => self.nodes.push(Some(node)),
         }
 
@@ -309,28 +321,28 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         let rehash = |index: &u32| {
             nodes[*index as usize]
                 .as_ref()
-                .map_or(0, |node| at.hasher.hash_one(&node.key))
+                .map_or(0, |node| lookup.hasher.hash_one(&node.key))
         };
 
-        self.table.insert_unique(at.hash, index, rehash);
-        (index, dropped)
+        self.table.insert_unique(lookup.hash, index, rehash);
+        (index, evicted)
     }
 
     /// Records a use of an entry with content.
     #[inline]
-    fn touch(&mut self, index: u32) {
+    fn record_use(&mut self, index: u32) {
         match self.policy {
             Policy::Lru => self.links.move_to_front_within(index, Queue::Main),
-            Policy::S3Fifo => self.links.used(index),
+            Policy::S3Fifo => self.links.record_use(index),
         }
     }
 
     /// Records that an entry was filled.
-    fn has_content(&mut self, at: Lookup<'_>, index: u32) {
+    fn record_fill(&mut self, lookup: Lookup<'_>, index: u32) {
         match (self.policy, self.links.queue(index)) {
             (Policy::Lru, _) => self.links.move_to_front(index, Queue::Main),
             (Policy::S3Fifo, Queue::Bare) => {
-                let queue = if self.ghost.remove(at.hash) {
+                let queue = if self.ghost.remove(lookup.hash) {
                     Queue::Main
                 } else {
                     Queue::Small
@@ -347,15 +359,15 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         self.slot(index).is_none_or(|slot| slot.ends_at() <= now)
     }
 
-    fn forget_if_ended(&mut self, at: Lookup<'_>, index: u32) -> Evicted<K, V> {
-        if !self.has_ended(at.now, index) {
+    fn remove_if_ended(&mut self, lookup: Lookup<'_>, index: u32) -> Evicted<K, V> {
+        if !self.has_ended(lookup.now, index) {
             return None;
         }
         self.counts.expired += u64::from(self.links.queue(index) != Queue::Bare);
-        self.forget(at.hash, index)
+        self.remove_node(lookup.hash, index)
     }
 
-    fn forget(&mut self, hash: u64, index: u32) -> Evicted<K, V> {
+    fn remove_node(&mut self, hash: u64, index: u32) -> Evicted<K, V> {
         if let Some(weight_limit) = &self.weight_limit {
             weight_limit.changed(self.weight(index), 0);
         }
@@ -364,33 +376,34 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
             entry.remove();
         }
 
-        self.links.give(index);
+        self.links.free(index);
         self.nodes[index as usize].take()
     }
 
-    fn evict(&mut self, at: Lookup<'_>) -> Evicted<K, V> {
-        let index = self.victim(at.now)?;
-        self.evict_it(at, index)
+    fn evict(&mut self, lookup: Lookup<'_>) -> Evicted<K, V> {
+        let index = self.victim(lookup.now)?;
+        self.evict_index(lookup, index)
     }
 
     /// Evicts an entry with content, if there is one, to reduce the weight.
-    pub(super) fn shed(&mut self, at: Lookup<'_>) -> Evicted<K, V> {
+    pub(super) fn evict_content(&mut self, lookup: Lookup<'_>) -> Evicted<K, V> {
         let index = match self.policy {
             Policy::Lru => self.links.back(Queue::Main),
             // There may be far fewer entries than the capacity allows.
-            Policy::S3Fifo => {
-                self.victim_of_s3_fifo(at.now, self.links.len(Queue::Small) + self.links.len(Queue::Main))
-            }
+            Policy::S3Fifo => self.s3_fifo_victim(
+                lookup.now,
+                self.links.len(Queue::Small) + self.links.len(Queue::Main),
+            ),
         };
 
-        self.evict_it(at, index?)
+        self.evict_index(lookup, index?)
     }
 
-    fn evict_it(&mut self, at: Lookup<'_>, index: u32) -> Evicted<K, V> {
-        let hash = at.hasher.hash_one(&self.nodes[index as usize].as_ref()?.key);
+    fn evict_index(&mut self, lookup: Lookup<'_>, index: u32) -> Evicted<K, V> {
+        let hash = lookup.hasher.hash_one(&self.nodes[index as usize].as_ref()?.key);
         let queue = self.links.queue(index);
 
-        if self.has_ended(at.now, index) {
+        if self.has_ended(lookup.now, index) {
             self.counts.expired += u64::from(queue != Queue::Bare);
         } else {
             self.counts.evicted += 1;
@@ -399,7 +412,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
             }
         }
 
-        self.forget(hash, index)
+        self.remove_node(hash, index)
     }
 
     /// Selects the entry to evict. Leases and floors without content go first if they have ended, or if they
@@ -407,40 +420,43 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
     /// They are not always first, because a running load needs its lease.
     fn victim(&mut self, now: u64) -> Option<u32> {
         let bare = self.links.back(Queue::Bare);
-        let share = (self.capacity / 10).max((self.capacity / 2).min(16));
+        // A tenth of the capacity. Small shards allow up to 16, but at most half.
+        let bare_limit = (self.capacity / 10).max((self.capacity / 2).min(16));
 
-        let is_bare = |index: &u32| self.links.len(Queue::Bare) > share || self.has_ended(now, *index);
-        if let Some(index) = bare.filter(is_bare) {
+        let should_evict =
+            |index: &u32| self.links.len(Queue::Bare) > bare_limit || self.has_ended(now, *index);
+        if let Some(index) = bare.filter(should_evict) {
             return Some(index);
         }
 
         match self.policy {
             Policy::Lru => self.links.back(Queue::Main),
-            Policy::S3Fifo => self.victim_of_s3_fifo(now, self.capacity),
+            Policy::S3Fifo => self.s3_fifo_victim(now, self.capacity),
         }
         .or(bare)
     }
 
-    /// Selects an entry by S3-FIFO, for queues with room for `capacity` entries.
-    fn victim_of_s3_fifo(&mut self, now: u64, capacity: usize) -> Option<u32> {
-        let ended = [Queue::Small, Queue::Main]
+    /// Selects an entry by S3-FIFO, for queues that hold `capacity` entries.
+    fn s3_fifo_victim(&mut self, now: u64, capacity: usize) -> Option<u32> {
+        let mut oldest = [Queue::Small, Queue::Main]
             .into_iter()
             .filter_map(|queue| self.links.back(queue));
-
-        if let Some(index) = ended.into_iter().find(|index| self.has_ended(now, *index)) {
+        if let Some(index) = oldest.find(|index| self.has_ended(now, *index)) {
             return Some(index);
         }
 
-        let room = small_room(capacity);
+        let small_limit = small_capacity(capacity);
         loop {
             let small = self.links.back(Queue::Small);
             let main = self.links.back(Queue::Main);
+            // Evict from the small queue while it is at its limit, and otherwise from the main one.
             let index = small
-                .filter(|_| self.links.len(Queue::Small) >= room)
+                .filter(|_| self.links.len(Queue::Small) >= small_limit)
                 .or(main)
                 .or(small)?;
             let uses = self.links.uses(index);
 
+            // An entry that was used gets another round in the main queue.
             match self.links.queue(index) {
                 Queue::Small if uses > 1 => self.links.set_uses(index, 0),
                 Queue::Main if uses > 0 => self.links.set_uses(index, uses - 1),
@@ -453,7 +469,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
 }
 
 /// Returns the size of the small queue.
-const fn small_room(capacity: usize) -> usize {
+const fn small_capacity(capacity: usize) -> usize {
     if capacity < 10 { 1 } else { capacity / 10 }
 }
 

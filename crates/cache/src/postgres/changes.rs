@@ -1,4 +1,8 @@
-//! Invalidates entries whose rows other programs write.
+//! Invalidates the entries of rows that other programs write to PostgreSQL.
+//!
+//! A trigger logs each write in the table `row_changes1`, with its transaction id, version and key.
+//! Transactions do not commit in the order of their ids, so the follower polls the server's snapshot,
+//! computes which transactions have ended since the last one, and reads their changes page by page.
 
 use std::{collections::BTreeMap, error::Error as _, ops::Range, str::FromStr, time::Duration};
 
@@ -23,15 +27,15 @@ const BACKOFF: Backoff = Backoff::new(POLL_INTERVAL, Duration::from_secs(5));
 /// How often the triggers are checked, and old changes deleted.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
 /// The changes that one statement reads.
-const PAGE: u16 = 2_000;
+const PAGE_SIZE: u16 = 2_000;
 /// The changes that one statement deletes.
 const TRIM_BATCH: i64 = 5_000;
 /// The invalidations that one task makes. A page has several tasks, since a store on a server takes a round
 /// trip for each.
-const CHUNK: usize = 64;
+const INVALIDATIONS_PER_TASK: usize = 64;
 
 /// The `oid` under which the changes of the table `$1` are noted.
-const SOURCE: &str = "coalesce(pg_partition_root(to_regclass($1)), to_regclass($1))::oid";
+const TABLE_OID: &str = "coalesce(pg_partition_root(to_regclass($1)), to_regclass($1))::oid";
 
 /// How far a follower has come.
 #[derive(Default)]
@@ -40,13 +44,22 @@ struct Progress {
     seen: Snapshot,
     pending: Vec<Range<i64>>,
     /// The last version that is handled of the first pending transaction.
-    after: Option<i64>,
+    last_version: Option<i64>,
     /// When the triggers were checked, and the oldest transaction that was not handled then.
     maintained: Option<(Instant, i64)>,
     /// Old changes of the transactions below this one are being deleted.
     trim_below: Option<i64>,
 }
 
+/// What the catalogue says about the triggers of a table.
+struct Triggers {
+    logs_writes: bool,
+    logs_truncation: bool,
+    /// Whether tables other than partitions inherit from it. Its triggers do not see their rows.
+    has_children: bool,
+}
+
+/// One logged write.
 struct Change {
     transaction: i64,
     version: i64,
@@ -84,10 +97,10 @@ where
     ///
     /// # Errors
     ///
-    /// `Config` if the table lacks the trigger, has children by `INHERITS`, or the user may not read the
-    /// changes; `Corrupt` if a key of the table is not a valid key of the cache, unless it is an integer
-    /// outside the range of `K`. It continues after errors of the connection, of the store, and of deleting
-    /// old changes. The feature `tracing` logs all of them.
+    /// [`Config`](ErrorKind::Config) if the table lacks the trigger, has children by `INHERITS`, or the user
+    /// may not read the changes; [`Corrupt`](ErrorKind::Corrupt) if a key of the table is not a valid key of
+    /// the cache, unless it is an integer outside the range of `K`. It continues after errors of the
+    /// connection, of the store, and of deleting old changes. The feature `tracing` logs all of them.
     ///
     /// # Cancel safety
     ///
@@ -132,7 +145,7 @@ where
 
         let changes = self.source().read_changes(progress).await?;
         self.invalidate_all(&changes).await?;
-        progress.pass(&changes);
+        progress.advance_past(&changes);
         Ok(())
     }
 
@@ -149,7 +162,7 @@ where
         let latest: Vec<&Change> = latest.into_values().collect();
 
         let mut tasks = JoinSet::new();
-        for chunk in latest.chunks(CHUNK) {
+        for chunk in latest.chunks(INVALIDATIONS_PER_TASK) {
             let keys = chunk
                 .iter()
                 .filter_map(|change| self.key_and_floor(change).transpose());
@@ -187,7 +200,7 @@ where
             .literal(&change.key)
             .and_then(|literal| literal.parse().ok())
         else {
-            // A type that parses no number at all does not suit the column.
+            // If `K` is an integer type, the key is only out of its range.
             if key_type == KeyType::Integer && "1".parse::<K>().is_ok() {
                 return Ok(None);
             }
@@ -207,7 +220,11 @@ where
             .maintained
             .is_none_or(|(at, _)| at.elapsed() >= MAINTENANCE_INTERVAL)
         {
-            let [notes_rows, notes_truncation, has_children] = source.triggers().await?;
+            let Triggers {
+                logs_writes,
+                logs_truncation,
+                has_children,
+            } = source.triggers().await?;
             if has_children {
                 let text = format!(
                     "writes to tables that inherit from {} cannot be followed; use PARTITION BY, or a cache for each of them",
@@ -216,11 +233,11 @@ where
                 return Err(Error::new(ErrorKind::Config, BACKEND, OP, text));
             }
 
-            if !notes_rows {
+            if !logs_writes {
                 return Err(source.missing_trigger("writes"));
             }
 
-            if !notes_truncation && progress.maintained.is_none() {
+            if !logs_truncation && progress.maintained.is_none() {
                 self.warn("entries outlive a TRUNCATE", &source.missing_trigger("TRUNCATE"));
             }
 
@@ -251,6 +268,7 @@ where
 }
 
 impl Progress {
+    /// Makes the transactions that have ended since the last snapshot pending.
     fn advance_to(&mut self, now: Snapshot) {
         // After a failover to a replica that lagged, numbers of transactions are given out again.
         if now.end < self.seen.end {
@@ -258,13 +276,13 @@ impl Progress {
         }
 
         self.pending = now.ended_since(&self.seen);
-        self.after = None;
+        self.last_version = None;
         self.seen = now;
     }
 
-    /// Moves behind a page of changes.
-    fn pass(&mut self, changes: &[Change]) {
-        let Some(last) = changes.last().filter(|_| changes.len() >= PAGE.into()) else {
+    /// Records that a page of changes is handled. A page that is not full was the last one.
+    fn advance_past(&mut self, changes: &[Change]) {
+        let Some(last) = changes.last().filter(|_| changes.len() >= PAGE_SIZE.into()) else {
             return self.pending.clear();
         };
 
@@ -272,7 +290,7 @@ impl Progress {
         if let Some(first) = self.pending.first_mut() {
             first.start = last.transaction;
         }
-        self.after = Some(last.version);
+        self.last_version = Some(last.version);
     }
 
     fn oldest_unhandled(&self) -> i64 {
@@ -298,16 +316,16 @@ impl<K, V> PostgresSource<K, V> {
             .map(|range| (range.start, range.end))
             .unzip();
 
-        let after = progress.after.unwrap_or(-1);
+        let last_version = progress.last_version.unwrap_or(-1);
         let sql = format!(
-            "SELECT change, version, key FROM patterns.row_changes_in1({SOURCE}, $2, $3, $4, {PAGE})"
+            "SELECT change, version, key FROM patterns.row_changes_in1({TABLE_OID}, $2, $3, $4, {PAGE_SIZE})"
         );
 
         let values: [Value<'_>; 4] = [
             (&self.table.name, Type::TEXT),
             (&starts, Type::INT8_ARRAY),
             (&ends, Type::INT8_ARRAY),
-            (&after, Type::INT8),
+            (&last_version, Type::INT8),
         ];
 
         let mut changes = Vec::new();
@@ -322,9 +340,8 @@ impl<K, V> PostgresSource<K, V> {
         Ok(changes)
     }
 
-    /// Whether triggers note the keys of written rows, and those of truncated ones; and whether the table has
-    /// children that are not partitions, whose rows its triggers do not see.
-    async fn triggers(&self) -> Result<[bool; 3]> {
+    /// Reads which triggers the table has.
+    async fn triggers(&self) -> Result<Triggers> {
         let sql = "SELECT coalesce(bool_or(tgfoid = 'patterns.row_changed1'::regproc), false),
                 coalesce(bool_or(tgfoid = 'patterns.rows_truncated1'::regproc), false),
                 EXISTS (SELECT FROM pg_inherits JOIN pg_class c ON c.oid = inhrelid WHERE inhparent = to_regclass($1) AND NOT c.relispartition)
@@ -341,7 +358,11 @@ impl<K, V> PostgresSource<K, V> {
             .await?;
 
         let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, OP))?;
-        Ok([column(OP, row, 0)?, column(OP, row, 1)?, column(OP, row, 2)?])
+        Ok(Triggers {
+            logs_writes: column(OP, row, 0)?,
+            logs_truncation: column(OP, row, 1)?,
+            has_children: column(OP, row, 2)?,
+        })
     }
 
     fn missing_trigger(&self, event: &str) -> Error {
@@ -356,7 +377,7 @@ impl<K, V> PostgresSource<K, V> {
         let sql = format!(
             "WITH gone AS (
                 DELETE FROM patterns.row_changes1 WHERE at < now() - interval '1 hour' AND ctid = ANY (ARRAY(
-                    SELECT ctid FROM patterns.row_changes1 WHERE source = {SOURCE} AND change < $2::text::xid8
+                    SELECT ctid FROM patterns.row_changes1 WHERE source = {TABLE_OID} AND change < $2::text::xid8
                     ORDER BY change, version LIMIT {TRIM_BATCH}
                 )) RETURNING 1
              )

@@ -19,8 +19,8 @@ pub(super) enum KeyType {
 }
 
 impl KeyType {
-    /// By the name of a type that is not a domain.
-    pub(super) fn of(name: &str) -> Self {
+    /// Returns the key type for the name of a base type.
+    pub(super) fn from_type_name(name: &str) -> Self {
         match name {
             "text" | "varchar" => Self::Text,
             "bpchar" => Self::Padded,
@@ -37,13 +37,13 @@ impl KeyType {
             _ if key.contains('\0') => None,
             Self::Text | Self::CaseInsensitive | Self::Other => Some(key.into()),
             Self::Padded => Some(key.trim_end_matches(' ').into()),
-            Self::Integer => integer(key),
-            Self::Uuid => uuid(key),
+            Self::Integer => canonical_integer(key),
+            Self::Uuid => canonical_uuid(key),
         }
     }
 
     /// The spelling under which the key is cached, if it is not `key` itself.
-    pub(super) fn respell(self, key: &str) -> Option<String> {
+    pub(super) fn canonical(self, key: &str) -> Option<String> {
         match self {
             Self::Text | Self::Other => None,
             Self::CaseInsensitive => key
@@ -57,31 +57,34 @@ impl KeyType {
         }
     }
 
-    /// Whether `key` may have spellings that [`respell`](Self::respell) does not know.
+    /// Whether `key` may have spellings that [`canonical`](Self::canonical) does not know.
     pub(super) fn has_unknown_spellings(self, key: &str) -> bool {
         // The locale of the database decides about the case of other letters.
         self == Self::Other || (self == Self::CaseInsensitive && !key.is_ascii())
     }
 }
 
-fn integer(key: &str) -> Option<Cow<'_, str>> {
+/// Returns the number without spaces, a plus sign or leading zeros, or `None` if it is not a `bigint`.
+fn canonical_integer(key: &str) -> Option<Cow<'_, str>> {
     let number: i64 = key.trim_ascii().parse().ok()?;
-    let is_plain = !key.starts_with('0') && key.bytes().all(|byte| byte.is_ascii_digit());
-    Some(if is_plain {
+    let is_canonical = !key.starts_with('0') && key.bytes().all(|byte| byte.is_ascii_digit());
+    Some(if is_canonical {
         key.into()
     } else {
         number.to_string().into()
     })
 }
 
-fn uuid(key: &str) -> Option<Cow<'_, str>> {
-    let is_plain = key.len() == 36
+/// Returns the UUID in lower case with four hyphens, or `None` if it is invalid. PostgreSQL also accepts
+/// upper case, braces, and a hyphen after any group of four digits.
+fn canonical_uuid(key: &str) -> Option<Cow<'_, str>> {
+    let is_canonical = key.len() == 36
         && key.bytes().enumerate().all(|(index, byte)| match index {
             8 | 13 | 18 | 23 => byte == b'-',
             _ => matches!(byte, b'0'..=b'9' | b'a'..=b'f'),
         });
 
-    if is_plain {
+    if is_canonical {
         return Some(key.into());
     }
 

@@ -1,5 +1,5 @@
-//! Rows as JSON. PostgreSQL writes `bytea` as the string `\x0102`, and serde writes bytes as the array
-//! `[1,2]`.
+//! Converts rows between the JSON of PostgreSQL and the types of serde. They differ only for binary columns:
+//! PostgreSQL writes `bytea` as the string `\x0102`, and serde writes bytes as the array `[1,2]`.
 
 use std::{
     collections::{BTreeMap, btree_map},
@@ -56,7 +56,7 @@ pub(super) fn encode(value: Json, content: Content) -> Option<Json> {
     }
 }
 
-/// The columns of a row.
+/// A deserializer for a row with binary columns, which passes those to [`Bytea`].
 struct Fields<'a> {
     fields: btree_map::IntoIter<String, &'a RawValue>,
     columns: &'a BTreeMap<String, Column>,

@@ -1,4 +1,5 @@
-//! Which transactions have ended between two snapshots.
+//! Snapshots of PostgreSQL's transactions, and the ranges of transaction ids that have ended between two of
+//! them.
 
 use std::ops::Range;
 
@@ -41,12 +42,14 @@ impl Snapshot {
 
     /// The transactions that have ended here but not in `earlier`, in ascending order.
     pub(super) fn ended_since(&self, earlier: &Self) -> Vec<Range<i64>> {
+        // Those that were running earlier, and no longer are.
         let ended = earlier
             .running
             .iter()
             .filter(|id| self.running.binary_search(id).is_err());
         let mut ranges: Vec<_> = ended.map(|id| *id..id + 1).collect();
 
+        // Those that began since, except for the ones still running.
         let mut start = earlier.end;
         for id in self.running.iter().filter(|id| **id >= earlier.end) {
             ranges.push(start..*id);

@@ -1,4 +1,5 @@
-//! What the catalogue says about a table, and the statements for its rows.
+//! Reads the description of a table from PostgreSQL's catalogue, and builds the statements that read and
+//! write its rows.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +16,9 @@ use super::{BACKEND, key::KeyType};
 const OP: &str = "open";
 const VERSION: &str = "row_version";
 
-/// The last value is the first table that lacks the trigger, of this one and those that inherit from it. Only
-/// partitions get the triggers of their parent. `tgtype` has the bits for ROW, BEFORE, INSERT and UPDATE.
+/// Describes the table `$1`; [`relation_field`] names the results. The last is the first table that lacks the
+/// trigger, of this one and those that inherit from it. Only partitions get the triggers of their parent.
+/// `tgtype` has the bits for ROW, BEFORE, INSERT and UPDATE.
 const RELATION: &str = "
 WITH RECURSIVE family (oid, depth) AS (
     SELECT to_regclass($1)::oid, 0
@@ -32,7 +34,8 @@ SELECT c.oid, n.nspname::text, c.relname::text, c.relkind IN ('r', 'p'), pg_is_i
     ) ORDER BY depth, family.oid LIMIT 1)
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = to_regclass($1)";
 
-/// Each column with the type below its domains. The last value is NULL unless the column alone is unique.
+/// Describes each column of the table with the oid `$1`, with domains resolved to their base types;
+/// [`column_field`] names the results.
 const COLUMNS: &str = "
 WITH RECURSIVE types (attnum, oid) AS (
     SELECT attnum, atttypid FROM pg_attribute WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped
@@ -45,6 +48,33 @@ SELECT a.attname::text, format_type(a.atttypid, a.atttypmod), format_type(t.oid,
     (SELECT bool_and(indimmediate) FROM pg_index
      WHERE indrelid = $1 AND indisunique AND indisvalid AND indnkeyatts = 1 AND indkey[0] = a.attnum AND indpred IS NULL)
 FROM types JOIN pg_type t ON t.oid = types.oid AND t.typtype <> 'd' JOIN pg_attribute a ON a.attrelid = $1 AND a.attnum = types.attnum";
+
+/// The indices of the results of [`RELATION`].
+mod relation_field {
+    pub(super) const OID: usize = 0;
+    pub(super) const SCHEMA: usize = 1;
+    pub(super) const NAME: usize = 2;
+    pub(super) const IS_TABLE: usize = 3;
+    pub(super) const IS_ON_STANDBY: usize = 4;
+    pub(super) const FUNCTION_SCHEMA: usize = 5;
+    pub(super) const WITHOUT_TRIGGER: usize = 6;
+}
+
+/// The indices of the results of [`COLUMNS`].
+mod column_field {
+    pub(super) const NAME: usize = 0;
+    pub(super) const DECLARED_TYPE: usize = 1;
+    pub(super) const BASE_TYPE: usize = 2;
+    pub(super) const TYPE_NAME: usize = 3;
+    /// `S` for strings, and `E` for enums.
+    pub(super) const TYPE_CATEGORY: usize = 4;
+    pub(super) const IS_GENERATED: usize = 5;
+    /// `a` for `GENERATED ALWAYS`, `d` for `BY DEFAULT`, and empty for other columns.
+    pub(super) const IDENTITY: usize = 6;
+    pub(super) const HAS_EXACT_COLLATION: usize = 7;
+    /// NULL unless the column alone is unique.
+    pub(super) const IS_IMMEDIATE: usize = 8;
+}
 
 /// A table or a view. In its statements, `$1` is the key as text.
 pub(super) struct Table {
@@ -103,14 +133,14 @@ impl Table {
             .map_err(Error::of_read)?;
         let relation = relations
             .first()
-            .ok_or_else(|| refusal(format!("there is no table {name}")))?;
-        let oid: u32 = column(OP, relation, 0)?;
+            .ok_or_else(|| config_error(format!("there is no table {name}")))?;
+        let oid: u32 = column(OP, relation, relation_field::OID)?;
 
-        let our_schema: String = column(OP, relation, 5)?;
-        let without_trigger: Option<&str> = column(OP, relation, 6)?;
+        let our_schema: String = column(OP, relation, relation_field::FUNCTION_SCHEMA)?;
+        let without_trigger: Option<&str> = column(OP, relation, relation_field::WITHOUT_TRIGGER)?;
 
         // A view has neither indexes nor triggers of its own.
-        let is_table: bool = column(OP, relation, 3)?;
+        let is_table: bool = column(OP, relation, relation_field::IS_TABLE)?;
 
         let mut columns = BTreeMap::new();
         for row in postgres
@@ -118,19 +148,24 @@ impl Table {
             .await
             .map_err(Error::of_read)?
         {
-            columns.insert(column::<String>(OP, &row, 0)?, Column::read(&row)?);
+            columns.insert(
+                column::<String>(OP, &row, column_field::NAME)?,
+                Column::read(&row)?,
+            );
         }
 
         let Some(key_column) = columns
             .get(key)
             .filter(|column| column.origin != Origin::Database)
         else {
-            return Err(refusal(format!("{name} has no column {key} that can be written")));
+            return Err(config_error(format!(
+                "{name} has no column {key} that can be written"
+            )));
         };
 
         if is_table && key_column.is_immediate.is_none() {
             let remedy = format!("CREATE UNIQUE INDEX ON {name} ({})", quote(key));
-            return Err(refusal(format!(
+            return Err(config_error(format!(
                 "{key} alone is not unique in {name}; choose another key, or run: {remedy}"
             )));
         }
@@ -153,11 +188,11 @@ impl Table {
         Ok(Self {
             name: format!(
                 "{}.{}",
-                quote(column(OP, relation, 1)?),
-                quote(column(OP, relation, 2)?)
+                quote(column(OP, relation, relation_field::SCHEMA)?),
+                quote(column(OP, relation, relation_field::NAME)?)
             ),
             our_schema,
-            is_on_standby: column(OP, relation, 4)?,
+            is_on_standby: column(OP, relation, relation_field::IS_ON_STANDBY)?,
             key: key.to_owned(),
             key_type,
             parameter: format!("$1::text::{cast}"),
@@ -255,8 +290,8 @@ impl Table {
 
 impl Column {
     fn read(row: &Row) -> Result<Self> {
-        let type_name: &str = column(OP, row, 3)?;
-        let category: &str = column(OP, row, 4)?;
+        let type_name: &str = column(OP, row, column_field::TYPE_NAME)?;
+        let category: &str = column(OP, row, column_field::TYPE_CATEGORY)?;
         let content = match (type_name, category) {
             ("bytea", _) => Content::Bytes,
             ("_bytea", _) => Content::ArrayOfBytes,
@@ -264,19 +299,20 @@ impl Column {
             _ => Content::Other,
         };
 
-        let base_type: &str = column(OP, row, 2)?;
-        let has_exact_collation: bool = column(OP, row, 7)?;
+        let base_type: &str = column(OP, row, column_field::BASE_TYPE)?;
+        let has_exact_collation: bool = column(OP, row, column_field::HAS_EXACT_COLLATION)?;
 
         let key_type = match category {
             _ if !has_exact_collation => KeyType::Other,
             "E" => KeyType::Text,
             // Outside the search path, `=` compares it as text.
             _ if type_name == "citext" && base_type != type_name => KeyType::Other,
-            _ => KeyType::of(type_name),
+            _ => KeyType::from_type_name(type_name),
         };
 
-        let is_generated = column::<bool>(OP, row, 5)? || column::<&str>(OP, row, 0)? == VERSION;
-        let origin = match column::<&str>(OP, row, 6)? {
+        let is_generated = column::<bool>(OP, row, column_field::IS_GENERATED)?
+            || column::<&str>(OP, row, column_field::NAME)? == VERSION;
+        let origin = match column::<&str>(OP, row, column_field::IDENTITY)? {
             _ if is_generated => Origin::Database,
             "" => Origin::Writer,
             identity => Origin::Identity {
@@ -285,12 +321,12 @@ impl Column {
         };
 
         Ok(Self {
-            declared_type: column(OP, row, 1)?,
+            declared_type: column(OP, row, column_field::DECLARED_TYPE)?,
             base_type: base_type.to_owned(),
             key_type,
             content,
             origin,
-            is_immediate: column(OP, row, 8)?,
+            is_immediate: column(OP, row, column_field::IS_IMMEDIATE)?,
         })
     }
 
@@ -334,10 +370,10 @@ fn check_versions(
         (Some(_), None) => return Ok(()),
     };
 
-    Err(refusal(text))
+    Err(config_error(text))
 }
 
-fn refusal(text: String) -> Error {
+fn config_error(text: String) -> Error {
     Error::new(ErrorKind::Config, BACKEND, OP, text)
 }
 

@@ -1,3 +1,5 @@
+//! The builder of a [`RedisStore`].
+
 use std::{
     marker::PhantomData,
     sync::atomic::AtomicU64,
@@ -14,12 +16,12 @@ pub struct RedisBuilder<C = Raw> {
     codec: C,
     prefix: Vec<u8>,
     is_named: bool,
-    announces: bool,
+    publishes: bool,
     max_value: usize,
     ack_timeout: Duration,
     is_fsync_trusted: bool,
     clock: Option<Box<dyn Fn() -> u64 + Send + Sync>>,
-    is_clock_of_server: bool,
+    overrides_server_clock: bool,
 }
 
 impl RedisBuilder<Raw> {
@@ -28,12 +30,12 @@ impl RedisBuilder<Raw> {
             codec: Raw,
             prefix: b"cache".to_vec(),
             is_named: false,
-            announces: true,
+            publishes: true,
             max_value: 8 << 20,
             ack_timeout: Duration::from_secs(1),
             is_fsync_trusted: false,
             clock: None,
-            is_clock_of_server: false,
+            overrides_server_clock: false,
         }
     }
 }
@@ -59,16 +61,17 @@ impl<C> RedisBuilder<C> {
             codec,
             prefix: self.prefix,
             is_named: self.is_named,
-            announces: self.announces,
+            publishes: self.publishes,
             max_value: self.max_value,
             ack_timeout: self.ack_timeout,
             is_fsync_trusted: self.is_fsync_trusted,
             clock: self.clock,
-            is_clock_of_server: self.is_clock_of_server,
+            overrides_server_clock: self.overrides_server_clock,
         }
     }
 
-    /// Sets the maximum size of a value in bytes; 8 MiB by default. Larger values are refused with `Invalid`.
+    /// Sets the maximum size of a value in bytes; 8 MiB by default. Larger values are refused with
+    /// [`Invalid`](ErrorKind::Invalid).
     #[must_use]
     pub fn max_value(self, bytes: usize) -> Self {
         Self {
@@ -81,8 +84,8 @@ impl<C> RedisBuilder<C> {
     /// message. Without publishing, other processes cannot keep copies, and [`Tiered`](crate::Tiered) refuses
     /// the store.
     #[must_use]
-    pub fn announce(self, announces: bool) -> Self {
-        Self { announces, ..self }
+    pub fn publish_invalidations(self, publishes: bool) -> Self {
+        Self { publishes, ..self }
     }
 
     /// Sets how long to wait for the acknowledgement of an invalidation; 1 s by default. A disk under
@@ -112,7 +115,7 @@ impl<C> RedisBuilder<C> {
     pub fn clock(self, now: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         Self {
             clock: Some(Box::new(now)),
-            is_clock_of_server: false,
+            overrides_server_clock: false,
             ..self
         }
     }
@@ -122,7 +125,7 @@ impl<C> RedisBuilder<C> {
     #[must_use]
     pub fn time(self, now: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         Self {
-            is_clock_of_server: true,
+            overrides_server_clock: true,
             ..self.clock(now)
         }
     }
@@ -136,9 +139,9 @@ impl<C> RedisBuilder<C> {
     ///
     /// # Errors
     ///
-    /// `Unsupported` for a server that confirms a write before it is on disk (as Valkey 9 does), that has no
-    /// append-only file or never syncs it, that cannot be judged, or that is older than 7.2. Otherwise the
-    /// errors of the connection.
+    /// [`Unsupported`](ErrorKind::Unsupported) for a server that confirms a write before it is on disk (as
+    /// Valkey 9 does), that has no append-only file or never syncs it, that cannot be judged, or that is
+    /// older than 7.2. Otherwise the errors of the connection.
     ///
     /// # Cancel safety
     ///
@@ -155,8 +158,9 @@ impl<C> RedisBuilder<C> {
         Ok(self.trust_fsync().build(redis))
     }
 
-    /// Builds a store on `redis`. [`Ack::Fsync`](crate::Ack::Fsync) is `Unsupported` for this store, unless
-    /// the servers are [trusted](Self::trust_fsync); see [`build_with_fsync`](Self::build_with_fsync).
+    /// Builds a store on `redis`. [`Ack::Fsync`](crate::Ack::Fsync) is
+    /// [`Unsupported`](ErrorKind::Unsupported) for this store, unless the servers are
+    /// [trusted](Self::trust_fsync); see [`build_with_fsync`](Self::build_with_fsync).
     #[must_use]
     pub fn build<K, V>(self, redis: Redis) -> RedisStore<K, V, C>
     where
@@ -168,16 +172,16 @@ impl<C> RedisBuilder<C> {
             channel: [&*self.prefix, b":invalidated"].concat().into(),
             prefix: [&*self.prefix, b":"].concat().into(),
             is_named: self.is_named,
-            announces: self.announces,
-            announces_puts: false,
+            publishes: self.publishes,
+            publishes_puts: false,
             max_value: self.max_value,
             ack_timeout: self.ack_timeout,
-            gives_fsync: self.is_fsync_trusted,
-            clock: self.clock.unwrap_or_else(|| Box::new(system)),
-            is_clock_of_server: self.is_clock_of_server,
-            hashes: Script::ALL.map(Script::hash),
+            supports_fsync: self.is_fsync_trusted,
+            clock: self.clock.unwrap_or_else(|| Box::new(system_time_ms)),
+            overrides_server_clock: self.overrides_server_clock,
+            script_hashes: Script::ALL.map(Script::hash),
             undecodable: AtomicU64::new(0),
-            of: PhantomData,
+            types: PhantomData,
         }
     }
 }
@@ -186,16 +190,16 @@ impl<C> RedisBuilder<C> {
     clippy::disallowed_methods,
     reason = "entries expire by the time of the server, so a monotonic clock cannot be used"
 )]
-fn system() -> u64 {
+fn system_time_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-backends::impl_debug!(<C> RedisBuilder { announces, max_value, ack_timeout, is_fsync_trusted });
+backends::impl_debug!(<C> RedisBuilder { publishes, max_value, ack_timeout, is_fsync_trusted });
 
 /// Returns the error for a store whose servers were not probed.
 #[cold]
-pub(super) fn unverified(backend: &'static str) -> Error {
+pub(super) fn fsync_unverified(backend: &'static str) -> Error {
     let message = "Ack::Fsync needs a store that has verified that its servers wait for their disks: build it by \
                    RedisBuilder::build_with_fsync";
     Error::new(ErrorKind::Unsupported, backend, "invalidate", message)

@@ -1,4 +1,5 @@
-//! Runs scripts, and waits for acknowledgements.
+//! Runs the Lua scripts of a [`RedisStore`]. A script is called by its hash, and sent as text if the server
+//! does not know it.
 
 use ::redis::{Cmd, RedisError, Value};
 use backends::{
@@ -15,7 +16,7 @@ use crate::Acks;
 impl<K, V, C> RedisStore<K, V, C> {
     /// Returns the time for a script; 0 selects the clock of the server.
     fn now(&self) -> u64 {
-        if self.is_clock_of_server {
+        if self.overrides_server_clock {
             (self.clock)()
         } else {
             0
@@ -25,7 +26,7 @@ impl<K, V, C> RedisStore<K, V, C> {
     fn by_hash(&self, script: Script, key: &[u8], arguments: impl Fn(&mut Cmd)) -> Cmd {
         script::command(
             "EVALSHA",
-            &self.hashes[script as usize],
+            &self.script_hashes[script as usize],
             key,
             self.now(),
             arguments,
@@ -36,6 +37,7 @@ impl<K, V, C> RedisStore<K, V, C> {
         script::command("EVAL", script.text(), key, self.now(), arguments)
     }
 
+    /// Runs `script` on `key`. `arguments` appends the script's own arguments.
     pub(super) async fn run(
         &self,
         script: Script,
@@ -45,13 +47,13 @@ impl<K, V, C> RedisStore<K, V, C> {
         let mut connection = self.redis.connection()?;
         let by_hash = self.by_hash(script, key, &arguments);
 
-        let mut ask = async |command: Cmd| {
+        let mut send = async |command: Cmd| {
             let reply = command.query_async::<Value>(&mut connection).await;
             reply.map_err(|error| redis_error(self.redis.backend(), script.op(), error))
         };
 
-        match ask(by_hash).await {
-            Err(error) if is_unknown_script(&error) => ask(self.by_text(script, key, &arguments)).await,
+        match send(by_hash).await {
+            Err(error) if is_unknown_script(&error) => send(self.by_text(script, key, &arguments)).await,
             reply => reply,
         }
     }
@@ -67,36 +69,36 @@ impl<K, V, C> RedisStore<K, V, C> {
         let mut pending = keys;
 
         // A server that does not have the script receives its text.
-        for is_known in [true, false] {
+        for use_hash in [true, false] {
             let mut batch = Batch::with_capacity(pending.len());
             for key in &pending {
-                batch.push(&if is_known {
+                let command = if use_hash {
                     self.by_hash(script, key, &arguments)
                 } else {
                     self.by_text(script, key, &arguments)
-                });
+                };
+                batch.push(&command);
             }
 
-            let mut again = Vec::new();
-            for (key, reply) in pending
-                .into_iter()
-                .zip(connection.send(script.op(), &batch).await)
-            {
+            let replies = connection.send(script.op(), &batch).await;
+            let mut unknown = Vec::new();
+            for (key, reply) in pending.into_iter().zip(replies) {
                 match reply {
-                    Err(error) if is_known && is_unknown_script(&error) => again.push(key),
+                    Err(error) if use_hash && is_unknown_script(&error) => unknown.push(key),
                     reply => drop(reply?),
                 }
             }
 
-            if again.is_empty() {
+            if unknown.is_empty() {
                 break;
             }
-            pending = again;
+            pending = unknown;
         }
 
         Ok(())
     }
 
+    /// Runs `script` on `key`, and then waits for replicas or disks.
     pub(super) async fn run_durably(
         &self,
         script: Script,
@@ -117,9 +119,9 @@ impl<K, V, C> RedisStore<K, V, C> {
     }
 
     #[cold]
-    pub(super) fn unlike(&self, op: &'static str, reply: &Value) -> Error {
+    pub(super) fn unexpected_reply(&self, op: &'static str, reply: &Value) -> Error {
         // Do not print the content, which may be a cached value.
-        let what = match reply {
+        let description = match reply {
             Value::Nil => "nothing",
             Value::Int(_) => "an unknown number",
             Value::Array(_) => "an unknown list",
@@ -130,12 +132,12 @@ impl<K, V, C> RedisStore<K, V, C> {
             ErrorKind::Corrupt,
             self.redis.backend(),
             op,
-            format!("the server replied {what}"),
+            format!("the server replied {description}"),
         )
     }
 }
 
 /// Returns the error of the driver.
-pub(super) fn driver(error: &Error) -> Option<&RedisError> {
+pub(super) fn driver_error(error: &Error) -> Option<&RedisError> {
     std::error::Error::source(error)?.downcast_ref()
 }

@@ -11,7 +11,7 @@ impl<K, V, C> RedisStore<K, V, C> {
     /// stored. Use this after an import, or after a backup was restored. Copies in the memory of processes,
     /// including this one, disappear a moment later. Floors remain. Returns the number of keys.
     ///
-    /// This reads all keys of the servers in portions, while they continue to serve requests. On a cluster,
+    /// This reads all keys of the servers in batches, while they continue to serve requests. On a cluster,
     /// repeat the call if slots have moved in the meantime.
     ///
     /// # Errors
@@ -28,7 +28,8 @@ impl<K, V, C> RedisStore<K, V, C> {
             cleared += keys.len() as u64;
 
             self.run_each(Script::Invalidate, keys, |command| {
-                // Keep only existing floors, and publish no message for each key.
+                // The arguments are the floor, its duration, the channel and the length of the prefix. These
+                // add no floor, and publish no message for each key.
                 command
                     .arg(Floor::UNKNOWN.version().get())
                     .arg(0)
@@ -38,15 +39,15 @@ impl<K, V, C> RedisStore<K, V, C> {
             .await?;
         }
 
-        if self.announces {
+        if self.publishes {
             // The message names no key, so receivers discard all of their copies.
             let mut connection = self.redis.connection()?;
-            let told = cmd("PUBLISH")
+            let published = cmd("PUBLISH")
                 .arg(&*self.channel)
                 .arg("")
                 .exec_async(&mut connection)
                 .await;
-            told.map_err(|error| redis_error(self.redis.backend(), "clear", error))?;
+            published.map_err(|error| redis_error(self.redis.backend(), "clear", error))?;
         }
 
         Ok(cleared)

@@ -1,3 +1,5 @@
+//! The builder of a [`CqlSource`], which creates the table and prepares its statements.
+
 use std::{marker::PhantomData, sync::Arc};
 
 use ::scylla::{client::session::Session, statement::prepared::PreparedStatement};
@@ -35,8 +37,9 @@ impl CqlSourceBuilder<Bytes> {
 
 impl<V> CqlSourceBuilder<V> {
     /// Sets how values are converted to and from bytes. If a value cannot be encoded, the write returns the
-    /// error and changes nothing. If bytes cannot be decoded (`None`), the load fails with `Corrupt`. The
-    /// bytes are stored without additions, so other programs can read them.
+    /// error and changes nothing. If bytes cannot be decoded (`None`), the load fails with
+    /// [`Corrupt`](ErrorKind::Corrupt). The bytes are stored without additions, so other programs can read
+    /// them.
     #[must_use]
     pub fn values<T>(
         self,
@@ -77,7 +80,7 @@ impl<V> CqlSourceBuilder<V> {
         )
     }
 
-    /// Sets how many replicas must answer reads and writes; [`Quorum`](Consistency::Quorum) for both by
+    /// Sets how many replicas must respond to reads and writes; [`Quorum`](Consistency::Quorum) for both by
     /// default. A load then sees every write that returned before it, with any number of datacentres.
     ///
     /// [`LocalQuorum`](Consistency::LocalQuorum) for both avoids requests to other datacentres, and gives the
@@ -109,22 +112,22 @@ impl<V> CqlSourceBuilder<V> {
     ///
     /// # Errors
     ///
-    /// `Config` if the connection names no keyspace, or if reads use [`EachQuorum`](Consistency::EachQuorum).
-    /// `Invalid` if the name of the table is not valid, or the table has other columns. Otherwise the errors
-    /// of the connection.
+    /// [`Config`](ErrorKind::Config) if the connection names no keyspace, or if reads use
+    /// [`EachQuorum`](Consistency::EachQuorum). [`Invalid`](ErrorKind::Invalid) if the name of the table is
+    /// not valid, or the table has other columns. Otherwise the errors of the connection.
     ///
     /// # Cancel safety
     ///
     /// A dropped call may have created the table.
     pub async fn create<K: Key>(self, table: &str) -> Result<CqlSource<K, V>> {
-        let bad = |message| Err(Error::new(ErrorKind::Config, BACKEND, "create", message));
+        let invalid = |message| Err(Error::new(ErrorKind::Config, BACKEND, "create", message));
         if self.reads == Consistency::EachQuorum {
-            return bad("each_quorum is for writes: not every server supports it for reads");
+            return invalid("each_quorum is for writes: not every server supports it for reads");
         }
 
         let session = self.cql.connected("create").await?;
         let Some(keyspace) = session.get_keyspace() else {
-            return bad("the url names no keyspace");
+            return invalid("the url names no keyspace");
         };
 
         let name = self
@@ -149,7 +152,8 @@ impl<V> CqlSourceBuilder<V> {
     }
 
     fn reads(&self, session: &Session, keyspace: &str) -> Reads {
-        self.reads.sees(self.writes, in_one_datacentre(session, keyspace))
+        self.reads
+            .visibility(self.writes, in_one_datacentre(session, keyspace))
     }
 }
 

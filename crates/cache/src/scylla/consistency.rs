@@ -1,8 +1,10 @@
+//! The consistency levels of CQL, and the combinations under which a read sees every earlier write.
+
 use ::scylla::{client::session::Session, cluster::metadata::Strategy, statement};
 
 use crate::Reads;
 
-/// The number of replicas that must answer a read or a write.
+/// The number of replicas that must respond to a read or a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Consistency {
@@ -35,8 +37,8 @@ impl Consistency {
 
     /// Returns what reads with this consistency see of writes with `writes`, for any number of replicas. They
     /// see the latest writes if every possible set of replicas for a read overlaps every one for a write.
-    pub(super) const fn sees(self, writes: Self, one_datacentre: bool) -> Reads {
-        match (self.quorum(one_datacentre), writes.quorum(one_datacentre)) {
+    pub(super) const fn visibility(self, writes: Self, one_datacentre: bool) -> Reads {
+        match (self.normalized(one_datacentre), writes.normalized(one_datacentre)) {
             (Self::All, _)
             | (_, Self::All)
             | (Self::Quorum, Self::Quorum | Self::EachQuorum)
@@ -46,7 +48,8 @@ impl Consistency {
         }
     }
 
-    const fn quorum(self, one_datacentre: bool) -> Self {
+    /// In a single datacentre, all kinds of quorum are the same.
+    const fn normalized(self, one_datacentre: bool) -> Self {
         match self {
             Self::LocalQuorum | Self::EachQuorum if one_datacentre => Self::Quorum,
             other => other,
@@ -84,7 +87,7 @@ mod tests {
     const LEVELS: [Consistency; 5] = [One, Quorum, LocalQuorum, EachQuorum, All];
 
     /// Returns whether `replicas`, a bit mask, satisfy `level` for a coordinator in the datacentre `local`.
-    fn enough(level: Consistency, replicas: u32, datacentres: &[u32], local: u32) -> bool {
+    fn satisfies(level: Consistency, replicas: u32, datacentres: &[u32], local: u32) -> bool {
         let majority = |of: u32| (replicas & of).count_ones() > of.count_ones() / 2;
         let every = datacentres.iter().sum();
 
@@ -98,9 +101,9 @@ mod tests {
     }
 
     /// Returns whether all sets of replicas that satisfy `reads` overlap all those that satisfy `writes`.
-    fn meet(reads: Consistency, writes: Consistency, datacentres: &[u32]) -> bool {
+    fn always_overlap(reads: Consistency, writes: Consistency, datacentres: &[u32]) -> bool {
         let every: u32 = datacentres.iter().sum();
-        let sets = |level, local| (0..=every).filter(move |set| enough(level, *set, datacentres, local));
+        let sets = |level, local| (0..=every).filter(move |set| satisfies(level, *set, datacentres, local));
 
         datacentres.iter().all(|reader| {
             datacentres.iter().all(|writer| {
@@ -123,8 +126,8 @@ mod tests {
         for (one_datacentre, layouts) in [(true, one), (false, several)] {
             for reads in LEVELS {
                 for writes in LEVELS {
-                    let always = layouts.iter().all(|layout| meet(reads, writes, layout));
-                    let claimed = reads.sees(writes, one_datacentre) == Reads::Latest;
+                    let always = layouts.iter().all(|layout| always_overlap(reads, writes, layout));
+                    let claimed = reads.visibility(writes, one_datacentre) == Reads::Latest;
                     assert_eq!(
                         claimed, always,
                         "{reads:?}, {writes:?}, one datacentre: {one_datacentre}"

@@ -51,11 +51,11 @@ impl Source<i64, String> for Names {
             .maybe_first_row::<(Option<String>, Option<i64>)>()
             .map_err(|_| corrupt())?;
 
-        let Some((Some(name), Some(at))) = row else {
+        let Some((Some(name), Some(timestamp))) = row else {
             return Ok(Row::ABSENT);
         };
 
-        let version = u64::try_from(at)
+        let version = u64::try_from(timestamp)
             .ok()
             .and_then(Version::new)
             .ok_or_else(corrupt)?;
@@ -65,11 +65,11 @@ impl Source<i64, String> for Names {
     /// Without a name, the user remains in the table.
     async fn store(&self, id: &i64, name: Option<&String>) -> Result<Floor, SourceError> {
         let session = self.cql.session()?;
-        let at = self.timestamps.next()?;
-        let floor = self.timestamps.floor(at);
+        let timestamp = self.timestamps.next()?;
+        let floor = self.timestamps.floor(timestamp);
 
         match session
-            .execute_unpaged(&self.update, (at.get() as i64, name, id))
+            .execute_unpaged(&self.update, (timestamp.get() as i64, name, id))
             .await
         {
             Ok(_) => Ok(floor),

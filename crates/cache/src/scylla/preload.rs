@@ -1,3 +1,5 @@
+//! Writes many rows to a CQL table at once, to populate it before a cache serves it.
+
 use std::sync::Arc;
 
 use backends::{Error, ErrorKind, Result};
@@ -49,14 +51,14 @@ impl<K: Key, V: Send + Sync + 'static> CqlSource<K, V> {
 
         let mut written = 0;
         while let Some(writer) = writers.join_next().await {
-            written += writer.map_err(ended)??;
+            written += writer.map_err(join_error)??;
         }
         Ok(written)
     }
 }
 
 /// The iterator of the caller panicked, or the runtime is shutting down.
-fn ended(error: JoinError) -> Error {
+fn join_error(error: JoinError) -> Error {
     match error.try_into_panic() {
         Ok(panic) => std::panic::resume_unwind(panic),
         Err(error) => Error::new(

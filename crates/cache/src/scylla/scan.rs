@@ -1,3 +1,5 @@
+//! Scans the keys of a CQL table, so that a membership filter can be rebuilt from them.
+
 use std::{ops::ControlFlow, sync::Arc};
 
 use ::scylla::{client::session::Session, response::PagingState, statement::prepared::PreparedStatement};
@@ -8,7 +10,7 @@ use filters::{BoxFuture, KeyHasher, Scan};
 use super::{CqlSource, corrupt, read_error};
 
 /// The number of keys in a page.
-const PAGE: i32 = 10_000;
+const PAGE_SIZE: i32 = 10_000;
 
 /// Reads the hashes of all keys in a table, page by page, to rebuild a filter. Feature `filters`.
 ///
@@ -18,7 +20,8 @@ pub struct KeyScan<H> {
     session: Arc<Session>,
     select: PreparedStatement,
     hasher: H,
-    from: Option<PagingState>,
+    /// `None` after the last page.
+    next_page: Option<PagingState>,
 }
 
 impl<K, V> CqlSource<K, V> {
@@ -39,7 +42,7 @@ impl<K, V> CqlSource<K, V> {
             .await
             .map_err(|error| cql_error("scan", error))?;
 
-        select.set_page_size(PAGE);
+        select.set_page_size(PAGE_SIZE);
         select.set_is_idempotent(true);
 
         if let Some(consistency) = self.select.get_consistency() {
@@ -50,7 +53,7 @@ impl<K, V> CqlSource<K, V> {
             session,
             select,
             hasher,
-            from: Some(PagingState::start()),
+            next_page: Some(PagingState::start()),
         })
     }
 }
@@ -59,8 +62,11 @@ impl<H: KeyHasher> Scan for KeyScan<H> {
     fn next<'a>(&'a mut self, hashes: &'a mut Vec<u64>) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
             // A page may be empty without being the last one.
-            while let Some(from) = self.from.clone() {
-                let page = self.session.execute_single_page(&self.select, (), from).await;
+            while let Some(next_page) = self.next_page.clone() {
+                let page = self
+                    .session
+                    .execute_single_page(&self.select, (), next_page)
+                    .await;
                 let (rows, next) = page.map_err(read_error)?;
                 let rows = rows.into_rows_result().map_err(corrupt)?;
                 let before = hashes.len();
@@ -69,7 +75,7 @@ impl<H: KeyHasher> Scan for KeyScan<H> {
                     hashes.push(self.hasher.hash(&row.map_err(corrupt)?.0));
                 }
 
-                self.from = match next.into_paging_control_flow() {
+                self.next_page = match next.into_paging_control_flow() {
                     ControlFlow::Continue(next) => Some(next),
                     ControlFlow::Break(()) => None,
                 };

@@ -1,3 +1,5 @@
+//! Timestamps for writes to CQL, which are also the versions of the rows.
+
 use std::{
     sync::atomic::{AtomicU64, Ordering},
     time::{SystemTime, UNIX_EPOCH},
@@ -15,7 +17,7 @@ pub struct Timestamps {
     time: Box<dyn Fn() -> u64 + Send + Sync>,
     /// `None` if other writers may use the same timestamps. Otherwise the remainder and the modulus of those
     /// reserved for this writer.
-    own: Option<(u64, u64)>,
+    reserved: Option<(u64, u64)>,
 }
 
 impl Timestamps {
@@ -25,8 +27,8 @@ impl Timestamps {
     pub fn new() -> Self {
         Self {
             last: AtomicU64::new(0),
-            time: Box::new(wall),
-            own: None,
+            time: Box::new(wall_clock_micros),
+            reserved: None,
         }
     }
 
@@ -36,26 +38,26 @@ impl Timestamps {
     #[must_use]
     pub fn unique() -> Self {
         Self {
-            own: Some((0, 1)),
+            reserved: Some((0, 1)),
             ..Self::new()
         }
     }
 
     /// Creates unique timestamps for one of several writers. This writer uses only the timestamps that equal
-    /// `index` modulo `of`, which are at most `of` microseconds ahead of the time. Every other writer must
-    /// use the same `of` and a different `index`.
+    /// `index` modulo `writers`, which are at most `writers` microseconds ahead of the time. Every other
+    /// writer must use the same `writers` and a different `index`.
     ///
     /// # Errors
     ///
-    /// `Config` if `index` is not below `of`.
-    pub fn of_writer(index: u16, of: u16) -> Result<Self> {
-        if index >= of {
+    /// [`Config`](ErrorKind::Config) if `index` is not below `writers`.
+    pub fn of_writer(index: u16, writers: u16) -> Result<Self> {
+        if index >= writers {
             let message = "the index of a writer is not below the number of writers";
             return Err(Error::new(ErrorKind::Config, BACKEND, "create", message));
         }
 
         Ok(Self {
-            own: Some((index.into(), of.into())),
+            reserved: Some((index.into(), writers.into())),
             ..Self::new()
         })
     }
@@ -71,7 +73,7 @@ impl Timestamps {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the clock is beyond [`Version::MAX`].
+    /// [`Invalid`](ErrorKind::Invalid) if the clock is beyond [`Version::MAX`].
     pub fn next(&self) -> Result<Version> {
         let now = (self.time)();
         // No other data depends on this number, so relaxed ordering is enough.
@@ -99,15 +101,16 @@ impl Timestamps {
     /// Returns the floor of a write at `version`.
     #[must_use]
     pub const fn floor(&self, version: Version) -> Floor {
-        match self.own {
+        match self.reserved {
             None => Floor::at(version),
             Some(_) => Floor::below(version),
         }
     }
 
+    /// Returns the first timestamp from `time` on that this writer may use.
     fn at_or_after(&self, time: u64) -> u64 {
-        self.own.map_or(time, |(index, of)| {
-            time.saturating_add((index + of - time % of) % of)
+        self.reserved.map_or(time, |(index, writers)| {
+            time.saturating_add((index + writers - time % writers) % writers)
         })
     }
 }
@@ -122,12 +125,12 @@ impl Default for Timestamps {
     clippy::disallowed_methods,
     reason = "writers in several processes must use the wall clock"
 )]
-fn wall() -> u64 {
+fn wall_clock_micros() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
 }
 
-backends::impl_debug!(Timestamps { last, own });
+backends::impl_debug!(Timestamps { last, reserved });
 
 #[cfg(test)]
 mod tests {
@@ -153,23 +156,23 @@ mod tests {
 
     #[test]
     fn of_several_writers_never_meet() {
-        let of = |index| {
+        let writers = |index| {
             Timestamps::of_writer(index, 3)
                 .unwrap()
                 .time(times(&[100, 100, 107]))
         };
 
-        assert_eq!(taken(&of(0), 3), [102, 105, 108]);
-        assert_eq!(taken(&of(1), 3), [100, 103, 109]);
-        assert_eq!(taken(&of(2), 3), [101, 104, 107]);
+        assert_eq!(taken(&writers(0), 3), [102, 105, 108]);
+        assert_eq!(taken(&writers(1), 3), [100, 103, 109]);
+        assert_eq!(taken(&writers(2), 3), [101, 104, 107]);
 
         let version = |version| Version::new(version).unwrap();
-        assert_eq!(of(1).floor(version(103)), Floor::at(version(102)));
+        assert_eq!(writers(1).floor(version(103)), Floor::at(version(102)));
         assert_eq!(taken(&Timestamps::unique().time(|| 5), 3), [5, 6, 7]);
 
-        for (index, of) in [(0, 0), (3, 3), (4, 3)] {
+        for (index, writers) in [(0, 0), (3, 3), (4, 3)] {
             assert_eq!(
-                Timestamps::of_writer(index, of).unwrap_err().kind(),
+                Timestamps::of_writer(index, writers).unwrap_err().kind(),
                 ErrorKind::Config
             );
         }

@@ -1,3 +1,5 @@
+//! The conversion between the values of a [`CqlSource`](super::CqlSource) and the bytes in its column.
+
 use backends::Result;
 use bytes::Bytes;
 

@@ -7,13 +7,13 @@ use clock::Clock;
 use tokio::time::Instant;
 
 use super::{
-    Inner, Place, SimpleCache,
+    Inner, Location, SimpleCache,
     entries::Expiry,
     memory::{ExpiryClock, MemoryEntries, Shared},
 };
 use crate::{
     Codec, Key, Memory,
-    builder::LONGEST,
+    builder::MAX_DURATION,
     flights::Flights,
     memory::{DEFAULT_CAPACITY, WeightLimit},
     open::choose_storage,
@@ -25,7 +25,7 @@ use crate::{
 const SERVER_TTL: Duration = Duration::from_secs(3_600);
 
 /// Configures a [`SimpleCache`]. [`build`](Self::build) creates it in memory, and
-/// [`open_with`](Self::open_with) or, with the feature `json`, `open` wherever a [`Backend`] says.
+/// [`open_with`](Self::open_with) or, with the feature `json`, `open` on any [`Backend`].
 ///
 /// ```
 /// use std::time::Duration;
@@ -131,7 +131,7 @@ where
     /// whose value is not cached.
     pub fn load_timeout(self, timeout: Duration) -> Self {
         Self {
-            load_timeout: timeout.min(LONGEST),
+            load_timeout: timeout.min(MAX_DURATION),
             ..self
         }
     }
@@ -158,7 +158,7 @@ where
         self.in_memory(shared, &self.name)
     }
 
-    /// Opens the cache `name` where `backend` says: in memory, or on Redis with values as JSON. Feature
+    /// Opens the cache `name` on `backend`: in memory, or on Redis with values as JSON. Feature
     /// `json`, which `redis` includes.
     ///
     /// Caches of the same name and types have the same entries, so each kind of value needs a name of its
@@ -182,9 +182,12 @@ where
     ///
     /// # Errors
     ///
-    /// Those of [`open`](crate::open()). On Redis, `Config` for [`local_copies`](Self::local_copies) together
-    /// with [`max_weight`](Self::max_weight), and if this process has a cache of this name with another type
-    /// of keys.
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if no storage can hold entries,
+    /// [`Invalid`](crate::ErrorKind::Invalid) for an invalid [`Name`], and
+    /// [`Closed`](crate::ErrorKind::Closed) after [`Backend::close`]. On Redis,
+    /// [`Config`](crate::ErrorKind::Config) for [`local_copies`](Self::local_copies) together with
+    /// [`max_weight`](Self::max_weight), and if this process has a cache of this name with another type of
+    /// keys.
     ///
     /// # Cancel safety
     ///
@@ -198,11 +201,16 @@ where
         self.open_with(backend, name, crate::Json::new()).await
     }
 
-    /// Like `open`, with a codec for the values on a server, such as [`Raw`](crate::Raw).
+    /// Opens the cache `name` on `backend`, with a codec for the values on a server, such as
+    /// [`Raw`](crate::Raw).
     ///
     /// # Errors
     ///
-    /// Those of `open`.
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if no storage can hold entries,
+    /// [`Invalid`](crate::ErrorKind::Invalid) for an invalid [`Name`], and
+    /// [`Closed`](crate::ErrorKind::Closed) after [`Backend::close`]. On Redis,
+    /// [`Config`](crate::ErrorKind::Config) for local copies with a maximum weight, and for a name that this
+    /// process uses with another type of keys.
     ///
     /// # Cancel safety
     ///
@@ -247,7 +255,7 @@ where
     }
 
     fn in_memory(&self, shared: Arc<Shared<K, V>>, name: &str) -> SimpleCache<K, V> {
-        // A store has room for at least one entry.
+        // A store holds at least one entry, so with a capacity of 0, entries expire at once.
         let time_to_live = match self.max_capacity {
             0 => Duration::ZERO,
             _ => self.time_to_live.unwrap_or(Duration::MAX),
@@ -258,7 +266,7 @@ where
             time_to_idle: self.time_to_idle,
         };
 
-        self.finish(Place::Memory(MemoryEntries::new(shared, expiry, name)))
+        self.finish(Location::Memory(MemoryEntries::new(shared, expiry, name)))
     }
 
     #[cfg(feature = "redis")]
@@ -293,12 +301,16 @@ where
             copies: max_age.map(|max_age| (self.max_capacity, max_age)),
         };
 
-        Ok(self.finish(Place::Redis(RedisEntries::open(redis.clone(), codec, settings)?)))
+        Ok(self.finish(Location::Redis(RedisEntries::open(
+            redis.clone(),
+            codec,
+            settings,
+        )?)))
     }
 
-    fn finish(&self, place: Place<K, V>) -> SimpleCache<K, V> {
+    fn finish(&self, location: Location<K, V>) -> SimpleCache<K, V> {
         SimpleCache(Arc::new(Inner {
-            place,
+            location,
             load_timeout: self.load_timeout,
         }))
     }

@@ -1,4 +1,7 @@
-//! What a [`SimpleCache`](super::SimpleCache) needs of the place of its entries.
+//! The interface between a [`SimpleCache`](super::SimpleCache) and its entries, in memory or on Redis.
+//!
+//! A *flight* is a load that concurrent callers share. Its *leader* takes the key's *lease*, the right to
+//! fill the entry, which an invalidation revokes.
 
 use std::{convert::Infallible, hash::Hash, time::Duration};
 
@@ -8,7 +11,7 @@ use tokio::time::Instant;
 use crate::{
     BoxFuture, Fill, Version,
     flights::{Flights, Leader},
-    load::LeaseAnswer,
+    load::LeaseOutcome,
     stats::Counters,
 };
 
@@ -23,7 +26,7 @@ pub(super) trait Entries<K, V>: Send + Sync {
     fn get<'a>(&'a self, key: &'a K) -> BoxFuture<'a, Option<V>>;
 
     /// Requests the lease for the key of a flight.
-    fn lease<'a>(&'a self, leader: &'a Leader<K, V>) -> BoxFuture<'a, LeaseAnswer<BoxLease<'a, V>, V>>
+    fn lease<'a>(&'a self, leader: &'a Leader<K, V>) -> BoxFuture<'a, LeaseOutcome<BoxLease<'a, V>, V>>
     where
         K: Eq + Hash;
 

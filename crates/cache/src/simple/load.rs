@@ -1,4 +1,8 @@
-//! Handles misses: waits for the load of another caller, or runs that of this one.
+//! Handles the misses of a [`SimpleCache`](super::SimpleCache).
+//!
+//! Concurrent misses of a key share a *flight*. Its leader takes the key's *lease* (the right to fill the
+//! entry, which an invalidation revokes) and runs its own load; its followers wait. The leader begins a
+//! numbered *step* before each read, by which followers know whether a value was read after they joined.
 
 use std::{future::poll_fn, hash::Hash, pin::pin, sync::Arc, task::Poll, time::Duration};
 
@@ -9,7 +13,7 @@ use super::entries::{Entries, Lease};
 use crate::{
     deadlock::{self, WaitGuard},
     flights::{FlightResult, Leader, Role, Step},
-    load::LeaseAnswer,
+    load::LeaseOutcome,
     stats::Counters,
 };
 
@@ -41,30 +45,31 @@ pub(super) async fn get_or_load<K: Clone + Eq + Hash, V: Clone, E>(
             Role::Follower(follower) => follower,
             Role::Leader(leader) => {
                 if has_waited {
-                    // Let the other callers that look again join before the load begins.
+                    // Let the other callers that try again join before the load begins.
                     tokio::task::yield_now().await;
                 }
                 return lead(entries, leader, load, period.end).await;
             }
         };
 
-        // In a cycle, the flight waits for this caller.
-        let Ok(_waits) = waits(follower.number()) else {
+        // If the flight waits for this caller, waiting for it would deadlock.
+        let Ok(_wait_guard) = begin_wait(follower.flight_id()) else {
             break;
         };
 
         if !std::mem::replace(&mut has_waited, true) {
-            entries.counters().coalesced.one();
+            entries.counters().coalesced.increment();
         }
 
         let deadline = follower.deadline().unwrap_or(period.end);
         match timeout_at(deadline, follower.wait()).await {
             Ok(FlightResult::Value(Some(value), _)) => return Ok(value),
-            Ok(FlightResult::Value(None, _) | FlightResult::Nothing) => {}
+            Ok(FlightResult::Value(None, _) | FlightResult::Retry) => {}
             Ok(FlightResult::Failed(_) | FlightResult::Panicked) | Err(_) => failures += 1,
         }
     }
 
+    // Waiting has failed, so load without the cache.
     load.await
 }
 
@@ -75,13 +80,13 @@ async fn lead<K: Eq + Hash, V: Clone, E>(
     load: impl Future<Output = Result<V, E>> + Unpin,
     deadline: Instant,
 ) -> Result<V, E> {
-    let _waits = waits(leader.number());
+    let _wait_guard = begin_wait(leader.flight_id());
 
     let loaded = load_and_fill(entries, &leader, load, deadline).await;
 
-    // Callers that join from now on are too late for the value, and look again.
+    // Callers that join from now on are too late for the value, and try again.
     if leader.has_followers() {
-        leader.land(match &loaded {
+        leader.finish(match &loaded {
             Ok((value, step)) => FlightResult::Value(Some(value.clone()), *step),
             Err(_) => FlightResult::Failed(Arc::new(Error::later("the load failed"))),
         });
@@ -98,29 +103,29 @@ async fn load_and_fill<K: Eq + Hash, V: Clone, E>(
     deadline: Instant,
 ) -> Result<(V, Step), E> {
     let lease = match entries.lease(leader).await {
-        LeaseAnswer::Filled(Some(value), step) => return Ok((value, step)),
-        LeaseAnswer::Lease(lease) => Some(lease),
-        LeaseAnswer::Filled(None, _) | LeaseAnswer::None => None,
+        LeaseOutcome::Filled(Some(value), step) => return Ok((value, step)),
+        LeaseOutcome::Lease(lease) => Some(lease),
+        LeaseOutcome::Filled(None, _) | LeaseOutcome::None => None,
     };
 
-    let before_load = leader.step();
-    let load = deadlock::loading(leader.number(), load);
+    let before_load = leader.begin_step();
+    let load = deadlock::run_as_load(leader.flight_id(), load);
 
     let Some(mut lease) = lease else {
         return Ok((load.await?, before_load));
     };
 
-    let value = renewing(&*lease, deadline, load).await?;
+    let value = renew_during(&*lease, deadline, load).await?;
 
     // If the lease is still valid, there was no invalidation since the load began.
-    let before_fill = leader.step();
+    let before_fill = leader.begin_step();
     let was_valid = lease.fill(value.clone()).await;
 
     Ok((value, if was_valid { before_fill } else { before_load }))
 }
 
 /// Runs `load`, and renews the lease while it waits.
-async fn renewing<V, L: Future>(lease: &(dyn Lease<V> + '_), deadline: Instant, load: L) -> L::Output {
+async fn renew_during<V, L: Future>(lease: &(dyn Lease<V> + '_), deadline: Instant, load: L) -> L::Output {
     let mut load = pin!(load);
     let mut renewals = None;
 
@@ -137,13 +142,13 @@ async fn renewing<V, L: Future>(lease: &(dyn Lease<V> + '_), deadline: Instant, 
 async fn counted<V, E>(counters: &Counters, load: impl Future<Output = Result<V, E>>) -> Result<V, E> {
     let loaded = load.await;
     match loaded {
-        Ok(_) => counters.loads.one(),
-        Err(_) => counters.failed_loads.one(),
+        Ok(_) => counters.loads.increment(),
+        Err(_) => counters.failed_loads.increment(),
     }
     loaded
 }
 
 /// Records what a load waits for, if it reads the cache itself. Fails for a cycle.
-fn waits(flight: u64) -> Result<Option<WaitGuard>, String> {
-    deadlock::waits(flight, &format_args!("a key of a SimpleCache"))
+fn begin_wait(flight: u64) -> Result<Option<WaitGuard>, String> {
+    deadlock::begin_wait(flight, &format_args!("a key of a SimpleCache"))
 }

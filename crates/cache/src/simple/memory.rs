@@ -1,4 +1,8 @@
-//! Entries in the memory of this process.
+//! The entries of a [`SimpleCache`](super::SimpleCache) in the memory of this process.
+//!
+//! A *flight* is a load that concurrent callers share. Its leader holds the key's *lease*, without which it
+//! cannot fill the entry. An insert or an invalidation *detaches* the flight, so that no further caller joins
+//! it, and then revokes the lease.
 
 use std::{
     borrow::Borrow,
@@ -18,9 +22,9 @@ use tokio::time::Instant;
 
 use super::entries::{BoxLease, Entries, Expiry, Lease};
 use crate::{
-    BoxFuture, Filled, Memory, Token,
+    BoxFuture, FillResponse, LeaseToken, Memory,
     flights::{Flights, Leader},
-    load::LeaseAnswer,
+    load::LeaseOutcome,
     memory::{BACKEND, ms_down},
     stats::Counters,
 };
@@ -80,7 +84,7 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryEntries<K, V> {
         K: Borrow<Q>,
     {
         let entry = self.shared.memory.get_and_touch(key, self.idle_ms)?;
-        self.counters.hits.one();
+        self.counters.hits.increment();
         entry.value
     }
 }
@@ -99,18 +103,18 @@ where
     }
 
     fn get<'a>(&'a self, _: &'a K) -> BoxFuture<'a, Option<V>> {
-        self.counters.misses.one();
+        self.counters.misses.increment();
         Box::pin(ready(None))
     }
 
-    fn lease<'a>(&'a self, leader: &'a Leader<K, V>) -> BoxFuture<'a, LeaseAnswer<BoxLease<'a, V>, V>> {
+    fn lease<'a>(&'a self, leader: &'a Leader<K, V>) -> BoxFuture<'a, LeaseOutcome<BoxLease<'a, V>, V>> {
         let key = leader.key();
-        let token = Token(NonZeroU64::MIN.saturating_add(leader.number()));
-        let step = leader.step();
+        let token = LeaseToken(NonZeroU64::MIN.saturating_add(leader.flight_id()));
+        let step = leader.begin_step();
 
         // Each key has one flight, so only a flight that was given up can hold the lease.
-        let answer = match self.shared.memory.take_over_lease(key, token) {
-            Some(entry) => LeaseAnswer::Filled(entry.value, step),
+        let outcome = match self.shared.memory.take_over_lease(key, token) {
+            Some(entry) => LeaseOutcome::Filled(entry.value, step),
             None => {
                 let has_waited = AtomicBool::new(false);
                 let lease = MemoryLease {
@@ -121,11 +125,11 @@ where
                     has_ended: false,
                 };
 
-                LeaseAnswer::Lease(Box::new(lease) as BoxLease<'a, V>)
+                LeaseOutcome::Lease(Box::new(lease) as BoxLease<'a, V>)
             }
         };
 
-        Box::pin(ready(answer))
+        Box::pin(ready(outcome))
     }
 
     fn insert(&self, key: K, value: V) -> BoxFuture<'_, Result<()>> {
@@ -137,7 +141,7 @@ where
     fn invalidate(&self, key: K) -> BoxFuture<'_, Result<()>> {
         self.shared.flights.detach(&key);
         self.shared.memory.remove_now(&key);
-        self.counters.invalidations.one();
+        self.counters.invalidations.increment();
         Box::pin(ready(Ok(())))
     }
 
@@ -155,7 +159,7 @@ where
 struct MemoryLease<'a, K: Clone + Eq + Hash, V: Clone> {
     entries: &'a MemoryEntries<K, V>,
     leader: &'a Leader<K, V>,
-    token: Token,
+    token: LeaseToken,
     /// Whether the load had to wait, so that the leases of many others may have displaced this one.
     has_waited: AtomicBool,
     has_ended: bool,
@@ -165,7 +169,7 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryLease<'_, K, V> {
     /// Takes the lease again if a full store has evicted it. Otherwise, many concurrent loads would evict
     /// each other's leases, and none of their values would be cached.
     ///
-    /// Every change detaches the flight before it revokes the lease, which tells it from an eviction.
+    /// Every change detaches the flight before it revokes the lease, which distinguishes it from an eviction.
     fn restore(&self) {
         let memory = &self.entries.shared.memory;
         let key = self.leader.key();
@@ -207,10 +211,10 @@ impl<K: Clone + Eq + Hash + Send + Sync, V: Clone + Send + Sync> Lease<V> for Me
             .fill_now(self.leader.key(), self.token, expiry.fill(value));
         self.has_ended = true;
 
-        if let Filled::Refused(refusal) = filled {
+        if let FillResponse::Refused(refusal) = filled {
             counters.refused(refusal);
         }
-        Box::pin(ready(filled == Filled::Stored))
+        Box::pin(ready(filled == FillResponse::Stored))
     }
 }
 

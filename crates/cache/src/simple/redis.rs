@@ -1,5 +1,7 @@
-//! Entries on Redis, with or without copies in memory. A [`Cache`] without a source provides the leases, and
-//! retries failed invalidations.
+//! The entries of a [`SimpleCache`](super::SimpleCache) on Redis, with or without copies in memory.
+//!
+//! They are kept by a [`Cache`] without a source. It provides the *leases* (the right to fill an entry, which
+//! an invalidation revokes), and retries failed invalidations.
 
 use std::{borrow::Borrow, convert::Infallible, future::pending, hash::Hash, sync::Arc, time::Duration};
 
@@ -9,9 +11,9 @@ use tokio::time::Instant;
 use super::entries::{BoxLease, Entries, Expiry, Lease};
 use crate::{
     BoxFuture, Cache, Codec, Entry, Floor, Key, Reads, RedisStore, Row, Source, Store, Tiered, WriteError,
-    cache::{ENDED, Inner},
+    cache::{Inner, RUNTIME_ENDED},
     flights::{Flights, Leader},
-    load::{self, LeaseAnswer, to_its_end},
+    load::{self, LeaseOutcome, run_to_completion},
     stats::Counters,
     tiered::LocalCopies,
 };
@@ -19,7 +21,7 @@ use crate::{
 /// The usual duration of a lease, which is how long a dead process delays the others.
 const LEASE: Duration = Duration::from_secs(3);
 /// The shortest time that a store measures.
-const TICK: Duration = Duration::from_millis(1);
+const MIN_DURATION: Duration = Duration::from_millis(1);
 
 pub(super) struct RedisEntries<K, V> {
     server: Box<dyn ServerEntries<K, V>>,
@@ -40,7 +42,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static> RedisEntries<K, V> {
     pub(super) fn open(redis: Redis, codec: impl Codec<V>, settings: Settings<'_>) -> Result<Self> {
         // No portable name has a slash, so these keys are apart from those of all other names and patterns.
         let builder = RedisStore::<K, V>::builder().prefix(format!("{}/cache", settings.name.portable()));
-        let store = builder.codec(codec).build::<K, V>(redis).announcing_puts();
+        let store = builder.codec(codec).build::<K, V>(redis).publishing_puts();
 
         let Some((capacity, max_age)) = settings.copies else {
             let server = Server::new(store, |store| store, None, settings)?;
@@ -79,7 +81,7 @@ impl<K: Clone + Eq + Hash, V: Clone> RedisEntries<K, V> {
         }
 
         let value = copies.value(key)?;
-        self.server.counters().hits.one();
+        self.server.counters().hits.increment();
         Some(value)
     }
 
@@ -88,6 +90,7 @@ impl<K: Clone + Eq + Hash, V: Clone> RedisEntries<K, V> {
     }
 }
 
+/// Hides the types of the codec and the store.
 trait ServerEntries<K, V>: Entries<K, V> {
     fn has_queued_invalidations(&self) -> bool;
 }
@@ -95,6 +98,7 @@ trait ServerEntries<K, V>: Entries<K, V> {
 /// Entries in the store `T`, which is or contains a [`RedisStore`].
 struct Server<K: Key, V, C, T> {
     cache: Arc<Inner<K, V, NoSource, T>>,
+    /// Returns the store on Redis within `T`.
     redis: fn(&T) -> &RedisStore<K, V, C>,
     copies: Option<Arc<LocalCopies<K, V>>>,
     expiry: Expiry,
@@ -109,11 +113,11 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Serv
     ) -> Result<Self> {
         // A caller waits for another process for the duration of a lease, and then still needs time for its
         // own load.
-        let lease = (settings.load_timeout / 2).clamp(TICK, LEASE);
+        let lease = (settings.load_timeout / 2).clamp(MIN_DURATION, LEASE);
         let Cache(cache) = Cache::builder(NoSource, store)
             .name(settings.name.as_str())
             .lease(lease)
-            .floor(TICK)
+            .floor(MIN_DURATION)
             .build()?;
 
         Ok(Self {
@@ -126,7 +130,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Serv
 
     async fn read(&self, key: &K) -> Result<Option<V>> {
         // An invalidation has not reached the server yet, so its entry cannot be trusted.
-        if self.cache.pending.holds(key) {
+        if self.cache.retry_queue.contains(key) {
             return Ok(None);
         }
 
@@ -138,21 +142,21 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Serv
             && needs_touch(&entry, idle)
             && (self.redis)(&self.cache.store).touch(key, idle).await.is_err()
         {
-            self.cache.counters.store_errors.one();
+            self.cache.counters.store_errors.increment();
         }
 
         Ok(entry.value)
     }
 
     /// Runs a change to its end. A caller that is dropped halfway would leave a stale entry.
-    async fn change(
+    async fn run_change(
         &self,
         op: &'static str,
         work: impl Future<Output = Result<()>> + Send + 'static,
     ) -> Result<()> {
-        to_its_end(Box::pin(work))
+        run_to_completion(Box::pin(work))
             .await
-            .unwrap_or_else(|| Err(self.cache.closed(op, ENDED)))
+            .unwrap_or_else(|| Err(self.cache.closed(op, RUNTIME_ENDED)))
     }
 }
 
@@ -166,7 +170,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Serv
     for Server<K, V, C, T>
 {
     fn has_queued_invalidations(&self) -> bool {
-        self.cache.pending.len() > 0
+        self.cache.retry_queue.len() > 0
     }
 }
 
@@ -185,27 +189,27 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Entr
         Box::pin(async move {
             let counters = &self.cache.counters;
             let value = self.read(key).await.unwrap_or_else(|_| {
-                counters.store_errors.one();
+                counters.store_errors.increment();
                 None
             });
 
             match value {
-                Some(_) => counters.hits.one(),
-                None => counters.misses.one(),
+                Some(_) => counters.hits.increment(),
+                None => counters.misses.increment(),
             }
             value
         })
     }
 
-    fn lease<'a>(&'a self, leader: &'a Leader<K, V>) -> BoxFuture<'a, LeaseAnswer<BoxLease<'a, V>, V>> {
+    fn lease<'a>(&'a self, leader: &'a Leader<K, V>) -> BoxFuture<'a, LeaseOutcome<BoxLease<'a, V>, V>> {
         Box::pin(async move {
-            match self.cache.right_to_fill(leader).await {
-                LeaseAnswer::Lease(lease) => LeaseAnswer::Lease(Box::new(ServerLease {
+            match self.cache.acquire_lease(leader).await {
+                LeaseOutcome::Lease(lease) => LeaseOutcome::Lease(Box::new(ServerLease {
                     lease,
                     expiry: self.expiry,
                 }) as BoxLease<'a, V>),
-                LeaseAnswer::Filled(value, step) => LeaseAnswer::Filled(value, step),
-                LeaseAnswer::None => LeaseAnswer::None,
+                LeaseOutcome::Filled(value, step) => LeaseOutcome::Filled(value, step),
+                LeaseOutcome::None => LeaseOutcome::None,
             }
         })
     }
@@ -214,12 +218,12 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Entr
         let cache = Arc::clone(&self.cache);
         let fill = self.expiry.fill(value);
 
-        Box::pin(self.change("insert", async move {
+        Box::pin(self.run_change("insert", async move {
             cache.flights.detach(&key);
             let stored = cache.store.put(&key, fill).await;
 
             if let Err(error) = &stored {
-                cache.not_filled(error);
+                cache.record_fill_error(error);
                 // The old value must not stay. If this fails as well, it is queued.
                 drop(cache.invalidate(&key, Floor::UNKNOWN).await);
             }
@@ -231,7 +235,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Entr
     fn invalidate(&self, key: K) -> BoxFuture<'_, Result<()>> {
         let cache = Arc::clone(&self.cache);
 
-        Box::pin(self.change("invalidate", async move {
+        Box::pin(self.run_change("invalidate", async move {
             match cache.invalidate(&key, Floor::UNKNOWN).await {
                 Ok(_) => Ok(()),
                 Err(WriteError::Closed(error) | WriteError::NotInvalidated { error, .. }) => Err(error),
@@ -245,7 +249,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Entr
             self.cache.flights.detach_all();
             let cleared = (self.redis)(&self.cache.store).clear().await;
 
-            // The announcement reaches this process only a moment later.
+            // The published message reaches this process only a moment later.
             if let Some(copies) = &self.copies {
                 copies.clear();
             }
@@ -265,7 +269,7 @@ struct ServerLease<'a, K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V>>
 
 impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V>> Lease<V> for ServerLease<'_, K, V, T> {
     fn renew_until(&self, deadline: Instant) -> BoxFuture<'_, Infallible> {
-        Box::pin(self.lease.held_during(pending(), deadline))
+        Box::pin(self.lease.renew_during(pending(), deadline))
     }
 
     fn fill(&mut self, value: V) -> BoxFuture<'_, bool> {

@@ -1,6 +1,7 @@
 //! Tests of the cache through its public interface.
 #![expect(clippy::unwrap_used, reason = "a test panics when something is wrong")]
 
+mod deprecated;
 mod engine;
 #[cfg(feature = "filters")]
 mod filter;

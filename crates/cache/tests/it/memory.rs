@@ -2,7 +2,10 @@
 
 use std::{num::NonZeroU64, time::Duration};
 
-use cache::{ErrorKind, Fill, Filled, Floor, Leased, Memory, Policy, Refusal, Token, Version, Wish};
+use cache::{
+    ErrorKind, Fill, FillResponse, Floor, LeaseRequest, LeaseResponse, LeaseToken, Memory, Policy, Refusal,
+    Version,
+};
 use clock::{ManualClock, Time};
 
 mod bound;
@@ -14,12 +17,12 @@ const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-fn token(number: u64) -> Token {
-    Token(NonZeroU64::new(number).unwrap())
+fn token(number: u64) -> LeaseToken {
+    LeaseToken(NonZeroU64::new(number).unwrap())
 }
 
-fn wish(number: u64) -> Wish {
-    Wish {
+fn lease_request(number: u64) -> LeaseRequest {
+    LeaseRequest {
         token: token(number),
         ttl: ms(1_000),
         seen: None,
@@ -82,8 +85,8 @@ fn works_without_any_setting() {
         load_time: Duration::ZERO,
     };
 
-    assert_eq!(store.lease_now(&key, wish(1)), Leased::Granted);
-    assert_eq!(store.fill_now(&key, token(1), fill), Filled::Stored);
+    assert_eq!(store.lease_now(&key, lease_request(1)), LeaseResponse::Granted);
+    assert_eq!(store.fill_now(&key, token(1), fill), FillResponse::Stored);
     assert_eq!(store.get_now("key").unwrap().value.as_deref(), Some("value"));
     assert_eq!(store.len(), 1);
 }
@@ -129,12 +132,15 @@ fn a_clock_that_goes_back_breaks_nothing() {
     for policy in POLICIES {
         let (store, clock) = store(4, policy);
         store.put_now(&1, lasting(1, ms(10)));
-        assert_eq!(store.lease_now(&2, wish(1)), Leased::Granted);
+        assert_eq!(store.lease_now(&2, lease_request(1)), LeaseResponse::Granted);
         store.invalidate_now(&3, Floor::UNKNOWN, ms(10));
         clock.set(Time::ZERO);
         assert_eq!(read(&store, 1), Some(1));
-        assert!(matches!(store.lease_now(&2, wish(2)), Leased::Held { .. }));
-        assert_eq!(store.fill_now(&2, token(1), value(2)), Filled::Stored);
+        assert!(matches!(
+            store.lease_now(&2, lease_request(2)),
+            LeaseResponse::Held { .. }
+        ));
+        assert_eq!(store.fill_now(&2, token(1), value(2)), FillResponse::Stored);
         (10..20).for_each(|key| store.put_now(&key, value(key)));
         assert_eq!(store.len(), 4);
         clock.set(Time::from_nanos(u64::MAX));
@@ -147,22 +153,22 @@ fn clearing_revokes_what_is_being_loaded() {
     for policy in POLICIES {
         let (store, _) = store(10, policy);
         store.put_now(&1, value(1));
-        assert_eq!(store.lease_now(&2, wish(1)), Leased::Granted);
+        assert_eq!(store.lease_now(&2, lease_request(1)), LeaseResponse::Granted);
 
         let entry = store.get_now(&1).unwrap();
-        let refresh = Wish {
+        let refresh = LeaseRequest {
             seen: Some(entry.fresh_until),
-            ..wish(2)
+            ..lease_request(2)
         };
 
-        assert_eq!(store.lease_now(&1, refresh), Leased::Granted);
+        assert_eq!(store.lease_now(&1, refresh), LeaseResponse::Granted);
         store.clear();
         assert!(store.is_empty());
 
         for (key, token) in [(1, token(2)), (2, token(1))] {
             assert_eq!(
                 store.fill_now(&key, token, value(key)),
-                Filled::Refused(Refusal::Revoked)
+                FillResponse::Refused(Refusal::Revoked)
             );
             assert_eq!(read(&store, key), None);
         }
@@ -175,10 +181,10 @@ fn clearing_keeps_floors() {
     store.invalidate_now(&1, Floor::at(Version::new(100).unwrap()), ms(50));
     store.clear();
     assert_eq!(store.stats().bare, 1);
-    assert_eq!(store.lease_now(&1, wish(1)), Leased::Granted);
+    assert_eq!(store.lease_now(&1, lease_request(1)), LeaseResponse::Granted);
     assert_eq!(
         store.fill_now(&1, token(1), value(98)),
-        Filled::Refused(Refusal::Older)
+        FillResponse::Refused(Refusal::Older)
     );
     clock.advance(ms(50));
     store.clear();
@@ -191,7 +197,10 @@ fn statistics_are_exact() {
         let (store, clock) = store(10, policy);
         for key in 0..10 {
             assert_eq!(read(&store, key), None);
-            assert_eq!(store.lease_now(&key, wish(1 + key)), Leased::Granted);
+            assert_eq!(
+                store.lease_now(&key, lease_request(1 + key)),
+                LeaseResponse::Granted
+            );
         }
 
         let stats = store.stats();
@@ -203,7 +212,7 @@ fn statistics_are_exact() {
         for key in 0..8 {
             assert_eq!(
                 store.fill_now(&key, token(1 + key), lasting(key, ms(100 + key))),
-                Filled::Stored
+                FillResponse::Stored
             );
             assert_eq!(read(&store, key), Some(key));
         }

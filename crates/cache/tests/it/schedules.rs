@@ -3,7 +3,7 @@
 
 use std::{env, fmt::Write as _, sync::Arc, time::Duration};
 
-use cache::{Cache, Gap, Memory, Protocol, Reads, Source};
+use cache::{Cache, Memory, Protocol, Reads, Source, StaleRisk};
 use clock::ManualClock;
 use tokio::{runtime::Runtime, task::JoinHandle};
 
@@ -265,5 +265,5 @@ fn a_lagging_replica_is_closed_by_the_floor_until_that_is_evicted_or_ends_which_
     let cache = Cache::builder(Arc::new(database), memory)
         .build::<u64, u64>()
         .unwrap();
-    assert_eq!(cache.gaps(), [Gap::ReplicaLag]);
+    assert_eq!(cache.stale_risks(), [StaleRisk::ReplicaLag]);
 }

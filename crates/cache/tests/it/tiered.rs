@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use cache::{
-    Ack, Acks, Announce, Announcement, Announcements, BoxFuture, Capability, Entry, Fill, Filled, Floor,
-    Leased, Memory, Result, Store, Tiered, Token, Version, Wish,
+    Ack, Acks, BoxFuture, Capability, Entry, Fill, FillResponse, Floor, InvalidationEvent,
+    InvalidationSource, InvalidationStream, LeaseRequest, LeaseResponse, LeaseToken, Memory, Result, Store,
+    Tiered, Version,
 };
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
@@ -16,20 +17,20 @@ const LONG: Duration = Duration::from_secs(1_000);
 struct Shared {
     store: Memory<u64, String>,
     way: Semaphore,
-    tell: mpsc::Sender<Announcement<u64>>,
-    told: Mutex<Option<mpsc::Receiver<Announcement<u64>>>>,
+    tell: mpsc::Sender<InvalidationEvent<u64>>,
+    told: Mutex<Option<mpsc::Receiver<InvalidationEvent<u64>>>>,
 }
 
-struct Told(mpsc::Receiver<Announcement<u64>>);
+struct Told(mpsc::Receiver<InvalidationEvent<u64>>);
 
-impl Announcements<u64> for Told {
-    fn next(&mut self) -> BoxFuture<'_, Option<Announcement<u64>>> {
+impl InvalidationStream<u64> for Told {
+    fn next(&mut self) -> BoxFuture<'_, Option<InvalidationEvent<u64>>> {
         Box::pin(self.0.recv())
     }
 }
 
-impl Announce<u64> for Shared {
-    fn listen(&self) -> Result<Box<dyn Announcements<u64>>> {
+impl InvalidationSource<u64> for Shared {
+    fn listen(&self) -> Result<Box<dyn InvalidationStream<u64>>> {
         Ok(Box::new(Told(self.told.lock().take().unwrap())))
     }
 }
@@ -49,15 +50,15 @@ impl Store<u64, String> for Shared {
         self.store.get_many(keys).await
     }
 
-    async fn lease(&self, key: &u64, wish: Wish) -> Result<Leased<Entry<String>>> {
-        self.store.lease(key, wish).await
+    async fn lease(&self, key: &u64, request: LeaseRequest) -> Result<LeaseResponse<Entry<String>>> {
+        self.store.lease(key, request).await
     }
 
-    async fn fill(&self, key: &u64, token: Token, fill: Fill<String>) -> Result<Filled> {
+    async fn fill(&self, key: &u64, token: LeaseToken, fill: Fill<String>) -> Result<FillResponse> {
         self.store.fill(key, token, fill).await
     }
 
-    async fn release(&self, key: &u64, token: Token) -> Result<()> {
+    async fn release(&self, key: &u64, token: LeaseToken) -> Result<()> {
         self.store.release(key, token).await
     }
 
@@ -84,7 +85,7 @@ impl Store<u64, String> for Shared {
 
 async fn tiered(ttl: Duration) -> Tiered<u64, String, Shared> {
     let (tell, told) = mpsc::channel(8);
-    tell.try_send(Announcement::Linked).unwrap();
+    tell.try_send(InvalidationEvent::Linked).unwrap();
     let store = Memory::builder().capacity(100).build().unwrap();
 
     let shared = Shared {
@@ -95,7 +96,7 @@ async fn tiered(ttl: Duration) -> Tiered<u64, String, Shared> {
     };
 
     let tiered = Tiered::new(shared, 100, ttl).unwrap();
-    while !tiered.is_linked() {
+    while !tiered.is_subscribed() {
         tokio::task::yield_now().await;
     }
     tiered
@@ -140,7 +141,7 @@ async fn an_invalidation_during_a_read_leaves_no_old_copy() {
             store
                 .shared()
                 .tell
-                .try_send(Announcement::Invalidated { key: 1, floor })
+                .try_send(InvalidationEvent::Invalidated { key: 1, floor })
                 .unwrap();
 
             // An announcement has been applied once the next one is requested.

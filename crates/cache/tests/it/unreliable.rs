@@ -6,7 +6,8 @@ use std::{
 };
 
 use cache::{
-    Ack, Acks, Capability, Entry, Error, ErrorKind, Fill, Filled, Floor, Leased, Result, Store, Token, Wish,
+    Ack, Acks, Capability, Entry, Error, ErrorKind, Fill, FillResponse, Floor, LeaseRequest, LeaseResponse,
+    LeaseToken, Result, Store,
 };
 
 #[derive(Debug)]
@@ -69,12 +70,12 @@ impl<T: Store<u64, String>> Store<u64, String> for Unreliable<T> {
         self.store.get_many(keys).await
     }
 
-    async fn lease(&self, key: &u64, wish: Wish) -> Result<Leased<Entry<String>>> {
+    async fn lease(&self, key: &u64, request: LeaseRequest) -> Result<LeaseResponse<Entry<String>>> {
         self.works()?;
-        self.store.lease(key, wish).await
+        self.store.lease(key, request).await
     }
 
-    async fn fill(&self, key: &u64, token: Token, fill: Fill<String>) -> Result<Filled> {
+    async fn fill(&self, key: &u64, token: LeaseToken, fill: Fill<String>) -> Result<FillResponse> {
         self.works()?;
         if self.fills.load(Relaxed) {
             return Err(down());
@@ -82,7 +83,7 @@ impl<T: Store<u64, String>> Store<u64, String> for Unreliable<T> {
         self.store.fill(key, token, fill).await
     }
 
-    async fn release(&self, key: &u64, token: Token) -> Result<()> {
+    async fn release(&self, key: &u64, token: LeaseToken) -> Result<()> {
         self.works()?;
         self.store.release(key, token).await
     }

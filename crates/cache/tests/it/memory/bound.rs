@@ -5,11 +5,11 @@ use std::{
     thread,
 };
 
-use cache::{Fill, Filled, Floor, Leased, Memory, Policy};
+use cache::{Fill, FillResponse, Floor, LeaseResponse, Memory, Policy};
 use clock::{ManualClock, PreciseClock};
 use testkit::SplitMix64;
 
-use super::{POLICIES, ms, read, store, token, value, wish};
+use super::{POLICIES, ms, read, request, store, token, value};
 
 #[test]
 fn there_are_never_more_entries_than_the_capacity() {
@@ -41,7 +41,7 @@ fn there_are_never_more_entries_than_the_capacity() {
                             0 => store.invalidate_now(&key, Floor::UNKNOWN, ms(3)),
                             1 => store.put_now(&key, value(key)),
                             _ => {
-                                if store.lease_now(&key, wish(i + 1)) == Leased::Granted {
+                                if store.lease_now(&key, request(i + 1)) == LeaseResponse::Granted {
                                     store.fill_now(&key, token(i + 1), value(key));
                                 }
                             }
@@ -67,8 +67,11 @@ fn one_entry_is_room_enough_for_one_key() {
     for policy in POLICIES {
         let (store, _) = store(1, policy);
         for key in 0..10 {
-            assert_eq!(store.lease_now(&key, wish(key + 1)), Leased::Granted);
-            assert_eq!(store.fill_now(&key, token(key + 1), value(key)), Filled::Stored);
+            assert_eq!(store.lease_now(&key, request(key + 1)), LeaseResponse::Granted);
+            assert_eq!(
+                store.fill_now(&key, token(key + 1), value(key)),
+                FillResponse::Stored
+            );
             assert_eq!((read(&store, key), store.len()), (Some(key), 1));
         }
     }
@@ -81,7 +84,10 @@ fn keys_that_are_never_filled_do_not_push_out_content() {
         (0..900).for_each(|key| store.put_now(&key, value(key)));
 
         for key in 0..100_000 {
-            assert_eq!(store.lease_now(&(10_000 + key), wish(key + 1)), Leased::Granted);
+            assert_eq!(
+                store.lease_now(&(10_000 + key), request(key + 1)),
+                LeaseResponse::Granted
+            );
         }
 
         let left = (0..900).filter(|key| read(&store, *key).is_some()).count();
@@ -97,13 +103,13 @@ fn loads_that_are_under_way_keep_their_leases_while_the_store_is_full() {
 
         for first in (10_000..20_000).step_by(100) {
             for key in first..first + 100 {
-                assert_eq!(store.lease_now(&key, wish(key)), Leased::Granted);
+                assert_eq!(store.lease_now(&key, request(key)), LeaseResponse::Granted);
             }
 
             for key in first..first + 100 {
                 assert_eq!(
                     store.fill_now(&key, token(key), value(key)),
-                    Filled::Stored,
+                    FillResponse::Stored,
                     "{policy:?}"
                 );
             }
@@ -134,7 +140,7 @@ fn values_never_weigh_more_than_they_may() {
             .policy(policy)
             .clock(ManualClock::new());
         let store = builder
-            .build_weighed(MOST, |_: &u64, value: &Vec<u8>| value.len())
+            .build_with_weigher(MOST, |_: &u64, value: &Vec<u8>| value.len())
             .unwrap();
 
         let fill = |len: u64| {
@@ -163,7 +169,7 @@ fn values_never_weigh_more_than_they_may() {
             match random.below(8) {
                 0 => store.invalidate_now(&key, Floor::UNKNOWN, ms(3)),
                 1 => store.remove_now(&key),
-                2 | 3 if store.lease_now(&key, wish(turn)) == Leased::Granted => {
+                2 | 3 if store.lease_now(&key, request(turn)) == LeaseResponse::Granted => {
                     store.fill_now(&key, token(turn), fill(len));
                 }
                 _ => store.put_now(&key, fill(len)),

@@ -9,8 +9,8 @@ use std::{
 };
 
 use cache::{
-    Ack, Acks, Capability, Entry, Error, ErrorKind, Fill, Filled, Floor, Leased, Memory, Protocol, Reads,
-    Result, Row, Source, SourceError, Store, Token, Version, Wish,
+    Ack, Acks, Capability, Entry, Error, ErrorKind, Fill, FillResponse, Floor, LeaseRequest, LeaseResponse,
+    LeaseToken, Memory, Protocol, Reads, Result, Row, Source, SourceError, Store, Version,
 };
 use clock::ManualClock;
 use parking_lot::Mutex;
@@ -272,10 +272,10 @@ macro_rules! far {
 
 far! {
     get(key: &u64) -> Option<Entry<u64>>;
-    lease(key: &u64, wish: Wish) -> Leased<Entry<u64>>;
-    fill(key: &u64, token: Token, fill: Fill<u64>) -> Filled;
-    renew(key: &u64, token: Token, ttl: Duration) -> bool;
-    release(key: &u64, token: Token) -> ();
+    lease(key: &u64, request: LeaseRequest) -> LeaseResponse<Entry<u64>>;
+    fill(key: &u64, token: LeaseToken, fill: Fill<u64>) -> FillResponse;
+    renew(key: &u64, token: LeaseToken, ttl: Duration) -> bool;
+    release(key: &u64, token: LeaseToken) -> ();
     invalidate(key: &u64, floor: Floor, keep: Duration, ack: Ack) -> Acks;
     put(key: &u64, fill: Fill<u64>) -> ();
     remove(key: &u64) -> ();

@@ -13,7 +13,7 @@ use std::{
 };
 
 use cache::{
-    Ack, Entry, Fill, Filled, Floor, Leased, Refusal, Store, Token, Version, Wish,
+    Ack, Entry, Fill, FillResponse, Floor, LeaseRequest, LeaseResponse, LeaseToken, Refusal, Store, Version,
     redis::RedisStore,
     slot::{Content, Slot},
 };
@@ -85,7 +85,7 @@ struct Run {
 struct Subject {
     name: String,
     slot: Slot<Value>,
-    tokens: Vec<Token>,
+    tokens: Vec<LeaseToken>,
     seen: Vec<u64>,
     floor_until: u64,
     log: Vec<String>,
@@ -258,7 +258,7 @@ impl Run {
     }
 
     /// Returns a token, in most cases the latest one.
-    fn token(&mut self, place: usize) -> Option<Token> {
+    fn token(&mut self, place: usize) -> Option<LeaseToken> {
         let back = self.random.of(&[1, 1, 1, 1, 1, 2, 3]);
         let tokens = &self.keys[place].tokens;
         tokens.len().checked_sub(back).map(|at| tokens[at])
@@ -278,10 +278,10 @@ impl Run {
 
                 let expected = subject.slot.fill(now, token, content);
                 self.counts[match expected {
-                    Filled::Stored => 6,
-                    Filled::Refused(Refusal::Revoked) => 7,
-                    Filled::Refused(Refusal::Older) => 8,
-                    Filled::Refused(Refusal::Tie) => 9,
+                    FillResponse::Stored => 6,
+                    FillResponse::Refused(Refusal::Revoked) => 7,
+                    FillResponse::Refused(Refusal::Older) => 8,
+                    FillResponse::Refused(Refusal::Tie) => 9,
                 }] += 1;
 
                 let filled = self.redis.fill(&key, token, fill).await.unwrap();
@@ -361,7 +361,7 @@ impl Run {
             _ => self.random.bits(),
         };
 
-        let token = Token(NonZeroU64::new(token).unwrap_or(NonZeroU64::MIN));
+        let token = LeaseToken(NonZeroU64::new(token).unwrap_or(NonZeroU64::MIN));
         let latest = self.keys[place].seen.last().copied();
 
         let seen = match self.random.below(8) {
@@ -378,21 +378,21 @@ impl Run {
         subject.log.push(format!("{now} lease {token:?} {ms} {seen:?}"));
 
         let expected = match subject.slot.lease(now, token, ms, seen) {
-            Leased::Granted => Leased::Granted,
-            Leased::Held { for_ms } => Leased::Held { for_ms },
-            Leased::Filled(content) => Leased::Filled(entry(content, now)),
+            LeaseResponse::Granted => LeaseResponse::Granted,
+            LeaseResponse::Held { for_ms } => LeaseResponse::Held { for_ms },
+            LeaseResponse::Filled(content) => LeaseResponse::Filled(entry(content, now)),
         };
 
         match expected {
-            Leased::Granted => {
+            LeaseResponse::Granted => {
                 subject.tokens.push(token);
                 self.counts[3] += 1;
             }
-            Leased::Held { .. } => self.counts[4] += 1,
-            Leased::Filled(_) => self.counts[5] += 1,
+            LeaseResponse::Held { .. } => self.counts[4] += 1,
+            LeaseResponse::Filled(_) => self.counts[5] += 1,
         }
 
-        let wish = Wish {
+        let request = LeaseRequest {
             token,
             ttl: Duration::from_millis(ms),
             seen,
@@ -400,7 +400,7 @@ impl Run {
 
         let leased = self
             .redis
-            .lease(&self.keys[place].name.clone(), wish)
+            .lease(&self.keys[place].name.clone(), request)
             .await
             .unwrap();
         assert_eq!(leased, expected, "{:#?}", self.keys[place].log);

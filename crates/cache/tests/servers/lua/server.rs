@@ -4,7 +4,10 @@
 
 use std::{num::NonZeroU64, time::Duration};
 
-use cache::{Ack, Fill, Filled, Floor, Leased, Store, Token, Version, Wish, redis::RedisStore};
+use cache::{
+    Ack, Fill, FillResponse, Floor, LeaseRequest, LeaseResponse, LeaseToken, Store, Version,
+    redis::RedisStore,
+};
 use redis::FromRedisValue;
 use testkit::Failed;
 use tokio::time::Instant;
@@ -34,12 +37,12 @@ struct Server {
     prefix: String,
 }
 
-fn token(number: u64) -> Token {
-    Token(NonZeroU64::new(number).unwrap())
+fn token(number: u64) -> LeaseToken {
+    LeaseToken(NonZeroU64::new(number).unwrap())
 }
 
-fn wish(number: u64, ttl: Duration, seen: Option<u64>) -> Wish {
-    Wish {
+fn lease_request(number: u64, ttl: Duration, seen: Option<u64>) -> LeaseRequest {
+    LeaseRequest {
         token: token(number),
         ttl,
         seen,
@@ -88,8 +91,11 @@ impl Server {
     async fn lease_in_place(&self) {
         let key = "k".to_owned();
         assert_eq!(
-            self.store.lease(&key, wish(1, LONG, None)).await.unwrap(),
-            Leased::Granted
+            self.store
+                .lease(&key, lease_request(1, LONG, None))
+                .await
+                .unwrap(),
+            LeaseResponse::Granted
         );
 
         let value = "v".repeat(100_000);
@@ -98,15 +104,18 @@ impl Server {
                 .fill(&key, token(1), fill(&value, 4 * LONG))
                 .await
                 .unwrap(),
-            Filled::Stored
+            FillResponse::Stored
         );
 
         let before: Vec<u8> = self.ask("GET", "k").await;
         let seen = self.store.get(&key).await.unwrap().map(|entry| entry.fresh_until);
         let life: i64 = self.ask("PEXPIRETIME", "k").await;
         assert_eq!(
-            self.store.lease(&key, wish(2, LONG, seen)).await.unwrap(),
-            Leased::Granted
+            self.store
+                .lease(&key, lease_request(2, LONG, seen))
+                .await
+                .unwrap(),
+            LeaseResponse::Granted
         );
 
         let after: Vec<u8> = self.ask("GET", "k").await;
@@ -127,8 +136,11 @@ impl Server {
         // A lease that lasts longer than the content extends the life of the key.
         self.store.release(&key, token(2)).await.unwrap();
         assert_eq!(
-            self.store.lease(&key, wish(3, 9 * LONG, seen)).await.unwrap(),
-            Leased::Granted
+            self.store
+                .lease(&key, lease_request(3, 9 * LONG, seen))
+                .await
+                .unwrap(),
+            LeaseResponse::Granted
         );
         assert!(life < self.ask::<i64>("PEXPIRETIME", "k").await);
         assert_eq!(self.store.get(&key).await.unwrap().unwrap().value, Some(value));
@@ -138,7 +150,10 @@ impl Server {
         let short = Duration::from_millis(60);
         let store = &self.store;
         let key = str::to_owned;
-        store.lease(&key("leased"), wish(1, short, None)).await.unwrap();
+        store
+            .lease(&key("leased"), lease_request(1, short, None))
+            .await
+            .unwrap();
         store.put(&key("content"), fill("v", short)).await.unwrap();
         store
             .invalidate(&key("floor"), Floor::UNKNOWN, short, Ack::None)
@@ -146,7 +161,10 @@ impl Server {
             .unwrap();
 
         // Released leases, and entries that end immediately, are not stored.
-        store.lease(&key("released"), wish(1, LONG, None)).await.unwrap();
+        store
+            .lease(&key("released"), lease_request(1, LONG, None))
+            .await
+            .unwrap();
         store.release(&key("released"), token(1)).await.unwrap();
         store
             .put(&key("nothing"), fill("v", Duration::ZERO))
@@ -188,16 +206,17 @@ impl Server {
                 .build(backends::Redis::connect(&config).await.unwrap());
             store.remove(&key).await.unwrap();
             assert_eq!(
-                store.lease(&key, wish(1, LONG, None)).await.unwrap(),
-                Leased::Granted
+                store.lease(&key, lease_request(1, LONG, None)).await.unwrap(),
+                LeaseResponse::Granted
             );
             assert_eq!(
                 store.fill(&key, token(1), fill("v", LONG)).await.unwrap(),
-                Filled::Stored
+                FillResponse::Stored
             );
             assert_eq!(store.get(&key).await.unwrap().is_some(), is_there);
 
-            let Leased::Filled(entry) = store.lease(&key, wish(2, LONG, None)).await.unwrap() else {
+            let LeaseResponse::Filled(entry) = store.lease(&key, lease_request(2, LONG, None)).await.unwrap()
+            else {
                 panic!()
             };
 

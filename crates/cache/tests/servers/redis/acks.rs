@@ -50,7 +50,7 @@ fn floor(version: u64) -> Floor {
 
 pub(crate) async fn acknowledged(program: &str) -> Result<(), Failed> {
     let (_master, replica, store) = pair(program, LONG).await?;
-    assert!(Store::capability(&store).gives(Ack::Replicas(1)));
+    assert!(Store::capability(&store).supports(Ack::Replicas(1)));
 
     let key = "k".to_owned();
     store.put(&key, fill("v", 1)).await?;
@@ -193,7 +193,7 @@ pub(crate) async fn on_disk(program: &str) -> Result<(), Failed> {
     // With these settings, every server answers only after the data is on disk.
     let (always, store) = with_fsync(program, "--appendonly yes --appendfsync always").await?;
     let store = store?;
-    assert!(Store::capability(&store).gives(ON_DISK));
+    assert!(Store::capability(&store).supports(ON_DISK));
 
     let acks = store.invalidate(&key, floor(1), LONG, ON_DISK).await?;
     assert!(acks.fsynced && acks.satisfy(ON_DISK));
@@ -205,7 +205,7 @@ pub(crate) async fn on_disk(program: &str) -> Result<(), Failed> {
 
     // A store that was built without the probe does not claim to support `Ack::Fsync`.
     let store = Redis::new(connect(&always.url()).await?);
-    assert!(!Store::capability(&store).gives(ON_DISK));
+    assert!(!Store::capability(&store).supports(ON_DISK));
 
     let error = store.invalidate(&key, floor(1), LONG, ON_DISK).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unsupported);
@@ -261,7 +261,7 @@ pub(crate) async fn dishonest(program: &str) -> Result<(), Failed> {
     // If the user trusts the servers, there is no probe.
     let trusting = Redis::builder().trust_fsync();
     let trusting: Redis = trusting.build_with_fsync(raw).await?;
-    assert!(Store::capability(&trusting).gives(ON_DISK));
+    assert!(Store::capability(&trusting).supports(ON_DISK));
 
     for (options, why) in [
         ("--appendonly no", "no append-only file"),

@@ -13,14 +13,14 @@ use std::{
 
 use bytes::Bytes;
 use cache::{
-    Ack, Cache, Codec, ErrorKind, Filled, Floor, Leased, Raw, ReadOnly, Reads, Refusal, Row, Store, Tiered,
-    Version,
-    redis::{RedisBuilder, RedisStore, decode_announcement},
+    Ack, Cache, Codec, ErrorKind, FillResponse, Floor, LeaseResponse, Raw, ReadOnly, Reads, Refusal, Row,
+    Store, Tiered, Version,
+    redis::{RedisBuilder, RedisStore, decode_invalidation},
 };
 use redis::Value;
 use testkit::Failed;
 
-use super::faults::{LONG, Redis, connect, fill, token, wish};
+use super::faults::{LONG, Redis, connect, fill, lease_request, token};
 use super::processes;
 
 pub(crate) async fn run(case: &str, url: &str) -> Result<(), Failed> {
@@ -193,17 +193,24 @@ impl Test<'_> {
             assert!(store.stats().undecodable >= seen + 2, "{key}");
             // Such a key has neither a lease nor a floor, and is replaced by the next load.
             let refused = store.fill(&named, token(1), fill("new", 1)).await?;
-            assert_eq!(refused, Filled::Refused(Refusal::Revoked), "{key}");
+            assert_eq!(refused, FillResponse::Refused(Refusal::Revoked), "{key}");
             store.release(&named, token(1)).await?;
-            assert_eq!(store.lease(&named, wish(1)).await?, Leased::Granted, "{key}");
+            assert_eq!(
+                store.lease(&named, lease_request(1)).await?,
+                LeaseResponse::Granted,
+                "{key}"
+            );
             assert!(
-                matches!(store.lease(&named, wish(2)).await?, Leased::Held { .. }),
+                matches!(
+                    store.lease(&named, lease_request(2)).await?,
+                    LeaseResponse::Held { .. }
+                ),
                 "{key}"
             );
 
             assert_eq!(
                 store.fill(&named, token(1), fill("new", 1)).await?,
-                Filled::Stored,
+                FillResponse::Stored,
                 "{key}"
             );
 
@@ -223,8 +230,14 @@ impl Test<'_> {
             self.ask("LPUSH", "list", &[b"item"]).await?;
             assert_eq!(store.get(&list).await?, None);
             assert_eq!(store.get_many(slice::from_ref(&list)).await.remove(0)?, None);
-            assert_eq!(store.lease(&list, wish(1)).await?, Leased::Granted);
-            assert_eq!(store.fill(&list, token(1), fill("new", 1)).await?, Filled::Stored);
+            assert_eq!(
+                store.lease(&list, lease_request(1)).await?,
+                LeaseResponse::Granted
+            );
+            assert_eq!(
+                store.fill(&list, token(1), fill("new", 1)).await?,
+                FillResponse::Stored
+            );
         }
 
         assert_eq!(store.stats().undecodable, seen + 4);
@@ -245,7 +258,7 @@ impl Test<'_> {
         let key = "k".to_owned();
         old.put(&key, fill("old", 5)).await?;
         assert_eq!((new.get(&key).await?, new.stats().undecodable), (None, 1));
-        assert_eq!(new.lease(&key, wish(1)).await?, Leased::Granted);
+        assert_eq!(new.lease(&key, lease_request(1)).await?, LeaseResponse::Granted);
 
         assert_eq!(
             old.get(&key).await?.unwrap().value.as_deref(),
@@ -256,25 +269,28 @@ impl Test<'_> {
         let older = new.fill(&key, token(1), fill("new", 4)).await?;
         assert_eq!(
             older,
-            Filled::Refused(Refusal::Older),
+            FillResponse::Refused(Refusal::Older),
             "versions are those of the row"
         );
 
-        assert_eq!(new.lease(&key, wish(2)).await?, Leased::Granted);
-        assert_eq!(new.fill(&key, token(2), fill("new", 5)).await?, Filled::Stored);
+        assert_eq!(new.lease(&key, lease_request(2)).await?, LeaseResponse::Granted);
+        assert_eq!(
+            new.fill(&key, token(2), fill("new", 5)).await?,
+            FillResponse::Stored
+        );
         assert_eq!(new.get(&key).await?.unwrap().value.as_deref(), Some("new"));
         assert_eq!((old.get(&key).await?, old.stats().undecodable), (None, 1));
-        assert_eq!(old.lease(&key, wish(3)).await?, Leased::Granted);
+        assert_eq!(old.lease(&key, lease_request(3)).await?, LeaseResponse::Granted);
         new.invalidate(&key, Floor::at(Version::new(6).unwrap()), LONG, Ack::None)
             .await?;
         assert_eq!(
             old.fill(&key, token(3), fill("old", 9)).await?,
-            Filled::Refused(Refusal::Revoked)
+            FillResponse::Refused(Refusal::Revoked)
         );
-        assert_eq!(old.lease(&key, wish(4)).await?, Leased::Granted);
+        assert_eq!(old.lease(&key, lease_request(4)).await?, LeaseResponse::Granted);
         assert_eq!(
             old.fill(&key, token(4), fill("old", 6)).await?,
-            Filled::Refused(Refusal::Tie)
+            FillResponse::Refused(Refusal::Tie)
         );
         Ok(())
     }
@@ -292,8 +308,11 @@ impl Test<'_> {
         store.fill(&key, token(1), fill("w", 1)).await?;
         assert_eq!(self.ask("GET", "k", &[]).await?, newer, "it is as it was");
         assert_eq!(store.stats().undecodable, 2);
-        assert_eq!(store.lease(&key, wish(1)).await?, Leased::Granted);
-        assert_eq!(store.fill(&key, token(1), fill("w", 1)).await?, Filled::Stored);
+        assert_eq!(store.lease(&key, lease_request(1)).await?, LeaseResponse::Granted);
+        assert_eq!(
+            store.fill(&key, token(1), fill("w", 1)).await?,
+            FillResponse::Stored
+        );
         assert_eq!(store.get(&key).await?.unwrap().value.as_deref(), Some("w"));
         Ok(())
     }
@@ -317,10 +336,14 @@ impl Test<'_> {
 
         let keys = keys.map(str::to_owned);
         for (key, number) in keys.iter().zip(1..) {
-            assert_eq!(store.lease(key, wish(number)).await?, Leased::Granted, "{key}");
+            assert_eq!(
+                store.lease(key, lease_request(number)).await?,
+                LeaseResponse::Granted,
+                "{key}"
+            );
             assert_eq!(
                 store.fill(key, token(number), fill(key, number)).await?,
-                Filled::Stored,
+                FillResponse::Stored,
                 "{key}"
             );
         }
@@ -345,7 +368,7 @@ impl Test<'_> {
         let key = "k".to_owned();
         let mib = 1 << 20;
         let most = "x".repeat(8 * mib);
-        assert_eq!(store.lease(&key, wish(1)).await?, Leased::Granted);
+        assert_eq!(store.lease(&key, lease_request(1)).await?, LeaseResponse::Granted);
 
         let error = store
             .fill(&key, token(1), fill(&format!("{most}x"), 1))
@@ -362,7 +385,10 @@ impl Test<'_> {
             ErrorKind::Invalid
         );
 
-        assert_eq!(store.fill(&key, token(1), fill(&most, 1)).await?, Filled::Stored);
+        assert_eq!(
+            store.fill(&key, token(1), fill(&most, 1)).await?,
+            FillResponse::Stored
+        );
         assert_eq!(store.get(&key).await?.unwrap().value, Some(most));
         store.remove(&key).await?;
 
@@ -377,7 +403,7 @@ impl Test<'_> {
 
     async fn published(&self) -> Result<(), Failed> {
         let store = self.store(Redis::builder()).await?;
-        let silent = self.store(Redis::builder().announce(false)).await?;
+        let silent = self.store(Redis::builder().publish_invalidations(false)).await?;
         assert_eq!(store.channel(), format!("{}:invalidated", self.prefix).as_bytes());
 
         // On a cluster, every node receives the messages that are published on any other node.
@@ -399,7 +425,7 @@ impl Test<'_> {
             let floor = Floor::at(Version::new(version).unwrap());
             store.invalidate(key, floor, LONG, Ack::None).await?;
             let message = subscribed.get_message()?;
-            let announced = decode_announcement(message.get_payload_bytes());
+            let announced = decode_invalidation(message.get_payload_bytes());
             assert_eq!(announced, Some((key.clone(), floor)));
         }
 
@@ -420,7 +446,10 @@ impl Test<'_> {
 
         let [kept, loading, floored] = ["kept", "loading", "floored"].map(str::to_owned);
         other.put(&kept, fill("v", 3)).await?;
-        assert_eq!(store.lease(&loading, wish(1)).await?, Leased::Granted);
+        assert_eq!(
+            store.lease(&loading, lease_request(1)).await?,
+            LeaseResponse::Granted
+        );
         store
             .invalidate(&floored, Floor::at(Version::new(9).unwrap()), LONG, Ack::None)
             .await?;
@@ -432,12 +461,15 @@ impl Test<'_> {
 
         assert_eq!(
             store.fill(&loading, token(1), fill("old", 5)).await?,
-            Filled::Refused(Refusal::Revoked)
+            FillResponse::Refused(Refusal::Revoked)
         );
-        assert_eq!(store.lease(&floored, wish(2)).await?, Leased::Granted);
+        assert_eq!(
+            store.lease(&floored, lease_request(2)).await?,
+            LeaseResponse::Granted
+        );
         assert_eq!(
             store.fill(&floored, token(2), fill("old", 5)).await?,
-            Filled::Refused(Refusal::Older)
+            FillResponse::Refused(Refusal::Older)
         );
         assert!(
             other.get(&kept).await?.is_some(),
@@ -456,7 +488,7 @@ impl Test<'_> {
 
         let mut errors = vec![
             store.get(&key).await.unwrap_err(),
-            store.lease(&key, wish(1)).await.unwrap_err(),
+            store.lease(&key, lease_request(1)).await.unwrap_err(),
             store.fill(&key, token(1), fill("v", 1)).await.unwrap_err(),
             store.release(&key, token(1)).await.unwrap_err(),
             store

@@ -13,8 +13,8 @@ use std::{
 };
 
 use cache::{
-    Ack, ErrorKind, Fill, Filled, Floor, Leased, Refusal, Retry, Store, Token, Version, Wish,
-    redis::RedisStore,
+    Ack, ErrorKind, Fill, FillResponse, Floor, LeaseRequest, LeaseResponse, LeaseToken, Refusal, Retry,
+    Store, Version, redis::RedisStore,
 };
 use testkit::{Failed, RedisServer};
 use tokio::time::Instant;
@@ -27,12 +27,12 @@ pub(crate) async fn connect(url: &str) -> Result<backends::Redis, Failed> {
     Ok(backends::Redis::connect(&backends::Config::parse(url)?).await?)
 }
 
-pub(crate) fn token(number: u64) -> Token {
-    Token(NonZeroU64::new(number).unwrap())
+pub(crate) fn token(number: u64) -> LeaseToken {
+    LeaseToken(NonZeroU64::new(number).unwrap())
 }
 
-pub(crate) fn wish(number: u64) -> Wish {
-    Wish {
+pub(crate) fn lease_request(number: u64) -> LeaseRequest {
+    LeaseRequest {
         token: token(number),
         ttl: LONG,
         seen: None,
@@ -57,10 +57,21 @@ async fn load(store: &Redis, task: u64, stop: &AtomicBool, rounds: &AtomicU64) -
         let key = format!("{task}:{}", number % 10);
         let token = token(number);
         assert_eq!(
-            store.lease(&key, Wish { token, ..wish(1) }).await?,
-            Leased::Granted
+            store
+                .lease(
+                    &key,
+                    LeaseRequest {
+                        token,
+                        ..lease_request(1)
+                    }
+                )
+                .await?,
+            LeaseResponse::Granted
         );
-        assert_eq!(store.fill(&key, token, fill("v", number)).await?, Filled::Stored);
+        assert_eq!(
+            store.fill(&key, token, fill("v", number)).await?,
+            FillResponse::Stored
+        );
         assert_eq!(store.get(&key).await?.unwrap().version.get(), number);
 
         let floor = Floor::at(Version::new(number).unwrap());
@@ -139,7 +150,7 @@ pub(crate) async fn restarted(program: &str, remembers: bool) -> Result<(), Fail
     store
         .invalidate(&key, Floor::at(Version::new(5).unwrap()), LONG, Ack::None)
         .await?;
-    assert_eq!(store.lease(&key, wish(1)).await?, Leased::Granted);
+    assert_eq!(store.lease(&key, lease_request(1)).await?, LeaseResponse::Granted);
     server.kill()?;
 
     let error = store.fill(&key, token(1), fill("v", 6)).await.unwrap_err();
@@ -167,7 +178,7 @@ pub(crate) async fn restarted(program: &str, remembers: bool) -> Result<(), Fail
     };
 
     if remembers {
-        assert_eq!(filled, Filled::Stored);
+        assert_eq!(filled, FillResponse::Stored);
         assert_eq!(store.get(&key).await?.unwrap().value.as_deref(), Some("v"));
 
         // The floor is restored as well, unless a fill has replaced it.
@@ -178,16 +189,16 @@ pub(crate) async fn restarted(program: &str, remembers: bool) -> Result<(), Fail
         server.kill()?;
         server.restart()?;
 
-        while let Err(error) = store.lease(&other, wish(2)).await {
+        while let Err(error) = store.lease(&other, lease_request(2)).await {
             assert!(Instant::now() < deadline, "{error}");
         }
 
         let filled = store.fill(&other, token(2), fill("v", 4)).await?;
-        assert_eq!(filled, Filled::Refused(Refusal::Older));
+        assert_eq!(filled, FillResponse::Refused(Refusal::Older));
     } else {
-        assert_eq!(filled, Filled::Refused(Refusal::Revoked));
+        assert_eq!(filled, FillResponse::Refused(Refusal::Revoked));
         assert_eq!(store.get(&key).await?, None);
-        assert_eq!(store.lease(&key, wish(2)).await?, Leased::Granted);
+        assert_eq!(store.lease(&key, lease_request(2)).await?, LeaseResponse::Granted);
     }
 
     Ok(())
@@ -202,7 +213,10 @@ pub(crate) async fn full(program: &str) -> Result<(), Failed> {
     let other = "other".to_owned();
 
     store.put(&key, fill("v", 1)).await?;
-    assert_eq!(store.lease(&other, wish(1)).await?, Leased::Granted);
+    assert_eq!(
+        store.lease(&other, lease_request(1)).await?,
+        LeaseResponse::Granted
+    );
 
     let mut set = redis::cmd("CONFIG");
     set.arg("SET")
@@ -217,7 +231,7 @@ pub(crate) async fn full(program: &str) -> Result<(), Failed> {
 
     assert_eq!(
         store
-            .lease(&"third".to_owned(), wish(1))
+            .lease(&"third".to_owned(), lease_request(1))
             .await
             .unwrap_err()
             .kind(),
@@ -241,7 +255,11 @@ pub(crate) async fn full(program: &str) -> Result<(), Failed> {
         .await?;
 
     let filled = store.fill(&other, token(1), fill("v", 9)).await?;
-    assert_eq!(filled, Filled::Refused(Refusal::Revoked), "its lease went, too");
+    assert_eq!(
+        filled,
+        FillResponse::Refused(Refusal::Revoked),
+        "its lease went, too"
+    );
     Ok(())
 }
 
@@ -271,7 +289,7 @@ pub(crate) async fn forbidden(program: &str) -> Result<(), Failed> {
     assert!(store.get(&key).await?.is_some());
 
     let silent = Redis::builder()
-        .announce(false)
+        .publish_invalidations(false)
         .build::<String, String>(connect(&url).await?);
     silent.invalidate(&key, floor, LONG, Ack::None).await?;
     assert_eq!(store.get(&key).await?, None);
@@ -292,20 +310,26 @@ pub(crate) async fn narrow(program: &str) -> Result<(), Failed> {
     let store = Redis::new(connect(&format!("redis://app:secret@{}", server.addr())).await?);
     let key = "k".to_owned();
     let floor = Floor::at(Version::new(1).unwrap());
-    assert_eq!(store.lease(&key, wish(1)).await?, Leased::Granted);
+    assert_eq!(store.lease(&key, lease_request(1)).await?, LeaseResponse::Granted);
     assert!(store.renew(&key, token(1), LONG).await?);
-    assert_eq!(store.fill(&key, token(1), fill("v", 1)).await?, Filled::Stored);
+    assert_eq!(
+        store.fill(&key, token(1), fill("v", 1)).await?,
+        FillResponse::Stored
+    );
     assert!(store.get(&key).await?.is_some());
-    assert!(matches!(store.lease(&key, wish(2)).await?, Leased::Filled(_)));
+    assert!(matches!(
+        store.lease(&key, lease_request(2)).await?,
+        LeaseResponse::Filled(_)
+    ));
     store.invalidate(&key, floor, LONG, Ack::Replicas(0)).await?;
-    assert_eq!(store.lease(&key, wish(3)).await?, Leased::Granted);
+    assert_eq!(store.lease(&key, lease_request(3)).await?, LeaseResponse::Granted);
     store.release(&key, token(3)).await?;
     store.put(&key, fill("v", 2)).await?;
     assert_eq!(store.clear().await?, 1);
     store.remove(&key).await?;
 
     let copies = cache::Tiered::new(store, 10, LONG)?;
-    while !copies.is_linked() {
+    while !copies.is_subscribed() {
         tokio::task::yield_now().await;
     }
     Ok(())

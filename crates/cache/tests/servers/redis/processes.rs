@@ -21,7 +21,7 @@ use super::faults::connect;
 const PART: &str = "CACHE_TEST_PART";
 const PROCESSES: u64 = 4;
 const WAITERS: u64 = 250;
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A row on the same server. Its loads are counted, and wait for a signal.
 #[derive(Debug)]
@@ -81,7 +81,7 @@ async fn waiters(url: &str, prefix: &str) -> Result<(), Failed> {
         .prefix(prefix)
         .build(connect(url).await?);
     let cache: Cache<String, String, _, _> = Cache::builder(Arc::clone(&source), store)
-        .lease(PATIENCE)
+        .lease(TIMEOUT)
         .build()?;
 
     let mut waiters = JoinSet::new();
@@ -149,14 +149,16 @@ async fn copying(url: &str, prefix: &str) -> Result<Copying, Failed> {
 }
 
 fn linked(store: &Copying) {
-    block_in_place(|| eventually(PATIENCE, "the link is up", || store.is_linked()));
+    block_in_place(|| eventually(TIMEOUT, "the link is up", || store.is_subscribed()));
 }
 
 /// Fills `key`, and reads it until there is a copy.
 async fn copied(store: &Copying, key: &String, value: &str) -> Result<(), Failed> {
-    let wish = super::faults::wish(7);
-    store.lease(key, wish).await?;
-    store.fill(key, wish.token, super::faults::fill(value, 5)).await?;
+    let request = super::faults::lease_request(7);
+    store.lease(key, request).await?;
+    store
+        .fill(key, request.token, super::faults::fill(value, 5))
+        .await?;
     read(store, key, Some(value)).await;
     Ok(())
 }
@@ -180,14 +182,14 @@ pub(crate) async fn told(url: &str) -> Result<(), Failed> {
         .invalidate(
             &key,
             Floor::at(Version::new(5).unwrap()),
-            PATIENCE,
+            TIMEOUT,
             cache::Ack::None,
         )
         .await?;
 
     read(&there, &key, None).await;
     let gone = || here.stats().entries == here.stats().bare;
-    block_in_place(|| eventually(PATIENCE, "the copy is dropped", gone));
+    block_in_place(|| eventually(TIMEOUT, "the copy is dropped", gone));
     read(&here, &key, None).await;
     Ok(())
 }
@@ -202,7 +204,7 @@ pub(crate) async fn cleared(url: &str) -> Result<(), Failed> {
     there.shared().clear().await?;
 
     let gone = || here.stats().entries == here.stats().bare;
-    block_in_place(|| eventually(PATIENCE, "the copy is dropped", gone));
+    block_in_place(|| eventually(TIMEOUT, "the copy is dropped", gone));
     linked(&here);
     read(&here, &key, None).await;
     Ok(())
@@ -216,7 +218,7 @@ pub(crate) async fn unlinked(program: &str) -> Result<(), Failed> {
     let key = "k".to_owned();
     copied(&store, &key, "old").await?;
     server.freeze()?;
-    block_in_place(|| eventually(PATIENCE, "the link is lost", || !store.is_linked()));
+    block_in_place(|| eventually(TIMEOUT, "the link is lost", || !store.is_subscribed()));
     assert_eq!(store.stats().entries, 0, "any copy may be stale");
     assert!(
         store.get(&key).await.is_err(),
@@ -226,6 +228,6 @@ pub(crate) async fn unlinked(program: &str) -> Result<(), Failed> {
     linked(&store);
     while store.health().await.is_err() {}
     read(&store, &key, Some("old")).await;
-    assert_eq!(store.links_lost(), 1);
+    assert_eq!(store.subscriptions_lost(), 1);
     Ok(())
 }

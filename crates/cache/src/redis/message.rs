@@ -1,4 +1,4 @@
-//! Published invalidations.
+//! The format of the messages by which a store on Redis publishes its invalidations.
 
 use crate::{Floor, Key, Version};
 
@@ -13,7 +13,7 @@ const FORMAT: u8 = 1;
 /// release, and the empty message that is published when a whole cache is cleared. It is then unknown what
 /// was invalidated, so discard all copies.
 #[must_use]
-pub fn decode_announcement<K: Key>(message: &[u8]) -> Option<(K, Floor)> {
+pub fn decode_invalidation<K: Key>(message: &[u8]) -> Option<(K, Floor)> {
     let (&FORMAT, rest) = message.split_first()? else {
         return None;
     };
@@ -31,27 +31,27 @@ mod tests {
         let message = b"\x01\0\0\0\0\0\0\x01\x02user 7";
         let floor = Floor::at(Version::new(258).unwrap());
         assert_eq!(
-            decode_announcement::<String>(message),
+            decode_invalidation::<String>(message),
             Some(("user 7".to_owned(), floor))
         );
         assert_eq!(
-            decode_announcement::<String>(&message[..9]),
+            decode_invalidation::<String>(&message[..9]),
             Some((String::new(), floor))
         );
-        assert_eq!(decode_announcement::<u64>(message), None, "no such key");
+        assert_eq!(decode_invalidation::<u64>(message), None, "no such key");
     }
 
     #[test]
     fn what_is_cut_or_newer_is_none() {
         let message = b"\x01\0\0\0\0\0\0\x01\x02";
         for length in 0..message.len() {
-            assert_eq!(decode_announcement::<String>(&message[..length]), None);
+            assert_eq!(decode_invalidation::<String>(&message[..length]), None);
         }
 
-        assert_eq!(decode_announcement::<String>(b"\x02\0\0\0\0\0\0\x01\x02k"), None);
+        assert_eq!(decode_invalidation::<String>(b"\x02\0\0\0\0\0\0\x01\x02k"), None);
 
         assert_eq!(
-            decode_announcement::<String>(b"\x01\xff\0\0\0\0\0\x01\x02k"),
+            decode_invalidation::<String>(b"\x01\xff\0\0\0\0\0\x01\x02k"),
             None,
             "no version"
         );

@@ -1,4 +1,7 @@
-//! Detects caches of this process that would read each other's rows.
+//! A registry of the caches in this process, which detects two that would read each other's rows.
+//!
+//! A cache registers the *namespace* of its keys (server, codec and prefix), and the identity of its source.
+//! Two caches conflict if their namespaces overlap while their rows may differ.
 
 use std::{
     any::TypeId,
@@ -13,10 +16,11 @@ static CACHES: Mutex<Vec<Registration>> = Mutex::new(Vec::new());
 
 struct Registration {
     /// Where the entries are stored, and in which format.
-    place: Option<String>,
+    namespace: Option<String>,
     /// The server, if the user has not chosen a name for the entries.
-    unnamed: Option<String>,
-    rows: SourceId,
+    default_server: Option<String>,
+    source_id: SourceId,
+    /// Has no strong references once the cache is dropped.
     cache: Weak<()>,
 }
 
@@ -41,22 +45,22 @@ impl SourceId {
     }
 }
 
-/// Reserves the place of a cache for its rows, for as long as `cache` exists. Returns `false` if a cache that
-/// may have other rows uses it.
+/// Reserves the namespace of a cache for its rows, for as long as `cache` exists. Returns `false` if a cache
+/// that may have other rows uses it.
 pub(crate) fn register(
     cache: &Arc<()>,
-    place: Option<String>,
-    unnamed: Option<String>,
-    rows: SourceId,
+    namespace: Option<String>,
+    default_server: Option<String>,
+    source_id: SourceId,
 ) -> bool {
-    if place.is_none() && unnamed.is_none() {
+    if namespace.is_none() && default_server.is_none() {
         return true;
     }
 
     let new = Registration {
-        place,
-        unnamed,
-        rows,
+        namespace,
+        default_server,
+        source_id,
         cache: Arc::downgrade(cache),
     };
 
@@ -72,10 +76,10 @@ pub(crate) fn register(
 }
 
 impl Registration {
-    /// Returns whether `other` lies inside of this place, as the name `shop:eu` does in `shop`.
+    /// Returns whether `other` lies inside of this namespace, as the name `shop:eu` does in `shop`.
     fn contains(&self, other: &Self) -> bool {
-        let places = self.place.as_ref().zip(other.place.as_ref());
-        places.is_some_and(|(ours, theirs)| ours != theirs && theirs.starts_with(ours))
+        let namespaces = self.namespace.as_ref().zip(other.namespace.as_ref());
+        namespaces.is_some_and(|(ours, theirs)| ours != theirs && theirs.starts_with(ours))
     }
 
     fn conflicts_with(&self, other: &Self) -> bool {
@@ -83,14 +87,14 @@ impl Registration {
             return true;
         }
 
-        let meets_by_default = self.unnamed.is_some() && self.unnamed == other.unnamed;
-        let meets_by_name = self.place.is_some() && self.place == other.place;
-        if !meets_by_default && !meets_by_name {
+        let share_default_name = self.default_server.is_some() && self.default_server == other.default_server;
+        let share_namespace = self.namespace.is_some() && self.namespace == other.namespace;
+        if !share_default_name && !share_namespace {
             return false;
         }
 
-        let ours = &self.rows;
-        let theirs = &other.rows;
+        let ours = &self.source_id;
+        let theirs = &other.source_id;
         if ours.declared.is_some() && theirs.declared.is_some() {
             return ours.declared != theirs.declared;
         }
@@ -101,7 +105,7 @@ impl Registration {
 
         // Two sources of one type may differ in their fields. Only a name that the user gave to both says
         // that they do not.
-        meets_by_default && ours.table.is_none() && ours.address != theirs.address
+        share_default_name && ours.table.is_none() && ours.address != theirs.address
     }
 }
 
@@ -111,9 +115,9 @@ mod tests {
 
     #[test]
     fn a_place_is_for_the_rows_of_one_table_as_long_as_its_cache_lives() {
-        let take = |server: &str, table: &str, address| {
+        let try_register = |server: &str, table: &str, address| {
             let table = Some(table.to_owned());
-            let rows = SourceId {
+            let source_id = SourceId {
                 source: TypeId::of::<u8>(),
                 address,
                 table,
@@ -121,17 +125,20 @@ mod tests {
             };
 
             let cache = Arc::new(());
-            register(&cache, None, Some(server.to_owned()), rows).then_some(cache)
+            register(&cache, None, Some(server.to_owned()), source_id).then_some(cache)
         };
 
         let server = "a server that only this test has";
 
-        let users = take(server, "users", 1).unwrap();
-        assert!(take(server, "users", 2).is_some(), "two sources of one table");
-        assert!(take(server, "orders", 3).is_none());
-        assert!(take("another", "orders", 3).is_some());
+        let users = try_register(server, "users", 1).unwrap();
+        assert!(
+            try_register(server, "users", 2).is_some(),
+            "two sources of one table"
+        );
+        assert!(try_register(server, "orders", 3).is_none());
+        assert!(try_register("another", "orders", 3).is_some());
 
         drop(users);
-        assert!(take(server, "orders", 3).is_some());
+        assert!(try_register(server, "orders", 3).is_some());
     }
 }

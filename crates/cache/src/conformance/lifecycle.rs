@@ -1,22 +1,23 @@
-//! Behaviour of the whole store.
+//! Conformance cases for the store as a whole: closing, unsupported acknowledgements, and a comparison with
+//! the reference rule in [`crate::slot`] on random operations.
+//!
+//! The fixture `f` wraps the store, and `row(value, version)` creates a row.
 
 use std::time::Duration;
 
 use super::{Case, Fixture, MINUTE, SECOND, kind_of, no_row, row, token, version};
 use crate::{
-    Ack, Entry, ErrorKind, Fill, Floor, Leased, Wish,
+    Ack, Entry, ErrorKind, Fill, Floor, LeaseRequest, LeaseResponse,
     slot::{Content, Slot},
 };
 
 pub(super) fn cases() -> Vec<Case> {
     let mut cases = backends::cases![
-        random_steps_are_answered_as_the_rule_says,
-        a_store_is_healthy_until_it_is_closed
+        random_operations_match_the_reference_rule,
+        a_store_is_healthy_until_it_is_closed,
+        a_closed_store_returns_closed,
+        closing_twice_is_no_error,
     ];
-    cases.extend(backends::cases![
-        a_closed_store_answers_closed,
-        closing_twice_is_no_error
-    ]);
 
     cases.push(
         Case::new("an_ack_of_replicas_that_cannot_be_given_is_unsupported", |f| {
@@ -55,7 +56,7 @@ pub(super) fn cases() -> Vec<Case> {
 
 /// An unsupported `Ack` must change nothing.
 async fn unsupported(f: Fixture, ack: Ack) {
-    assert!(!f.store.capability().gives(ack));
+    assert!(!f.store.capability().supports(ack));
     f.put("k", row("v", 1)).await;
     let acks = f.store.invalidate(&f.key("k"), Floor::UNKNOWN, MINUTE, ack).await;
     assert_eq!(kind_of(acks), ErrorKind::Unsupported);
@@ -68,13 +69,13 @@ async fn a_store_is_healthy_until_it_is_closed(f: Fixture) {
     assert_eq!(kind_of(f.store.health().await), ErrorKind::Closed);
 }
 
-async fn a_closed_store_answers_closed(f: Fixture) {
+async fn a_closed_store_returns_closed(f: Fixture) {
     f.put("k", row("v", 1)).await;
     f.store.close().await.unwrap_or_else(|error| panic!("{error}"));
     let store = &f.store;
     let key = f.key("k");
 
-    let wish = Wish {
+    let request = LeaseRequest {
         token: token(1),
         ttl: MINUTE,
         seen: None,
@@ -82,7 +83,7 @@ async fn a_closed_store_answers_closed(f: Fixture) {
 
     let kinds = [
         kind_of(store.get(&key).await),
-        kind_of(store.lease(&key, wish).await),
+        kind_of(store.lease(&key, request).await),
         kind_of(store.fill(&key, token(1), row("v", 1)).await),
         kind_of(store.release(&key, token(1)).await),
         kind_of(store.invalidate(&key, Floor::UNKNOWN, MINUTE, Ack::None).await),
@@ -91,9 +92,9 @@ async fn a_closed_store_answers_closed(f: Fixture) {
     ];
 
     assert_eq!(kinds, [ErrorKind::Closed; 7]);
-    let answers = store.get_many(&[key.clone(), key]).await;
+    let results = store.get_many(&[key.clone(), key]).await;
     assert_eq!(
-        answers.into_iter().map(kind_of).collect::<Vec<_>>(),
+        results.into_iter().map(kind_of).collect::<Vec<_>>(),
         [ErrorKind::Closed; 2]
     );
 }
@@ -113,12 +114,13 @@ struct Model {
 const KEYS: usize = 3;
 const STEPS: usize = 1_500;
 
-async fn random_steps_are_answered_as_the_rule_says(f: Fixture) {
+async fn random_operations_match_the_reference_rule(f: Fixture) {
     let mut model = Model {
         now: 0,
         slots: Default::default(),
     };
 
+    // A linear congruential generator. `draw(n)` returns a number below `n`.
     let mut random = 7_u64;
     let mut draw = |below: u64| {
         random = random
@@ -130,14 +132,14 @@ async fn random_steps_are_answered_as_the_rule_says(f: Fixture) {
     for step in 0..STEPS {
         let index = draw(KEYS as u64) as usize;
         let key = ["a", "b", "c"][index];
-        let number = 1 + draw(3);
-        let of = draw(8);
+        let token_id = 1 + draw(3);
+        let row_version = draw(8);
         let seconds = 10 * (1 + draw(4));
 
         let fill = if draw(5) == 0 {
             no_row()
         } else {
-            row(&format!("{step}"), 1 + of)
+            row(&format!("{step}"), 1 + row_version)
         };
 
         let keep = Duration::from_secs(seconds + 10 * draw(3));
@@ -150,48 +152,52 @@ async fn random_steps_are_answered_as_the_rule_says(f: Fixture) {
         let before = f.get(key).await;
         let slot = &mut model.slots[index];
         assert_eq!(
-            before.as_ref().map(seen),
-            slot.get(model.now).map(|content| fields(content, model.now))
+            before.as_ref().map(store_fields),
+            slot.get(model.now)
+                .map(|content| model_fields(content, model.now))
         );
 
+        // Apply one operation to both. Leases and fills are the most frequent ones.
         match draw(12) {
             0..=3 => {
                 // Either both have seen the current entry, or neither has.
                 let has_seen = draw(3) > 0;
-                let theirs = before.filter(|_| has_seen).map(|entry| entry.fresh_until);
-                let ours = slot
+                let seen_in_store = before.filter(|_| has_seen).map(|entry| entry.fresh_until);
+                let seen_in_model = slot
                     .get(model.now)
                     .filter(|_| has_seen)
                     .map(|content| content.fresh_until);
 
-                let leased = f.wish(key, number, Duration::from_secs(seconds), theirs).await;
+                let leased = f
+                    .request_lease(key, token_id, Duration::from_secs(seconds), seen_in_store)
+                    .await;
                 let leased = match &leased {
-                    Leased::Granted => Leased::Granted,
-                    Leased::Held { for_ms } => Leased::Held { for_ms: *for_ms },
-                    Leased::Filled(entry) => Leased::Filled(seen(entry)),
+                    LeaseResponse::Granted => LeaseResponse::Granted,
+                    LeaseResponse::Held { for_ms } => LeaseResponse::Held { for_ms: *for_ms },
+                    LeaseResponse::Filled(entry) => LeaseResponse::Filled(store_fields(entry)),
                 };
 
-                let expected = match slot.lease(model.now, token(number), seconds * 1_000, ours) {
-                    Leased::Granted => Leased::Granted,
-                    Leased::Held { for_ms } => Leased::Held { for_ms },
-                    Leased::Filled(content) => Leased::Filled(fields(content, model.now)),
+                let expected = match slot.lease(model.now, token(token_id), seconds * 1_000, seen_in_model) {
+                    LeaseResponse::Granted => LeaseResponse::Granted,
+                    LeaseResponse::Held { for_ms } => LeaseResponse::Held { for_ms },
+                    LeaseResponse::Filled(content) => LeaseResponse::Filled(model_fields(content, model.now)),
                 };
 
                 assert_eq!(leased, expected, "step {step}");
             }
             4..=7 => {
-                let expected = slot.fill(model.now, token(number), content(&fill, model.now));
-                assert_eq!(f.fill(key, number, fill).await, expected, "step {step}");
+                let expected = slot.fill(model.now, token(token_id), content(&fill, model.now));
+                assert_eq!(f.fill(key, token_id, fill).await, expected, "step {step}");
             }
             8 => {
-                slot.release(token(number));
-                f.release(key, number).await;
+                slot.release(token(token_id));
+                f.release(key, token_id).await;
             }
             9 => {
                 let floor = if draw(3) == 0 {
                     Floor::UNKNOWN
                 } else {
-                    Floor::at(version(of))
+                    Floor::at(version(row_version))
                 };
 
                 slot.invalidate(model.now, floor, seconds * 1_000);
@@ -209,10 +215,11 @@ async fn random_steps_are_answered_as_the_rule_says(f: Fixture) {
     }
 }
 
-/// The fields of an entry that do not depend on the start of the store's clock.
+/// The fields of an entry that do not depend on the start of the store's clock: value, version, `fresh_ms`
+/// and `expires_ms`.
 type EntryFields = (Option<String>, u64, i64, u64);
 
-fn seen(entry: &Entry<String>) -> EntryFields {
+fn store_fields(entry: &Entry<String>) -> EntryFields {
     (
         entry.value.clone(),
         entry.version.get(),
@@ -221,7 +228,7 @@ fn seen(entry: &Entry<String>) -> EntryFields {
     )
 }
 
-fn fields(content: &Content<String>, now: u64) -> EntryFields {
+fn model_fields(content: &Content<String>, now: u64) -> EntryFields {
     let fresh_ms = content.fresh_until.cast_signed() - now.cast_signed();
     (
         content.value.clone(),

@@ -1,0 +1,65 @@
+//! Subscribes to the invalidations that a store on Redis publishes, so that copies in memory can be dropped.
+
+use backends::{Error, ErrorKind, Result, Subscription, SubscriptionEvent};
+
+use super::{RedisStore, message::decode_invalidation};
+use crate::{BoxFuture, Codec, InvalidationEvent, InvalidationSource, InvalidationStream, Key};
+
+/// The maximum number of queued invalidations.
+const QUEUE_CAPACITY: usize = 10_000;
+
+/// A subscription to the channel of a store.
+#[derive(Debug)]
+struct RedisInvalidations {
+    subscription: Subscription,
+    /// A message that cannot be decoded is reported as `Lost`, so that all copies are dropped. The
+    /// subscription still works, so the next event is `Linked`.
+    must_report_linked: bool,
+}
+
+impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> InvalidationSource<K> for RedisStore<K, V, C> {
+    fn listen(&self) -> Result<Box<dyn InvalidationStream<K>>> {
+        if !self.publishes {
+            let message = "local copies need a store that publishes its invalidations: see RedisBuilder::publish_invalidations";
+            return Err(Error::new(
+                ErrorKind::Config,
+                self.redis.backend(),
+                "listen",
+                message,
+            ));
+        }
+
+        let channel = str::from_utf8(&self.channel).map_err(|error| {
+            let message = "a subscription needs a prefix that is UTF-8";
+            Error::new(ErrorKind::Config, self.redis.backend(), "listen", message).with_source(error)
+        })?;
+        let subscription = self.redis.subscribe(&[channel], QUEUE_CAPACITY)?;
+
+        Ok(Box::new(RedisInvalidations {
+            subscription,
+            must_report_linked: false,
+        }))
+    }
+}
+
+impl<K: Key> InvalidationStream<K> for RedisInvalidations {
+    fn next(&mut self) -> BoxFuture<'_, Option<InvalidationEvent<K>>> {
+        Box::pin(async {
+            if std::mem::take(&mut self.must_report_linked) {
+                return Some(InvalidationEvent::Linked);
+            }
+
+            Some(match self.subscription.next().await? {
+                SubscriptionEvent::Linked => InvalidationEvent::Linked,
+                SubscriptionEvent::Message { payload, .. } => match decode_invalidation(&payload) {
+                    Some((key, floor)) => InvalidationEvent::Invalidated { key, floor },
+                    None => {
+                        self.must_report_linked = true;
+                        InvalidationEvent::Lost
+                    }
+                },
+                _ => InvalidationEvent::Lost,
+            })
+        })
+    }
+}
