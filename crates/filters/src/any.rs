@@ -4,9 +4,11 @@ use backends::{Error, ErrorKind, Result};
 
 use crate::{
     Blocked, Bloom, Counting, Filter, Fuse8, Fuse16, Insert, Kind, Plan, RFilter, Ribbon, Split,
-    bytes::Header,
+    format::{Header, KIND_OFFSET},
 };
 
+/// Declares [`AnyFilter`] with a variant for each kind, and the macro `dispatch!`, which evaluates an
+/// expression with the concrete filter.
 macro_rules! any {
     ($($kind:ident)*) => {
         /// A filter of any kind.
@@ -25,14 +27,16 @@ macro_rules! any {
             ///
             /// # Errors
             ///
-            /// `Corrupt` for damaged or other bytes, `Unsupported` for a filter that a newer release stored,
-            /// and `Invalid` for a filter that was built with a hasher whose fingerprint is not `hasher`.
+            /// [`Corrupt`](ErrorKind::Corrupt) for damaged or other bytes,
+            /// [`Unsupported`](ErrorKind::Unsupported) for a filter that a newer release stored, and
+            /// [`Invalid`](ErrorKind::Invalid) for a filter that was built with a hasher whose fingerprint is
+            /// not `hasher`.
             pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
                 // The kind selects the decoder, which checks the whole header.
-                match bytes.get(5) {
+                match bytes.get(KIND_OFFSET) {
                     $(Some(code) if *code == Kind::$kind.code() => Ok(Self::$kind($kind::decode(bytes, hasher)?)),)*
                     _ => {
-                        Header::open(bytes, hasher)?;
+                        Header::decode(bytes, hasher)?;
                         let message = "this release does not know the kind of the filter";
                         Err(Error::new(ErrorKind::Unsupported, "memory", "decode", message))
                     }
@@ -40,7 +44,7 @@ macro_rules! any {
             }
         }
 
-        macro_rules! each {
+        macro_rules! dispatch {
             ($any:expr, $filter:ident => $result:expr) => {
                 match $any {
                     $(AnyFilter::$kind($filter) => $result,)*
@@ -53,7 +57,7 @@ macro_rules! any {
 any!(Bloom Blocked Split Counting Fuse8 Fuse16 Ribbon RFilter);
 
 /// An operation on a filter whose kind is known at compile time; see [`AnyFilter::visit`].
-pub trait Visit {
+pub trait Visitor {
     /// The result of the operation.
     type Output;
 
@@ -63,16 +67,17 @@ pub trait Visit {
 
 impl AnyFilter {
     /// Calls `visit` with the concrete filter. The calls that it makes then do not check the kind each time.
-    pub fn visit<V: Visit>(self, visit: V) -> V::Output {
-        each!(self, filter => visit.visit(filter))
+    pub fn visit<V: Visitor>(self, visit: V) -> V::Output {
+        dispatch!(self, filter => visit.visit(filter))
     }
 
     /// Builds a filter of `kind` from the keys of `hashes`.
     ///
     /// # Errors
     ///
-    /// `Invalid` for a [rate](Plan::for_rate) that the kind cannot have, and `Overloaded` if there is not
-    /// enough memory. Static kinds also return the errors of their own `build`.
+    /// [`Invalid`](ErrorKind::Invalid) for a [rate](Plan::for_rate) that the kind cannot have, and
+    /// [`Overloaded`](ErrorKind::Overloaded) if there is not enough memory. Static kinds also return the
+    /// errors of their own `build`.
     pub fn build(kind: Kind, plan: Plan, hashes: &[u64]) -> Result<Self> {
         plan.check_fixed_rate(kind)?;
 
@@ -124,36 +129,36 @@ impl AnyFilter {
 
 impl Filter for AnyFilter {
     fn kind(&self) -> Kind {
-        each!(self, filter => filter.kind())
+        dispatch!(self, filter => filter.kind())
     }
 
     #[inline]
     fn contains_hash(&self, hash: u64) -> bool {
-        each!(self, filter => filter.contains_hash(hash))
+        dispatch!(self, filter => filter.contains_hash(hash))
     }
 
     fn contains_hashes(&self, hashes: &[u64], found: &mut Vec<bool>) {
-        each!(self, filter => filter.contains_hashes(hashes, found));
+        dispatch!(self, filter => filter.contains_hashes(hashes, found));
     }
 
     fn len(&self) -> u64 {
-        each!(self, filter => filter.len())
+        dispatch!(self, filter => filter.len())
     }
 
     fn planned(&self) -> u64 {
-        each!(self, filter => filter.planned())
+        dispatch!(self, filter => filter.planned())
     }
 
     fn size_bytes(&self) -> usize {
-        each!(self, filter => filter.size_bytes())
+        dispatch!(self, filter => filter.size_bytes())
     }
 
     fn expected_rate(&self) -> f64 {
-        each!(self, filter => filter.expected_rate())
+        dispatch!(self, filter => filter.expected_rate())
     }
 
     fn encode(&self, hasher: u64) -> Vec<u8> {
-        each!(self, filter => filter.encode(hasher))
+        dispatch!(self, filter => filter.encode(hasher))
     }
 }
 
@@ -162,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_newer_release_stored_is_told_from_damage() {
+    fn a_newer_format_is_distinguished_from_damage() {
         let header = Header {
             kind: 200,
             positions: 1,
@@ -173,7 +178,7 @@ mod tests {
             seed: 0,
         };
 
-        let new_kind = header.seal(&[crate::sync::AtomicU64::new(0)]);
+        let new_kind = header.encode(&[crate::sync::AtomicU64::new(0)]);
         let mut new_format = new_kind.clone();
         new_format[4] += 1;
 

@@ -4,18 +4,18 @@ use backends::Result;
 
 use crate::{
     Filter, Insert, Kind, Merge, Plan,
-    ahead::{self, BATCH, unrolled},
-    bloom::{reduce, set},
-    bytes::Header,
+    bloom::{reduce, set_bit},
+    format::Header,
     lines::{Line, Lines},
     plan::invalid,
+    prefetch::{self, BATCH, unrolled},
     rate,
     sync::{AtomicU64, Ordering},
 };
 
 pub(crate) mod rule;
 
-use rule::{BITS, Block, block, places};
+use rule::{BITS, Block, block, for_each_bit};
 
 /// A Bloom filter that sets all [`positions`](Plan::positions) bits of a key in one cache line.
 ///
@@ -35,8 +35,8 @@ impl Blocked {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a [rate](Plan::for_rate) that this kind cannot have, and `Overloaded` if there is not
-    /// enough memory.
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a [rate](Plan::for_rate) that this kind cannot have, and
+    /// [`Overloaded`](crate::ErrorKind::Overloaded) if there is not enough memory.
     pub fn new(plan: Plan) -> Result<Self> {
         Ok(Self {
             lines: Lines::new(plan.table_bits(Kind::Blocked)?)?,
@@ -62,9 +62,11 @@ impl Blocked {
     ///
     /// # Errors
     ///
-    /// Those of [`AnyFilter::decode`](crate::AnyFilter::decode).
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) for damaged bytes,
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) for a newer format, and
+    /// [`Invalid`](crate::ErrorKind::Invalid) for another hasher or seed.
     pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
-        let (header, table) = Header::open(bytes, hasher)?;
+        let (header, table) = Header::decode(bytes, hasher)?;
         let lines = Lines::read(&header, Kind::Blocked, table)?;
 
         Ok(Self {
@@ -76,32 +78,34 @@ impl Blocked {
     }
 
     #[inline(always)]
-    fn line(&self, hash: u64) -> usize {
+    fn line_index(&self, hash: u64) -> usize {
         reduce(hash, self.blocks()) as usize
     }
 
-    const fn constant<const POSITIONS: u32>(&self) -> u32 {
+    /// Returns the number of positions. It is the constant `POSITIONS`, so that loops are unrolled, unless
+    /// that is 0.
+    const fn position_count<const POSITIONS: u32>(&self) -> u32 {
         if POSITIONS == 0 { self.positions } else { POSITIONS }
     }
 
     /// Sets the bits of all `hashes`. No other thread may write in the meantime. Returns the number of new
     /// keys.
     fn set_all<const POSITIONS: u32>(&mut self, hashes: impl IntoIterator<Item = u64>) -> u64 {
-        let positions = self.constant::<POSITIONS>();
+        let positions = self.position_count::<POSITIONS>();
         let lines = &*self.lines;
         let blocks = lines.len() as u64;
 
         let mut new = 0;
-        ahead::batches(hashes, |batch| {
+        prefetch::batches(hashes, |batch| {
             for hash in batch {
-                ahead::prefetch(lines, reduce(*hash, blocks) as usize);
+                prefetch::cache_line(lines, reduce(*hash, blocks) as usize);
             }
 
             for hash in batch {
                 let Line(words) = &lines[reduce(*hash, blocks) as usize];
                 let mut changed = 0;
-                places(*hash, positions, |word, bit| {
-                    changed |= set(&words[word], bit.into());
+                for_each_bit(*hash, positions, |word, bit| {
+                    changed |= set_bit(&words[word], bit.into());
                 });
                 new += u64::from(changed != 0);
             }
@@ -110,11 +114,12 @@ impl Blocked {
         new
     }
 
+    /// Returns whether all bits of the key are set. Only the lowest bit of `bits` counts.
     #[inline(always)]
     fn find<const POSITIONS: u32>(&self, hash: u64) -> bool {
-        let Line(words) = &self.lines[self.line(hash)];
+        let Line(words) = &self.lines[self.line_index(hash)];
         let mut bits = 1;
-        places(hash, self.constant::<POSITIONS>(), |word, bit| {
+        for_each_bit(hash, self.position_count::<POSITIONS>(), |word, bit| {
             bits &= words[word].load(Ordering::Relaxed) >> bit;
         });
         bits & 1 == 1
@@ -122,9 +127,9 @@ impl Blocked {
 
     fn find_all<const POSITIONS: u32>(&self, hashes: &[u64], found: &mut Vec<bool>) {
         for batch in hashes.chunks(BATCH) {
-            batch
-                .iter()
-                .for_each(|hash| ahead::prefetch(&self.lines, self.line(*hash)));
+            for hash in batch {
+                prefetch::cache_line(&self.lines, self.line_index(*hash));
+            }
             found.extend(batch.iter().map(|hash| self.find::<POSITIONS>(*hash)));
         }
     }
@@ -170,7 +175,7 @@ impl Filter for Blocked {
 
     fn encode(&self, hasher: u64) -> Vec<u8> {
         self.lines
-            .seal(Header::of(self, hasher, self.positions as u16, self.blocks()))
+            .encode(Header::of(self, hasher, self.positions as u16, self.blocks()))
     }
 }
 

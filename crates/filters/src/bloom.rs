@@ -1,12 +1,15 @@
-//! The Bloom filter (Bloom, 1970).
+//! The Bloom filter (Bloom, 1970), in a table of atomic words.
+//!
+//! Each key has several *positions*, which are bits of the table. A position follows from one *sum* of the
+//! sequence [`Sums`].
 
 use backends::Result;
 
 use crate::{
     Filter, Insert, Kind, Merge, Plan,
-    ahead::{self, BATCH, FAR, unrolled},
-    bytes::{self, Header},
+    format::{self, Header},
     plan::{MAX_POSITIONS, invalid},
+    prefetch::{self, BATCH, PREFETCH_MIN_BYTES, unrolled},
     rate,
     sync::{AtomicU64, Ordering},
 };
@@ -16,6 +19,16 @@ use crate::{
 /// All positions derive from one 64-bit hash, by repeatedly adding a second number that is derived from it
 /// (Kirsch and Mitzenmacher, 2006). The high bits of each sum select the word by a multiplication (Lemire,
 /// 2019), and the low bits select the bit in the word.
+///
+/// ```
+/// use filters::{Bloom, Filter, Insert, KeyHasher, Plan, Xxh3};
+///
+/// let filter = Bloom::new(Plan::for_rate(1_000, 0.01)?)?;
+/// let hash = Xxh3::default().hash(b"ann");
+/// filter.insert_hash(hash);
+/// assert!(filter.contains_hash(hash));
+/// # Ok::<(), filters::Error>(())
+/// ```
 #[derive(Debug)]
 pub struct Bloom {
     words: Box<[AtomicU64]>,
@@ -29,11 +42,11 @@ impl Bloom {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a [rate](Plan::for_rate) that this kind cannot have, and `Overloaded` if there is not
-    /// enough memory.
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a [rate](Plan::for_rate) that this kind cannot have, and
+    /// [`Overloaded`](crate::ErrorKind::Overloaded) if there is not enough memory.
     pub fn new(plan: Plan) -> Result<Self> {
         Ok(Self {
-            words: bytes::zeros(plan.table_bits(Kind::Bloom)?.div_ceil(64))?,
+            words: format::zeros(plan.table_bits(Kind::Bloom)?.div_ceil(64))?,
             positions: plan.positions(),
             planned: plan.items(),
             len: AtomicU64::new(0),
@@ -56,9 +69,11 @@ impl Bloom {
     ///
     /// # Errors
     ///
-    /// Those of [`AnyFilter::decode`](crate::AnyFilter::decode).
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) for damaged bytes,
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) for a newer format, and
+    /// [`Invalid`](crate::ErrorKind::Invalid) for another hasher or seed.
     pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
-        let (header, table) = Header::open(bytes, hasher)?;
+        let (header, table) = Header::decode(bytes, hasher)?;
         let words = header.read_words(Kind::Bloom, table)?;
 
         Ok(Self {
@@ -72,10 +87,12 @@ impl Bloom {
     /// Returns the bit for `sum` in the lowest bit of the result.
     #[inline(always)]
     fn bit(&self, sum: u64) -> u64 {
-        ahead::word(&self.words, sum).load(Ordering::Relaxed) >> (sum % 64)
+        prefetch::word(&self.words, sum).load(Ordering::Relaxed) >> (sum % 64)
     }
 
-    const fn constant<const POSITIONS: usize>(&self) -> usize {
+    /// Returns the number of positions. It is the constant `POSITIONS`, so that loops are unrolled, unless
+    /// that is 0.
+    const fn position_count<const POSITIONS: usize>(&self) -> usize {
         if POSITIONS == 0 {
             self.positions as usize
         } else {
@@ -86,15 +103,15 @@ impl Bloom {
     /// Sets the bits of all `hashes`. No other thread may write in the meantime. Returns the number of new
     /// keys.
     fn set_all<const POSITIONS: usize>(&mut self, hashes: impl IntoIterator<Item = u64>) -> u64 {
-        let positions = self.constant::<POSITIONS>();
+        let positions = self.position_count::<POSITIONS>();
         let words = &*self.words;
 
         let mut new = 0;
-        if self.size_bytes() < FAR {
+        if self.size_bytes() < PREFETCH_MIN_BYTES {
             for hash in hashes {
                 let mut changed = 0;
                 for sum in Sums::of(hash).take(positions) {
-                    changed |= set(ahead::word(words, sum), sum);
+                    changed |= set_bit(prefetch::word(words, sum), sum);
                 }
                 new += u64::from(changed != 0);
             }
@@ -102,14 +119,14 @@ impl Bloom {
             return new;
         }
 
-        let mut ahead = [0; BATCH * MAX_POSITIONS as usize];
-        ahead::batches(hashes, |batch| {
-            ahead::ask(words, batch, positions, &mut ahead);
+        let mut indices = [0; BATCH * MAX_POSITIONS as usize];
+        prefetch::batches(hashes, |batch| {
+            prefetch::words_of(words, batch, positions, &mut indices);
 
-            for (hash, ahead) in batch.iter().zip(ahead.chunks_exact(positions)) {
+            for (hash, indices) in batch.iter().zip(indices.chunks_exact(positions)) {
                 let mut changed = 0;
-                for (place, sum) in ahead.iter().zip(Sums::of(*hash)) {
-                    changed |= set(&words[*place], sum);
+                for (index, sum) in indices.iter().zip(Sums::of(*hash)) {
+                    changed |= set_bit(&words[*index], sum);
                 }
                 new += u64::from(changed != 0);
             }
@@ -120,14 +137,14 @@ impl Bloom {
 
     /// Implements [`contains_hashes`](Filter::contains_hashes).
     fn find_all<const POSITIONS: usize>(&self, hashes: &[u64], found: &mut Vec<bool>) {
-        if self.size_bytes() < FAR {
+        if self.size_bytes() < PREFETCH_MIN_BYTES {
             found.extend(
                 hashes
                     .iter()
-                    .map(|hash| self.find(*hash, self.constant::<POSITIONS>())),
+                    .map(|hash| self.find(*hash, self.position_count::<POSITIONS>())),
             );
         } else {
-            self.find_far::<POSITIONS>(hashes, found);
+            self.find_prefetched::<POSITIONS>(hashes, found);
         }
     }
 
@@ -148,45 +165,54 @@ impl Bloom {
 
     /// Finds keys in a table larger than the caches. It checks the first positions of all keys in a batch,
     /// then the other positions of the keys that may still be present.
-    fn find_far<const POSITIONS: usize>(&self, hashes: &[u64], found: &mut Vec<bool>) {
+    fn find_prefetched<const POSITIONS: usize>(&self, hashes: &[u64], found: &mut Vec<bool>) {
         /// These rule out three of four absent keys.
-        const FIRST: usize = 2;
+        const FIRST_POSITIONS: usize = 2;
 
-        let positions = self.constant::<POSITIONS>();
-        let first = positions.min(FIRST);
-        let others = positions.saturating_sub(FIRST);
-        let ask = |sum| ahead::prefetch(&self.words, reduce(sum, self.words.len() as u64) as usize);
-
-        let mut left = [(0, Sums::of(0)); BATCH];
+        let positions = self.position_count::<POSITIONS>();
+        let first = positions.min(FIRST_POSITIONS);
+        let others = positions.saturating_sub(FIRST_POSITIONS);
+        // The keys that may still be present: their index in `found`, and their remaining sums.
+        let mut candidates = [(0, Sums::of(0)); BATCH];
         for batch in hashes.chunks(BATCH) {
-            batch
-                .iter()
-                .for_each(|hash| Sums::of(*hash).take(first).for_each(ask));
+            for hash in batch {
+                self.prefetch(Sums::of(*hash), first);
+            }
 
-            let mut many = 0;
+            let mut count = 0;
             for hash in batch {
                 let mut sums = Sums::of(*hash);
-                let may_be = self.has(&mut sums, first);
+                let is_candidate = self.are_set(&mut sums, first);
 
                 // Always write the entry, and count it only if it is needed. A branch would be mispredicted
                 // for one of four absent keys.
-                left[many] = (found.len(), sums);
-                many += usize::from(may_be);
-                found.push(may_be);
+                candidates[count] = (found.len(), sums);
+                count += usize::from(is_candidate);
+                found.push(is_candidate);
             }
 
-            let left = &left[..many];
-            left.iter().for_each(|(_, sums)| sums.take(others).for_each(ask));
-
-            for (place, sums) in left {
-                found[*place] = self.has(&mut sums.clone(), others);
+            let candidates = &candidates[..count];
+            for (_, sums) in candidates {
+                self.prefetch(*sums, others);
             }
+
+            for (index, sums) in candidates {
+                found[*index] = self.are_set(&mut sums.clone(), others);
+            }
+        }
+    }
+
+    /// Prefetches the words of the next `positions`.
+    #[inline(always)]
+    fn prefetch(&self, sums: Sums, positions: usize) {
+        for sum in sums.take(positions) {
+            prefetch::cache_line(&self.words, reduce(sum, self.words.len() as u64) as usize);
         }
     }
 
     /// Returns whether the bits of the next `positions` are set.
     #[inline(always)]
-    fn has(&self, sums: &mut Sums, positions: usize) -> bool {
+    fn are_set(&self, sums: &mut Sums, positions: usize) -> bool {
         sums.take(positions).fold(1, |bits, sum| bits & self.bit(sum)) & 1 == 1
     }
 }
@@ -221,7 +247,7 @@ impl Iterator for Sums {
 
 /// Sets the bit for `sum`, and returns the changed bits. No other thread may change the word in the meantime.
 #[inline(always)]
-pub(crate) fn set(word: &AtomicU64, sum: u64) -> u64 {
+pub(crate) fn set_bit(word: &AtomicU64, sum: u64) -> u64 {
     let before = word.load(Ordering::Relaxed);
     let after = before | 1 << (sum % 64);
     word.store(after, Ordering::Relaxed);
@@ -268,7 +294,7 @@ impl Filter for Bloom {
     }
 
     fn encode(&self, hasher: u64) -> Vec<u8> {
-        Header::of(self, hasher, self.positions as u16, self.words.len() as u64).seal(&self.words)
+        Header::of(self, hasher, self.positions as u16, self.words.len() as u64).encode(&self.words)
     }
 }
 
@@ -277,7 +303,7 @@ impl Insert for Bloom {
         let mut is_new = false;
         for sum in Sums::of(hash).take(self.positions as usize) {
             let bit = 1 << (sum % 64);
-            is_new |= ahead::word(&self.words, sum).fetch_or(bit, Ordering::Relaxed) & bit == 0;
+            is_new |= prefetch::word(&self.words, sum).fetch_or(bit, Ordering::Relaxed) & bit == 0;
         }
 
         if is_new {

@@ -32,17 +32,19 @@ impl BloomFilter {
     ///
     /// # Errors
     ///
-    /// Those of [`Plan::for_rate`] and [`Bloom::new`].
+    /// [`Invalid`](crate::ErrorKind::Invalid) for zero items and for a rate that cannot be reached, and
+    /// [`Overloaded`](crate::ErrorKind::Overloaded) if there is not enough memory.
     pub fn new(items: u64, rate: f64) -> Result<Self> {
         Self::with_seed(items, rate, 0)
     }
 
-    /// Like [`new`](Self::new), with a seed for the hasher. Choose a secret one if keys come from untrusted
+    /// Creates an empty filter with a seed for the hasher. Choose a secret one if keys come from untrusted
     /// sources.
     ///
     /// # Errors
     ///
-    /// Those of [`new`](Self::new).
+    /// [`Invalid`](crate::ErrorKind::Invalid) for zero items and for a rate that cannot be reached, and
+    /// [`Overloaded`](crate::ErrorKind::Overloaded) if there is not enough memory.
     pub fn with_seed(items: u64, rate: f64, seed: u64) -> Result<Self> {
         Ok(Self::from_table(Bloom::new(Plan::for_rate(items, rate)?)?, seed))
     }
@@ -63,7 +65,8 @@ impl BloomFilter {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the filters differ in size, positions or seed. Nothing is changed then.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the filters differ in size, positions or seed. Nothing is
+    /// changed then.
     pub fn merge(&self, other: &Self) -> Result<()> {
         self.keyed.merge(&other.keyed)
     }
@@ -96,7 +99,9 @@ impl BloomFilter {
     ///
     /// # Errors
     ///
-    /// Those of [`AnyFilter::decode`](crate::AnyFilter::decode).
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) for damaged bytes,
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) for a newer format, and
+    /// [`Invalid`](crate::ErrorKind::Invalid) for another hasher or seed.
     pub fn decode(bytes: &[u8], seed: u64) -> Result<Self> {
         Ok(Self::from_table(
             Bloom::decode(bytes, fingerprint(&Xxh3::seeded(seed)))?,

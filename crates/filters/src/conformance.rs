@@ -6,7 +6,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use backends::conformance::{done, kind_of};
+use backends::conformance::{done as expect_ok, kind_of};
 
 use crate::{
     Announced, Answer, BoxFuture, Capability, DynMembership, Error, ErrorKind, Plan, Rebuilt, Result, Scan,
@@ -41,23 +41,24 @@ impl Fixture {
         Self { filter, other }
     }
 
-    /// Returns the fixture with its two handles exchanged.
-    fn swapped(&self) -> Self {
+    /// Returns a fixture that uses the second handle, as another process would.
+    fn other_handle(&self) -> Self {
         Self {
             filter: Arc::clone(&self.other),
             other: Arc::clone(&self.filter),
         }
     }
 
+    /// Checks `hashes`, and that `look` agrees wherever it has an answer.
     async fn check(&self, hashes: &[u64]) -> Vec<Answer> {
-        let answers = done(self.filter.check(hashes).await);
+        let answers = expect_ok(self.filter.check(hashes).await);
         assert_eq!(answers.len(), hashes.len());
 
         for (hash, answer) in hashes.iter().zip(&answers) {
-            let look = self.filter.look(*hash);
+            let quick = self.filter.look(*hash);
             assert!(
-                look.is_none_or(|look| look == *answer),
-                "a look says {look:?}, and a check {answer:?}"
+                quick.is_none_or(|quick| quick == *answer),
+                "`look` returns {quick:?}, and `check` {answer:?}"
             );
         }
 
@@ -65,43 +66,43 @@ impl Fixture {
     }
 
     /// Checks that all `hashes` are `Maybe`.
-    async fn finds(&self, hashes: &[u64]) {
+    async fn assert_maybe(&self, hashes: &[u64]) {
         let answers = self.check(hashes).await;
         let lost = answers.iter().filter(|answer| **answer == Answer::Absent).count();
         assert_eq!(lost, 0, "of {} keys", hashes.len());
     }
 
     /// Returns the share of `hashes` that are `Maybe`.
-    async fn share(&self, hashes: &[u64]) -> f64 {
+    async fn maybe_ratio(&self, hashes: &[u64]) -> f64 {
         let answers = self.check(hashes).await;
         answers.iter().filter(|answer| **answer == Answer::Maybe).count() as f64 / hashes.len() as f64
     }
 
     /// Checks that nearly all `hashes` are `Absent`.
-    async fn denies(&self, hashes: &[u64]) {
-        let share = self.share(hashes).await;
+    async fn assert_absent(&self, hashes: &[u64]) {
+        let share = self.maybe_ratio(hashes).await;
         assert!(
             share < 0.05,
-            "{share} of {} strangers are taken for keys",
+            "{share} of {} absent keys are reported as present",
             hashes.len()
         );
     }
 
     async fn announce(&self, hashes: &[u64]) -> Announced {
-        done(self.filter.announce(hashes).await)
+        expect_ok(self.filter.announce(hashes).await)
     }
 
     async fn state(&self) -> State {
-        done(self.filter.state().await)
+        expect_ok(self.filter.state().await)
     }
 
     /// Rebuilds for `items` keys at a rate of 1 %, from the keys of `scan`.
-    async fn try_rebuild(&self, items: u64, scan: impl Into<Steps>) -> Result<Rebuilt> {
+    async fn try_rebuild(&self, items: u64, scan: impl Into<ScriptedScan>) -> Result<Rebuilt> {
         self.filter.rebuild(plan(items), &mut scan.into()).await
     }
 
-    async fn rebuild(&self, items: u64, scan: impl Into<Steps>) -> Rebuilt {
-        done(self.try_rebuild(items, scan).await)
+    async fn rebuild(&self, items: u64, scan: impl Into<ScriptedScan>) -> Rebuilt {
+        expect_ok(self.try_rebuild(items, scan).await)
     }
 }
 
@@ -109,14 +110,15 @@ type Step = Box<dyn FnOnce() -> BoxFuture<'static, Result<Vec<u64>>> + Send>;
 
 /// A scan that runs an operation before each batch.
 #[derive(Default)]
-struct Steps(VecDeque<Step>);
+struct ScriptedScan(VecDeque<Step>);
 
-impl Steps {
+impl ScriptedScan {
     fn batch(self, hashes: Vec<u64>) -> Self {
-        self.doing(move || async { Ok(hashes) })
+        self.then(move || async { Ok(hashes) })
     }
 
-    fn doing<F: Future<Output = Result<Vec<u64>>> + Send + 'static>(
+    /// Appends a step, which runs when the rebuild asks for the next batch, and returns that batch.
+    fn then<F: Future<Output = Result<Vec<u64>>> + Send + 'static>(
         mut self,
         step: impl FnOnce() -> F + Send + 'static,
     ) -> Self {
@@ -124,8 +126,9 @@ impl Steps {
         self
     }
 
+    /// Appends a step that fails, as if the database were down.
     fn failing(self) -> Self {
-        self.doing(|| async {
+        self.then(|| async {
             Err(Error::new(
                 ErrorKind::Unavailable,
                 "rows",
@@ -136,14 +139,14 @@ impl Steps {
     }
 }
 
-impl From<Vec<u64>> for Steps {
+impl From<Vec<u64>> for ScriptedScan {
     fn from(hashes: Vec<u64>) -> Self {
         let batches = hashes.chunks(1_000).map(<[u64]>::to_vec);
         batches.fold(Self::default(), Self::batch)
     }
 }
 
-impl Scan for Steps {
+impl Scan for ScriptedScan {
     fn next<'a>(&'a mut self, hashes: &'a mut Vec<u64>) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async {
             let Some(step) = self.0.pop_front() else {
@@ -156,17 +159,17 @@ impl Scan for Steps {
 }
 
 fn plan(items: u64) -> Plan {
-    done(Plan::for_rate(items, 0.01))
+    expect_ok(Plan::for_rate(items, 0.01))
 }
 
-/// Returns hashes of keys that differ from those of every other `kind`.
-fn keys(kind: u64, count: u64) -> Vec<u64> {
+/// Returns the hashes of `count` keys. Each `seed` gives a set of its own.
+fn keys(seed: u64, count: u64) -> Vec<u64> {
     (0..count)
-        .map(|number| xxhash_rust::xxh3::xxh3_64_with_seed(&number.to_le_bytes(), kind))
+        .map(|number| xxhash_rust::xxh3::xxh3_64_with_seed(&number.to_le_bytes(), seed))
         .collect()
 }
 
 /// Returns keys that no case announces and no scan returns.
-fn strangers() -> Vec<u64> {
+fn absent_keys() -> Vec<u64> {
     keys(1_000, 2_000)
 }

@@ -1,29 +1,33 @@
-//! The counting Bloom filter (Fan, Cao, Almeida and Broder, 1998).
+//! The counting Bloom filter (Fan, Cao, Almeida and Broder, 1998). Each word of its table holds 16 counters
+//! of 4 bits.
+//!
+//! A key has several *positions*. Each follows from one *sum* of the sequence [`Sums`], whose high bits
+//! select the word, and whose low bits select the counter.
 
 use backends::Result;
 
 use crate::{
     Filter, Insert, Kind, Merge, Plan, Remove,
-    ahead::{self, BATCH, FAR},
     bloom::Sums,
-    bytes::{self, Header},
+    format::{self, Header},
     plan::{MAX_POSITIONS, invalid},
+    prefetch::{self, BATCH, PREFETCH_MIN_BYTES},
     rate,
     sync::{AtomicU64, Ordering},
 };
 
 /// The number of bits in a counter, and of counters in a word.
-const WIDTH: u32 = 4;
-const COUNTERS: u64 = 64 / WIDTH as u64;
+const COUNTER_BITS: u32 = 4;
+const COUNTERS_PER_WORD: u64 = 64 / COUNTER_BITS as u64;
 /// The value at which a counter saturates.
-const MOST: u64 = (1 << WIDTH) - 1;
+const MAX_COUNT: u64 = (1 << COUNTER_BITS) - 1;
 
 /// A [`Bloom`](crate::Bloom) filter from which keys can be removed. It has a 4-bit counter in place of each
 /// bit, and so needs four times the memory of its [`Plan`] for the same rate.
 ///
 /// A counter saturates at 15. It no longer shows how many keys it stands for, so it is never decreased; this
 /// ensures that no key is lost. At the planned load, one in 10^15 counters saturates. Adding the same key
-/// repeatedly also saturates its counters. [`stuck`](Self::stuck) returns how many there are.
+/// repeatedly also saturates its counters. [`saturated`](Self::saturated) returns how many there are.
 #[derive(Debug)]
 pub struct Counting {
     words: Box<[AtomicU64]>,
@@ -37,11 +41,11 @@ impl Counting {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a [rate](Plan::for_rate) that this kind cannot have, and `Overloaded` if there is not
-    /// enough memory.
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a [rate](Plan::for_rate) that this kind cannot have, and
+    /// [`Overloaded`](crate::ErrorKind::Overloaded) if there is not enough memory.
     pub fn new(plan: Plan) -> Result<Self> {
         Ok(Self {
-            words: bytes::zeros(plan.table_bits(Kind::Counting)?.div_ceil(COUNTERS))?,
+            words: format::zeros(plan.table_bits(Kind::Counting)?.div_ceil(COUNTERS_PER_WORD))?,
             positions: plan.positions(),
             planned: plan.items(),
             len: AtomicU64::new(0),
@@ -52,23 +56,24 @@ impl Counting {
     pub fn extend(&mut self, hashes: impl IntoIterator<Item = u64>) {
         let words = &*self.words;
         let positions = self.positions as usize;
-        let mut ahead = [0; BATCH * MAX_POSITIONS as usize];
+        let mut indices = [0; BATCH * MAX_POSITIONS as usize];
 
         let mut new = 0;
-        ahead::batches(hashes, |batch| {
-            ahead::ask(words, batch, positions, &mut ahead);
+        prefetch::batches(hashes, |batch| {
+            prefetch::words_of(words, batch, positions, &mut indices);
 
-            for (hash, ahead) in batch.iter().zip(ahead.chunks_exact(positions)) {
-                let mut least = MOST;
-                for (place, sum) in ahead.iter().zip(Sums::of(*hash)) {
-                    let word = words[*place].load(Ordering::Relaxed);
+            for (hash, indices) in batch.iter().zip(indices.chunks_exact(positions)) {
+                let mut min_count = MAX_COUNT;
+                for (index, sum) in indices.iter().zip(Sums::of(*hash)) {
+                    let word = words[*index].load(Ordering::Relaxed);
                     let before = count(word, sum);
-                    least = least.min(before);
-                    let one = u64::from(before < MOST) << (sum % COUNTERS * u64::from(WIDTH));
-                    words[*place].store(word + one, Ordering::Relaxed);
+                    min_count = min_count.min(before);
+                    let one =
+                        u64::from(before < MAX_COUNT) << (sum % COUNTERS_PER_WORD * u64::from(COUNTER_BITS));
+                    words[*index].store(word + one, Ordering::Relaxed);
                 }
 
-                new += u64::from(least == 0);
+                new += u64::from(min_count == 0);
             }
         });
 
@@ -78,30 +83,32 @@ impl Counting {
     /// Returns the number of counters.
     #[must_use]
     pub const fn counters(&self) -> u64 {
-        self.words.len() as u64 * COUNTERS
+        self.words.len() as u64 * COUNTERS_PER_WORD
     }
 
     /// Returns the number of saturated counters. Removing a key does not decrease them, so it may seem to
     /// remain. This reads the whole table.
     #[must_use]
-    pub fn stuck(&self) -> u64 {
-        let full = |word: &AtomicU64| {
+    pub fn saturated(&self) -> u64 {
+        let saturated_in = |word: &AtomicU64| {
             let word = word.load(Ordering::Relaxed);
-            (0..COUNTERS)
-                .filter(|counter| count(word, *counter) == MOST)
+            (0..COUNTERS_PER_WORD)
+                .filter(|counter| count(word, *counter) == MAX_COUNT)
                 .count() as u64
         };
 
-        self.words.iter().map(full).sum()
+        self.words.iter().map(saturated_in).sum()
     }
 
     /// Decodes bytes that [`Filter::encode`] returned.
     ///
     /// # Errors
     ///
-    /// Those of [`AnyFilter::decode`](crate::AnyFilter::decode).
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) for damaged bytes,
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) for a newer format, and
+    /// [`Invalid`](crate::ErrorKind::Invalid) for another hasher or seed.
     pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
-        let (header, table) = Header::open(bytes, hasher)?;
+        let (header, table) = Header::decode(bytes, hasher)?;
         let words = header.read_words(Kind::Counting, table)?;
 
         Ok(Self {
@@ -114,7 +121,7 @@ impl Counting {
 
     #[inline(always)]
     fn word(&self, sum: u64) -> &AtomicU64 {
-        ahead::word(&self.words, sum)
+        prefetch::word(&self.words, sum)
     }
 
     #[inline(always)]
@@ -125,13 +132,13 @@ impl Counting {
     /// Changes the counter for `sum`, unless it is saturated or `change` returns `None`. Returns the previous
     /// value.
     fn change(&self, sum: u64, change: impl Fn(u64) -> Option<u64>) -> u64 {
-        let shift = sum % COUNTERS * u64::from(WIDTH);
+        let shift = sum % COUNTERS_PER_WORD * u64::from(COUNTER_BITS);
         let changed = self
             .word(sum)
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |word| {
                 let before = count(word, sum);
-                let after = change(before).filter(|_| before < MOST)?;
-                Some(word & !(MOST << shift) | after << shift)
+                let after = change(before).filter(|_| before < MAX_COUNT)?;
+                Some(word & !(MAX_COUNT << shift) | after << shift)
             });
 
         let (Ok(word) | Err(word)) = changed;
@@ -146,7 +153,18 @@ impl Counting {
 /// Returns the counter for `sum` in its `word`.
 #[inline]
 const fn count(word: u64, sum: u64) -> u64 {
-    word >> (sum % COUNTERS * WIDTH as u64) & MOST
+    word >> (sum % COUNTERS_PER_WORD * COUNTER_BITS as u64) & MAX_COUNT
+}
+
+/// Adds the counters of two words pairwise. The sums saturate.
+fn add_counters(word: u64, other: u64) -> u64 {
+    let mut result = 0;
+    for counter in 0..COUNTERS_PER_WORD {
+        let total = (count(word, counter) + count(other, counter)).min(MAX_COUNT);
+        result |= total << (counter * u64::from(COUNTER_BITS));
+    }
+
+    result
 }
 
 impl Filter for Counting {
@@ -172,7 +190,7 @@ impl Filter for Counting {
 
     fn contains_hashes(&self, hashes: &[u64], found: &mut Vec<bool>) {
         found.clear();
-        if self.size_bytes() < FAR {
+        if self.size_bytes() < PREFETCH_MIN_BYTES {
             found.extend(hashes.iter().map(|hash| self.contains_hash(*hash)));
             return;
         }
@@ -180,22 +198,17 @@ impl Filter for Counting {
         let words = &*self.words;
         let positions = self.positions as usize;
 
-        let mut ahead = [0; BATCH * MAX_POSITIONS as usize];
+        let mut indices = [0; BATCH * MAX_POSITIONS as usize];
         for batch in hashes.chunks(BATCH) {
-            ahead::ask(words, batch, positions, &mut ahead);
+            prefetch::words_of(words, batch, positions, &mut indices);
 
-            found.extend(
-                batch
-                    .iter()
-                    .zip(ahead.chunks_exact(positions))
-                    .map(|(hash, ahead)| {
-                        let mut least = MOST;
-                        for (place, sum) in ahead.iter().zip(Sums::of(*hash)) {
-                            least = least.min(count(words[*place].load(Ordering::Relaxed), sum));
-                        }
-                        least != 0
-                    }),
-            );
+            for (hash, indices) in batch.iter().zip(indices.chunks_exact(positions)) {
+                let mut min_count = MAX_COUNT;
+                for (index, sum) in indices.iter().zip(Sums::of(*hash)) {
+                    min_count = min_count.min(count(words[*index].load(Ordering::Relaxed), sum));
+                }
+                found.push(min_count != 0);
+            }
         }
     }
 
@@ -214,13 +227,16 @@ impl Filter for Counting {
     fn expected_rate(&self) -> f64 {
         let used = |word: usize| {
             let word = self.words[word].load(Ordering::Relaxed);
-            (0..COUNTERS).filter(|counter| count(word, *counter) > 0).count() as f64 / COUNTERS as f64
+            (0..COUNTERS_PER_WORD)
+                .filter(|counter| count(word, *counter) > 0)
+                .count() as f64
+                / COUNTERS_PER_WORD as f64
         };
         rate::mean(self.words.len(), used).powf(self.positions.into())
     }
 
     fn encode(&self, hasher: u64) -> Vec<u8> {
-        Header::of(self, hasher, self.positions as u16, self.words.len() as u64).seal(&self.words)
+        Header::of(self, hasher, self.positions as u16, self.words.len() as u64).encode(&self.words)
     }
 }
 
@@ -251,8 +267,10 @@ impl Remove for Counting {
         }
 
         if !self.contains_hash(hash) {
-            let less = |len: u64| len.checked_sub(1);
-            _ = self.len.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+            let decrement = |len: u64| len.checked_sub(1);
+            _ = self
+                .len
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement);
         }
         true
     }
@@ -269,14 +287,8 @@ impl Merge for Counting {
         for (word, other) in self.words.iter().zip(&other.words) {
             let other = other.load(Ordering::Relaxed);
             if other != 0 {
-                let both = |word| {
-                    let both = |counter| (count(word, counter) + count(other, counter)).min(MOST);
-                    Some((0..COUNTERS).fold(0, |word, counter| {
-                        word | both(counter) << (counter * u64::from(WIDTH))
-                    }))
-                };
-
-                _ = word.fetch_update(Ordering::Relaxed, Ordering::Relaxed, both);
+                let add = |word| Some(add_counters(word, other));
+                _ = word.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
             }
         }
 

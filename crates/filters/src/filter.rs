@@ -16,7 +16,7 @@ pub trait Filter: fmt::Debug + Send + Sync + 'static {
     fn contains_hash(&self, hash: u64) -> bool;
 
     /// Checks each of `hashes`, and replaces the content of `found` by the results in the same order. If the
-    /// filter is larger than a cache of the processor, this is faster than checking one by one, because it
+    /// filter is larger than a cache of the CPU, this is faster than checking one by one, because it
     /// fetches the memory for many keys at once.
     fn contains_hashes(&self, hashes: &[u64], found: &mut Vec<bool>);
 
@@ -76,7 +76,7 @@ pub trait Merge: Filter {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the filters differ in size or positions. Nothing is changed then.
+    /// [`Invalid`](ErrorKind::Invalid) if the filters differ in size or positions. Nothing is changed then.
     fn merge(&self, other: &Self) -> Result<()>;
 }
 

@@ -26,9 +26,10 @@ use crate::{
 
 const MAGIC: [u8; 4] = *b"PFLT";
 const VERSION: u8 = 1;
-pub(crate) const HEADER: usize = 64;
-/// The maximum number of keys in a stored filter. It leaves room for further keys to be counted.
-const MOST_KEYS: u64 = 1 << 56;
+pub(crate) const HEADER_LEN: usize = 64;
+pub(crate) const KIND_OFFSET: usize = 5;
+/// The maximum number of keys in a stored filter. Counting further keys cannot overflow.
+const MAX_KEYS: u64 = 1 << 56;
 
 /// The header, without the fields that are computed from the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,21 +62,22 @@ impl Header {
     }
 
     /// Encodes a filter with this table.
-    pub(crate) fn seal(self, table: &[AtomicU64]) -> Vec<u8> {
-        self.seal_bytes(table.len() * 8, |out| {
-            table
-                .iter()
-                .for_each(|word| out.extend_from_slice(&word.load(Ordering::Relaxed).to_le_bytes()));
+    pub(crate) fn encode(self, table: &[AtomicU64]) -> Vec<u8> {
+        self.encode_with(table.len() * 8, |out| {
+            for word in table {
+                out.extend_from_slice(&word.load(Ordering::Relaxed).to_le_bytes());
+            }
         })
     }
 
     /// Encodes a filter with a table of `len` bytes, which `write` appends.
-    pub(crate) fn seal_bytes(self, len: usize, write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
-        let mut out = Vec::with_capacity(HEADER + len);
+    pub(crate) fn encode_with(self, len: usize, write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+        let mut out = Vec::with_capacity(HEADER_LEN + len);
         out.extend_from_slice(&MAGIC);
         out.extend_from_slice(&[VERSION, self.kind]);
         out.extend_from_slice(&self.positions.to_le_bytes());
 
+        // The last number reserves the bytes of the checksum.
         for number in [
             self.hasher,
             self.planned,
@@ -90,7 +92,7 @@ impl Header {
 
         write(&mut out);
         let checksum = checksum(&out);
-        out[HEADER - 8..HEADER].copy_from_slice(&checksum.to_le_bytes());
+        out[HEADER_LEN - 8..HEADER_LEN].copy_from_slice(&checksum.to_le_bytes());
         out
     }
 
@@ -98,46 +100,49 @@ impl Header {
     ///
     /// # Errors
     ///
-    /// `Corrupt` for bytes that [`seal`](Self::seal) did not create, `Unsupported` for a newer format, and
-    /// `Invalid` for a filter that was built with a hasher whose fingerprint is not `hasher`.
-    pub(crate) fn open(bytes: &[u8], hasher: u64) -> Result<(Self, &[u8])> {
-        let Some((head, table)) = bytes.split_at_checked(HEADER) else {
+    /// [`Corrupt`](ErrorKind::Corrupt) for bytes that [`encode`](Self::encode) did not create,
+    /// [`Unsupported`](ErrorKind::Unsupported) for a newer format, and [`Invalid`](ErrorKind::Invalid) for a
+    /// filter that was built with a hasher whose fingerprint is not `hasher`.
+    pub(crate) fn decode(bytes: &[u8], hasher: u64) -> Result<(Self, &[u8])> {
+        let Some((header_bytes, table)) = bytes.split_at_checked(HEADER_LEN) else {
             return Err(corrupt(format!(
-                "{} bytes: the header alone has {HEADER}",
+                "{} bytes: the header alone has {HEADER_LEN}",
                 bytes.len()
             )));
         };
 
-        if head[..4] != MAGIC {
+        if header_bytes[..4] != MAGIC {
             return Err(corrupt("not a filter".to_owned()));
         }
 
-        if head[4] != VERSION {
-            let message = format!("format {}, where this release knows {VERSION}", head[4]);
+        if header_bytes[4] != VERSION {
+            let message = format!("format {}, where this release knows {VERSION}", header_bytes[4]);
             return Err(Error::new(ErrorKind::Unsupported, "memory", "decode", message));
         }
 
-        let number = |at: usize| {
+        let number = |offset: usize| {
             let mut number = [0; 8];
-            number.copy_from_slice(&head[at..at + 8]);
+            number.copy_from_slice(&header_bytes[offset..offset + 8]);
             u64::from_le_bytes(number)
         };
 
-        if number(48) != table.len() as u64 {
+        let stored_len = number(48);
+        let stored_checksum = number(56);
+
+        if stored_len != table.len() as u64 {
             return Err(corrupt(format!(
-                "a table of {} bytes, where {} were stored",
-                table.len(),
-                number(48)
+                "a table of {} bytes, where {stored_len} were stored",
+                table.len()
             )));
         }
 
-        if number(56) != checksum(bytes) {
+        if stored_checksum != checksum(bytes) {
             return Err(corrupt("the checksum is wrong".to_owned()));
         }
 
         let header = Self {
-            kind: head[5],
-            positions: u16::from_le_bytes([head[6], head[7]]),
+            kind: header_bytes[KIND_OFFSET],
+            positions: u16::from_le_bytes([header_bytes[6], header_bytes[7]]),
             hasher: number(8),
             planned: number(16),
             len: number(24),
@@ -145,7 +150,7 @@ impl Header {
             seed: number(40),
         };
 
-        if header.planned.max(header.len) > MOST_KEYS {
+        if header.planned.max(header.len) > MAX_KEYS {
             return Err(corrupt(format!(
                 "an impossible number of keys: {}",
                 header.planned.max(header.len)
@@ -159,13 +164,13 @@ impl Header {
         Ok((header, table))
     }
 
-    /// Checks that this is a filter of `kind` whose table has `wanted` bytes.
-    pub(crate) fn expect(&self, kind: Kind, table: &[u8], wanted: Option<u64>) -> Result<()> {
+    /// Checks that this is a filter of `kind` whose table has `expected_len` bytes.
+    pub(crate) fn check_table(&self, kind: Kind, table: &[u8], expected_len: Option<u64>) -> Result<()> {
         if self.kind != kind.code() {
             return Err(corrupt(format!("not a {kind} filter")));
         }
 
-        if wanted != Some(table.len() as u64) || table.is_empty() {
+        if expected_len != Some(table.len() as u64) || table.is_empty() {
             return Err(corrupt(format!(
                 "a table of {} bytes does not fit its own header",
                 table.len()
@@ -177,7 +182,7 @@ impl Header {
 
     /// Decodes the `table` of a filter of `kind` whose size is counted in words.
     pub(crate) fn read_words(&self, kind: Kind, table: &[u8]) -> Result<Box<[AtomicU64]>> {
-        self.expect(kind, table, self.size.checked_mul(8))?;
+        self.check_table(kind, table, self.size.checked_mul(8))?;
         Ok(words(table).map(AtomicU64::new).collect())
     }
 
@@ -191,8 +196,8 @@ impl Header {
 }
 
 fn checksum(bytes: &[u8]) -> u64 {
-    let (head, table) = bytes.split_at(HEADER);
-    xxh3_64_with_seed(table, xxh3_64(&head[..HEADER - 8]))
+    let (header_bytes, table) = bytes.split_at(HEADER_LEN);
+    xxh3_64_with_seed(table, xxh3_64(&header_bytes[..HEADER_LEN - 8]))
 }
 
 /// Returns the words of a table whose length has been checked.
@@ -212,9 +217,9 @@ pub(crate) fn corrupt(message: String) -> Error {
 ///
 /// # Errors
 ///
-/// `Overloaded` if the system does not provide that much.
+/// [`Overloaded`](ErrorKind::Overloaded) if the system does not provide that much.
 pub(crate) fn zeros<T: Zero>(len: u64) -> Result<Box<[T]>> {
-    let refused = || {
+    let out_of_memory = || {
         let bytes = len.saturating_mul(size_of::<T>() as u64);
         Error::new(
             ErrorKind::Overloaded,
@@ -224,14 +229,14 @@ pub(crate) fn zeros<T: Zero>(len: u64) -> Result<Box<[T]>> {
         )
     };
 
-    let len = usize::try_from(len).map_err(|_| refused())?;
+    let len = usize::try_from(len).map_err(|_| out_of_memory())?;
     len.checked_mul(size_of::<T>())
         .filter(|bytes| isize::try_from(*bytes).is_ok())
-        .ok_or_else(refused)?;
+        .ok_or_else(out_of_memory)?;
 
     #[cfg(not(patterns_loom))]
     {
-        let table = bytemuck::allocation::try_zeroed_slice_box(len).map_err(|()| refused())?;
+        let table = bytemuck::allocation::try_zeroed_slice_box(len).map_err(|()| out_of_memory())?;
         use_huge_pages(&table);
         Ok(table)
     }

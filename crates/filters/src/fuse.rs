@@ -1,10 +1,14 @@
-//! Binary fuse filters (Graf and Lemire, 2022).
+//! Binary fuse filters (Graf and Lemire, 2022): static filters in which the exclusive or of three table
+//! entries gives the fingerprint of a key.
+//!
+//! The stored table begins with the two numbers of its [`Shape`], of 32 bits each. The fingerprints follow.
+//! All are little-endian.
 
 use backends::{Error, ErrorKind, Result};
 
 use crate::{
     Filter, Kind, Plan,
-    bytes::{self, Header},
+    format::{self, Header},
     plan::invalid,
 };
 
@@ -15,6 +19,7 @@ use table::{Shape, Table};
 /// The maximum number of keys, because fingerprints are counted in 32 bits.
 const MAX_KEYS: usize = 1 << 31;
 
+/// Declares a filter whose fingerprints have the given integer type.
 macro_rules! fuse {
     ($(#[$doc:meta])* $name:ident $fingerprint:ident) => {
         $(#[$doc])*
@@ -37,8 +42,10 @@ macro_rules! fuse {
             ///
             /// # Errors
             ///
-            /// `Invalid` for more than 2^31 hashes. `Overloaded` if there is not enough memory. `Conflict` if
-            /// none of a thousand seeds leads to a filter, which happens only for maliciously chosen hashes.
+            /// [`Invalid`](ErrorKind::Invalid) for more than 2^31 hashes.
+            /// [`Overloaded`](ErrorKind::Overloaded) if there is not enough memory.
+            /// [`Conflict`](ErrorKind::Conflict) if none of a thousand seeds leads to a filter, which happens
+            /// only for maliciously chosen hashes.
             pub fn build(plan: Plan, hashes: &[u64]) -> Result<Self> {
                 if hashes.len() > MAX_KEYS {
                     return Err(invalid(format!("{} hashes in one fuse filter", hashes.len())));
@@ -54,25 +61,26 @@ macro_rules! fuse {
             ///
             /// # Errors
             ///
-            /// Those of [`AnyFilter::decode`](crate::AnyFilter::decode).
+            /// [`Corrupt`](ErrorKind::Corrupt) for damaged bytes, [`Unsupported`](ErrorKind::Unsupported) for
+            /// a newer format, and [`Invalid`](ErrorKind::Invalid) for another hasher or seed.
             pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
-                let (header, table) = Header::open(bytes, hasher)?;
+                let (header, table) = Header::decode(bytes, hasher)?;
                 let size = header.size.checked_mul(u64::from($fingerprint::BITS / 8));
-                header.expect(Kind::$name, table, size.and_then(|size| size.checked_add(8)))?;
-                let segments = bytes::words(table).next().unwrap_or_default();
-                let shape = Shape { segment: segments as u32, firsts: (segments >> 32) as u32 };
-                let is_sound = header.positions == Self::BITS
-                    && shape.is_sound(header.size)
+                header.check_table(Kind::$name, table, size.and_then(|size| size.checked_add(8)))?;
+                let segments = format::words(table).next().unwrap_or_default();
+                let shape = Shape { segment_len: segments as u32, start_slots: (segments >> 32) as u32 };
+                let is_valid = header.positions == Self::BITS
+                    && shape.is_valid(header.size)
                     && header.len <= header.planned;
-                if !is_sound {
-                    return Err(bytes::corrupt(concat!(stringify!($name), ": segments that do not fit").to_owned()));
+                if !is_valid {
+                    return Err(format::corrupt(concat!(stringify!($name), ": segments that do not fit").to_owned()));
                 }
                 let (stored, _) = table[8..].as_chunks();
-                let mut prints: Box<[$fingerprint]> = bytes::zeros(header.size)?;
-                for (print, stored) in prints.iter_mut().zip(stored) {
-                    *print = $fingerprint::from_le_bytes(*stored);
+                let mut fingerprints: Box<[$fingerprint]> = format::zeros(header.size)?;
+                for (fingerprint, stored) in fingerprints.iter_mut().zip(stored) {
+                    *fingerprint = $fingerprint::from_le_bytes(*stored);
                 }
-                let table = Table { seed: header.seed, shape, prints };
+                let table = Table { seed: header.seed, shape, fingerprints };
                 Ok(Self { table, planned: header.planned, len: header.len })
             }
         }
@@ -89,7 +97,7 @@ macro_rules! fuse {
             }
 
             fn contains_hashes(&self, hashes: &[u64], found: &mut Vec<bool>) {
-                // No result determines what is read next, so the processor overlaps the reads of several
+                // No result determines what is read next, so the CPU overlaps the reads of several
                 // keys.
                 found.clear();
                 found.extend(hashes.iter().map(|hash| self.table.contains(*hash) & (self.len > 0)));
@@ -104,7 +112,7 @@ macro_rules! fuse {
             }
 
             fn size_bytes(&self) -> usize {
-                size_of_val(&*self.table.prints)
+                size_of_val(&*self.table.fingerprints)
             }
 
             fn expected_rate(&self) -> f64 {
@@ -112,13 +120,15 @@ macro_rules! fuse {
             }
 
             fn encode(&self, hasher: u64) -> Vec<u8> {
-                let Table { seed, shape, prints } = &self.table;
-                let size = prints.len() as u64;
+                let Table { seed, shape, fingerprints } = &self.table;
+                let size = fingerprints.len() as u64;
                 let header = Header { seed: *seed, ..Header::of(self, hasher, Self::BITS, size) };
-                header.seal_bytes(8 + self.size_bytes(), |out| {
-                    out.extend_from_slice(&shape.segment.to_le_bytes());
-                    out.extend_from_slice(&shape.firsts.to_le_bytes());
-                    prints.iter().for_each(|print| out.extend_from_slice(&print.to_le_bytes()));
+                header.encode_with(8 + self.size_bytes(), |out| {
+                    out.extend_from_slice(&shape.segment_len.to_le_bytes());
+                    out.extend_from_slice(&shape.start_slots.to_le_bytes());
+                    for fingerprint in fingerprints {
+                        out.extend_from_slice(&fingerprint.to_le_bytes());
+                    }
                 })
             }
         }

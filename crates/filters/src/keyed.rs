@@ -57,7 +57,8 @@ impl<H: KeyHasher> Keyed<AnyFilter, H> {
     ///
     /// # Errors
     ///
-    /// Those of [`AnyFilter::decode`].
+    /// [`Corrupt`](ErrorKind::Corrupt) for damaged bytes, [`Unsupported`](ErrorKind::Unsupported) for a newer
+    /// format, and [`Invalid`](ErrorKind::Invalid) for another hasher or seed.
     pub fn decode(bytes: &[u8], hasher: H) -> Result<Self> {
         Ok(Self {
             filter: AnyFilter::decode(bytes, fingerprint(&hasher))?,
@@ -79,8 +80,8 @@ impl<F: Merge, H: KeyHasher> Keyed<F, H> {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the filters have different hashers or seeds, or differ in size or positions. Nothing is
-    /// changed then.
+    /// [`Invalid`](ErrorKind::Invalid) if the filters have different hashers or seeds, or differ in size or
+    /// positions. Nothing is changed then.
     pub fn merge(&self, other: &Self) -> Result<()> {
         if fingerprint(&self.hasher) != fingerprint(&other.hasher) {
             let message = "filters of different hashers, or different seeds, cannot be merged";

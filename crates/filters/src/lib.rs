@@ -1,21 +1,27 @@
-// How a check travels: `Keyed` hashes the key, and a `Filter` looks up the hash in its table. In front of a
-// database, `Membership` also takes writes: `announce` adds the key to the current filter, and during a
-// rebuild to the next one as well. `Local` does this in memory, and `redis::HostedBloom` with scripts on the
-// server.
-
 // The examples in the README need this feature.
 #![cfg_attr(any(not(doctest), feature = "redis"), doc = include_str!("../README.md"))]
+//!
+//! ## How a key travels
+//!
+//! 1. A [`KeyHasher`] turns the key into a 64-bit hash. [`BloomFilter`] and [`Keyed`] do this for you.
+//! 2. A [`Filter`] looks up the hash in its table.
+//! 3. In front of a database, a [`Membership`] also follows the writes. [`announce`](Membership::announce)
+//!    adds a key to the current filter, and during a rebuild to the next one as well. [`Local`] does this in
+//!    memory, and `HostedBloom` with scripts on Redis.
 
-mod ahead;
+#![cfg_attr(docsrs, feature(doc_cfg))]
+
 mod any;
+pub mod backend;
 mod blocked;
 mod bloom;
 mod bloom_filter;
-mod bytes;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 mod counting;
+mod deprecated;
 mod filter;
+mod format;
 mod fuse;
 mod hash;
 mod key;
@@ -24,6 +30,7 @@ mod lines;
 mod local;
 mod membership;
 mod plan;
+mod prefetch;
 pub mod rate;
 #[cfg(feature = "redis")]
 pub mod redis;
@@ -35,22 +42,24 @@ mod sync;
 
 #[cfg(feature = "redis")]
 pub use crate::redis::HostedBloom;
-pub use any::{AnyFilter, Visit};
+pub use any::{AnyFilter, Visitor};
 pub use backends::{self, Backend, Error, ErrorKind, Result, Retry};
 pub use blocked::Blocked;
 pub use bloom::Bloom;
 pub use bloom_filter::BloomFilter;
 pub use clock::{Clock, CoarseClock, ManualClock, PreciseClock, Time, WallClock};
 pub use counting::Counting;
+#[doc(hidden)]
+pub use deprecated::*;
 pub use filter::{Filter, Insert, Kind, Merge, Remove};
 pub use fuse::{Fuse8, Fuse16};
 pub use hash::{KeyHasher, Std, Xxh3, fingerprint};
 pub use key::BloomKey;
 pub use keyed::Keyed;
 pub use local::{Local, LocalBuilder};
-pub use membership::{
-    Announced, Answer, BoxFuture, Capability, DynMembership, Membership, Rebuilt, Scan, State, Unsettled,
-};
+pub use membership::{Announced, Answer, BoxFuture, DynMembership, Membership, Rebuilt, Scan, State};
+#[doc(hidden)]
+pub use membership::{Capability, PendingWrite};
 pub use plan::{MAX_BITS, MAX_POSITIONS, Plan};
 pub use rfilter::RFilter;
 pub use ribbon::Ribbon;

@@ -1,4 +1,5 @@
-//! Tables of cache lines, which the blocked kinds share.
+//! A table of cache lines, in which the blocked and the split-block filter keep their bits. All bits of a key
+//! are in one line.
 
 use std::ops::Deref;
 
@@ -6,9 +7,9 @@ use backends::Result;
 
 use crate::{
     Kind,
-    ahead::prefetch,
     bloom::reduce,
-    bytes::{self, Header},
+    format::{self, Header},
+    prefetch,
     sync::{AtomicU64, Ordering},
 };
 
@@ -31,14 +32,14 @@ pub(crate) struct Lines(Box<[Line]>);
 impl Lines {
     /// Creates a table with at least `bits` bits.
     pub(crate) fn new(bits: u64) -> Result<Self> {
-        Ok(Self(bytes::zeros(bits.div_ceil(BITS).max(1))?))
+        Ok(Self(format::zeros(bits.div_ceil(BITS).max(1))?))
     }
 
     /// Decodes the `table` of a filter of `kind`.
     pub(crate) fn read(header: &Header, kind: Kind, table: &[u8]) -> Result<Self> {
-        header.expect(kind, table, header.size.checked_mul(BITS / 8))?;
-        let lines = Self(bytes::zeros(header.size)?);
-        for (word, stored) in lines.words().zip(bytes::words(table)) {
+        header.check_table(kind, table, header.size.checked_mul(BITS / 8))?;
+        let lines = Self(format::zeros(header.size)?);
+        for (word, stored) in lines.words().zip(format::words(table)) {
             word.store(stored, Ordering::Relaxed);
         }
         Ok(lines)
@@ -58,41 +59,51 @@ impl Lines {
         }
     }
 
-    /// Calls `use_it` with the line of each hash. If the table is larger than a second-level cache, the lines
+    /// Calls `visit` with the line of each hash. If the table is larger than a second-level cache, the lines
     /// of the next hashes are prefetched.
     #[inline(always)]
-    pub(crate) fn each(&self, hashes: &[u64], mut use_it: impl FnMut(&Line, u64)) {
-        /// More than a processor fetches at once.
-        const NEXT: usize = 32;
+    pub(crate) fn each(&self, hashes: &[u64], mut visit: impl FnMut(&Line, u64)) {
+        /// How many hashes ahead lines are prefetched. This is more than a CPU fetches at once.
+        const DISTANCE: usize = 32;
 
-        const NEAR: usize = 256 << 10;
+        const PREFETCH_MIN_BYTES: usize = 256 << 10;
 
-        let ahead = if self.size_bytes() < NEAR {
+        // The number of hashes that have another one `DISTANCE` later to prefetch.
+        let paired = if self.size_bytes() < PREFETCH_MIN_BYTES {
             0
         } else {
-            hashes.len().saturating_sub(NEXT)
+            hashes.len().saturating_sub(DISTANCE)
         };
+        let (first, last) = hashes.split_at(paired);
+        let upcoming = &hashes[hashes.len() - paired..];
 
-        let ask = |hash: &u64| prefetch(&self.0, reduce(*hash, self.count()) as usize);
-        let (now, last) = hashes.split_at(ahead);
-        let next = &hashes[hashes.len() - ahead..];
-
-        if ahead > 0 {
-            hashes[..NEXT].iter().for_each(ask);
+        if paired > 0 {
+            for hash in &hashes[..DISTANCE] {
+                self.prefetch(*hash);
+            }
         }
 
-        for (hash, next) in now.iter().zip(next) {
-            ask(next);
-            use_it(self.of(*hash), *hash);
+        for (hash, upcoming) in first.iter().zip(upcoming) {
+            self.prefetch(*upcoming);
+            visit(self.of(*hash), *hash);
         }
-        last.iter().for_each(|hash| use_it(self.of(*hash), *hash));
+
+        for hash in last {
+            visit(self.of(*hash), *hash);
+        }
+    }
+
+    #[inline(always)]
+    fn prefetch(&self, hash: u64) {
+        prefetch::cache_line(&self.0, reduce(hash, self.count()) as usize);
     }
 
     /// Encodes a filter with this table.
-    pub(crate) fn seal(&self, header: Header) -> Vec<u8> {
-        header.seal_bytes(self.size_bytes(), |out| {
-            self.words()
-                .for_each(|word| out.extend_from_slice(&word.load(Ordering::Relaxed).to_le_bytes()));
+    pub(crate) fn encode(&self, header: Header) -> Vec<u8> {
+        header.encode_with(self.size_bytes(), |out| {
+            for word in self.words() {
+                out.extend_from_slice(&word.load(Ordering::Relaxed).to_le_bytes());
+            }
         })
     }
 

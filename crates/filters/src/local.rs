@@ -1,4 +1,9 @@
-//! A membership filter in the memory of one process, which writes all rows.
+//! [`Local`], a membership filter in the memory of the one process that writes all rows.
+//!
+//! Each rebuild creates a new *epoch* of the filter. While it runs, readers use the *serving* epoch, and
+//! writers add their keys to both that and the *next* one. A write is *pending* from its announcement until
+//! the database responds, and *in doubt* if no response came; a rebuild carries over the keys of both. Static
+//! kinds cannot take new keys, so these *late keys* go to an additional Bloom filter.
 
 mod epoch;
 mod files;
@@ -23,7 +28,7 @@ use tokio::task::spawn_blocking;
 
 use self::{
     epoch::{CurrentFilters, Epoch},
-    files::{FilterFolder, Journals, failed},
+    files::{FilterDirectory, Journals, io_error},
     journal::Journal,
     ledger::Ledger,
     pending_writes::PendingWrites,
@@ -37,24 +42,46 @@ const BACKEND: &str = "memory";
 /// Clones share the filter. All answers are `Maybe` until the first [`rebuild`](Membership::rebuild). Readers
 /// never wait: they use the current filter while a rebuild creates the next one, which then replaces it.
 ///
-/// With a [`folder`](LocalBuilder::folder), the filter survives the process. It is stored when it comes into
-/// use, and keys that are announced later are written to a journal before `announce` returns, so a killed
-/// process loses none of them. A stored filter that is damaged or may lack keys is not used: all answers are
-/// `Maybe` until the next rebuild.
+/// With a [`directory`](LocalBuilder::directory), the filter survives the process. It is stored when it comes
+/// into use, and keys that are announced later are written to a journal before `announce` returns, so a
+/// killed process loses none of them. A stored filter that is damaged or may lack keys is not used: all
+/// answers are `Maybe` until the next rebuild.
+///
+/// ```
+/// use filters::{Answer, Local, Membership, Plan};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> filters::Result<()> {
+/// let filter = Local::builder().build()?;
+/// let existing_rows: Vec<u64> = Vec::new();
+/// filter.rebuild(Plan::for_rate(1_000, 0.01)?, &mut existing_rows.into_iter()).await?;
+///
+/// let hash = 0x9e37_79b9_7f4a_7c15;
+/// assert_eq!(filter.answer(hash), Answer::Absent);
+///
+/// let write = filter.announce(&[hash]).await?;
+/// // Write the row here.
+/// write.settle();
+/// assert_eq!(filter.answer(hash), Answer::Maybe);
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Local(Arc<Inner>);
 
 struct Inner {
     kind: Kind,
-    late: Option<u64>,
+    late_keys: Option<u64>,
+    /// The fingerprint of the hasher.
     hasher: u64,
+    /// Whether the user has set the hasher.
     is_hasher_named: bool,
-    view: ArcSwap<CurrentFilters>,
-    registry: Arc<PendingWrites>,
+    current: ArcSwap<CurrentFilters>,
+    pending_writes: Arc<PendingWrites>,
     rebuilding: AtomicBool,
     closed: AtomicBool,
-    files: Option<FilterFolder>,
-    /// How much of the additions is on disk, counted as in [`files::Journals::added`].
+    files: Option<FilterDirectory>,
+    /// With `synced`, the number of additions that are on disk, counted as in [`files::Journals::added`].
     synced: Option<Arc<tokio::sync::Mutex<u64>>>,
 }
 
@@ -62,12 +89,12 @@ struct Inner {
 #[derive(Debug)]
 pub struct LocalBuilder {
     kind: Kind,
-    late: Option<u64>,
+    late_keys: Option<u64>,
     /// The fingerprint of the hasher, if the user has set one.
     hasher: Option<u64>,
-    doubt: Duration,
-    unsettled: usize,
-    folder: Option<PathBuf>,
+    in_doubt: Duration,
+    max_unsettled: usize,
+    directory: Option<PathBuf>,
     synced: bool,
     clock: Option<Box<dyn Clock>>,
 }
@@ -76,11 +103,11 @@ impl Default for LocalBuilder {
     fn default() -> Self {
         Self {
             kind: Kind::Bloom,
-            late: None,
+            late_keys: None,
             hasher: None,
-            doubt: Duration::from_secs(600),
-            unsettled: 1 << 20,
-            folder: None,
+            in_doubt: Duration::from_secs(600),
+            max_unsettled: 1 << 20,
+            directory: None,
             synced: false,
             clock: None,
         }
@@ -96,11 +123,11 @@ impl LocalBuilder {
 
     /// Sets how many keys may be added to a static filter between two rebuilds. The default is a tenth of the
     /// planned keys. These keys are kept in an additional Bloom filter. A filter that was restored from a
-    /// folder keeps the limit it was built with.
+    /// directory keeps the limit it was built with.
     #[must_use]
     pub fn late_keys(self, keys: u64) -> Self {
         Self {
-            late: Some(keys),
+            late_keys: Some(keys),
             ..self
         }
     }
@@ -119,26 +146,29 @@ impl LocalBuilder {
     /// longest time that the database may need to complete a write that it has not confirmed.
     #[must_use]
     pub fn in_doubt(self, time: Duration) -> Self {
-        Self { doubt: time, ..self }
-    }
-
-    /// Sets the maximum number of keys in unsettled writes; 2^20 by default. Further writes are refused. Each
-    /// key takes 8 bytes, and 16 more with a folder.
-    #[must_use]
-    pub fn unsettled(self, most: usize) -> Self {
         Self {
-            unsettled: most,
+            in_doubt: time,
             ..self
         }
     }
 
-    /// Stores the filter in `folder`, which no other process may use. After a restart of the machine, the
+    /// Sets the maximum number of keys in unsettled writes; 2^20 by default. Further writes are refused. Each
+    /// key takes 8 bytes, and 16 more with a directory.
+    #[must_use]
+    pub fn max_unsettled(self, max: usize) -> Self {
+        Self {
+            max_unsettled: max,
+            ..self
+        }
+    }
+
+    /// Stores the filter in `directory`, which no other process may use. After a restart of the machine, the
     /// stored filter is used only if it was [closed](Membership::close) before, or is
     /// [`synced`](Self::synced).
     #[must_use]
-    pub fn folder(self, folder: impl Into<PathBuf>) -> Self {
+    pub fn directory(self, directory: impl Into<PathBuf>) -> Self {
         Self {
-            folder: Some(folder.into()),
+            directory: Some(directory.into()),
             ..self
         }
     }
@@ -159,15 +189,16 @@ impl LocalBuilder {
         }
     }
 
-    /// Builds the filter, and restores it from the folder if there is one. This reads files, and blocks the
-    /// thread meanwhile.
+    /// Builds the filter, and restores it from the directory if there is one. This reads files, and blocks
+    /// the thread meanwhile.
     ///
     /// # Errors
     ///
-    /// `Config` for a limit of zero late keys, `Conflict` if another process uses the folder, and
-    /// `Unavailable` for errors of the file system. A stored filter that cannot be used is not an error.
+    /// [`Config`](ErrorKind::Config) for a limit of zero late keys, [`Conflict`](ErrorKind::Conflict) if
+    /// another process uses the directory, and [`Unavailable`](ErrorKind::Unavailable) for errors of the file
+    /// system. A stored filter that cannot be used is not an error.
     pub fn build(self) -> Result<Local> {
-        if self.late == Some(0) {
+        if self.late_keys == Some(0) {
             return Err(Error::new(
                 ErrorKind::Config,
                 BACKEND,
@@ -178,18 +209,19 @@ impl LocalBuilder {
 
         let clock = self.clock.unwrap_or_else(|| Box::new(PreciseClock::new()));
         let hasher = self.hasher.unwrap_or_else(|| fingerprint(&Xxh3::default()));
-        let registry = PendingWrites::new(clock, self.doubt, self.unsettled);
+        let pending_writes = PendingWrites::new(clock, self.in_doubt, self.max_unsettled);
 
-        let mut view = CurrentFilters::default();
-        let files = match self.folder {
+        let mut current = CurrentFilters::default();
+        let files = match self.directory {
             None => None,
-            Some(folder) => {
-                let (files, found) = FilterFolder::open(&folder, hasher, self.synced)?;
-                registry.inherit(Ledger::open(&folder, hasher)?);
+            Some(directory) => {
+                let (files, stored) = FilterDirectory::open(&directory, hasher, self.synced)?;
+                pending_writes.inherit(Ledger::open(&directory, hasher)?);
 
-                if let Some(found) = found {
-                    let epoch = Epoch::restore(found.epoch, found.filter, found.late, &found.later)?;
-                    view.serving = Some(Arc::new(epoch));
+                if let Some(stored) = stored {
+                    let epoch =
+                        Epoch::restore(stored.epoch, stored.filter, stored.late_keys, &stored.journaled)?;
+                    current.serving = Some(Arc::new(epoch));
                 }
                 Some(files)
             }
@@ -197,11 +229,11 @@ impl LocalBuilder {
 
         Ok(Local(Arc::new(Inner {
             kind: self.kind,
-            late: self.late,
+            late_keys: self.late_keys,
             hasher,
             is_hasher_named: self.hasher.is_some(),
-            view: ArcSwap::from_pointee(view),
-            registry: Arc::new(registry),
+            current: ArcSwap::from_pointee(current),
+            pending_writes: Arc::new(pending_writes),
             rebuilding: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             synced: (self.synced && files.is_some()).then(Default::default),
@@ -211,7 +243,7 @@ impl LocalBuilder {
 }
 
 /// The default number of keys that may be added to a static filter for `planned` keys.
-const fn late(planned: u64) -> u64 {
+const fn default_late_keys(planned: u64) -> u64 {
     if planned < 10 { 1 } else { planned / 10 }
 }
 
@@ -226,19 +258,14 @@ impl Local {
     #[inline]
     #[must_use]
     pub fn answer(&self, hash: u64) -> Answer {
-        Answer::may_be(
-            self.0
-                .view
-                .load()
-                .serving
-                .as_ref()
-                .is_none_or(|epoch| epoch.contains(hash)),
-        )
+        let current = self.0.current.load();
+        let found = current.serving.as_ref().is_none_or(|epoch| epoch.contains(hash));
+        Answer::from_found(found)
     }
 }
 
 impl Inner {
-    fn open(&self, op: &'static str) -> Result<()> {
+    fn check_open(&self, op: &'static str) -> Result<()> {
         if self.closed.load(Ordering::SeqCst) {
             return Err(closed(op));
         }
@@ -250,11 +277,11 @@ impl Inner {
     fn add(&self, hashes: &[u64]) -> Result<u64> {
         // Hold one lock for both: a key that is in the filter must also be in the journal.
         let mut journals = self.files.as_ref().map(|files| files.journals.lock());
-        let view = self.view.load();
+        let current = self.current.load();
 
-        // Check this after loading the view. The filter may have been closed in the meantime, and then has
+        // Check this after loading the filters. The filter may have been closed in the meantime, and then has
         // nothing to add to.
-        self.open("announce")?;
+        self.check_open("announce")?;
 
         let (serving, next) = match journals.as_deref_mut() {
             Some(Journals { serving, next, added }) => {
@@ -264,7 +291,7 @@ impl Inner {
             None => (None, None),
         };
 
-        for (epoch, journal) in [(&view.serving, serving), (&view.next, next)] {
+        for (epoch, journal) in [(&current.serving, serving), (&current.next, next)] {
             let Some(epoch) = epoch else { continue };
             let new: Vec<u64> = hashes
                 .iter()
@@ -275,7 +302,7 @@ impl Inner {
             if let Some(journal) = journal {
                 journal
                     .append(&new)
-                    .map_err(|error| self.failed("announce", error))?;
+                    .map_err(|error| self.io_error("announce", error))?;
             }
         }
 
@@ -303,36 +330,41 @@ impl Inner {
         let (added, handles) = {
             let journals = files.journals.lock();
             let open = [&journals.serving, &journals.next].into_iter().flatten();
-            let handles = open.map(Journal::handle).chain(self.registry.handle());
+            let handles = open
+                .map(Journal::sync_handle)
+                .chain(self.pending_writes.sync_handle());
             (journals.added, handles.collect::<io::Result<Vec<_>>>())
         };
 
-        let handles = handles.map_err(|error| self.failed("announce", error))?;
+        let handles = handles.map_err(|error| self.io_error("announce", error))?;
         handles
             .iter()
             .try_for_each(fs::File::sync_data)
             .map_err(|error| {
                 // The system has dropped the data that it could not write, and no caller would add it again.
-                files.journals.lock().give_up();
-                self.failed("announce", error)
+                files.journals.lock().mark_broken();
+                self.io_error("announce", error)
             })?;
 
         Ok(added)
     }
 
-    fn failed(&self, op: &'static str, error: io::Error) -> Error {
-        failed(
+    fn io_error(&self, op: &'static str, error: io::Error) -> Error {
+        io_error(
             op,
-            self.files.as_ref().map_or(Path::new(""), FilterFolder::folder),
+            self.files
+                .as_ref()
+                .map_or(Path::new(""), FilterDirectory::directory),
             error,
         )
     }
 
-    /// After `close`, no new keys arrive, so the view must be empty and every answer `Maybe`.
-    fn show(&self, serving: Option<Arc<Epoch>>, next: Option<Arc<Epoch>>) {
-        self.view.store(Arc::new(CurrentFilters { serving, next }));
+    /// Replaces the filters that readers and writers use. After `close` there are none, and every answer is
+    /// `Maybe`, because new keys no longer arrive.
+    fn publish(&self, serving: Option<Arc<Epoch>>, next: Option<Arc<Epoch>>) {
+        self.current.store(Arc::new(CurrentFilters { serving, next }));
         if self.closed.load(Ordering::SeqCst) {
-            self.view.store(Arc::default());
+            self.current.store(Arc::default());
         }
     }
 }
@@ -361,15 +393,15 @@ impl Membership for Local {
     }
 
     async fn check(&self, hashes: &[u64]) -> Result<Vec<Answer>> {
-        self.0.open("check")?;
-        let view = self.0.view.load();
-        let Some(epoch) = &view.serving else {
+        self.0.check_open("check")?;
+        let current = self.0.current.load();
+        let Some(epoch) = &current.serving else {
             return Ok(vec![Answer::Maybe; hashes.len()]);
         };
 
         let mut found = Vec::with_capacity(hashes.len());
         epoch.contains_many(hashes, &mut found);
-        Ok(found.into_iter().map(Answer::may_be).collect())
+        Ok(found.into_iter().map(Answer::from_found).collect())
     }
 
     fn asked_with(&self, hasher: u64) -> Result<()> {
@@ -380,14 +412,14 @@ impl Membership for Local {
             ..
         } = &*self.0;
 
-        let fits = match files {
-            // Without a folder, the filter has only the keys of this process.
+        let matches = match files {
+            // Without a directory, the filter has only the keys of this process.
             None => true,
             Some(_) if *is_hasher_named => *own == hasher,
-            Some(files) => files.is_of(hasher)?,
+            Some(files) => files.belongs_to(hasher)?,
         };
 
-        if fits {
+        if matches {
             return Ok(());
         }
 
@@ -397,21 +429,21 @@ impl Membership for Local {
     }
 
     async fn announce(&self, hashes: &[u64]) -> Result<Announced> {
-        self.0.open("announce")?;
-        // Enter the registry first. A rebuild that starts now then either finds the keys there, or is seen by
+        self.0.check_open("announce")?;
+        // Register the write first. A rebuild that starts now then either finds the keys there, or is seen by
         // `add` below.
-        let entered = self.0.registry.enter(hashes)?;
+        let registered = self.0.pending_writes.register(hashes)?;
         let added = self.0.add(hashes)?;
         self.0.wait_for_disk(added).await?;
-        Ok(Announced::new(Box::new(entered)))
+        Ok(Announced::new(Box::new(registered)))
     }
 
     async fn state(&self) -> Result<State> {
-        self.0.open("state")?;
-        let view = self.0.view.load();
+        self.0.check_open("state")?;
+        let current = self.0.current.load();
 
         let mut state = State::none();
-        if let Some(epoch) = &view.serving {
+        if let Some(epoch) = &current.serving {
             state.epoch = epoch.number;
             state.len = epoch.len();
             state.planned = epoch.planned();
@@ -419,27 +451,27 @@ impl Membership for Local {
             state.expected_rate = epoch.expected_rate();
         }
 
-        state.rebuilding = view.next.is_some();
-        state.unsettled = self.0.registry.len() as u64;
+        state.rebuilding = current.next.is_some();
+        state.unsettled = self.0.pending_writes.len() as u64;
         Ok(state)
     }
 
     async fn rebuild(&self, plan: Plan, scan: &mut dyn Scan) -> Result<Rebuilt> {
-        self.0.open("rebuild")?;
+        self.0.check_open("rebuild")?;
         let build = RunningRebuild::begin(&self.0, plan)?;
 
-        // Read the registry before the database. From now on, announcements also add their keys to the next
-        // filter.
-        let mut hashes = self.0.registry.keys();
+        // Read the pending writes before the database. From now on, announcements also add their keys to the
+        // next filter.
+        let mut hashes = self.0.pending_writes.keys();
         let carried = hashes.len() as u64;
         let mut scanned = 0;
-        let mut more = true;
+        let mut has_more = true;
 
         // A static filter is built from all keys at once.
-        let mut kept = self.0.kind.is_static().then(Vec::new);
+        let mut static_keys = self.0.kind.is_static().then(Vec::new);
         loop {
-            match &mut kept {
-                Some(kept) => kept.append(&mut hashes),
+            match &mut static_keys {
+                Some(static_keys) => static_keys.append(&mut hashes),
                 None => {
                     for hash in hashes.drain(..) {
                         build.next.insert(hash);
@@ -447,16 +479,16 @@ impl Membership for Local {
                 }
             }
 
-            if !more {
+            if !has_more {
                 break;
             }
 
-            more = scan.next(&mut hashes).await?;
+            has_more = scan.next(&mut hashes).await?;
             scanned += hashes.len() as u64;
         }
 
         let epoch = build.next.number;
-        build.finish(kept, plan).await?;
+        build.finish(static_keys, plan).await?;
         Ok(Rebuilt::new(epoch, scanned, carried))
     }
 
@@ -464,8 +496,8 @@ impl Membership for Local {
         if self.0.closed.swap(true, Ordering::SeqCst) {
             return Ok(());
         }
-        self.0.show(None, None);
-        self.0.files.as_ref().map_or(Ok(()), FilterFolder::close)
+        self.0.publish(None, None);
+        self.0.files.as_ref().map_or(Ok(()), FilterDirectory::close)
     }
 }
 
@@ -487,26 +519,19 @@ impl RunningRebuild {
             ));
         }
 
-        let serving = inner.view.load().serving.clone();
+        let serving = inner.current.load().serving.clone();
         let last = serving.as_ref().map_or(0, |epoch| epoch.number);
         let last = inner
             .files
             .as_ref()
             .map_or(last, |files| files.last_epoch().max(last));
 
-        let late = inner.late.unwrap_or(late(plan.items()));
-        let next = Epoch::new(last + 1, inner.kind, plan, late)
-            .and_then(|next| {
-                inner
-                    .files
-                    .as_ref()
-                    .map_or(Ok(()), |files| files.begin(next.number, late))
-                    .map(|()| next)
-            })
+        let late_keys = inner.late_keys.unwrap_or(default_late_keys(plan.items()));
+        let next = Self::create_epoch(inner, last + 1, plan, late_keys)
             .inspect_err(|_| inner.rebuilding.store(false, Ordering::Release))?;
 
         let next = Arc::new(next);
-        inner.show(serving, Some(Arc::clone(&next)));
+        inner.publish(serving, Some(Arc::clone(&next)));
 
         Ok(Self {
             inner: Arc::clone(inner),
@@ -515,15 +540,25 @@ impl RunningRebuild {
         })
     }
 
+    /// Creates an empty filter, and its journal if there is a directory.
+    fn create_epoch(inner: &Inner, number: u64, plan: Plan, late_keys: u64) -> Result<Epoch> {
+        let epoch = Epoch::new(number, inner.kind, plan, late_keys)?;
+        if let Some(files) = &inner.files {
+            files.begin(number, late_keys)?;
+        }
+
+        Ok(epoch)
+    }
+
     /// Puts the next filter into use.
-    async fn finish(self, kept: Option<Vec<u64>>, plan: Plan) -> Result<()> {
+    async fn finish(self, static_keys: Option<Vec<u64>>, plan: Plan) -> Result<()> {
         // Use a task that runs to its end, because nothing may interrupt it between the commit and the swap.
         blocking("rebuild", move || {
             let mut build = self;
-            build.inner.open("rebuild")?;
+            build.inner.check_open("rebuild")?;
             let Inner { kind, hasher, .. } = *build.inner;
 
-            if let Some(hashes) = kept {
+            if let Some(hashes) = static_keys {
                 build.next.build(kind, plan, &hashes)?;
             }
 
@@ -536,14 +571,14 @@ impl RunningRebuild {
                 // Writers must see both changes together.
                 let mut journals = files.journals.lock();
                 journals.serving = journals.next.take();
-                inner.show(next, None);
+                inner.publish(next, None);
             } else {
-                inner.show(next, None);
+                inner.publish(next, None);
             }
 
             build.done = true;
             if let Some(files) = &inner.files {
-                files.sweep(number);
+                files.remove_other_epochs(number);
             }
             Ok(())
         })
@@ -554,8 +589,8 @@ impl RunningRebuild {
 impl Drop for RunningRebuild {
     fn drop(&mut self) {
         if !self.done {
-            let serving = self.inner.view.load().serving.clone();
-            self.inner.show(serving, None);
+            let serving = self.inner.current.load().serving.clone();
+            self.inner.publish(serving, None);
             if let Some(files) = &self.inner.files {
                 files.abandon(self.next.number);
             }

@@ -29,6 +29,7 @@ backends::contract! {
 
         /// Returns the answer for the key of `hash` if that needs no round trip. Otherwise returns `None`;
         /// call [`check`](Self::check) instead.
+        #[doc(alias = "try_check")]
         fn look(&self, hash: u64) -> Option<Answer>;
 
         /// Returns, for each of `hashes` in order, whether the database may have a row with that key. Over a
@@ -47,8 +48,9 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// `Overloaded` if there are too many unsettled writes; otherwise the errors of the connection or the
-        /// disk. Do not write the rows after an error, because the filter might deny them.
+        /// [`Overloaded`](crate::ErrorKind::Overloaded) if there are too many unsettled writes; otherwise the
+        /// errors of the connection or the disk. Do not write the rows after an error, because the filter
+        /// might deny them.
         ///
         /// # Cancel safety
         ///
@@ -76,8 +78,9 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// Returns the errors of `scan` and of the connection. `Conflict` if another rebuild is running, and
-        /// `Overloaded` if there are too many unsettled writes to carry over. The old filter remains in use.
+        /// Returns the errors of `scan` and of the connection. [`Conflict`](crate::ErrorKind::Conflict) if
+        /// another rebuild is running, and [`Overloaded`](crate::ErrorKind::Overloaded) if there are too many
+        /// unsettled writes to carry over. The old filter remains in use.
         ///
         /// # Cancel safety
         ///
@@ -85,7 +88,7 @@ backends::contract! {
         fn rebuild(&self, plan: crate::Plan, scan: &mut dyn Scan)
         -> impl Future<Output = Result<Rebuilt>> + Send;
 
-        /// Closes the filter. Later calls fail with `Closed`.
+        /// Closes the filter. Later calls fail with [`Closed`](crate::ErrorKind::Closed).
         ///
         /// # Errors
         ///
@@ -100,7 +103,9 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// `Config` if the filter was built with another hasher. Its answers would deny existing keys.
+        /// [`Config`](crate::ErrorKind::Config) if the filter was built with another hasher. Its answers
+        /// would deny existing keys.
+        #[doc(alias = "check_hasher")]
         fn asked_with(&self, hasher: u64) -> Result<()> {
             let _ = hasher;
             Ok(())
@@ -171,7 +176,7 @@ pub enum Answer {
 impl Answer {
     /// Returns [`Maybe`](Self::Maybe) if `found`, otherwise [`Absent`](Self::Absent).
     #[must_use]
-    pub const fn may_be(found: bool) -> Self {
+    pub const fn from_found(found: bool) -> Self {
         if found { Self::Maybe } else { Self::Absent }
     }
 }
@@ -202,21 +207,14 @@ impl State {
     /// Returns the state without a filter.
     #[must_use]
     pub const fn none() -> Self {
-        let epoch = 0;
-        let rebuilding = false;
-        let len = 0;
-        let planned = 0;
-        let size_bytes = 0;
-        let unsettled = 0;
-
         Self {
-            epoch,
-            rebuilding,
-            len,
-            planned,
-            size_bytes,
+            epoch: 0,
+            rebuilding: false,
+            len: 0,
+            planned: 0,
+            size_bytes: 0,
             expected_rate: 1.0,
-            unsettled,
+            unsettled: 0,
         }
     }
 
@@ -254,21 +252,21 @@ impl Rebuilt {
 /// An announced write.
 ///
 /// If this is dropped without a call to [`settle`](Self::settle), the write is in doubt: the database may
-/// still apply it, for example after a time-out. Rebuilds that start within a time set by the backend carry
+/// still apply it, for example after a timeout. Rebuilds that start within a time set by the backend carry
 /// over its keys.
 #[must_use = "a write that is not settled is carried over by rebuilds"]
-pub struct Announced(Option<Box<dyn Unsettled>>);
+pub struct Announced(Option<Box<dyn PendingWrite>>);
 
 /// The backend's part of an announced write. If it is dropped without a call to `settled`, the outcome is
 /// unknown.
-pub trait Unsettled: Send {
+pub trait PendingWrite: Send {
     /// Called when the database has reported the outcome of the write.
     fn settled(self: Box<Self>);
 }
 
 impl Announced {
     /// Creates an announcement that reports its outcome to `unsettled`.
-    pub fn new(unsettled: Box<dyn Unsettled>) -> Self {
+    pub fn new(unsettled: Box<dyn PendingWrite>) -> Self {
         Self(Some(unsettled))
     }
 
@@ -277,7 +275,7 @@ impl Announced {
         Self(None)
     }
 
-    /// Reports that the database has answered. The row now exists, or this write will never create it.
+    /// Reports that the database has responded. The row now exists, or this write will never create it.
     pub fn settle(self) {
         if let Some(unsettled) = self.0 {
             unsettled.settled();

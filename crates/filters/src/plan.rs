@@ -38,8 +38,9 @@ impl Plan {
     ///
     /// # Errors
     ///
-    /// `Invalid` for zero items, for a rate outside of 0 to 1, and for a rate that 64-bit hashes cannot
-    /// achieve. An absent key has the same hash as one of `items` keys with a probability of `items / 2^64`.
+    /// [`Invalid`](ErrorKind::Invalid) for zero items, for a rate outside of 0 to 1, and for a rate that
+    /// 64-bit hashes cannot achieve. An absent key has the same hash as one of `items` keys with a
+    /// probability of `items / 2^64`.
     pub fn for_rate(items: u64, rate: f64) -> Result<Self> {
         if !(rate > 0.0 && rate < 1.0) {
             return Err(invalid(format!(
@@ -68,7 +69,8 @@ impl Plan {
     ///
     /// # Errors
     ///
-    /// `Invalid` for zero items, and for less than 1 or more than [`MAX_BITS`] bits per key.
+    /// [`Invalid`](ErrorKind::Invalid) for zero items, and for less than 1 or more than [`MAX_BITS`] bits per
+    /// key.
     pub fn for_bits(items: u64, bits: f64) -> Result<Self> {
         if items == 0 {
             return Err(invalid(
@@ -102,7 +104,7 @@ impl Plan {
     ///
     /// # Errors
     ///
-    /// `Invalid` for zero, and for more than [`MAX_POSITIONS`].
+    /// [`Invalid`](ErrorKind::Invalid) for zero, and for more than [`MAX_POSITIONS`].
     pub fn with_positions(self, positions: u32) -> Result<Self> {
         if !(1..=MAX_POSITIONS).contains(&positions) {
             return Err(invalid(format!(

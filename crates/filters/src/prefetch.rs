@@ -1,4 +1,7 @@
-//! Prefetching: overlaps the memory accesses of several keys to hide their latency.
+//! Prefetching, which overlaps the memory accesses of several keys to hide their latency, and other helpers
+//! for the inner loops of filters.
+//!
+//! A key has several *positions* in a table of words. Each follows from one number of the sequence [`Sums`].
 
 use crate::bloom::{Sums, reduce};
 
@@ -7,24 +10,24 @@ use crate::bloom::{Sums, reduce};
 pub(crate) const BATCH: usize = 32;
 
 /// The table size in bytes from which prefetching pays. Most of a smaller table is in the second-level cache,
-/// or the processor overlaps the look-ups by itself.
-pub(crate) const FAR: usize = 4 << 20;
+/// or the CPU overlaps the look-ups by itself.
+pub(crate) const PREFETCH_MIN_BYTES: usize = 4 << 20;
 
 /// Prefetches the cache line of `table[index]` without waiting for it.
 #[inline(always)]
-pub(crate) fn prefetch<T>(table: &[T], index: usize) {
+pub(crate) fn cache_line<T>(table: &[T], index: usize) {
     #[cfg(all(target_arch = "x86_64", not(miri)))]
     {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
 
-        let at = table.as_ptr().wrapping_add(index).cast();
+        let address = table.as_ptr().wrapping_add(index).cast();
         #[expect(
             unsafe_code,
             reason = "a plain load stalls, and batches of keys then take 3 times as long"
         )]
         // SAFETY: the instruction is a hint. It has no visible effect, and does not fault on any address.
         unsafe {
-            _mm_prefetch::<_MM_HINT_T0>(at);
+            _mm_prefetch::<_MM_HINT_T0>(address);
         }
     }
 
@@ -32,14 +35,14 @@ pub(crate) fn prefetch<T>(table: &[T], index: usize) {
     let _ = (table, index);
 }
 
-/// Prefetches the words for all positions of the keys in `batch`, and writes their indices to `places`:
+/// Prefetches the words for all positions of the keys in `batch`, and writes their indices to `indices`:
 /// `positions` indices for each key.
 #[inline(always)]
-pub(crate) fn ask<T>(words: &[T], batch: &[u64], positions: usize, places: &mut [usize]) {
-    for (hash, places) in batch.iter().zip(places.chunks_exact_mut(positions)) {
-        for (place, sum) in places.iter_mut().zip(Sums::of(*hash)) {
-            *place = reduce(sum, words.len() as u64) as usize;
-            prefetch(words, *place);
+pub(crate) fn words_of<T>(words: &[T], batch: &[u64], positions: usize, indices: &mut [usize]) {
+    for (hash, indices) in batch.iter().zip(indices.chunks_exact_mut(positions)) {
+        for (slot, sum) in indices.iter_mut().zip(Sums::of(*hash)) {
+            *slot = reduce(sum, words.len() as u64) as usize;
+            cache_line(words, *slot);
         }
     }
 }
@@ -94,8 +97,8 @@ pub(crate) fn batches_of<const LEN: usize>(
     let mut batch = [0; LEN];
     loop {
         let mut len = 0;
-        for (place, hash) in batch.iter_mut().zip(&mut hashes) {
-            *place = hash;
+        for (slot, hash) in batch.iter_mut().zip(&mut hashes) {
+            *slot = hash;
             len += 1;
         }
 
@@ -111,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lots_have_every_hash_once() {
+    fn batches_have_every_hash_once() {
         for len in [0, 1, 31, 32, 33, 64, 100] {
             let mut seen = Vec::new();
             batches(0..len, |batch| {

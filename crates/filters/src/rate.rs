@@ -28,13 +28,14 @@ pub fn blocked(blocks: u64, items: u64, positions: u32) -> f64 {
     }
 
     over_blocks(mean, |keys| {
-        let throws = keys * positions;
-        let one = (throws * (-1.0 / BITS).ln_1p()).exp();
-        let two = (throws * (-2.0 / BITS).ln_1p()).exp();
-        let full = 1.0 - one;
-        let variance = (1.0 - 1.0 / BITS) * two + one / BITS - one * one;
-        let bend = positions * (positions - 1.0) / 2.0 * full.powf(positions - 2.0);
-        full.powf(positions) + bend * variance.max(0.0)
+        // The probabilities that a given bit, and a given pair of bits, are still unset after all draws.
+        let draws = keys * positions;
+        let one_unset = (draws * (-1.0 / BITS).ln_1p()).exp();
+        let two_unset = (draws * (-2.0 / BITS).ln_1p()).exp();
+        let set_ratio = 1.0 - one_unset;
+        let variance = (1.0 - 1.0 / BITS) * two_unset + one_unset / BITS - one_unset * one_unset;
+        let curvature = positions * (positions - 1.0) / 2.0 * set_ratio.powf(positions - 2.0);
+        set_ratio.powf(positions) + curvature * variance.max(0.0)
     })
 }
 
@@ -72,11 +73,14 @@ fn over_blocks(mean: f64, rate: impl Fn(f64) -> f64) -> f64 {
 /// Returns the mean of `part` over a table with `len` parts. For a large table, this uses 65,536 evenly
 /// distributed parts.
 pub(crate) fn mean(len: usize, part: impl Fn(usize) -> f64) -> f64 {
-    const MOST: usize = 1 << 16;
-    let looked_at = len.clamp(1, MOST);
-    // `index * len / looked_at` would overflow for a large table.
-    let at = |index: usize| index * (len / looked_at) + index * (len % looked_at) / looked_at;
-    (0..looked_at.min(len)).map(|index| part(at(index))).sum::<f64>() / looked_at as f64
+    const MAX_SAMPLES: usize = 1 << 16;
+    let samples = len.clamp(1, MAX_SAMPLES);
+    // `index * len / samples` would overflow for a large table.
+    let sample_index = |index: usize| index * (len / samples) + index * (len % samples) / samples;
+    (0..samples.min(len))
+        .map(|index| part(sample_index(index)))
+        .sum::<f64>()
+        / samples as f64
 }
 
 /// Counts how often absent keys were reported as present.

@@ -10,7 +10,7 @@
 //! | rebuild | From its start, announcements set their bits in both tables. The swap is atomic for each segment, so a segment always answers from a complete table |
 //! | notification of other processes | A process learns of a rebuild when it reads a table that no longer exists, or when it announces keys: an announcement with an outdated head changes nothing. Table names are never reused |
 //! | failed or dropped rebuild | The old tables remain in use. If a server fails during the swap, some segments already use their new tables, which are complete as well |
-//! | concurrent rebuilds | The second one fails with `Conflict`. After a rebuild has died, the next one can start after [`HostedBuilder::lease`] |
+//! | concurrent rebuilds | The second one fails with [`Conflict`](ErrorKind::Conflict). After a rebuild has died, the next one can start after [`HostedBuilder::lease`] |
 //! | missing or truncated data | Its keys are `Maybe` until the next rebuild. Only the start of a rebuild creates tables |
 //! | announcement | It is remembered for [`HostedBuilder::in_doubt`], by the clock of the server, so that rebuilds carry it over. Within that time, the write must be finished or announced again |
 //!
@@ -54,7 +54,7 @@ use backends::{
 };
 
 use self::{
-    head::{BLOCK, CachedHead, FilterSettings, Head, SegmentKeys},
+    head::{BLOCK_BYTES, CachedHead, FilterSettings, Head, SegmentKeys},
     script::Hashes,
     stats::{Counters, add},
 };
@@ -96,35 +96,46 @@ pub use stats::HostedStats;
 pub struct HostedBloom {
     redis: Redis,
     settings: FilterSettings,
-    names: Box<[SegmentKeys]>,
+    /// The Redis keys of each segment.
+    keys: Box<[SegmentKeys]>,
     /// The state of a segment without a filter.
     empty: CachedHead,
     /// The last head that was read for each segment. Every operation detects outdated heads.
     cached: ArcSwap<Vec<Option<Arc<CachedHead>>>>,
     scripts: Hashes,
+    /// The maximum size of one window of recently announced keys in a segment.
     window_bytes: u64,
     lease_ms: u32,
     ack: Ack,
     ack_timeout: Duration,
     /// Identifies this handle in the lock for rebuilds.
     id: u64,
-    rebuilds: AtomicBool,
+    is_rebuilding: AtomicBool,
     counters: Counters,
 }
 
 /// How often a check is repeated because its table no longer exists.
-const ROUNDS: usize = 4;
+const MAX_ATTEMPTS: usize = 4;
 
-/// The purpose of a command in a check.
-enum Purpose {
+/// What a command of a check reads.
+enum Request {
+    /// The block of the hash at `index`, which must have all `bits` set.
     Block {
-        place: usize,
+        index: usize,
         bits: [u64; rule::WORDS],
-        of: Arc<CachedHead>,
+        head: Arc<CachedHead>,
     },
-    Head {
-        segment: u16,
-    },
+    /// The head of a segment whose table is not known.
+    Head { segment: u16 },
+}
+
+/// The commands for one attempt of a check.
+struct CheckBatch {
+    commands: Batch,
+    /// The meaning of each command.
+    requests: Vec<Request>,
+    /// The index and the segment of each hash that cannot be checked before its head is read.
+    without_table: Vec<(usize, u16)>,
 }
 
 impl HostedBloom {
@@ -132,7 +143,7 @@ impl HostedBloom {
     ///
     /// # Errors
     ///
-    /// Those of [`HostedBuilder::build`], none of which currently occur with these settings.
+    /// None with these settings. [`HostedBuilder::build`] lists those of others.
     pub fn new(redis: Redis) -> Result<Self> {
         Self::builder().build(redis)
     }
@@ -154,7 +165,8 @@ impl HostedBloom {
     ///
     /// # Errors
     ///
-    /// `Unavailable`, `Timeout` or `Closed`.
+    /// [`Unavailable`](ErrorKind::Unavailable), [`Timeout`](ErrorKind::Timeout) or
+    /// [`Closed`](ErrorKind::Closed).
     ///
     /// # Cancel safety
     ///
@@ -176,21 +188,21 @@ impl HostedBloom {
     pub async fn remove(&self) -> Result<()> {
         self.read_heads("remove").await?;
         let cached = self.cached.load_full();
-        let mut batch = Batch::with_capacity(self.names.len());
+        let mut batch = Batch::with_capacity(self.keys.len());
 
         let mut command = Cmd::new();
-        for (segment, names) in (0..).zip(&self.names) {
+        for (segment, keys) in (0..).zip(&self.keys) {
             command.clear();
 
             command
                 .arg("UNLINK")
-                .arg(&names.head)
-                .arg(&names.recent)
-                .arg(&names.scratch)
-                .arg(&names.filled);
+                .arg(&keys.head)
+                .arg(&keys.recent)
+                .arg(&keys.scratch)
+                .arg(&keys.filled);
 
             if segment == 0 {
-                command.arg(names.lock());
+                command.arg(keys.lock());
             }
 
             if let Some(cached) = &cached[segment] {
@@ -204,7 +216,7 @@ impl HostedBloom {
         }
 
         let replies = self.redis.connection()?.send("remove", &batch).await;
-        self.cached.store(Arc::new(vec![None; self.names.len()]));
+        self.cached.store(Arc::new(vec![None; self.keys.len()]));
         replies.into_iter().try_for_each(|reply| reply.map(drop))
     }
 
@@ -217,24 +229,25 @@ impl HostedBloom {
     }
 
     /// Stores the head of a segment as read from a server. Empty bytes mean that there is none.
-    fn learn(&self, segment: u16, bytes: &[u8]) -> Result<()> {
+    fn update_head(&self, segment: u16, bytes: &[u8]) -> Result<()> {
         add(&self.counters.heads, 1);
 
         let cached = if bytes.is_empty() {
             None
         } else {
             let head = Head::decode(bytes, self.settings, self.redis.backend())?;
-            Some(Arc::new(CachedHead::new(head, &self.names[usize::from(segment)])))
+            Some(Arc::new(CachedHead::new(head, &self.keys[usize::from(segment)])))
         };
 
-        self.remember(segment, cached.as_ref());
+        self.cache_head(segment, cached.as_ref());
         Ok(())
     }
 
-    fn remember(&self, segment: u16, cached: Option<&Arc<CachedHead>>) {
-        let at = usize::from(segment);
+    /// Replaces the cached head of a segment.
+    fn cache_head(&self, segment: u16, cached: Option<&Arc<CachedHead>>) {
+        let index = usize::from(segment);
         self.cached.rcu(|all| {
-            let is_same = match (&all[at], cached) {
+            let is_same = match (&all[index], cached) {
                 (None, None) => true,
                 // Keep the old value, which may record that its table is lost.
                 (Some(old), Some(new)) => old.bytes == new.bytes,
@@ -246,102 +259,116 @@ impl HostedBloom {
             }
 
             let mut all = Vec::clone(all);
-            all[at] = cached.cloned();
+            all[index] = cached.cloned();
             Arc::new(all)
         });
     }
 
     /// Checks those of `hashes` at the indices `pending`. Returns the indices that must be checked again.
-    async fn ask(&self, hashes: &[u64], pending: &[usize], answers: &mut [Answer]) -> Result<Vec<usize>> {
+    async fn check_once(
+        &self,
+        hashes: &[u64],
+        pending: &[usize],
+        answers: &mut [Answer],
+    ) -> Result<Vec<usize>> {
         let connection = self.redis.connection()?;
-        let cached = self.cached.load_full();
-        let mut batch = Batch::with_capacity(pending.len());
-        let mut asks = Vec::with_capacity(pending.len());
-        let mut command = Cmd::new();
-        let mut waiting = Vec::new();
+        let batch = self.check_batch(hashes, pending);
+        let replies = connection.send("check", &batch.commands).await;
 
-        let mut heads = Vec::new();
-        for &place in pending {
-            let segment = self.segment(hashes[place]);
-            let of = cached[usize::from(segment)]
-                .as_ref()
-                .filter(|cached| !cached.is_lost.load(Relaxed));
-
-            let Some((of, (table, name))) = of.and_then(|cached| Some((cached, cached.serving.as_ref()?)))
-            else {
-                waiting.push((place, segment));
-                heads.push(segment);
-                continue;
-            };
-
-            let block = table.block(hashes[place]);
-            let first = block.index * BLOCK;
-            command.clear();
-
-            command
-                .arg("GETRANGE")
-                .arg(name)
-                .arg(first)
-                .arg(first + BLOCK - 1);
-
-            batch.push(&command);
-
-            asks.push(Purpose::Block {
-                place,
-                bits: block.bits,
-                of: Arc::clone(of),
-            });
-        }
-
-        heads.sort_unstable();
-        heads.dedup();
-        let get = KeyedCommand::new(["GET"]);
-
-        for segment in heads {
-            batch.push_keyed(&get, self.names[usize::from(segment)].head.as_bytes());
-            asks.push(Purpose::Head { segment });
-        }
-
-        let mut next = Vec::new();
-        let mut counts = [0; 2];
-        for (ask, reply) in asks.into_iter().zip(connection.send("check", &batch).await) {
-            match (ask, reply?.into_value()) {
-                (Purpose::Block { place, bits, of }, Value::BulkString(bytes)) => {
-                    if let Some(found) = holds(&bytes, &bits) {
-                        answers[place] = Answer::may_be(found);
-                        counts[usize::from(found)] += 1;
+        let mut retry = Vec::new();
+        let mut absent = 0;
+        for (request, reply) in batch.requests.into_iter().zip(replies) {
+            match (request, reply?.into_value()) {
+                (Request::Block { index, bits, head }, Value::BulkString(bytes)) => {
+                    if let Some(found) = has_bits(&bytes, &bits) {
+                        answers[index] = Answer::from_found(found);
+                        absent += usize::from(!found);
                     } else {
-                        of.is_lost.store(true, Relaxed);
+                        // The table is gone. The next attempt reads the head again.
+                        head.is_lost.store(true, Relaxed);
                         add(&self.counters.missing, 1);
-                        next.push(place);
+                        retry.push(index);
                     }
                 }
-                (Purpose::Head { segment }, Value::BulkString(bytes)) => match self.learn(segment, &bytes) {
+                (Request::Head { segment }, Value::BulkString(bytes)) => match self
+                    .update_head(segment, &bytes)
+                {
                     Err(error) if error.kind() == ErrorKind::Corrupt => add(&self.counters.undecodable, 1),
-                    learnt => learnt?,
+                    updated => updated?,
                 },
-                (Purpose::Head { segment }, Value::Nil) => self.remember(segment, None),
-                _ => return Err(self.unlike("check")),
+                (Request::Head { segment }, Value::Nil) => self.cache_head(segment, None),
+                _ => return Err(self.unexpected_reply("check")),
+            }
+        }
+        add(&self.counters.absent, absent);
+
+        // Hashes whose segment still has no table stay `Maybe`.
+        let heads = self.cached.load();
+        for (index, segment) in batch.without_table {
+            let head = heads[usize::from(segment)].as_ref();
+            if head.is_some_and(|head| head.usable_table().is_some()) {
+                retry.push(index);
+            } else {
+                add(&self.counters.unknown, 1);
             }
         }
 
-        add(&self.counters.absent, counts[0]);
-        let cached = self.cached.load();
+        Ok(retry)
+    }
 
-        let serves = |segment: u16| {
-            let cached = cached[usize::from(segment)].as_ref();
-            cached.is_some_and(|cached| cached.serving.is_some() && !cached.is_lost.load(Relaxed))
-        };
+    /// Creates a command for the block of each pending hash, or for the head of its segment if no table is
+    /// known.
+    fn check_batch(&self, hashes: &[u64], pending: &[usize]) -> CheckBatch {
+        let heads = self.cached.load_full();
+        let mut commands = Batch::with_capacity(pending.len());
+        let mut requests = Vec::with_capacity(pending.len());
+        let mut without_table = Vec::new();
 
-        let (again, unknown): (Vec<_>, Vec<_>) =
-            waiting.into_iter().partition(|(_, segment)| serves(*segment));
-        add(&self.counters.unknown, unknown.len());
-        next.extend(again.into_iter().map(|(place, _)| place));
-        Ok(next)
+        let mut command = Cmd::new();
+        for &index in pending {
+            let segment = self.segment(hashes[index]);
+            let head = heads[usize::from(segment)].as_ref();
+            let Some((head, (table, name))) = head.zip(head.and_then(|head| head.usable_table())) else {
+                without_table.push((index, segment));
+                continue;
+            };
+
+            let block = table.block(hashes[index]);
+            let offset = block.index * BLOCK_BYTES;
+            command.clear();
+            command
+                .arg("GETRANGE")
+                .arg(name)
+                .arg(offset)
+                .arg(offset + BLOCK_BYTES - 1);
+
+            commands.push(&command);
+            requests.push(Request::Block {
+                index,
+                bits: block.bits,
+                head: Arc::clone(head),
+            });
+        }
+
+        let mut segments: Vec<u16> = without_table.iter().map(|(_, segment)| *segment).collect();
+        segments.sort_unstable();
+        segments.dedup();
+
+        let get = KeyedCommand::new(["GET"]);
+        for segment in segments {
+            commands.push_keyed(&get, self.keys[usize::from(segment)].head.as_bytes());
+            requests.push(Request::Head { segment });
+        }
+
+        CheckBatch {
+            commands,
+            requests,
+            without_table,
+        }
     }
 
     #[cold]
-    fn unlike(&self, op: &'static str) -> Error {
+    fn unexpected_reply(&self, op: &'static str) -> Error {
         Error::unlike(self.redis.backend(), op)
     }
 
@@ -352,7 +379,7 @@ impl HostedBloom {
 }
 
 /// Returns whether all `bits` are set in a block, or `None` if the block is incomplete.
-fn holds(block: &[u8], bits: &[u64; rule::WORDS]) -> Option<bool> {
+fn has_bits(block: &[u8], bits: &[u64; rule::WORDS]) -> Option<bool> {
     let (words, []) = block.as_chunks::<8>() else {
         return None;
     };
@@ -380,8 +407,8 @@ impl Membership for HostedBloom {
         let mut pending: Vec<_> = (0..hashes.len()).collect();
         add(&self.counters.checked, hashes.len());
 
-        for _ in 0..ROUNDS {
-            pending = self.ask(hashes, &pending, &mut answers).await?;
+        for _ in 0..MAX_ATTEMPTS {
+            pending = self.check_once(hashes, &pending, &mut answers).await?;
             if pending.is_empty() {
                 return Ok(answers);
             }
@@ -400,7 +427,7 @@ impl Membership for HostedBloom {
     }
 
     async fn state(&self) -> Result<State> {
-        self.survey().await
+        self.read_state().await
     }
 
     /// Needs memory for the whole table in this process, and twice as much on the servers while it runs.
@@ -423,7 +450,7 @@ impl fmt::Debug for HostedBloom {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("HostedBloom")
             .field("redis", &self.redis)
-            .field("head", &self.names[0].head)
+            .field("head", &self.keys[0].head)
             .finish_non_exhaustive()
     }
 }

@@ -4,10 +4,10 @@ use backends::Result;
 
 use crate::{
     Filter, Insert, Kind, Merge, Plan,
-    ahead::{self, BATCH},
-    bloom::set,
-    bytes::{self, Header},
+    bloom::set_bit,
+    format::{self, Header},
     plan::invalid,
+    prefetch::{self, BATCH},
     sync::{AtomicU64, Ordering},
 };
 
@@ -52,7 +52,7 @@ impl Dimensions {
 
     /// The dimensions are different primes. By the Chinese remainder theorem, every word is equally likely.
     #[inline]
-    const fn place(self, hash: u64) -> usize {
+    const fn word_index(self, hash: u64) -> usize {
         (hash % self.rows * self.columns + hash % self.columns) as usize
     }
 }
@@ -74,12 +74,12 @@ impl RFilter {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a [rate](Plan::for_rate) that this kind cannot have, and `Overloaded` if there is not
-    /// enough memory.
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a [rate](Plan::for_rate) that this kind cannot have, and
+    /// [`Overloaded`](crate::ErrorKind::Overloaded) if there is not enough memory.
     pub fn new(plan: Plan) -> Result<Self> {
         let dimensions = Dimensions::of(plan.table_bits(Kind::RFilter)?.div_ceil(64));
         Ok(Self {
-            words: bytes::zeros(dimensions.rows * dimensions.columns)?,
+            words: format::zeros(dimensions.rows * dimensions.columns)?,
             dimensions,
             planned: plan.items(),
             len: AtomicU64::new(0),
@@ -90,17 +90,17 @@ impl RFilter {
     pub fn extend(&mut self, hashes: impl IntoIterator<Item = u64>) {
         let words = &*self.words;
         let dimensions = self.dimensions;
-        let mut places = [0; BATCH];
+        let mut indices = [0; BATCH];
 
         let mut new = 0;
-        ahead::batches(hashes, |batch| {
-            for (place, hash) in places.iter_mut().zip(batch) {
-                *place = dimensions.place(*hash);
-                ahead::prefetch(words, *place);
+        prefetch::batches(hashes, |batch| {
+            for (index, hash) in indices.iter_mut().zip(batch) {
+                *index = dimensions.word_index(*hash);
+                prefetch::cache_line(words, *index);
             }
 
-            for (place, hash) in places.iter().zip(batch) {
-                new += u64::from(set(&words[*place], *hash >> 58) != 0);
+            for (index, hash) in indices.iter().zip(batch) {
+                new += u64::from(set_bit(&words[*index], *hash >> 58) != 0);
             }
         });
 
@@ -117,12 +117,14 @@ impl RFilter {
     ///
     /// # Errors
     ///
-    /// Those of [`AnyFilter::decode`](crate::AnyFilter::decode).
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) for damaged bytes,
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) for a newer format, and
+    /// [`Invalid`](crate::ErrorKind::Invalid) for another hasher or seed.
     pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
-        let (header, table) = Header::open(bytes, hasher)?;
+        let (header, table) = Header::decode(bytes, hasher)?;
         let words = header.read_words(Kind::RFilter, table)?;
         let dimensions = Dimensions::exactly(header.size).ok_or_else(|| {
-            bytes::corrupt(format!("{} words are not a product of two primes", header.size))
+            format::corrupt(format!("{} words are not a product of two primes", header.size))
         })?;
 
         Ok(Self {
@@ -148,21 +150,21 @@ impl Filter for RFilter {
 
     #[inline]
     fn contains_hash(&self, hash: u64) -> bool {
-        self.words[self.dimensions.place(hash)].load(Ordering::Relaxed) & bit(hash) != 0
+        self.words[self.dimensions.word_index(hash)].load(Ordering::Relaxed) & bit(hash) != 0
     }
 
     fn contains_hashes(&self, hashes: &[u64], found: &mut Vec<bool>) {
         found.clear();
-        let mut places = [0; BATCH];
+        let mut indices = [0; BATCH];
         for batch in hashes.chunks(BATCH) {
-            for (place, hash) in places.iter_mut().zip(batch) {
-                *place = self.dimensions.place(*hash);
-                ahead::prefetch(&self.words, *place);
+            for (index, hash) in indices.iter_mut().zip(batch) {
+                *index = self.dimensions.word_index(*hash);
+                prefetch::cache_line(&self.words, *index);
             }
 
             let is_set =
-                |(place, hash): (&usize, &u64)| self.words[*place].load(Ordering::Relaxed) & bit(*hash) != 0;
-            found.extend(places.iter().zip(batch).map(is_set));
+                |(index, hash): (&usize, &u64)| self.words[*index].load(Ordering::Relaxed) & bit(*hash) != 0;
+            found.extend(indices.iter().zip(batch).map(is_set));
         }
     }
 
@@ -184,13 +186,13 @@ impl Filter for RFilter {
     }
 
     fn encode(&self, hasher: u64) -> Vec<u8> {
-        Header::of(self, hasher, 1, self.words.len() as u64).seal(&self.words)
+        Header::of(self, hasher, 1, self.words.len() as u64).encode(&self.words)
     }
 }
 
 impl Insert for RFilter {
     fn insert_hash(&self, hash: u64) -> bool {
-        let before = self.words[self.dimensions.place(hash)].fetch_or(bit(hash), Ordering::Relaxed);
+        let before = self.words[self.dimensions.word_index(hash)].fetch_or(bit(hash), Ordering::Relaxed);
         let is_new = before & bit(hash) == 0;
         if is_new {
             self.len.fetch_add(1, Ordering::Relaxed);

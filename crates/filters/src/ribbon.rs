@@ -1,10 +1,15 @@
-//! The Ribbon filter.
+//! The Ribbon filter: its construction in layers, its stored form, and the choice of instructions for a
+//! look-up.
+//!
+//! Each key is a linear equation over the *slots* of a layer. Equations that do not fit are *bumped* to the
+//! next layer. A *mixed* hash is the hash of a key after it was scrambled for a layer. The stored table
+//! begins with the number of groups of slots in each of 8 layers, as 64-bit numbers; the layers follow.
 
 use backends::{Error, ErrorKind, Result};
 
 use crate::{
     Filter, Kind, Plan,
-    bytes::{self, Header},
+    format::{self, Header},
     plan::invalid,
 };
 
@@ -27,10 +32,10 @@ const SEEDS: u64 = 4;
 /// The number of keys of a batch that are prefetched together.
 const BATCH: usize = 32;
 /// The table size in bytes from which prefetching pays. Most of a smaller table is in the second-level cache.
-const FAR: usize = 512 << 10;
+const PREFETCH_MIN_BYTES: usize = 512 << 10;
 /// The number of slots per key in the first layer. With fewer, more keys are bumped and the build takes
 /// longer.
-const SLOTS: f64 = 1.02;
+const SLOTS_PER_KEY: f64 = 1.02;
 
 /// A static filter (Dillinger and Walzer, 2021) whose size is close to the lower limit for any filter,
 /// `log2(1 / rate)` bits per key. It has 7.4 bits at 0.78 %, where [`Bloom`](crate::Bloom) has 10 at 0.82 %.
@@ -53,7 +58,7 @@ const SLOTS: f64 = 1.02;
 ///
 /// A check reads two or three neighbouring cache lines, whatever its result, and takes about 100
 /// instructions. If the table is much larger than the caches, check many keys at once; one by one, a
-/// processor overlaps only four checks.
+/// CPU overlaps only four checks.
 ///
 /// # Size
 ///
@@ -75,9 +80,10 @@ impl Ribbon {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a plan with less than 1.17 bits per key or a rate below `2^-16`, and for 2^32 hashes or
-    /// more. `Overloaded` if there is not enough memory. `Conflict` if no seed leads to a solution, which
-    /// happens only for maliciously chosen hashes.
+    /// [`Invalid`](ErrorKind::Invalid) for a plan with less than 1.17 bits per key or a rate below `2^-16`,
+    /// and for 2^32 hashes or more. [`Overloaded`](ErrorKind::Overloaded) if there is not enough memory.
+    /// [`Conflict`](ErrorKind::Conflict) if no seed leads to a solution, which happens only for maliciously
+    /// chosen hashes.
     pub fn build(plan: Plan, hashes: &[u64]) -> Result<Self> {
         Self::with_bits(plan.items(), result_bits(plan)?, hashes)
     }
@@ -113,10 +119,10 @@ impl Ribbon {
         let mix = |hash| equation::mix(hash, seed);
         let mut first = Layer::build(hashes, mix, groups(hashes.len()), bits)?;
 
-        let different = hashes.len() - first.redundant;
-        if different < hashes.len() / 100 * 95 {
+        let distinct = hashes.len() - first.redundant;
+        if distinct < hashes.len() / 100 * 95 {
             // Many hashes were duplicates, so the layer is far too large.
-            first = Layer::build(hashes, mix, groups(different), bits)?;
+            first = Layer::build(hashes, mix, groups(distinct), bits)?;
         }
 
         let mut built = first;
@@ -140,29 +146,31 @@ impl Ribbon {
     ///
     /// # Errors
     ///
-    /// Those of [`AnyFilter::decode`](crate::AnyFilter::decode).
+    /// [`Corrupt`](ErrorKind::Corrupt) for damaged bytes, [`Unsupported`](ErrorKind::Unsupported) for a newer
+    /// format, and [`Invalid`](ErrorKind::Invalid) for another hasher or seed.
     pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
-        let (header, table) = Header::open(bytes, hasher)?;
+        let (header, table) = Header::decode(bytes, hasher)?;
         let bits = u32::from(header.positions);
-        let groups: Vec<u64> = bytes::words(table).take(MAX_LAYERS).collect();
+        let groups: Vec<u64> = format::words(table).take(MAX_LAYERS).collect();
 
         let used = groups.iter().take_while(|groups| **groups > 0).count();
-        let wanted = groups[..used]
+        let expected_len = groups[..used]
             .iter()
             .try_fold(8 * MAX_LAYERS as u64, |sum: u64, groups| {
                 sum.checked_add(Layer::stored_bytes(*groups, bits)?)
             });
 
-        header.expect(Kind::Ribbon, table, wanted)?;
-        let damaged = || bytes::corrupt("a ribbon that contradicts itself".to_owned());
+        header.check_table(Kind::Ribbon, table, expected_len)?;
+        let damaged =
+            || format::corrupt("the header of a ribbon filter does not match its layers".to_owned());
 
-        let is_sound = (1..=MAX_BITS).contains(&bits)
+        let is_valid = (1..=MAX_BITS).contains(&bits)
             && groups[used..].iter().all(|groups| *groups == 0)
             && (used == 0) == (header.len == 0)
             && header.len <= header.planned
             && header.size == groups.iter().sum::<u64>();
 
-        if !is_sound {
+        if !is_valid {
             return Err(damaged());
         }
 
@@ -170,11 +178,11 @@ impl Ribbon {
         let mut layers = Vec::with_capacity(used);
         for groups in &groups[..used] {
             let len = Layer::stored_bytes(*groups, bits).and_then(|len| usize::try_from(len).ok());
-            let (layer, behind) = len
+            let (layer, remaining) = len
                 .and_then(|len| rest.split_at_checked(len))
                 .ok_or_else(damaged)?;
             layers.push(Layer::read(layer, *groups).ok_or_else(damaged)?);
-            rest = behind;
+            rest = remaining;
         }
 
         Ok(Self {
@@ -193,30 +201,30 @@ impl Ribbon {
     }
 
     #[inline]
-    fn contains_of<const BITS: usize>(&self, hash: u64) -> bool {
+    fn contains_with_bits<const BITS: usize>(&self, hash: u64) -> bool {
         #[cfg(all(target_arch = "x86_64", not(miri)))]
         if std::arch::is_x86_feature_detected!("avx2") {
             #[expect(unsafe_code, reason = "vector instructions are chosen at run time")]
-            // SAFETY: the processor has AVX2, which is all that the function requires.
-            return unsafe { self.contains_wide::<BITS>(hash) };
+            // SAFETY: the CPU has AVX2, which is all that the function requires.
+            return unsafe { self.contains_avx2::<BITS>(hash) };
         }
 
-        self.contains_narrow::<BITS>(hash)
+        self.contains_portable::<BITS>(hash)
     }
 
     /// There is one function for each number of bits, because functions for many bits save registers that the
     /// others do not need.
     #[inline(never)]
-    fn contains_narrow<const BITS: usize>(&self, hash: u64) -> bool {
+    fn contains_portable<const BITS: usize>(&self, hash: u64) -> bool {
         self.contains_mixed::<BITS>(equation::mix(hash, self.seed), parity::holds::<BITS>)
     }
 
     #[cfg(all(target_arch = "x86_64", not(miri)))]
     #[inline(never)]
     #[target_feature(enable = "avx2")]
-    fn contains_wide<const BITS: usize>(&self, hash: u64) -> bool {
+    fn contains_avx2<const BITS: usize>(&self, hash: u64) -> bool {
         self.contains_mixed::<BITS>(equation::mix(hash, self.seed), |columns, near, far, mixed| {
-            parity::wide::holds::<BITS>(columns, near, far, mixed)
+            parity::avx2::holds::<BITS>(columns, near, far, mixed)
         })
     }
 
@@ -251,37 +259,41 @@ impl Ribbon {
         #[cfg(all(target_arch = "x86_64", not(miri)))]
         if std::arch::is_x86_feature_detected!("avx2") {
             #[expect(unsafe_code, reason = "vector instructions are chosen at run time")]
-            // SAFETY: the processor has AVX2, which is all that the function requires.
-            return unsafe { self.contains_all_wide::<BITS>(hashes, found) };
+            // SAFETY: the CPU has AVX2, which is all that the function requires.
+            return unsafe { self.contains_all_avx2::<BITS>(hashes, found) };
         }
 
-        self.contains_lots::<BITS>(hashes, found, parity::holds::<BITS>);
+        self.contains_batches::<BITS>(hashes, found, parity::holds::<BITS>);
     }
 
     #[cfg(all(target_arch = "x86_64", not(miri)))]
     #[target_feature(enable = "avx2")]
-    fn contains_all_wide<const BITS: usize>(&self, hashes: &[u64], found: &mut Vec<bool>) {
-        self.contains_lots::<BITS>(hashes, found, |columns, near, far, mixed| {
-            parity::wide::holds::<BITS>(columns, near, far, mixed)
+    fn contains_all_avx2<const BITS: usize>(&self, hashes: &[u64], found: &mut Vec<bool>) {
+        self.contains_batches::<BITS>(hashes, found, |columns, near, far, mixed| {
+            parity::avx2::holds::<BITS>(columns, near, far, mixed)
         });
     }
 
     #[inline(always)]
-    fn contains_lots<const BITS: usize>(
+    fn contains_batches<const BITS: usize>(
         &self,
         hashes: &[u64],
         found: &mut Vec<bool>,
         holds: impl Fn(&[u32], u32, u32, u64) -> bool + Copy,
     ) {
-        let far = self.layers.first().filter(|_| self.size_bytes() > FAR);
+        let to_prefetch = self
+            .layers
+            .first()
+            .filter(|_| self.size_bytes() > PREFETCH_MIN_BYTES);
         let mut mixed = [0; BATCH];
         for hashes in hashes.chunks(BATCH) {
             let mut touched = 0;
             for (mixed, hash) in mixed.iter_mut().zip(hashes) {
                 *mixed = equation::mix(*hash, self.seed);
-                touched ^= far.map_or(0, |layer| layer.touch::<BITS>(*mixed));
+                touched ^= to_prefetch.map_or(0, |layer| layer.touch::<BITS>(*mixed));
             }
 
+            // The reads above only load cache lines. Keep the compiler from removing them.
             std::hint::black_box(touched);
 
             found.extend(
@@ -293,13 +305,14 @@ impl Ribbon {
     }
 }
 
-/// Returns the number of groups of slots for `keys` keys. A small set gets extra room for random variation.
+/// Returns the number of groups of slots for `keys` keys. A small set gets extra slots for random variation.
 fn groups(keys: usize) -> u64 {
     let keys = keys as f64;
-    let slots = keys * SLOTS + 3.0 * keys.sqrt() + 16.0;
+    let slots = keys * SLOTS_PER_KEY + 3.0 * keys.sqrt() + 16.0;
     (slots as u64).div_ceil(equation::GROUP as u64)
 }
 
+/// Returns the number of bits in a result that `plan` requires or allows.
 fn result_bits(plan: Plan) -> Result<u32> {
     let bits = match plan.rate() {
         // Allow for rounding, so that a power of one half keeps its exponent.
@@ -323,7 +336,7 @@ impl Filter for Ribbon {
 
     #[inline]
     fn contains_hash(&self, hash: u64) -> bool {
-        with_bits!(self.bits, BITS => self.contains_of::<BITS>(hash))
+        with_bits!(self.bits, BITS => self.contains_with_bits::<BITS>(hash))
     }
 
     fn contains_hashes(&self, hashes: &[u64], found: &mut Vec<bool>) {
@@ -358,9 +371,13 @@ impl Filter for Ribbon {
             ..Header::of(self, hasher, self.bits as u16, groups().sum())
         };
 
-        header.seal_bytes(8 * MAX_LAYERS + self.size_bytes(), |out| {
-            groups().for_each(|groups| out.extend_from_slice(&groups.to_le_bytes()));
-            self.layers.iter().for_each(|layer| layer.write(out));
+        header.encode_with(8 * MAX_LAYERS + self.size_bytes(), |out| {
+            for count in groups() {
+                out.extend_from_slice(&count.to_le_bytes());
+            }
+            for layer in &self.layers {
+                layer.write(out);
+            }
         })
     }
 }

@@ -8,37 +8,38 @@ use crate::{Kind, Plan, lines::BITS, plan::invalid, rate};
 /// alone cost a little.
 const TOLERANCE: f64 = 1.01;
 /// The size up to which a table may have any number of bits per key: 1 MiB.
-const SMALL: u64 = 8 << 20;
+const SMALL_TABLE_BITS: u64 = 8 << 20;
 
 impl Plan {
     /// Returns the number of bits in the table of a `kind` that accepts new keys. For a plan with a rate,
     /// these are as many as the kind needs for it.
     pub(crate) fn table_bits(&self, kind: Kind) -> Result<u64> {
-        let Some(wanted) = self.rate() else {
+        let Some(target) = self.rate() else {
             return Ok(self.total_bits());
         };
 
-        if self.rate_with(kind, self.total_bits()) <= wanted * TOLERANCE {
+        if self.rate_with(kind, self.total_bits()) <= target * TOLERANCE {
             return Ok(self.total_bits());
         }
 
         // One position for each key needs about `1 / rate` bits.
         let max_per_key = if kind == Kind::RFilter { 1_024 } else { 128 };
-        let mut enough = (self.items() * max_per_key).max(SMALL);
+        let mut enough = (self.items() * max_per_key).max(SMALL_TABLE_BITS);
 
         let lowest = self.rate_with(kind, enough);
-        if lowest > wanted {
+        if lowest > target {
             return Err(invalid(format!(
-                "a {kind} filter of {} keys cannot have a rate of {wanted:e}: with {} bits a key, it has {lowest:.1e}",
+                "a {kind} filter of {} keys cannot have a rate of {target:e}: with {} bits a key, it has {lowest:.1e}",
                 self.items(),
                 enough / self.items(),
             )));
         }
 
+        // A binary search for the smallest size that reaches the rate.
         let mut too_few = self.total_bits();
         while too_few + 1 < enough {
             let middle = too_few.midpoint(enough);
-            if self.rate_with(kind, middle) <= wanted {
+            if self.rate_with(kind, middle) <= target {
                 enough = middle;
             } else {
                 too_few = middle;
@@ -57,8 +58,8 @@ impl Plan {
         };
 
         match self.rate() {
-            Some(wanted) if fixed > wanted * TOLERANCE => Err(invalid(format!(
-                "a {kind} filter cannot have a rate of {wanted:e}: it always has {fixed:.1e}"
+            Some(target) if fixed > target * TOLERANCE => Err(invalid(format!(
+                "a {kind} filter cannot have a rate of {target:e}: it always has {fixed:.1e}"
             ))),
             _ => Ok(()),
         }

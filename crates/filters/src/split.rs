@@ -3,11 +3,11 @@
 use backends::Result;
 
 use crate::{
-    Filter, Insert, Kind, Merge, Plan, ahead,
-    bytes::Header,
+    Filter, Insert, Kind, Merge, Plan,
+    format::Header,
     lines::{BITS, Line, Lines, WORDS},
     plan::invalid,
-    rate,
+    prefetch, rate,
     sync::{AtomicU64, Ordering},
 };
 
@@ -26,24 +26,21 @@ mod portable;
 )]
 mod vectors;
 
-use portable::{LANES, places};
+use portable::{LANES, for_each_bit};
 use vectors::Vectors;
 
 /// A Bloom filter that sets eight bits of a key in one cache line, each in an eighth of the line of its own.
-/// Vector instructions set or check all eight at once.
-///
-/// It is the fastest filter that accepts new keys. The false-positive rate is 1.05 % at 10 bits per key, and
-/// 0.09 % at
-/// 16. The number of bits that a key sets is fixed, so the [`positions`](Plan::positions) of the plan have no
-///     effect, and with more than 20 bits per key a [`Blocked`](crate::Blocked) or [`Bloom`](crate::Bloom)
-///     filter has a far lower rate.
+/// Vector instructions set or check all eight at once. It is the fastest filter that accepts new keys. The
+/// false-positive rate is 1.05 % at 10 bits per key, and 0.09 % at 16 bits. The number of bits that a key
+/// sets is fixed, so the [`positions`](Plan::positions) of the plan have no effect. With more than 20 bits
+/// per key, a [`Blocked`](crate::Blocked) or [`Bloom`](crate::Bloom) filter has a far lower rate.
 ///
 /// The instructions are chosen at run time: AVX2 on x86-64, NEON on ARM, and portable code on other
-/// processors. All of them give the same table.
+/// CPUs. All of them give the same table.
 #[derive(Debug)]
 pub struct Split {
     lines: Lines,
-    /// `None` if the processor lacks the instructions.
+    /// `None` if the CPU lacks the instructions.
     vectors: Option<Vectors>,
     planned: u64,
     len: AtomicU64,
@@ -54,10 +51,10 @@ impl Split {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a [rate](Plan::for_rate) that this kind cannot have, and `Overloaded` if there is not
-    /// enough memory.
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a [rate](Plan::for_rate) that this kind cannot have, and
+    /// [`Overloaded`](crate::ErrorKind::Overloaded) if there is not enough memory.
     pub fn new(plan: Plan) -> Result<Self> {
-        Ok(Self::with(
+        Ok(Self::from_lines(
             Lines::new(plan.table_bits(Kind::Split)?)?,
             plan.items(),
             0,
@@ -66,10 +63,10 @@ impl Split {
 
     /// Adds many keys, several times faster than one by one.
     pub fn extend(&mut self, hashes: impl IntoIterator<Item = u64>) {
-        ahead::batches_of::<512>(hashes, |batch| self.add_all(batch));
+        prefetch::batches_of::<512>(hashes, |batch| self.add_all(batch));
     }
 
-    /// Like [`extend`](Self::extend), without a copy of the hashes.
+    /// Adds many keys, without a copy of the hashes.
     pub(crate) fn add_all(&mut self, hashes: &[u64]) {
         let new = match self.vectors {
             Some(vectors) => vectors.set_all(&mut self.lines, hashes),
@@ -88,17 +85,19 @@ impl Split {
     ///
     /// # Errors
     ///
-    /// Those of [`AnyFilter::decode`](crate::AnyFilter::decode).
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) for damaged bytes,
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) for a newer format, and
+    /// [`Invalid`](crate::ErrorKind::Invalid) for another hasher or seed.
     pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
-        let (header, table) = Header::open(bytes, hasher)?;
+        let (header, table) = Header::decode(bytes, hasher)?;
         let lines = Lines::read(&header, Kind::Split, table)?;
         if header.positions != LANES as u16 {
-            return Err(crate::bytes::corrupt(format!("{} positions", header.positions)));
+            return Err(crate::format::corrupt(format!("{} positions", header.positions)));
         }
-        Ok(Self::with(lines, header.planned, header.len))
+        Ok(Self::from_lines(lines, header.planned, header.len))
     }
 
-    fn with(lines: Lines, planned: u64, len: u64) -> Self {
+    fn from_lines(lines: Lines, planned: u64, len: u64) -> Self {
         Self {
             lines,
             vectors: Vectors::detect(),
@@ -108,10 +107,10 @@ impl Split {
     }
 
     #[inline(always)]
-    fn has(&self, line: &Line, hash: u64) -> bool {
+    fn contains(&self, line: &Line, hash: u64) -> bool {
         match self.vectors {
-            Some(vectors) => vectors.has(line, hash),
-            None => portable::has(line, hash),
+            Some(vectors) => vectors.contains(line, hash),
+            None => portable::contains(line, hash),
         }
     }
 }
@@ -123,15 +122,15 @@ impl Filter for Split {
 
     #[inline]
     fn contains_hash(&self, hash: u64) -> bool {
-        self.has(self.lines.of(hash), hash)
+        self.contains(self.lines.of(hash), hash)
     }
 
     fn contains_hashes(&self, hashes: &[u64], found: &mut Vec<bool>) {
         found.clear();
         found.resize(hashes.len(), false);
         match self.vectors {
-            Some(vectors) => vectors.has_all(&self.lines, hashes, found),
-            None => portable::has_all(&self.lines, hashes, found),
+            Some(vectors) => vectors.contains_all(&self.lines, hashes, found),
+            None => portable::contains_all(&self.lines, hashes, found),
         }
     }
 
@@ -154,6 +153,7 @@ impl Filter for Split {
                 .each_ref()
                 .map(|word| word.load(Ordering::Relaxed));
 
+            // The share of set bits in a lane, which consists of the 32-bit words `lane` and `lane + 8`.
             let lane = |lane: usize| {
                 let half = |word: usize| (words[word] >> (lane % 2 * 32)) as u32;
                 let ones = half(lane / 2).count_ones() + half(lane / 2 + WORDS / 2).count_ones();
@@ -166,7 +166,7 @@ impl Filter for Split {
 
     fn encode(&self, hasher: u64) -> Vec<u8> {
         self.lines
-            .seal(Header::of(self, hasher, LANES as u16, self.blocks()))
+            .encode(Header::of(self, hasher, LANES as u16, self.blocks()))
     }
 }
 
@@ -174,12 +174,12 @@ impl Insert for Split {
     fn insert_hash(&self, hash: u64) -> bool {
         let line = self.lines.of(hash);
         // A locked instruction for each word takes far longer than to see that none is needed.
-        if self.has(line, hash) {
+        if self.contains(line, hash) {
             return false;
         }
 
         let mut bits = [0; WORDS];
-        places(hash, |word, bit| bits[word] |= bit);
+        for_each_bit(hash, |word, bit| bits[word] |= bit);
 
         let mut is_new = false;
         for (word, bits) in line.0.iter().zip(bits).filter(|(_, bits)| *bits != 0) {
@@ -231,7 +231,7 @@ mod tests {
     fn vectors_do_what_portable_code_does() {
         let hashes = hashes();
         for size in [1, 97, 5_000] {
-            let filter = || Split::with(Lines::new(size * BITS).unwrap(), 1, 0);
+            let filter = || Split::from_lines(Lines::new(size * BITS).unwrap(), 1, 0);
             for len in [0, 1, 33, 1_000, hashes.len() / 2] {
                 let mut ours = filter();
                 let mut theirs = filter();
@@ -247,7 +247,7 @@ mod tests {
                 let mut found = Vec::new();
                 let mut expected = vec![false; hashes.len()];
                 ours.contains_hashes(&hashes, &mut found);
-                portable::has_all(&ours.lines, &hashes, &mut expected);
+                portable::contains_all(&ours.lines, &hashes, &mut expected);
                 assert!(found == expected, "{len} keys in {size} lines");
 
                 for (hash, found) in hashes.iter().zip(found) {
@@ -261,16 +261,16 @@ mod tests {
     #[test]
     fn every_bit_of_a_key_counts() {
         for hash in hashes().into_iter().take(500) {
-            let mut filter = Split::with(Lines::new(1).unwrap(), 1, 0);
+            let mut filter = Split::from_lines(Lines::new(1).unwrap(), 1, 0);
             filter.extend([hash, hash]);
             let set: u32 = bits(&filter).iter().map(|word| word.count_ones()).sum();
             assert!(filter.contains_hash(hash) && (filter.len(), set) == (1, 8));
 
-            places(hash, |word, bit| {
+            for_each_bit(hash, |word, bit| {
                 let line = &filter.lines[0];
                 line.0[word].fetch_xor(bit, Ordering::Relaxed);
                 assert!(
-                    !filter.contains_hash(hash) && !portable::has(line, hash),
+                    !filter.contains_hash(hash) && !portable::contains(line, hash),
                     "{hash:x}: {word}, {bit:x}"
                 );
                 line.0[word].fetch_xor(bit, Ordering::Relaxed);

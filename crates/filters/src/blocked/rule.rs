@@ -7,10 +7,10 @@ use crate::bloom::reduce;
 pub(crate) use crate::lines::{BITS, WORDS};
 
 /// The width of a bit number below [`BITS`], and how many of them one mixed hash provides.
-const WIDTH: u32 = BITS.trailing_zeros();
-const FROM_ONE: u32 = u64::BITS / WIDTH;
+const POSITION_BITS: u32 = BITS.trailing_zeros();
+const POSITIONS_PER_HASH: u32 = u64::BITS / POSITION_BITS;
 
-/// The place of a key in a blocked filter.
+/// The bits of a key in a blocked filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Block {
     /// The index of its block.
@@ -19,12 +19,12 @@ pub(crate) struct Block {
     pub(crate) bits: [u64; WORDS],
 }
 
-/// Returns the place of the key with this `hash` in a filter of `blocks` blocks, where each key sets
-/// `positions` bits.
+/// Returns the block and the bits of the key with this `hash` in a filter of `blocks` blocks, where each key
+/// sets `positions` bits.
 #[inline]
 pub(crate) fn block(hash: u64, blocks: u64, positions: u32) -> Block {
     let mut bits = [0; WORDS];
-    places(hash, positions, |word, bit| bits[word] |= 1 << bit);
+    for_each_bit(hash, positions, |word, bit| bits[word] |= 1 << bit);
     Block {
         index: reduce(hash, blocks),
         bits,
@@ -34,20 +34,21 @@ pub(crate) fn block(hash: u64, blocks: u64, positions: u32) -> Block {
 /// Calls `each` with the word, and the number of the bit in it, for every position of the key with this
 /// `hash`.
 #[inline(always)]
-pub(crate) fn places(hash: u64, positions: u32, mut each: impl FnMut(usize, u32)) {
-    let mut left = positions;
+pub(crate) fn for_each_bit(hash: u64, positions: u32, mut each: impl FnMut(usize, u32)) {
+    let mut remaining = positions;
     let mut mixed = hash;
-    while left > 0 {
+    while remaining > 0 {
         // The high bits of the hash choose the block, so only the low bits distinguish keys within a block.
         // Mix them into all bits.
         mixed = mix(mixed);
-        let now = left.min(FROM_ONE);
-        for index in 0..now {
-            let place = mixed >> (index * WIDTH);
-            each((place >> 6) as usize % WORDS, (place % 64) as u32);
+        let count = remaining.min(POSITIONS_PER_HASH);
+        for index in 0..count {
+            let position = mixed >> (index * POSITION_BITS);
+            // Of the nine bits of a position, the upper three select the word.
+            each((position >> 6) as usize % WORDS, (position % 64) as u32);
         }
 
-        left -= now;
+        remaining -= count;
     }
 }
 
@@ -74,7 +75,7 @@ mod tests {
     fn a_key_sets_as_many_bits_as_it_may() {
         for positions in 1..=crate::MAX_POSITIONS {
             let mut calls = 0;
-            places(u64::from(positions) << 40, positions, |word, bit| {
+            for_each_bit(u64::from(positions) << 40, positions, |word, bit| {
                 assert!(word < WORDS && bit < 64);
                 calls += 1;
             });

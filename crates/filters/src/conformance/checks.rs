@@ -1,6 +1,10 @@
-//! Checks and announcements.
+//! Conformance cases for checking keys and for *announcing* them, which adds a key before its row is written.
+//! An announcement is *settled* once the database has responded.
+//!
+//! The fixture `f` wraps the filter. `f.rebuild(n, keys)` builds it for `n` keys at a rate of 1 %.
+//! `keys(seed, count)` returns a set of hashes, and `absent_keys()` some that are never added.
 
-use super::{Case, Fixture, Steps, keys, kind_of, plan, strangers};
+use super::{Case, Fixture, ScriptedScan, absent_keys, keys, kind_of, plan};
 use crate::{Answer, ErrorKind, State, rate::Observed};
 
 pub(super) fn cases() -> Vec<Case> {
@@ -8,21 +12,21 @@ pub(super) fn cases() -> Vec<Case> {
         nothing_is_known_at_first,
         an_announced_key_is_found_without_a_filter,
         the_keys_of_a_scan_are_found,
-        strangers_are_denied_at_the_planned_rate,
+        absent_keys_are_denied_at_the_planned_rate,
         an_announced_key_is_found_at_once,
-        an_announcement_denies_no_one_else,
+        an_announcement_does_not_affect_other_keys,
         answers_come_in_the_order_of_the_keys,
         many_keys_are_announced_at_once,
         no_keys_have_no_answers,
-        a_filter_tells_what_it_is_like,
-        a_filter_tells_that_it_has_too_many_keys,
-        a_filter_tells_that_a_write_is_not_settled,
+        the_state_describes_the_filter,
+        the_state_reports_an_overload,
+        the_state_counts_unsettled_keys,
         after_close_everything_is_closed,
     ]
 }
 
 async fn nothing_is_known_at_first(f: Fixture) {
-    f.finds(&strangers()).await;
+    f.assert_maybe(&absent_keys()).await;
     let state = f.state().await;
 
     assert_eq!(
@@ -36,29 +40,29 @@ async fn nothing_is_known_at_first(f: Fixture) {
 
 async fn an_announced_key_is_found_without_a_filter(f: Fixture) {
     f.announce(&keys(1, 10)).await.settle();
-    f.finds(&keys(1, 10)).await;
-    f.finds(&strangers()).await;
+    f.assert_maybe(&keys(1, 10)).await;
+    f.assert_maybe(&absent_keys()).await;
 }
 
 async fn the_keys_of_a_scan_are_found(f: Fixture) {
     let rebuilt = f.rebuild(20_000, keys(1, 20_000)).await;
     assert_eq!((rebuilt.epoch, rebuilt.scanned, rebuilt.carried), (1, 20_000, 0));
-    f.finds(&keys(1, 20_000)).await;
+    f.assert_maybe(&keys(1, 20_000)).await;
 }
 
-async fn strangers_are_denied_at_the_planned_rate(f: Fixture) {
+async fn absent_keys_are_denied_at_the_planned_rate(f: Fixture) {
     f.rebuild(20_000, keys(1, 20_000)).await;
-    let strangers = keys(2, 20_000);
-    let positives = (f.share(&strangers).await * 20_000.0).round() as u64;
+    let absent_keys = keys(2, 20_000);
+    let positives = (f.maybe_ratio(&absent_keys).await * 20_000.0).round() as u64;
 
-    let (least, _) = Observed {
+    let (lower_bound, _) = Observed {
         positives,
         trials: 20_000,
     }
     .interval();
 
     // A blocked filter has a rate that is higher by a third.
-    assert!(least < 0.015, "{positives} of 20000");
+    assert!(lower_bound < 0.015, "{positives} of 20000");
 }
 
 async fn an_announced_key_is_found_at_once(f: Fixture) {
@@ -71,26 +75,26 @@ async fn an_announced_key_is_found_at_once(f: Fixture) {
         assert_eq!(f.check(&[key]).await, [Answer::Maybe]);
     }
 
-    f.finds(&keys(1, 500)).await;
-    f.finds(&keys(2, 200)).await;
+    f.assert_maybe(&keys(1, 500)).await;
+    f.assert_maybe(&keys(2, 200)).await;
 }
 
-async fn an_announcement_denies_no_one_else(f: Fixture) {
+async fn an_announcement_does_not_affect_other_keys(f: Fixture) {
     f.rebuild(10_000, keys(1, 1_000)).await;
     f.announce(&keys(2, 1_000)).await.settle();
-    f.denies(&strangers()).await;
-    f.finds(&keys(1, 1_000)).await;
+    f.assert_absent(&absent_keys()).await;
+    f.assert_maybe(&keys(1, 1_000)).await;
 }
 
 async fn answers_come_in_the_order_of_the_keys(f: Fixture) {
     f.rebuild(100_000, keys(1, 1_000)).await;
     let known = keys(1, 1_000);
-    let strangers = strangers();
+    let absent_keys = absent_keys();
 
     let mixed: Vec<_> = known
         .iter()
-        .zip(&strangers)
-        .flat_map(|(known, stranger)| [*known, *stranger, *known])
+        .zip(&absent_keys)
+        .flat_map(|(known, absent)| [*known, *absent, *known])
         .collect();
 
     let answers = f.check(&mixed).await;
@@ -110,8 +114,8 @@ async fn many_keys_are_announced_at_once(f: Fixture) {
     let mut many = keys(2, 30_000);
     many.extend(keys(2, 30_000));
     f.announce(&many).await.settle();
-    f.finds(&many).await;
-    f.denies(&strangers()).await;
+    f.assert_maybe(&many).await;
+    f.assert_absent(&absent_keys()).await;
 
     let state = f.state().await;
     assert!((27_000..33_000).contains(&state.len), "{state:?}");
@@ -120,13 +124,13 @@ async fn many_keys_are_announced_at_once(f: Fixture) {
 async fn no_keys_have_no_answers(f: Fixture) {
     assert_eq!(f.check(&[]).await, []);
     f.announce(&[]).await.settle();
-    assert_eq!(f.rebuild(10, Steps::default()).await.scanned, 0);
+    assert_eq!(f.rebuild(10, ScriptedScan::default()).await.scanned, 0);
     assert_eq!(f.check(&[]).await, []);
     f.announce(&[]).await.settle();
-    f.denies(&strangers()).await;
+    f.assert_absent(&absent_keys()).await;
 }
 
-async fn a_filter_tells_what_it_is_like(f: Fixture) {
+async fn the_state_describes_the_filter(f: Fixture) {
     f.rebuild(20_000, keys(1, 10_000)).await;
     let state = f.state().await;
     assert!(!state.rebuilding && !state.is_overloaded());
@@ -142,7 +146,7 @@ async fn a_filter_tells_what_it_is_like(f: Fixture) {
     );
 }
 
-async fn a_filter_tells_that_it_has_too_many_keys(f: Fixture) {
+async fn the_state_reports_an_overload(f: Fixture) {
     f.rebuild(1_000, keys(1, 1_000)).await;
     let before = f.state().await;
     f.announce(&keys(2, 4_000)).await.settle();
@@ -152,11 +156,11 @@ async fn a_filter_tells_that_it_has_too_many_keys(f: Fixture) {
         after.is_overloaded() && after.expected_rate > before.expected_rate,
         "{before:?} {after:?}"
     );
-    f.finds(&keys(1, 1_000)).await;
-    f.finds(&keys(2, 4_000)).await;
+    f.assert_maybe(&keys(1, 1_000)).await;
+    f.assert_maybe(&keys(2, 4_000)).await;
 }
 
-async fn a_filter_tells_that_a_write_is_not_settled(f: Fixture) {
+async fn the_state_counts_unsettled_keys(f: Fixture) {
     let before = f.state().await.unsettled;
     let announced = f.announce(&keys(1, 3)).await;
     assert_eq!(f.state().await.unsettled, before + 3);
@@ -173,7 +177,7 @@ async fn after_close_everything_is_closed(f: Fixture) {
 
         // A closed handle learns of no more rows.
         assert!(
-            strangers()
+            absent_keys()
                 .into_iter()
                 .all(|hash| filter.look(hash) != Some(Answer::Absent))
         );
@@ -182,7 +186,7 @@ async fn after_close_everything_is_closed(f: Fixture) {
         assert_eq!(kind_of(filter.announce(&[]).await), ErrorKind::Closed);
         assert_eq!(kind_of(filter.state().await), ErrorKind::Closed);
         assert_eq!(
-            kind_of(filter.rebuild(plan(10), &mut Steps::default()).await),
+            kind_of(filter.rebuild(plan(10), &mut ScriptedScan::default()).await),
             ErrorKind::Closed
         );
     }

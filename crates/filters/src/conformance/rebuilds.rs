@@ -1,4 +1,11 @@
-//! The keys that a rebuild keeps, and those that it drops.
+//! Conformance cases for rebuilds: the keys that a rebuild keeps, and those that it drops.
+//!
+//! A rebuild reads all keys from a *scan* of the database, and starts a new *epoch*. A key is *announced*
+//! before its row is written, and *settled* once the database has responded. A rebuild *carries over*
+//! unsettled keys, because its scan may miss their rows.
+//!
+//! The fixture `f` wraps the filter, and `keys(seed, count)` returns a set of hashes. A [`ScriptedScan`] runs
+//! steps in the middle of a rebuild.
 
 use std::{
     future::{poll_fn, ready},
@@ -10,7 +17,7 @@ use std::{
     task::Poll,
 };
 
-use super::{Case, Fixture, Steps, done, keys, kind_of, plan, strangers};
+use super::{Case, Fixture, ScriptedScan, absent_keys, expect_ok, keys, kind_of, plan};
 use crate::{BoxFuture, ErrorKind, Result, Scan};
 
 pub(super) fn cases() -> Vec<Case> {
@@ -42,41 +49,41 @@ async fn each_rebuild_is_another_epoch(f: Fixture) {
     for epoch in 1..=4 {
         assert_eq!(f.rebuild(100, keys(epoch, 100)).await.epoch, epoch);
         assert_eq!(f.state().await.epoch, epoch);
-        f.finds(&keys(epoch, 100)).await;
+        f.assert_maybe(&keys(epoch, 100)).await;
     }
 }
 
 async fn deleted_rows_are_gone_after_a_rebuild(f: Fixture) {
     f.rebuild(4_000, keys(1, 4_000)).await;
-    f.finds(&keys(1, 4_000)).await;
+    f.assert_maybe(&keys(1, 4_000)).await;
     f.rebuild(4_000, keys(1, 2_000)).await;
-    f.finds(&keys(1, 2_000)).await;
-    f.denies(&keys(1, 4_000)[2_000..]).await;
+    f.assert_maybe(&keys(1, 2_000)).await;
+    f.assert_absent(&keys(1, 4_000)[2_000..]).await;
 }
 
 async fn a_rebuild_without_rows_denies_every_key(f: Fixture) {
     f.rebuild(1_000, keys(1, 1_000)).await;
-    f.rebuild(1_000, Steps::default()).await;
-    assert_eq!(f.share(&keys(1, 1_000)).await, 0.0);
+    f.rebuild(1_000, ScriptedScan::default()).await;
+    assert_eq!(f.maybe_ratio(&keys(1, 1_000)).await, 0.0);
     assert_eq!(f.state().await.len, 0);
 }
 
 async fn the_smallest_filter_works(f: Fixture) {
     f.rebuild(1, keys(1, 1)).await;
-    f.finds(&keys(1, 1)).await;
+    f.assert_maybe(&keys(1, 1)).await;
     f.announce(&keys(2, 1)).await.settle();
-    f.finds(&keys(2, 1)).await;
+    f.assert_maybe(&keys(2, 1)).await;
     f.rebuild(1, keys(1, 1)).await;
-    f.finds(&keys(1, 1)).await;
+    f.assert_maybe(&keys(1, 1)).await;
 }
 
 async fn rows_that_a_scan_gives_twice_count_once(f: Fixture) {
-    let twice = Steps::from(keys(1, 5_000))
+    let twice = ScriptedScan::from(keys(1, 5_000))
         .batch(keys(1, 5_000))
         .batch(Vec::new())
         .batch(keys(1, 10));
     f.rebuild(10_000, twice).await;
-    f.finds(&keys(1, 5_000)).await;
+    f.assert_maybe(&keys(1, 5_000)).await;
 
     let state = f.state().await;
     assert!((4_700..=5_300).contains(&state.len), "{state:?}");
@@ -93,33 +100,35 @@ impl Scan for SingleBatchScan {
 }
 
 async fn rows_that_come_with_the_end_of_a_scan_are_found(f: Fixture) {
-    let rebuilt = done(
+    let rebuilt = expect_ok(
         f.filter
             .rebuild(plan(1_000), &mut SingleBatchScan(keys(1, 1_000)))
             .await,
     );
 
     assert_eq!(rebuilt.scanned, 1_000);
-    f.finds(&keys(1, 1_000)).await;
-    f.denies(&strangers()).await;
+    f.assert_maybe(&keys(1, 1_000)).await;
+    f.assert_absent(&absent_keys()).await;
 }
 
 async fn the_old_filter_serves_while_the_next_is_built(f: Fixture) {
     f.rebuild(1_000, keys(1, 1_000)).await;
     let during = f.clone();
 
-    let scan = Steps::default().batch(keys(2, 500)).doing(move || async move {
-        during.finds(&keys(1, 1_000)).await;
-        during.denies(&strangers()).await;
-        during.denies(&keys(2, 1_000)).await;
-        let state = during.state().await;
-        assert!(state.rebuilding && state.epoch == 1, "{state:?}");
-        Ok(keys(2, 1_000))
-    });
+    let scan = ScriptedScan::default()
+        .batch(keys(2, 500))
+        .then(move || async move {
+            during.assert_maybe(&keys(1, 1_000)).await;
+            during.assert_absent(&absent_keys()).await;
+            during.assert_absent(&keys(2, 1_000)).await;
+            let state = during.state().await;
+            assert!(state.rebuilding && state.epoch == 1, "{state:?}");
+            Ok(keys(2, 1_000))
+        });
 
     f.rebuild(1_000, scan).await;
-    f.finds(&keys(2, 1_000)).await;
-    f.denies(&keys(1, 1_000)).await;
+    f.assert_maybe(&keys(2, 1_000)).await;
+    f.assert_absent(&keys(1, 1_000)).await;
     assert!(!f.state().await.rebuilding);
 }
 
@@ -127,37 +136,39 @@ async fn a_key_announced_during_a_rebuild_is_found_before_and_after(f: Fixture) 
     f.rebuild(1_000, keys(1, 1_000)).await;
     let during = f.clone();
 
-    let scan = Steps::default().batch(keys(1, 500)).doing(move || async move {
-        let announced = during.announce(&keys(2, 100)).await;
-        during.finds(&keys(2, 100)).await;
-        announced.settle();
-        Ok(keys(1, 1_000))
-    });
+    let scan = ScriptedScan::default()
+        .batch(keys(1, 500))
+        .then(move || async move {
+            let announced = during.announce(&keys(2, 100)).await;
+            during.assert_maybe(&keys(2, 100)).await;
+            announced.settle();
+            Ok(keys(1, 1_000))
+        });
 
     f.rebuild(1_000, scan).await;
-    f.finds(&keys(2, 100)).await;
-    f.finds(&keys(1, 1_000)).await;
-    f.denies(&strangers()).await;
+    f.assert_maybe(&keys(2, 100)).await;
+    f.assert_maybe(&keys(1, 1_000)).await;
+    f.assert_absent(&absent_keys()).await;
 }
 
 async fn keys_announced_at_every_step_of_a_rebuild_are_found(f: Fixture) {
     for items in [2_000, 20_000] {
-        let mut scan = Steps::default();
+        let mut scan = ScriptedScan::default();
         for step in 0..20 {
             let during = f.clone();
-            scan = scan.doing(move || async move {
+            scan = scan.then(move || async move {
                 // Each write is finished, but not in this scan.
                 during.announce(&keys(100 + step, 50)).await.settle();
-                during.finds(&keys(100 + step, 50)).await;
+                during.assert_maybe(&keys(100 + step, 50)).await;
                 Ok(keys(1, 50))
             });
         }
 
         f.rebuild(items, scan).await;
         for step in 0..20 {
-            f.finds(&keys(100 + step, 50)).await;
+            f.assert_maybe(&keys(100 + step, 50)).await;
         }
-        f.finds(&keys(1, 50)).await;
+        f.assert_maybe(&keys(1, 50)).await;
     }
 }
 
@@ -166,17 +177,17 @@ async fn an_unsettled_write_is_carried_over(f: Fixture) {
     let announced = f.announce(&keys(2, 10)).await;
     let rebuilt = f.rebuild(1_000, keys(1, 100)).await;
     assert_eq!(rebuilt.carried, 10);
-    f.finds(&keys(2, 10)).await;
+    f.assert_maybe(&keys(2, 10)).await;
     announced.settle();
-    f.finds(&keys(2, 10)).await;
-    f.denies(&strangers()).await;
+    f.assert_maybe(&keys(2, 10)).await;
+    f.assert_absent(&absent_keys()).await;
 }
 
 async fn a_write_in_doubt_is_carried_over(f: Fixture) {
     f.rebuild(1_000, keys(1, 100)).await;
     drop(f.announce(&keys(2, 10)).await);
     assert_eq!(f.rebuild(1_000, keys(1, 100)).await.carried, 10);
-    f.finds(&keys(2, 10)).await;
+    f.assert_maybe(&keys(2, 10)).await;
 }
 
 async fn an_unsettled_write_is_carried_over_twice(f: Fixture) {
@@ -185,7 +196,7 @@ async fn an_unsettled_write_is_carried_over_twice(f: Fixture) {
 
     for _ in 0..2 {
         f.rebuild(1_000, keys(1, 100)).await;
-        f.finds(&keys(2, 10)).await;
+        f.assert_maybe(&keys(2, 10)).await;
     }
     announced.settle();
 }
@@ -193,14 +204,16 @@ async fn an_unsettled_write_is_carried_over_twice(f: Fixture) {
 async fn a_write_before_the_first_filter_is_carried_over(f: Fixture) {
     let announced = f.announce(&keys(2, 10)).await;
     assert_eq!(f.rebuild(1_000, keys(1, 100)).await.carried, 10);
-    f.finds(&keys(2, 10)).await;
-    f.denies(&strangers()).await;
+    f.assert_maybe(&keys(2, 10)).await;
+    f.assert_absent(&absent_keys()).await;
     announced.settle();
 }
 
 async fn a_failed_scan_leaves_the_old_filter(f: Fixture) {
     f.rebuild(1_000, keys(1, 1_000)).await;
-    let failed = f.try_rebuild(9_000, Steps::from(keys(2, 3_000)).failing()).await;
+    let failed = f
+        .try_rebuild(9_000, ScriptedScan::from(keys(2, 3_000)).failing())
+        .await;
     assert_eq!(kind_of(failed), ErrorKind::Unavailable);
 
     let state = f.state().await;
@@ -208,28 +221,30 @@ async fn a_failed_scan_leaves_the_old_filter(f: Fixture) {
         !state.rebuilding && state.epoch == 1 && state.planned == 1_000,
         "{state:?}"
     );
-    f.finds(&keys(1, 1_000)).await;
-    f.denies(&keys(2, 3_000)).await;
+    f.assert_maybe(&keys(1, 1_000)).await;
+    f.assert_absent(&keys(2, 3_000)).await;
     f.rebuild(9_000, keys(2, 3_000)).await;
-    f.finds(&keys(2, 3_000)).await;
-    f.denies(&keys(1, 1_000)).await;
+    f.assert_maybe(&keys(2, 3_000)).await;
+    f.assert_absent(&keys(1, 1_000)).await;
 }
 
 async fn a_failed_first_scan_leaves_nothing_known(f: Fixture) {
-    let failed = f.try_rebuild(9_000, Steps::from(keys(2, 3_000)).failing()).await;
+    let failed = f
+        .try_rebuild(9_000, ScriptedScan::from(keys(2, 3_000)).failing())
+        .await;
     assert_eq!(kind_of(failed), ErrorKind::Unavailable);
-    f.finds(&strangers()).await;
+    f.assert_maybe(&absent_keys()).await;
 
     let state = f.state().await;
     assert!(state.epoch == 0 && !state.rebuilding, "{state:?}");
     f.rebuild(100, keys(1, 100)).await;
-    f.denies(&strangers()).await;
+    f.assert_absent(&absent_keys()).await;
 }
 
 async fn a_key_announced_during_a_failed_rebuild_is_found(f: Fixture) {
     f.rebuild(1_000, keys(1, 100)).await;
     let during = f.clone();
-    let scan = Steps::default().doing(move || async move {
+    let scan = ScriptedScan::default().then(move || async move {
         during.announce(&keys(2, 100)).await.settle();
         Ok(keys(1, 100))
     });
@@ -238,16 +253,16 @@ async fn a_key_announced_during_a_failed_rebuild_is_found(f: Fixture) {
         kind_of(f.try_rebuild(1_000, scan.failing()).await),
         ErrorKind::Unavailable
     );
-    f.finds(&keys(2, 100)).await;
+    f.assert_maybe(&keys(2, 100)).await;
     f.announce(&keys(3, 100)).await.settle();
-    f.finds(&keys(3, 100)).await;
+    f.assert_maybe(&keys(3, 100)).await;
 }
 
 /// Runs a rebuild until its scan has finished `step`, then drops it.
-async fn dropped(f: &Fixture, items: u64, step: Steps) {
+async fn drop_rebuild_after(f: &Fixture, items: u64, step: ScriptedScan) {
     let reached = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&reached);
-    let mut scan = step.doing(move || {
+    let mut scan = step.then(move || {
         flag.store(true, Ordering::Relaxed);
         std::future::pending()
     });
@@ -270,35 +285,35 @@ async fn dropped(f: &Fixture, items: u64, step: Steps) {
 
 async fn a_dropped_rebuild_leaves_the_old_filter(f: Fixture) {
     f.rebuild(1_000, keys(1, 1_000)).await;
-    dropped(&f, 9_000, Steps::from(keys(2, 3_000))).await;
+    drop_rebuild_after(&f, 9_000, ScriptedScan::from(keys(2, 3_000))).await;
     assert_eq!(f.state().await.epoch, 1);
-    f.finds(&keys(1, 1_000)).await;
-    f.denies(&keys(2, 3_000)).await;
+    f.assert_maybe(&keys(1, 1_000)).await;
+    f.assert_absent(&keys(2, 3_000)).await;
     f.rebuild(9_000, keys(3, 3_000)).await;
-    f.finds(&keys(3, 3_000)).await;
-    f.denies(&keys(2, 3_000)).await;
-    f.denies(&keys(1, 1_000)).await;
+    f.assert_maybe(&keys(3, 3_000)).await;
+    f.assert_absent(&keys(2, 3_000)).await;
+    f.assert_absent(&keys(1, 1_000)).await;
 }
 
 async fn a_key_announced_during_a_dropped_rebuild_is_found(f: Fixture) {
     f.rebuild(1_000, keys(1, 1_000)).await;
     let during = f.clone();
-    let step = Steps::default().doing(move || async move {
+    let step = ScriptedScan::default().then(move || async move {
         during.announce(&keys(2, 100)).await.settle();
         Ok(Vec::new())
     });
 
-    dropped(&f, 9_000, step).await;
-    f.finds(&keys(2, 100)).await;
+    drop_rebuild_after(&f, 9_000, step).await;
+    f.assert_maybe(&keys(2, 100)).await;
     f.announce(&keys(4, 100)).await.settle();
     f.rebuild(9_000, [keys(2, 100), keys(4, 100)].concat()).await;
-    f.finds(&keys(2, 100)).await;
-    f.finds(&keys(4, 100)).await;
+    f.assert_maybe(&keys(2, 100)).await;
+    f.assert_maybe(&keys(4, 100)).await;
 }
 
 async fn a_second_rebuild_is_a_conflict(f: Fixture) {
     let during = f.clone();
-    let scan = Steps::default().doing(move || async move {
+    let scan = ScriptedScan::default().then(move || async move {
         assert_eq!(
             kind_of(during.try_rebuild(10, keys(2, 10)).await),
             ErrorKind::Conflict
@@ -307,17 +322,17 @@ async fn a_second_rebuild_is_a_conflict(f: Fixture) {
     });
 
     assert_eq!(f.rebuild(100, scan).await.epoch, 1);
-    f.finds(&keys(1, 100)).await;
-    done(f.try_rebuild(10, keys(2, 10)).await);
-    f.finds(&keys(2, 10)).await;
+    f.assert_maybe(&keys(1, 100)).await;
+    expect_ok(f.try_rebuild(10, keys(2, 10)).await);
+    f.assert_maybe(&keys(2, 10)).await;
 }
 
 async fn a_filter_grows_and_shrinks(f: Fixture) {
     let mut sizes = Vec::new();
     for items in [100, 50_000, 800] {
         f.rebuild(items, keys(items, items)).await;
-        f.finds(&keys(items, items)).await;
-        f.denies(&strangers()).await;
+        f.assert_maybe(&keys(items, items)).await;
+        f.assert_absent(&absent_keys()).await;
         let state = f.state().await;
         assert_eq!(state.planned, items);
         sizes.push(state.size_bytes);

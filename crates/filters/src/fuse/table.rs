@@ -1,11 +1,16 @@
-//! The table of a binary fuse filter. Stored filters depend on how it maps a hash to places and to a
-//! fingerprint, so that must never change.
+//! The table of a binary fuse filter, and its construction.
+//!
+//! A key has three *slots*, in three consecutive segments of the table. The exclusive or of their values is
+//! its fingerprint. The construction *peels* the keys: it repeatedly removes a key that is alone in one of
+//! its slots. In reverse order, each key can then set that slot without disturbing the others.
+//!
+//! Stored filters depend on how a hash maps to slots and to a fingerprint, so that must never change.
 
 use std::ops::BitXor;
 
 use backends::Result;
 
-use crate::{bloom::reduce, bytes, ribbon::partition::Segments, sync::Zero};
+use crate::{bloom::reduce, format, ribbon::partition::Segments, sync::Zero};
 
 /// The maximum length of a segment.
 const MAX_SEGMENT: u32 = 1 << 18;
@@ -14,32 +19,32 @@ const MAX_SEGMENT: u32 = 1 << 18;
 const SEEDS: u64 = 1_000;
 
 /// A fingerprint.
-pub(super) trait Print: Copy + Default + Eq + BitXor<Output = Self> + Zero {
+pub(super) trait Fingerprint: Copy + Default + Eq + BitXor<Output = Self> + Zero {
     /// Returns the fingerprint of a mixed hash.
     fn of(mixed: u64) -> Self;
 }
 
-impl Print for u8 {
+impl Fingerprint for u8 {
     #[inline(always)]
     fn of(mixed: u64) -> Self {
         (mixed ^ mixed >> 32) as Self
     }
 }
 
-impl Print for u16 {
+impl Fingerprint for u16 {
     #[inline(always)]
     fn of(mixed: u64) -> Self {
         (mixed ^ mixed >> 32) as Self
     }
 }
 
-/// How the table is divided: a key has one place in each of three consecutive segments.
+/// How the table is divided: a key has one slot in each of three consecutive segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Shape {
     /// The length of a segment, which is a power of two.
-    pub(super) segment: u32,
-    /// The length of all segments in which a first place may lie. Two more follow.
-    pub(super) firsts: u32,
+    pub(super) segment_len: u32,
+    /// The length of all segments in which a first slot may lie. Two more follow.
+    pub(super) start_slots: u32,
 }
 
 impl Shape {
@@ -48,18 +53,18 @@ impl Shape {
         let keys = keys as f64;
         if keys < 2.0 {
             return Self {
-                segment: 4,
-                firsts: 4,
+                segment_len: 4,
+                start_slots: 4,
             };
         }
 
         let exponent = (keys.ln() / 3.33f64.ln() + 2.25).floor() as u32;
-        let segment = (1 << exponent.min(31)).min(MAX_SEGMENT);
+        let segment_len = (1 << exponent.min(31)).min(MAX_SEGMENT);
         let factor = (0.875 + 0.25 * 1e6f64.ln() / keys.ln()).max(1.125);
-        let segments = ((keys * factor).round() as u32).div_ceil(segment);
+        let segments = ((keys * factor).round() as u32).div_ceil(segment_len);
         Self {
-            segment,
-            firsts: segments.saturating_sub(2).max(1) * segment,
+            segment_len,
+            start_slots: segments.saturating_sub(2).max(1) * segment_len,
         }
     }
 
@@ -67,31 +72,31 @@ impl Shape {
     /// length is too large.
     const fn halved(self) -> Self {
         Self {
-            segment: self.segment / 2,
-            firsts: self.firsts + self.segment,
+            segment_len: self.segment_len / 2,
+            start_slots: self.start_slots + self.segment_len,
         }
     }
 
-    /// Returns whether the places of all keys lie in a table of `size` fingerprints.
-    pub(super) fn is_sound(self, size: u64) -> bool {
-        self.segment.is_power_of_two()
-            && self.segment <= MAX_SEGMENT
-            && self.firsts > 0
-            && self.firsts.is_multiple_of(self.segment)
+    /// Returns whether the slots of all keys lie in a table of `size` fingerprints.
+    pub(super) fn is_valid(self, size: u64) -> bool {
+        self.segment_len.is_power_of_two()
+            && self.segment_len <= MAX_SEGMENT
+            && self.start_slots > 0
+            && self.start_slots.is_multiple_of(self.segment_len)
             && size == self.size()
             && u32::try_from(size).is_ok()
     }
 
     const fn size(self) -> u64 {
-        self.firsts as u64 + 2 * self.segment as u64
+        self.start_slots as u64 + 2 * self.segment_len as u64
     }
 
     #[inline(always)]
-    const fn places(self, mixed: u64) -> [usize; 3] {
-        let first = reduce(mixed, self.firsts as u64) as u32;
-        let second = first + self.segment;
-        let mask = self.segment - 1;
-        let third = second + self.segment;
+    const fn slots(self, mixed: u64) -> [usize; 3] {
+        let first = reduce(mixed, self.start_slots as u64) as u32;
+        let second = first + self.segment_len;
+        let mask = self.segment_len - 1;
+        let third = second + self.segment_len;
 
         [
             first as usize,
@@ -122,11 +127,11 @@ const fn seed(attempt: u64) -> u64 {
 pub(super) struct Table<T> {
     pub(super) seed: u64,
     pub(super) shape: Shape,
-    /// At every place of a key, the exclusive or of all three gives its fingerprint.
-    pub(super) prints: Box<[T]>,
+    /// The exclusive or of the three slots of a key gives its fingerprint.
+    pub(super) fingerprints: Box<[T]>,
 }
 
-impl<T: Print> Table<T> {
+impl<T: Fingerprint> Table<T> {
     /// Builds the table, and returns it with the number of distinct hashes. Returns `None` if no seed works.
     pub(super) fn build(hashes: &[u64]) -> Result<Option<(Self, u64)>> {
         let shape = Shape::of(hashes.len());
@@ -134,15 +139,15 @@ impl<T: Print> Table<T> {
             return Ok(Some((table, hashes.len() as u64)));
         }
 
-        // Duplicates never have a place of their own, so the first attempt fails if there are any.
+        // Duplicates never have a slot of their own, so the first attempt fails if there are any.
         let mut distinct = hashes.to_vec();
         distinct.sort_unstable();
         distinct.dedup();
 
-        let is_same = distinct.len() == hashes.len();
+        let had_no_duplicates = distinct.len() == hashes.len();
         let shape = Shape::of(distinct.len());
 
-        for attempt in u64::from(is_same)..SEEDS {
+        for attempt in u64::from(had_no_duplicates)..SEEDS {
             let is_halved = attempt % 4 == 1 && (5..1_000_000).contains(&distinct.len());
             let shape = if is_halved { shape.halved() } else { shape };
             if let Some(table) = Self::attempt(&distinct, shape, attempt)? {
@@ -155,56 +160,61 @@ impl<T: Print> Table<T> {
 
     fn attempt(hashes: &[u64], shape: Shape, attempt: u64) -> Result<Option<Self>> {
         let seed = seed(attempt);
-        // Neighbours in this order have neighbouring places, which are then in a cache.
-        let mut keys = Segments::new(hashes, shape.firsts.into(), |hash| mix(hash, seed))?.into_mixed();
+        // Neighbours in this order have neighbouring slots, which are then in the CPU cache.
+        let mut keys = Segments::new(hashes, shape.start_slots.into(), |hash| mix(hash, seed))?.into_mixed();
 
-        let mut places = bytes::zeros(keys.len() as u64)?;
-        if !peel(&mut keys, &mut places, shape)? {
+        let mut ranks = format::zeros(keys.len() as u64)?;
+        if !peel(&mut keys, &mut ranks, shape)? {
             return Ok(None);
         }
 
-        let mut prints: Box<[T]> = bytes::zeros(shape.size())?;
-        for (mixed, place) in keys.iter().zip(&places).rev() {
-            let [own, second, third] = from(shape.places(*mixed), *place);
-            prints[own] = T::of(*mixed) ^ prints[second] ^ prints[third];
+        let mut fingerprints: Box<[T]> = format::zeros(shape.size())?;
+        for (mixed, rank) in keys.iter().zip(&ranks).rev() {
+            let [own, second, third] = rotate(shape.slots(*mixed), *rank);
+            fingerprints[own] = T::of(*mixed) ^ fingerprints[second] ^ fingerprints[third];
         }
 
-        Ok(Some(Self { seed, shape, prints }))
+        Ok(Some(Self {
+            seed,
+            shape,
+            fingerprints,
+        }))
     }
 
     #[inline(always)]
     pub(super) fn contains(&self, hash: u64) -> bool {
         let mixed = mix(hash, self.seed);
-        let [first, second, third] = self.shape.places(mixed);
-        T::of(mixed) == self.prints[first] ^ self.prints[second] ^ self.prints[third]
+        let [first, second, third] = self.shape.slots(mixed);
+        T::of(mixed) == self.fingerprints[first] ^ self.fingerprints[second] ^ self.fingerprints[third]
     }
 }
 
-/// Returns the places from the one with this number on.
+/// Rotates the three slots of a key, so that the one of this `rank` (0, 1 or 2) comes first.
 #[inline(always)]
-fn from([first, second, third]: [usize; 3], number: u8) -> [usize; 3] {
-    match number {
+fn rotate([first, second, third]: [usize; 3], rank: u8) -> [usize; 3] {
+    match rank {
         0 => [first, second, third],
         1 => [second, third, first],
         _ => [third, first, second],
     }
 }
 
-/// Sorts `keys` so that each has a place that no later one has, and writes the number of that place to
-/// `places`. Returns `false` if there is no such order.
-fn peel(keys: &mut [u64], places: &mut [u8], shape: Shape) -> Result<bool> {
+/// Orders `keys` so that each has a slot that no later one has. Writes to `ranks` which of its three slots
+/// that is. Returns `false` if there is no such order.
+fn peel(keys: &mut [u64], ranks: &mut [u8], shape: Shape) -> Result<bool> {
     let size = shape.size();
-    // For each place, the exclusive or of its keys, and their number times four, with the exclusive or of the
-    // numbers of the place. With one key left, that is the key and its number.
-    let mut sums: Box<[u64]> = bytes::zeros(size)?;
-    let mut counts: Box<[u8]> = bytes::zeros(size)?;
+    // For each slot, `sums` has the exclusive or of its keys. `counts` has their number in the upper six
+    // bits, and the exclusive or of their ranks in the lower two. With one key left, these are that key and
+    // its rank.
+    let mut sums: Box<[u64]> = format::zeros(size)?;
+    let mut counts: Box<[u8]> = format::zeros(size)?;
 
     let mut is_overfull = false;
     for mixed in &*keys {
-        for (number, place) in (0..).zip(shape.places(*mixed)) {
-            counts[place] = counts[place].wrapping_add(4) ^ number;
-            is_overfull |= counts[place] < 4;
-            sums[place] ^= mixed;
+        for (rank, slot) in (0..).zip(shape.slots(*mixed)) {
+            counts[slot] = counts[slot].wrapping_add(4) ^ rank;
+            is_overfull |= counts[slot] < 4;
+            sums[slot] ^= mixed;
         }
     }
 
@@ -212,38 +222,40 @@ fn peel(keys: &mut [u64], places: &mut [u8], shape: Shape) -> Result<bool> {
         return Ok(false);
     }
 
-    let mut alone: Box<[u32]> = bytes::zeros(size + 1)?;
-    let mut left = 0;
-    for (place, count) in (0..).zip(&counts) {
+    // A stack of the slots that have exactly one key.
+    let mut singles: Box<[u32]> = format::zeros(size + 1)?;
+    let mut stack_len = 0;
+    for (slot, count) in (0..).zip(&counts) {
         // Always write the entry, and count it only if it is needed, because a branch would be mispredicted.
-        alone[left] = place;
-        left += usize::from(count >> 2 == 1);
+        singles[stack_len] = slot;
+        stack_len += usize::from(count >> 2 == 1);
     }
 
-    let mut done = 0;
-    while left > 0 {
-        left -= 1;
-        let place = alone[left] as usize;
-        if counts[place] >> 2 != 1 {
+    let mut peeled = 0;
+    while stack_len > 0 {
+        stack_len -= 1;
+        let slot = singles[stack_len] as usize;
+        if counts[slot] >> 2 != 1 {
             continue;
         }
 
-        let mixed = sums[place];
-        let number = counts[place] & 3;
-        keys[done] = mixed;
-        places[done] = number;
-        done += 1;
+        let mixed = sums[slot];
+        let rank = counts[slot] & 3;
+        keys[peeled] = mixed;
+        ranks[peeled] = rank;
+        peeled += 1;
 
-        let [_, second, third] = from(shape.places(mixed), number);
-        for (number, place) in [(number + 1, second), (number + 2, third)] {
-            alone[left] = place as u32;
-            left += usize::from(counts[place] >> 2 == 2);
-            counts[place] = (counts[place] - 4) ^ (number % 3);
-            sums[place] ^= mixed;
+        // Remove the key from its other two slots, which may leave them with one key.
+        let [_, second, third] = rotate(shape.slots(mixed), rank);
+        for (rank, slot) in [(rank + 1, second), (rank + 2, third)] {
+            singles[stack_len] = slot as u32;
+            stack_len += usize::from(counts[slot] >> 2 == 2);
+            counts[slot] = (counts[slot] - 4) ^ (rank % 3);
+            sums[slot] ^= mixed;
         }
     }
 
-    Ok(done == keys.len())
+    Ok(peeled == keys.len())
 }
 
 #[cfg(test)]
@@ -252,8 +264,14 @@ mod tests {
 
     #[test]
     fn segments_that_lead_out_of_the_table_are_refused() {
-        let is_sound = |segment, firsts, size| Shape { segment, firsts }.is_sound(size);
-        assert!(is_sound(4, 8, 16) && is_sound(1, 1, 3));
+        let is_valid = |segment_len, start_slots, size| {
+            Shape {
+                segment_len,
+                start_slots,
+            }
+            .is_valid(size)
+        };
+        assert!(is_valid(4, 8, 16) && is_valid(1, 1, 3));
 
         for (length, count, size) in [
             (0, 8, 8),
@@ -264,10 +282,10 @@ mod tests {
             (4, 0, 8),
             (1 << 19, 1 << 19, 3 << 19),
         ] {
-            assert!(!is_sound(length, count, size), "{length} {count} {size}");
+            assert!(!is_valid(length, count, size), "{length} {count} {size}");
         }
 
-        let most = u32::MAX - 3;
-        assert!(!is_sound(4, most, u64::from(most) + 8));
+        let max = u32::MAX - 3;
+        assert!(!is_valid(4, max, u64::from(max) + 8));
     }
 }

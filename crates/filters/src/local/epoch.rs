@@ -1,4 +1,6 @@
-//! Epochs: successive versions of a filter.
+//! Epochs: the successive versions of a local filter. Each rebuild creates a new one.
+//!
+//! Static kinds cannot take keys after their build. Such *late keys* go to an additional Bloom filter.
 
 use std::sync::{Arc, OnceLock};
 
@@ -31,11 +33,11 @@ pub(super) struct Epoch {
 
 impl Epoch {
     /// Creates an empty filter.
-    pub(super) fn new(number: u64, kind: Kind, plan: Plan, late: u64) -> Result<Self> {
+    pub(super) fn new(number: u64, kind: Kind, plan: Plan, late_keys: u64) -> Result<Self> {
         let live = if kind.is_static() {
             // The static part is built only after the scan.
             plan.check_fixed_rate(kind)?;
-            let plan = Plan::for_bits(late, LATE_BITS)?;
+            let plan = Plan::for_bits(late_keys, LATE_BITS)?;
             AnyFilter::build(Kind::Bloom, plan, &[])?
         } else {
             AnyFilter::build(kind, plan, &[])?
@@ -48,10 +50,10 @@ impl Epoch {
         })
     }
 
-    /// Restores a stored filter, and adds the keys that arrived `later`.
-    pub(super) fn restore(number: u64, filter: AnyFilter, late: u64, later: &[u64]) -> Result<Self> {
+    /// Restores a stored filter, and adds the keys from its journal.
+    pub(super) fn restore(number: u64, filter: AnyFilter, late_keys: u64, journaled: &[u64]) -> Result<Self> {
         let (base, live) = if filter.kind().is_static() {
-            let live = AnyFilter::build(Kind::Bloom, Plan::for_bits(late, LATE_BITS)?, &[])?;
+            let live = AnyFilter::build(Kind::Bloom, Plan::for_bits(late_keys, LATE_BITS)?, &[])?;
             (OnceLock::from(filter), live)
         } else {
             (OnceLock::new(), filter)
@@ -60,7 +62,9 @@ impl Epoch {
         // Add all of them, even those that the static part contains. Some were added before that part was
         // built, and other keys without a journal record rely on their bits.
         if let Some(live) = live.as_insert() {
-            later.iter().for_each(|hash| _ = live.insert_hash(*hash));
+            for hash in journaled {
+                live.insert_hash(*hash);
+            }
         }
         Ok(Self { number, base, live })
     }
@@ -75,17 +79,17 @@ impl Epoch {
         self.live.contains_hashes(hashes, found);
 
         if let Some(base) = self.base.get() {
-            let mut more = Vec::with_capacity(hashes.len());
-            base.contains_hashes(hashes, &mut more);
-            for (found, more) in found.iter_mut().zip(more) {
-                *found |= more;
+            let mut in_base = Vec::with_capacity(hashes.len());
+            base.contains_hashes(hashes, &mut in_base);
+            for (found, in_base) in found.iter_mut().zip(in_base) {
+                *found |= in_base;
             }
         }
     }
 
     /// Adds a key. Returns `false` if nothing changed.
     pub(super) fn insert(&self, hash: u64) -> bool {
-        // A key in the static part needs no room in the live part. Both parts exist for the same time.
+        // A key in the static part is not needed in the live part. Both parts exist for the same time.
         !self.base.get().is_some_and(|base| base.contains_hash(hash))
             && self.live.as_insert().is_some_and(|live| live.insert_hash(hash))
     }
@@ -118,7 +122,7 @@ impl Epoch {
     }
 
     pub(super) fn expected_rate(&self) -> f64 {
-        let passes = |filter: &AnyFilter| 1.0 - filter.expected_rate();
-        1.0 - passes(&self.live) * self.base.get().map_or(1.0, passes)
+        let denial_rate = |filter: &AnyFilter| 1.0 - filter.expected_rate();
+        1.0 - denial_rate(&self.live) * self.base.get().map_or(1.0, denial_rate)
     }
 }

@@ -1,4 +1,5 @@
-//! The files in which a filter survives the process.
+//! The files in which a filter survives the process. An *epoch* is one version of the filter, from one
+//! rebuild to the next.
 //!
 //! `current` contains the number of the valid epoch. `<epoch>.filter` is the filter as it came into use, and
 //! `<epoch>.journal` contains the keys added since it was created. `ledger` contains the keys of unsettled
@@ -18,25 +19,26 @@ use rustix::fs::{FlockOperation, flock};
 use super::journal::{Journal, JournalHeader};
 use crate::AnyFilter;
 
-/// A folder that this process uses.
+/// A directory that this process uses.
 #[derive(Debug)]
-pub(super) struct FilterFolder {
-    folder: PathBuf,
-    name: JournalHeader,
+pub(super) struct FilterDirectory {
+    directory: PathBuf,
+    /// The fields that the headers of all journals share.
+    header: JournalHeader,
     pub(super) journals: Mutex<Journals>,
     _lock: Lock,
 }
 
-/// The exclusive lock on a folder. Dropping it releases the lock.
+/// The exclusive lock on a directory. Dropping it releases the lock.
 #[derive(Debug)]
 struct Lock(File);
 
 impl Lock {
-    fn take(folder: &Path) -> Result<Self> {
-        let path = folder.join("lock");
-        let file = File::create(&path).map_err(|error| failed("open", &path, error))?;
+    fn take(directory: &Path) -> Result<Self> {
+        let path = directory.join("lock");
+        let file = File::create(&path).map_err(|error| io_error("open", &path, error))?;
         flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|error| {
-            let message = format!("another process uses {}", folder.display());
+            let message = format!("another process uses {}", directory.display());
             Error::new(ErrorKind::Conflict, "memory", "open", message).with_source(error)
         })?;
         Ok(Self(file))
@@ -62,11 +64,10 @@ pub(super) struct Journals {
 
 impl Journals {
     /// Accepts no more keys, because it is unknown which of them are on disk.
-    pub(super) fn give_up(&mut self) {
-        [&mut self.serving, &mut self.next]
-            .into_iter()
-            .flatten()
-            .for_each(Journal::give_up);
+    pub(super) fn mark_broken(&mut self) {
+        for journal in [&mut self.serving, &mut self.next].into_iter().flatten() {
+            journal.mark_broken();
+        }
     }
 }
 
@@ -75,43 +76,46 @@ impl Journals {
 pub(super) struct StoredFilter {
     pub(super) epoch: u64,
     pub(super) filter: AnyFilter,
-    /// The maximum number of late keys.
-    pub(super) late: u64,
-    /// The keys that were added later.
-    pub(super) later: Vec<u64>,
+    /// The maximum number of keys that may be added to a static filter after its build.
+    pub(super) late_keys: u64,
+    /// The keys that were added after the filter was stored.
+    pub(super) journaled: Vec<u64>,
 }
 
-impl FilterFolder {
-    /// Locks the folder, and reads the stored filter if it can be trusted.
+impl FilterDirectory {
+    /// Locks the directory, and reads the stored filter if it can be trusted.
     ///
     /// # Errors
     ///
-    /// `Conflict` if another process uses the folder, and errors of the file system.
-    pub(super) fn open(folder: &Path, hasher: u64, synced: bool) -> Result<(Self, Option<StoredFilter>)> {
-        fs::create_dir_all(folder).map_err(|error| failed("open", folder, error))?;
-        let lock = Lock::take(folder)?;
+    /// [`Conflict`](ErrorKind::Conflict) if another process uses the directory, and errors of the file
+    /// system.
+    pub(super) fn open(directory: &Path, hasher: u64, synced: bool) -> Result<(Self, Option<StoredFilter>)> {
+        fs::create_dir_all(directory).map_err(|error| io_error("open", directory, error))?;
+        let lock = Lock::take(directory)?;
 
-        let name = JournalHeader {
+        let header = JournalHeader {
             epoch: 0,
-            boot: boot(),
+            boot_id: boot_id(),
             hasher,
-            late: 0,
+            late_keys: 0,
             synced,
         };
 
         let mut files = Self {
-            folder: folder.to_owned(),
-            name,
+            directory: directory.to_owned(),
+            header,
             journals: Mutex::default(),
             _lock: lock,
         };
 
-        let found = files.find().map_err(|error| failed("open", folder, error))?;
+        let found = files
+            .read_stored()
+            .map_err(|error| io_error("open", directory, error))?;
         Ok((files, found))
     }
 
-    fn find(&mut self) -> io::Result<Option<StoredFilter>> {
-        let current = fs::read_to_string(self.folder.join("current"));
+    fn read_stored(&mut self) -> io::Result<Option<StoredFilter>> {
+        let current = fs::read_to_string(self.directory.join("current"));
         let Some(epoch) = current.ok().and_then(|epoch| epoch.trim().parse().ok()) else {
             return Ok(None);
         };
@@ -121,20 +125,20 @@ impl FilterFolder {
             return Ok(None);
         };
 
-        let Ok(filter) = AnyFilter::decode(&bytes, self.name.hasher) else {
+        let Ok(filter) = AnyFilter::decode(&bytes, self.header.hasher) else {
             return Ok(None);
         };
 
-        let name = JournalHeader { epoch, ..self.name };
-        match Journal::open(&self.path(epoch, "journal"), name) {
-            Ok(Some((journal, JournalHeader { late, .. }, later))) => {
+        let header = JournalHeader { epoch, ..self.header };
+        match Journal::open(&self.path(epoch, "journal"), header) {
+            Ok(Some((journal, JournalHeader { late_keys, .. }, journaled))) => {
                 self.journals.get_mut().serving = Some(journal);
 
                 Ok(Some(StoredFilter {
                     epoch,
                     filter,
-                    late,
-                    later,
+                    late_keys,
+                    journaled,
                 }))
             }
             Ok(None) => Ok(None),
@@ -143,24 +147,24 @@ impl FilterFolder {
         }
     }
 
-    /// Returns whether the folder belongs to this `hasher`. The first hasher is recorded if the folder has
-    /// none.
-    pub(super) fn is_of(&self, hasher: u64) -> Result<bool> {
-        let path = self.folder.join("hasher");
+    /// Returns whether the directory belongs to this `hasher`. The first hasher is recorded if the directory
+    /// has none.
+    pub(super) fn belongs_to(&self, hasher: u64) -> Result<bool> {
+        let path = self.directory.join("hasher");
         let own = format!("{hasher:016x}\n");
 
         match fs::read_to_string(&path) {
             Ok(known) => Ok(known == own),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                self.replace(&path, own.as_bytes()).map(|()| true)
+                self.write_atomically(&path, own.as_bytes()).map(|()| true)
             }
-            Err(error) => Err(failed("build", &path, error)),
+            Err(error) => Err(io_error("build", &path, error)),
         }
     }
 
     /// Returns the highest epoch for which there are files.
     pub(super) fn last_epoch(&self) -> u64 {
-        let epochs = fs::read_dir(&self.folder)
+        let epochs = fs::read_dir(&self.directory)
             .into_iter()
             .flatten()
             .filter_map(|entry| {
@@ -170,18 +174,18 @@ impl FilterFolder {
         epochs.max().unwrap_or(0)
     }
 
-    /// Creates the journal of a new epoch, with room for `late` keys.
-    pub(super) fn begin(&self, epoch: u64, late: u64) -> Result<()> {
+    /// Creates the journal of a new epoch, for a filter that takes up to `late_keys` keys after its build.
+    pub(super) fn begin(&self, epoch: u64, late_keys: u64) -> Result<()> {
         let path = self.path(epoch, "journal");
         let journal = Journal::create(
             &path,
             JournalHeader {
                 epoch,
-                late,
-                ..self.name
+                late_keys,
+                ..self.header
             },
         )
-        .map_err(|error| failed("rebuild", &path, error))?;
+        .map_err(|error| io_error("rebuild", &path, error))?;
 
         self.journals.lock().next = Some(journal);
         Ok(())
@@ -189,18 +193,18 @@ impl FilterFolder {
 
     /// Stores a filter, and makes its epoch the valid one.
     pub(super) fn commit(&self, epoch: u64, filter: &[u8]) -> Result<()> {
-        self.replace(&self.path(epoch, "filter"), filter)?;
-        self.replace(&self.folder.join("current"), format!("{epoch}\n").as_bytes())
+        self.write_atomically(&self.path(epoch, "filter"), filter)?;
+        self.write_atomically(&self.directory.join("current"), format!("{epoch}\n").as_bytes())
     }
 
-    /// Returns the folder.
-    pub(super) fn folder(&self) -> &Path {
-        &self.folder
+    /// Returns the directory.
+    pub(super) fn directory(&self) -> &Path {
+        &self.directory
     }
 
     /// Removes the files of all epochs except `kept`.
-    pub(super) fn sweep(&self, kept: u64) {
-        for entry in fs::read_dir(&self.folder).into_iter().flatten().flatten() {
+    pub(super) fn remove_other_epochs(&self, kept: u64) {
+        for entry in fs::read_dir(&self.directory).into_iter().flatten().flatten() {
             let name = entry.file_name();
             let epoch: Option<u64> = name
                 .to_str()
@@ -217,8 +221,8 @@ impl FilterFolder {
     /// Removes the files of an epoch whose build was abandoned.
     pub(super) fn abandon(&self, epoch: u64) {
         self.journals.lock().next = None;
-        for end in ["journal", "filter"] {
-            let _ = fs::remove_file(self.path(epoch, end));
+        for extension in ["journal", "filter"] {
+            let _ = fs::remove_file(self.path(epoch, extension));
         }
     }
 
@@ -230,34 +234,34 @@ impl FilterFolder {
         journals.serving.take().map_or(Ok(()), |mut journal| {
             journal
                 .close()
-                .map_err(|error| failed("close", &self.folder, error))
+                .map_err(|error| io_error("close", &self.directory, error))
         })
     }
 
-    fn path(&self, epoch: u64, end: &str) -> PathBuf {
-        self.folder.join(format!("{epoch}.{end}"))
+    fn path(&self, epoch: u64, extension: &str) -> PathBuf {
+        self.directory.join(format!("{epoch}.{extension}"))
     }
 
     /// Writes a file atomically.
-    fn replace(&self, path: &Path, bytes: &[u8]) -> Result<()> {
+    fn write_atomically(&self, path: &Path, bytes: &[u8]) -> Result<()> {
         let write = || {
             let new = path.with_extension("new");
             let mut file = File::create(&new)?;
             file.write_all(bytes)?;
             file.sync_all()?;
             fs::rename(&new, path)?;
-            File::open(&self.folder)?.sync_all()
+            File::open(&self.directory)?.sync_all()
         };
 
-        write().map_err(|error| failed("rebuild", path, error))
+        write().map_err(|error| io_error("rebuild", path, error))
     }
 }
 
-pub(super) fn failed(op: &'static str, path: &Path, error: io::Error) -> Error {
+pub(super) fn io_error(op: &'static str, path: &Path, error: io::Error) -> Error {
     Error::new(ErrorKind::Unavailable, "memory", op, path.display().to_string()).with_source(error)
 }
 
 /// Identifies the current boot of the system; 0 if that is unknown.
-fn boot() -> u64 {
-    fs::read("/proc/sys/kernel/random/boot_id").map_or(0, |boot| xxhash_rust::xxh3::xxh3_64(&boot))
+fn boot_id() -> u64 {
+    fs::read("/proc/sys/kernel/random/boot_id").map_or(0, |boot_id| xxhash_rust::xxh3::xxh3_64(&boot_id))
 }

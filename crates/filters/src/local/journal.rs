@@ -14,7 +14,7 @@
 //! | 8 to 15 | epoch |
 //! | 16 to 23 | boot id of the system |
 //! | 24 to 31 | fingerprint of the hasher |
-//! | 32 to 39 | number of late keys for which the filter has room |
+//! | 32 to 39 | number of keys that a static filter takes after its build |
 //! | 40 to 47 | XXH3 of the preceding bytes |
 
 use std::{
@@ -26,10 +26,10 @@ use std::{
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 const MAGIC: [u8; 5] = *b"PJRN\x02";
-const HEADER: usize = 48;
-pub(super) const RECORD: usize = 12;
+const HEADER_LEN: usize = 48;
+pub(super) const RECORD_LEN: usize = 12;
 /// A journal with more unwritten keys than this is abandoned.
-const MOST_OWED: usize = 1 << 20;
+const MAX_UNWRITTEN: usize = 1 << 20;
 
 /// A journal that is open for writing.
 #[derive(Debug)]
@@ -50,67 +50,71 @@ pub(super) struct Journal {
 pub(super) struct JournalHeader {
     pub(super) epoch: u64,
     /// The current boot of the system; 0 if unknown.
-    pub(super) boot: u64,
+    pub(super) boot_id: u64,
     pub(super) hasher: u64,
     /// The journal must be read into a filter of this size. Keys that changed no bits of the filter have no
     /// record, and might be missing in a filter of another size.
-    pub(super) late: u64,
+    pub(super) late_keys: u64,
     /// Whether each record is on disk before it is acknowledged.
     pub(super) synced: bool,
 }
 
 impl JournalHeader {
-    fn header(self) -> [u8; HEADER] {
-        let mut header = [0; HEADER];
-        header[..5].copy_from_slice(&MAGIC);
-        header[5] = self.synced.into();
+    fn encode(self) -> [u8; HEADER_LEN] {
+        let mut encoded = [0; HEADER_LEN];
+        encoded[..5].copy_from_slice(&MAGIC);
+        encoded[5] = self.synced.into();
 
-        for (place, number) in [self.epoch, self.boot, self.hasher, self.late]
+        for (index, number) in [self.epoch, self.boot_id, self.hasher, self.late_keys]
             .into_iter()
             .enumerate()
         {
-            header[8 + place * 8..16 + place * 8].copy_from_slice(&number.to_le_bytes());
+            encoded[8 + index * 8..16 + index * 8].copy_from_slice(&number.to_le_bytes());
         }
 
-        let check = xxh3_64(&header[..HEADER - 8]);
-        header[HEADER - 8..].copy_from_slice(&check.to_le_bytes());
-        header
+        let check = xxh3_64(&encoded[..HEADER_LEN - 8]);
+        encoded[HEADER_LEN - 8..].copy_from_slice(&check.to_le_bytes());
+        encoded
     }
 
-    /// Parses the output of `header`. Returns `None` for anything else.
-    fn read(header: &[u8; HEADER]) -> Option<Self> {
-        let number = |at| header[at..].first_chunk().map(|bytes| u64::from_le_bytes(*bytes));
-        let epoch = number(8)?;
-        let boot = number(16)?;
-        let hasher = number(24)?;
-        let late = number(32)?;
-
-        let name = Self {
-            epoch,
-            boot,
-            hasher,
-            late,
-            synced: header[5] == 1,
+    /// Parses the output of `encode`. Returns `None` for anything else.
+    fn decode(encoded: &[u8; HEADER_LEN]) -> Option<Self> {
+        let number = |offset| {
+            encoded[offset..]
+                .first_chunk()
+                .map(|bytes| u64::from_le_bytes(*bytes))
         };
-        (name.header() == *header).then_some(name)
+        let epoch = number(8)?;
+        let boot_id = number(16)?;
+        let hasher = number(24)?;
+        let late_keys = number(32)?;
+
+        let header = Self {
+            epoch,
+            boot_id,
+            hasher,
+            late_keys,
+            synced: encoded[5] == 1,
+        };
+        (header.encode() == *encoded).then_some(header)
     }
 }
 
 impl Journal {
     /// Creates a journal.
-    pub(super) fn create(path: &Path, name: JournalHeader) -> io::Result<Self> {
+    pub(super) fn create(path: &Path, header: JournalHeader) -> io::Result<Self> {
         let mut file = OpenOptions::new()
             .write(true)
             .create(true)
             .truncate(true)
             .open(path)?;
 
-        file.write_all(&name.header())?;
+        file.write_all(&header.encode())?;
         file.sync_all()?;
 
         Ok(Self {
             file,
-            epoch: name.epoch,
+            epoch: header.epoch,
             records: 0,
             unwritten: Vec::new(),
             broken: false,
@@ -118,23 +122,23 @@ impl Journal {
         })
     }
 
-    /// Opens an existing journal, and returns its name and keys. Returns `None`, and changes nothing, if keys
-    /// may be missing. The room for late keys is taken from the journal, not from `name`.
+    /// Opens an existing journal, and returns its header and keys. Returns `None`, and changes nothing, if
+    /// keys may be missing. `late_keys` is taken from the journal, not from `header`.
     pub(super) fn open(
         path: &Path,
-        name: JournalHeader,
+        header: JournalHeader,
     ) -> io::Result<Option<(Self, JournalHeader, Vec<u64>)>> {
         let bytes = fs::read(path)?;
         let file = OpenOptions::new().write(true).open(path)?;
 
-        let Some((name, hashes)) = replay(&bytes, name) else {
+        let Some((header, hashes)) = replay(&bytes, header) else {
             return Ok(None);
         };
 
         let records = hashes.len() as u64;
         let mut journal = Self {
             file,
-            epoch: name.epoch,
+            epoch: header.epoch,
             records,
             unwritten: Vec::new(),
             broken: false,
@@ -142,19 +146,19 @@ impl Journal {
         };
 
         // Remove a partial record that a killed process left, and the mark of a clean shutdown.
-        journal.cut()?;
+        journal.truncate_to_records()?;
         journal.file.sync_all()?;
         journal.file.seek(SeekFrom::Start(0))?;
-        journal.file.write_all(&name.header())?;
+        journal.file.write_all(&header.encode())?;
         journal.file.sync_all()?;
         journal.file.seek(SeekFrom::End(0))?;
-        Ok(Some((journal, name, hashes)))
+        Ok(Some((journal, header, hashes)))
     }
 
     /// Adds keys, including those whose earlier write failed.
     pub(super) fn append(&mut self, hashes: &[u64]) -> io::Result<()> {
         // Continue even without keys: a key that is already in the filter may be one whose write failed.
-        self.check_whole()?;
+        self.check_intact()?;
         self.unwritten.extend_from_slice(hashes);
 
         if self.unwritten.is_empty() {
@@ -162,8 +166,8 @@ impl Journal {
         }
 
         self.buffer.clear();
-        for (place, hash) in (self.records..).zip(&self.unwritten) {
-            record(&mut self.buffer, *hash, check(*hash, self.epoch, place));
+        for (index, hash) in (self.records..).zip(&self.unwritten) {
+            push_record(&mut self.buffer, *hash, check(*hash, self.epoch, index));
         }
 
         self.write()?;
@@ -177,7 +181,7 @@ impl Journal {
         self.append(&[])?;
         self.buffer.clear();
 
-        record(
+        push_record(
             &mut self.buffer,
             self.records,
             !check(self.records, self.epoch, self.records),
@@ -188,17 +192,17 @@ impl Journal {
     }
 
     /// Accepts no more keys.
-    pub(super) fn give_up(&mut self) {
+    pub(super) fn mark_broken(&mut self) {
         self.broken = true;
     }
 
     /// Returns a file handle for syncing.
-    pub(super) fn handle(&self) -> io::Result<File> {
-        self.check_whole()?;
+    pub(super) fn sync_handle(&self) -> io::Result<File> {
+        self.check_intact()?;
         self.file.try_clone()
     }
 
-    fn check_whole(&self) -> io::Result<()> {
+    fn check_intact(&self) -> io::Result<()> {
         if self.broken {
             return Err(io::Error::other(
                 "an earlier write failed, and could not be undone",
@@ -210,29 +214,31 @@ impl Journal {
     fn write(&mut self) -> io::Result<()> {
         let written = self.file.write_all(&self.buffer);
         if written.is_err() {
-            self.broken = self.unwritten.len() > MOST_OWED || self.cut().is_err();
+            self.broken = self.unwritten.len() > MAX_UNWRITTEN || self.truncate_to_records().is_err();
         }
         written
     }
 
-    fn cut(&mut self) -> io::Result<()> {
-        let end = HEADER as u64 + self.records * RECORD as u64;
+    /// Removes everything after the last complete record.
+    fn truncate_to_records(&mut self) -> io::Result<()> {
+        let end = HEADER_LEN as u64 + self.records * RECORD_LEN as u64;
         self.file.set_len(end)?;
         self.file.seek(SeekFrom::Start(end)).map(drop)
     }
 }
 
-pub(super) fn check(hash: u64, seed: u64, place: u64) -> u32 {
-    xxh3_64_with_seed(&hash.to_le_bytes(), seed.rotate_left(40) ^ place) as u32
+/// Returns the checksum of the record at `index`.
+pub(super) fn check(hash: u64, seed: u64, index: u64) -> u32 {
+    xxh3_64_with_seed(&hash.to_le_bytes(), seed.rotate_left(40) ^ index) as u32
 }
 
-pub(super) fn record(out: &mut Vec<u8>, hash: u64, check: u32) {
+pub(super) fn push_record(out: &mut Vec<u8>, hash: u64, check: u32) {
     out.extend_from_slice(&hash.to_le_bytes());
     out.extend_from_slice(&check.to_le_bytes());
 }
 
 /// Splits a record into its hash and its check.
-pub(super) fn split(record: &[u8; RECORD]) -> (u64, u32) {
+pub(super) fn decode_record(record: &[u8; RECORD_LEN]) -> (u64, u32) {
     let [a, b, c, d, e, f, g, h, check @ ..] = *record;
     (
         u64::from_le_bytes([a, b, c, d, e, f, g, h]),
@@ -240,38 +246,40 @@ pub(super) fn split(record: &[u8; RECORD]) -> (u64, u32) {
     )
 }
 
-/// Reads the name and the keys from `bytes`. Returns `None` if they are damaged, belong to another journal
-/// than `name`, or may lack keys at the end.
-fn replay(bytes: &[u8], name: JournalHeader) -> Option<(JournalHeader, Vec<u64>)> {
-    let (header, rest) = bytes.split_first_chunk()?;
-    let written = JournalHeader::read(header)?;
-    if (written.epoch, written.hasher) != (name.epoch, name.hasher) {
+/// Reads the header and the keys from `bytes`. Returns `None` if they are damaged, belong to another journal
+/// than `header`, or may lack keys at the end.
+fn replay(bytes: &[u8], header: JournalHeader) -> Option<(JournalHeader, Vec<u64>)> {
+    let (encoded, rest) = bytes.split_first_chunk()?;
+    let written = JournalHeader::decode(encoded)?;
+    if (written.epoch, written.hasher) != (header.epoch, header.hasher) {
         return None;
     }
 
-    let (records, _) = rest.as_chunks::<RECORD>();
+    let (records, _) = rest.as_chunks::<RECORD_LEN>();
     let mut hashes = Vec::with_capacity(records.len());
 
     let mut closed = false;
-    for (place, record) in (0..).zip(records) {
-        let (hash, found) = split(record);
-        let right = check(hash, name.epoch, place);
-        let is_last = place + 1 == records.len() as u64;
+    for (index, record) in (0..).zip(records) {
+        let (hash, found) = decode_record(record);
+        let expected = check(hash, header.epoch, index);
+        let is_last = index + 1 == records.len() as u64;
 
-        if found == right {
+        if found == expected {
             hashes.push(hash);
-        } else if found == !right && hash == place && is_last {
+        } else if found == !expected && hash == index && is_last {
             closed = true;
         } else {
             return None;
         }
     }
 
-    let same_boot = written.boot == name.boot && name.boot != 0;
+    // Without a clean end or syncs, the last records may have been only in the page cache, which survives a
+    // process but not a reboot.
+    let same_boot = written.boot_id == header.boot_id && header.boot_id != 0;
     (closed || same_boot || written.synced).then_some((
         JournalHeader {
-            late: written.late,
-            ..name
+            late_keys: written.late_keys,
+            ..header
         },
         hashes,
     ))
@@ -281,25 +289,25 @@ fn replay(bytes: &[u8], name: JournalHeader) -> Option<(JournalHeader, Vec<u64>)
 mod tests {
     use super::*;
 
-    const NAME: JournalHeader = JournalHeader {
+    const HEADER: JournalHeader = JournalHeader {
         epoch: 3,
-        boot: 5,
+        boot_id: 5,
         hasher: 7,
-        late: 9,
+        late_keys: 9,
         synced: false,
     };
 
-    fn replayed(bytes: &[u8], name: JournalHeader) -> Option<Vec<u64>> {
-        replay(bytes, name).map(|(name, hashes)| {
-            assert_eq!(name.late, 9);
+    fn replayed(bytes: &[u8], header: JournalHeader) -> Option<Vec<u64>> {
+        replay(bytes, header).map(|(header, hashes)| {
+            assert_eq!(header.late_keys, 9);
             hashes
         })
     }
 
-    fn written(hashes: &[u64], name: JournalHeader, close: bool) -> Vec<u8> {
+    fn written(hashes: &[u64], header: JournalHeader, close: bool) -> Vec<u8> {
         let scratch = testkit::Scratch::new().unwrap();
         let path = scratch.path().join("journal");
-        let mut journal = Journal::create(&path, name).unwrap();
+        let mut journal = Journal::create(&path, header).unwrap();
         journal.append(hashes).unwrap();
 
         if close {
@@ -311,9 +319,9 @@ mod tests {
     #[test]
     fn what_was_written_comes_back() {
         let hashes = vec![1, u64::MAX, 3];
-        let later = JournalHeader { boot: 6, ..NAME };
-        let open = written(&hashes, NAME, false);
-        assert_eq!(replayed(&open, NAME), Some(hashes.clone()));
+        let later = JournalHeader { boot_id: 6, ..HEADER };
+        let open = written(&hashes, HEADER, false);
+        assert_eq!(replayed(&open, HEADER), Some(hashes.clone()));
 
         assert_eq!(
             replayed(&open, later),
@@ -322,63 +330,69 @@ mod tests {
         );
 
         assert_eq!(
-            replayed(&written(&hashes, NAME, true), later),
+            replayed(&written(&hashes, HEADER, true), later),
             Some(hashes.clone()),
             "a clean end"
         );
 
-        let synced = JournalHeader { synced: true, ..NAME };
+        let synced = JournalHeader {
+            synced: true,
+            ..HEADER
+        };
         assert_eq!(replayed(&written(&hashes, synced, false), later), Some(hashes));
-        assert_eq!(replayed(&open, JournalHeader { epoch: 4, ..NAME }), None);
-        assert_eq!(replayed(&open, JournalHeader { hasher: 8, ..NAME }), None);
+        assert_eq!(replayed(&open, JournalHeader { epoch: 4, ..HEADER }), None);
+        assert_eq!(replayed(&open, JournalHeader { hasher: 8, ..HEADER }), None);
 
-        let other_room = JournalHeader { late: 1, ..NAME };
+        let other_capacity = JournalHeader {
+            late_keys: 1,
+            ..HEADER
+        };
         assert_eq!(
-            replayed(&open, other_room),
+            replayed(&open, other_capacity),
             Some(vec![1, u64::MAX, 3]),
-            "the room is that of the journal"
+            "the capacity is that of the journal"
         );
     }
 
     #[test]
     fn a_journal_that_lost_keys_takes_no_more() {
         let scratch = testkit::Scratch::new().unwrap();
-        let mut journal = Journal::create(&scratch.path().join("journal"), NAME).unwrap();
+        let mut journal = Journal::create(&scratch.path().join("journal"), HEADER).unwrap();
         journal.append(&[1]).unwrap();
-        journal.give_up();
+        journal.mark_broken();
 
         // The filter contains key 1, so announcing it again adds nothing.
         assert!(journal.append(&[]).is_err() && journal.append(&[2]).is_err());
         assert!(
-            journal.handle().is_err(),
+            journal.sync_handle().is_err(),
             "nor does the disk have what it was waited for"
         );
         assert!(journal.close().is_err());
     }
 
-    /// It lacks the room for late keys, which is needed to interpret the keys.
+    /// It lacks the capacity for late keys, which is needed to interpret the keys.
     #[test]
     fn a_journal_of_the_first_format_is_not_believed() {
         let mut bytes = b"PJRN\x01\0\0\0".to_vec();
-        [NAME.epoch, NAME.boot, NAME.hasher]
+        [HEADER.epoch, HEADER.boot_id, HEADER.hasher]
             .iter()
             .for_each(|number| bytes.extend(number.to_le_bytes()));
 
-        for place in 0..3 {
-            record(&mut bytes, 40 + place, check(40 + place, NAME.epoch, place));
+        for index in 0..3 {
+            push_record(&mut bytes, 40 + index, check(40 + index, HEADER.epoch, index));
         }
-        assert_eq!(replayed(&bytes, NAME), None);
+        assert_eq!(replayed(&bytes, HEADER), None);
     }
 
     #[test]
     fn a_torn_end_is_dropped_and_damage_is_not_believed() {
-        let bytes = written(&[1, 2, 3], NAME, false);
-        assert_eq!(replayed(&bytes[..bytes.len() - 5], NAME), Some(vec![1, 2]));
+        let bytes = written(&[1, 2, 3], HEADER, false);
+        assert_eq!(replayed(&bytes[..bytes.len() - 5], HEADER), Some(vec![1, 2]));
 
-        for at in 0..bytes.len() {
+        for offset in 0..bytes.len() {
             let mut damaged = bytes.clone();
-            damaged[at] ^= 4;
-            assert_eq!(replayed(&damaged, NAME), None, "byte {at}");
+            damaged[offset] ^= 4;
+            assert_eq!(replayed(&damaged, HEADER), None, "byte {offset}");
         }
     }
 
@@ -386,11 +400,11 @@ mod tests {
     fn a_journal_goes_on_where_it_ended() {
         let scratch = testkit::Scratch::new().unwrap();
         let path = scratch.path().join("journal");
-        let mut journal = Journal::create(&path, NAME).unwrap();
+        let mut journal = Journal::create(&path, HEADER).unwrap();
         journal.append(&[1, 2]).unwrap();
         journal.close().unwrap();
 
-        let later = JournalHeader { boot: 6, ..NAME };
+        let later = JournalHeader { boot_id: 6, ..HEADER };
         let (mut journal, _, hashes) = Journal::open(&path, later).unwrap().unwrap();
         assert_eq!(hashes, [1, 2]);
         journal.append(&[3]).unwrap();

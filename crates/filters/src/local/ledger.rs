@@ -1,4 +1,5 @@
-//! The ledger of keys in unsettled writes, which the next process reads.
+//! The ledger: a file with the keys of writes that the database has not confirmed ("settled") yet. After a
+//! crash, the next process reads it, so that its rebuilds keep these keys.
 //!
 //! The file consists of slots of 12 bytes. Each is a record as in a journal, but with a check that is seeded
 //! by the fingerprint of the hasher and the number of the slot. A write occupies its slots until it is
@@ -15,8 +16,8 @@ use std::{
 use backends::Result;
 
 use super::{
-    files::failed,
-    journal::{RECORD, check, record, split},
+    files::io_error,
+    journal::{RECORD_LEN, check, decode_record, push_record},
     pending_writes::Write,
 };
 
@@ -27,19 +28,20 @@ pub(super) struct Ledger {
     file: File,
     hasher: u64,
     free: Vec<u32>,
+    /// The number of slots in the file.
     slots: u32,
     buffer: Vec<u8>,
 }
 
 impl Ledger {
-    /// Opens the ledger of a folder, and returns the keys that the last process left there.
+    /// Opens the ledger of a directory, and returns the keys that the last process left there.
     ///
     /// # Errors
     ///
     /// Errors of the file system. Records that are damaged or belong to another hasher are ignored, because
     /// their keys are unknown.
-    pub(super) fn open(folder: &Path, hasher: u64) -> Result<(Self, Write)> {
-        let path = folder.join("ledger");
+    pub(super) fn open(directory: &Path, hasher: u64) -> Result<(Self, Write)> {
+        let path = directory.join("ledger");
         let read = || {
             let file = OpenOptions::new()
                 .write(true)
@@ -49,18 +51,18 @@ impl Ledger {
             Ok((file, fs::read(&path)?))
         };
 
-        let (file, bytes) = read().map_err(|error| failed("open", &path, error))?;
+        let (file, bytes) = read().map_err(|error| io_error("open", &path, error))?;
         let mut free = Vec::new();
         let mut taken = Vec::new();
 
         let mut hashes = Vec::new();
-        for (place, bytes) in (0..).zip(bytes.as_chunks().0) {
-            let (hash, found) = split(bytes);
-            if found == check(hash, hasher, place.into()) {
-                taken.push(place);
+        for (slot, bytes) in (0..).zip(bytes.as_chunks().0) {
+            let (hash, found) = decode_record(bytes);
+            if found == check(hash, hasher, slot.into()) {
+                taken.push(slot);
                 hashes.push(hash);
             } else {
-                free.push(place);
+                free.push(slot);
             }
         }
 
@@ -84,46 +86,43 @@ impl Ledger {
     }
 
     /// Writes the keys of a write, and returns their slots.
-    pub(super) fn enter(&mut self, hashes: &[u64]) -> Result<Box<[u32]>> {
+    pub(super) fn insert(&mut self, hashes: &[u64]) -> Result<Box<[u32]>> {
         let mut slots = self.free.split_off(self.free.len().saturating_sub(hashes.len()));
-        let more = self.slots..self.slots + (hashes.len() - slots.len()) as u32;
-        self.slots = more.end;
-        slots.extend(more);
+        let new_slots = self.slots..self.slots + (hashes.len() - slots.len()) as u32;
+        self.slots = new_slots.end;
+        slots.extend(new_slots);
 
         match self.write(hashes, &slots) {
             Ok(()) => Ok(slots.into()),
             Err(error) => {
-                self.leave(&slots);
-                Err(failed("announce", &self.path, error))
+                self.release(&slots);
+                Err(io_error("announce", &self.path, error))
             }
         }
     }
 
     /// Frees slots.
-    pub(super) fn leave(&mut self, slots: &[u32]) {
+    pub(super) fn release(&mut self, slots: &[u32]) {
         self.free.extend_from_slice(slots);
     }
 
     /// Returns a file handle for syncing.
-    pub(super) fn handle(&self) -> io::Result<File> {
+    pub(super) fn sync_handle(&self) -> io::Result<File> {
         self.file.try_clone()
     }
 
     fn write(&mut self, hashes: &[u64], slots: &[u32]) -> io::Result<()> {
         let mut hashes = hashes.iter();
-        for slots in slots.chunk_by(|place, next| place + 1 == *next) {
+        // One system call for each run of adjacent slots.
+        for slots in slots.chunk_by(|slot, next| slot + 1 == *next) {
             self.buffer.clear();
 
-            for (place, hash) in slots.iter().zip(&mut hashes) {
-                record(
-                    &mut self.buffer,
-                    *hash,
-                    check(*hash, self.hasher, (*place).into()),
-                );
+            for (slot, hash) in slots.iter().zip(&mut hashes) {
+                push_record(&mut self.buffer, *hash, check(*hash, self.hasher, (*slot).into()));
             }
 
             self.file
-                .write_all_at(&self.buffer, u64::from(slots[0]) * RECORD as u64)?;
+                .write_all_at(&self.buffer, u64::from(slots[0]) * RECORD_LEN as u64)?;
         }
 
         Ok(())
@@ -135,46 +134,46 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_entered_is_there_until_its_place_is_taken() {
+    fn a_key_remains_until_its_slot_is_reused() {
         let scratch = testkit::Scratch::new().unwrap();
         let open = |hasher| {
-            let (ledger, left) = Ledger::open(scratch.path(), hasher).unwrap();
-            let mut hashes = left.hashes.to_vec();
+            let (ledger, inherited) = Ledger::open(scratch.path(), hasher).unwrap();
+            let mut hashes = inherited.hashes.to_vec();
             hashes.sort_unstable();
             (ledger, hashes)
         };
 
-        let (mut ledger, left) = open(1);
-        assert!(left.is_empty());
+        let (mut ledger, inherited) = open(1);
+        assert!(inherited.is_empty());
 
-        let [one, _] = [[1, 2, 3].as_slice(), &[4, 5]].map(|hashes| ledger.enter(hashes).unwrap());
-        ledger.leave(&one);
+        let [one, _] = [[1, 2, 3].as_slice(), &[4, 5]].map(|hashes| ledger.insert(hashes).unwrap());
+        ledger.release(&one);
         assert_eq!(open(1).1, [1, 2, 3, 4, 5]);
-        ledger.enter(&[6]).unwrap();
+        ledger.insert(&[6]).unwrap();
 
         // These use the free slots first, then new ones at the end.
-        ledger.enter(&[7, 8, 9, 10]).unwrap();
-        let (mut next, left) = open(1);
-        assert_eq!(left, [4, 5, 6, 7, 8, 9, 10]);
-        next.enter(&[11]).unwrap();
+        ledger.insert(&[7, 8, 9, 10]).unwrap();
+        let (mut next, inherited) = open(1);
+        assert_eq!(inherited, [4, 5, 6, 7, 8, 9, 10]);
+        next.insert(&[11]).unwrap();
         assert_eq!(open(1).1, [4, 5, 6, 7, 8, 9, 10, 11]);
         assert!(open(2).1.is_empty(), "of another hasher");
     }
 
     #[test]
-    fn a_damaged_place_is_free() {
+    fn a_damaged_slot_is_free() {
         let scratch = testkit::Scratch::new().unwrap();
         let (mut ledger, _) = Ledger::open(scratch.path(), 1).unwrap();
-        ledger.enter(&[1, 2, 3]).unwrap();
+        ledger.insert(&[1, 2, 3]).unwrap();
 
         let path = scratch.path().join("ledger");
         let mut bytes = fs::read(&path).unwrap();
-        bytes[RECORD] ^= 1;
+        bytes[RECORD_LEN] ^= 1;
         fs::write(&path, &bytes[..bytes.len() - 1]).unwrap();
 
-        let (mut ledger, left) = Ledger::open(scratch.path(), 1).unwrap();
-        assert_eq!(*left.hashes, [1]);
-        ledger.enter(&[4, 5]).unwrap();
+        let (mut ledger, inherited) = Ledger::open(scratch.path(), 1).unwrap();
+        assert_eq!(*inherited.hashes, [1]);
+        ledger.insert(&[4, 5]).unwrap();
         assert_eq!(*Ledger::open(scratch.path(), 1).unwrap().1.hashes, [1, 4, 5]);
     }
 }

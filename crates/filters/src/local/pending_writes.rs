@@ -1,4 +1,8 @@
-//! Writes whose outcome is not known.
+//! Tracks the writes whose outcome is not known, so that a rebuild of the filter keeps their keys.
+//!
+//! A write is *settled* once the database has responded. If its caller goes away before that, it is *in
+//! doubt*: the database may still apply it, for a limited time. The *ledger* is a file that passes these keys
+//! to the next process.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -13,27 +17,28 @@ use clock::{Clock, Time};
 use parking_lot::Mutex;
 
 use super::ledger::Ledger;
-use crate::membership::Unsettled;
+use crate::membership::PendingWrite;
 
 /// The keys of announced writes: those still running, and those in doubt until their time is over.
 pub(super) struct PendingWrites {
     clock: Box<dyn Clock>,
-    doubt: Duration,
-    most: usize,
+    in_doubt: Duration,
+    max_keys: usize,
     writes: Mutex<Writes>,
 }
 
 #[derive(Default)]
 struct Writes {
-    next: u64,
-    open: HashMap<u64, Write>,
-    doubts: VecDeque<(Time, Write)>,
+    next_id: u64,
+    running: HashMap<u64, Write>,
+    /// The writes in doubt, each with the end of that time, oldest first.
+    doubtful: VecDeque<(Time, Write)>,
     /// The number of keys in these writes.
     keys: usize,
     /// The writes that the last process left. They do not count towards the limit, because this process
     /// cannot settle them.
     inherited: Option<(Time, Write)>,
-    /// The file from which the next process reads them; `None` without a folder.
+    /// The file from which the next process reads them; `None` without a directory.
     ledger: Option<Ledger>,
 }
 
@@ -45,21 +50,21 @@ pub(super) struct Write {
 }
 
 impl PendingWrites {
-    pub(super) fn new(clock: Box<dyn Clock>, doubt: Duration, most: usize) -> Self {
+    pub(super) fn new(clock: Box<dyn Clock>, in_doubt: Duration, max_keys: usize) -> Self {
         Self {
             clock,
-            doubt,
-            most,
+            in_doubt,
+            max_keys,
             writes: Mutex::default(),
         }
     }
 
-    /// Records writes in `ledger` from now on. `left` holds the writes that the last process had started. The
-    /// database may still apply them, so they are in doubt from now on.
-    pub(super) fn inherit(&self, (ledger, left): (Ledger, Write)) {
-        let until = self.clock.now() + self.doubt;
+    /// Records writes in `ledger` from now on. `inherited` holds the writes that the last process had
+    /// started. The database may still apply them, so they are in doubt from now on.
+    pub(super) fn inherit(&self, (ledger, inherited): (Ledger, Write)) {
+        let until = self.clock.now() + self.in_doubt;
         let mut writes = self.writes.lock();
-        writes.inherited = Some((until, left));
+        writes.inherited = Some((until, inherited));
         writes.ledger = Some(ledger);
     }
 
@@ -67,36 +72,37 @@ impl PendingWrites {
     ///
     /// # Errors
     ///
-    /// `Overloaded` if there are too many unsettled writes, and `Unavailable` for errors of the file system.
-    pub(super) fn enter(self: &Arc<Self>, hashes: &[u64]) -> Result<RegisteredWrite> {
+    /// [`Overloaded`](ErrorKind::Overloaded) if there are too many unsettled writes, and
+    /// [`Unavailable`](ErrorKind::Unavailable) for errors of the file system.
+    pub(super) fn register(self: &Arc<Self>, hashes: &[u64]) -> Result<RegisteredWrite> {
         let mut writes = self.writes.lock();
-        writes.forget(self.clock.now());
+        writes.remove_expired(self.clock.now());
 
-        if writes.keys + hashes.len() > self.most {
-            let message = format!("{} unsettled writes, of at most {}", writes.keys, self.most);
+        if writes.keys + hashes.len() > self.max_keys {
+            let message = format!("{} unsettled writes, of at most {}", writes.keys, self.max_keys);
             return Err(Error::new(ErrorKind::Overloaded, "memory", "announce", message));
         }
 
-        let places = writes
+        let slots = writes
             .ledger
             .as_mut()
-            .map(|ledger| ledger.enter(hashes))
+            .map(|ledger| ledger.insert(hashes))
             .transpose()?;
 
-        let id = writes.next;
-        writes.next += 1;
+        let id = writes.next_id;
+        writes.next_id += 1;
         writes.keys += hashes.len();
 
-        writes.open.insert(
+        writes.running.insert(
             id,
             Write {
                 hashes: hashes.into(),
-                slots: places.unwrap_or_default(),
+                slots: slots.unwrap_or_default(),
             },
         );
 
         Ok(RegisteredWrite {
-            registry: Arc::clone(self),
+            pending_writes: Arc::clone(self),
             id,
         })
     }
@@ -104,25 +110,25 @@ impl PendingWrites {
     /// Returns the keys of all unsettled writes.
     pub(super) fn keys(&self) -> Vec<u64> {
         let mut writes = self.writes.lock();
-        writes.forget(self.clock.now());
+        writes.remove_expired(self.clock.now());
 
-        let doubts = writes
-            .doubts
+        let doubtful = writes
+            .doubtful
             .iter()
             .chain(&writes.inherited)
             .map(|(_, write)| write);
 
         writes
-            .open
+            .running
             .values()
-            .chain(doubts)
+            .chain(doubtful)
             .flat_map(|write| write.hashes.iter().copied())
             .collect()
     }
 
     pub(super) fn len(&self) -> usize {
         let mut writes = self.writes.lock();
-        writes.forget(self.clock.now());
+        writes.remove_expired(self.clock.now());
 
         writes.keys
             + writes
@@ -132,13 +138,13 @@ impl PendingWrites {
     }
 
     /// Returns a file handle for syncing the ledger, if there is one.
-    pub(super) fn handle(&self) -> Option<io::Result<File>> {
-        self.writes.lock().ledger.as_ref().map(Ledger::handle)
+    pub(super) fn sync_handle(&self) -> Option<io::Result<File>> {
+        self.writes.lock().ledger.as_ref().map(Ledger::sync_handle)
     }
 
-    fn leave(&self, id: u64, settled: bool) {
+    fn finish(&self, id: u64, settled: bool) {
         let mut writes = self.writes.lock();
-        let Some(write) = writes.open.remove(&id) else {
+        let Some(write) = writes.running.remove(&id) else {
             return;
         };
 
@@ -146,16 +152,18 @@ impl PendingWrites {
             writes.keys -= write.hashes.len();
             writes.free(&write);
         } else {
-            writes.doubts.push_back((self.clock.now() + self.doubt, write));
+            writes
+                .doubtful
+                .push_back((self.clock.now() + self.in_doubt, write));
         }
     }
 }
 
 impl Writes {
     /// Removes the writes whose time in doubt is over.
-    fn forget(&mut self, now: Time) {
-        while self.doubts.front().is_some_and(|(until, _)| *until <= now) {
-            let Some((_, write)) = self.doubts.pop_front() else {
+    fn remove_expired(&mut self, now: Time) {
+        while self.doubtful.front().is_some_and(|(until, _)| *until <= now) {
+            let Some((_, write)) = self.doubtful.pop_front() else {
                 break;
             };
             self.keys -= write.hashes.len();
@@ -169,27 +177,27 @@ impl Writes {
 
     fn free(&mut self, write: &Write) {
         if let Some(ledger) = &mut self.ledger {
-            ledger.leave(&write.slots);
+            ledger.release(&write.slots);
         }
     }
 }
 
-backends::impl_debug!(PendingWrites { len: len(), most });
+backends::impl_debug!(PendingWrites { len: len(), max_keys });
 
 /// A registered write. If it is dropped without being settled, it is in doubt.
 pub(super) struct RegisteredWrite {
-    registry: Arc<PendingWrites>,
+    pending_writes: Arc<PendingWrites>,
     id: u64,
 }
 
-impl Unsettled for RegisteredWrite {
+impl PendingWrite for RegisteredWrite {
     fn settled(self: Box<Self>) {
-        self.registry.leave(self.id, true);
+        self.pending_writes.finish(self.id, true);
     }
 }
 
 impl Drop for RegisteredWrite {
     fn drop(&mut self) {
-        self.registry.leave(self.id, false);
+        self.pending_writes.finish(self.id, false);
     }
 }

@@ -19,14 +19,18 @@ use super::{
 };
 use crate::blocked::rule;
 
-/// The maximum number of words that a script unpacks from its arguments. Lua has room for about 8,000.
-const MOST_WORDS: usize = 4_000;
-/// The number of words in `BITFIELD` that set one bit.
-const WORDS: usize = 4;
+/// The maximum number of arguments that a script unpacks at once. Lua allows about 8,000.
+const MAX_SCRIPT_ARGS: usize = 4_000;
+/// The number of arguments of `BITFIELD` that set one bit.
+const ARGS_PER_BIT: usize = 4;
 /// The maximum number of attempts while the head keeps changing. It changes when a rebuild starts or ends.
-const ROUNDS: usize = 16;
+const MAX_ATTEMPTS: usize = 16;
 
-/// Hashes of the same segment.
+/// The reply of the script if it has added the keys. Another number means that too many were announced
+/// recently.
+const ADDED: i64 = 1;
+
+/// A range of the sorted hashes that all belong to one segment.
 #[derive(Clone, Debug)]
 struct SegmentHashes {
     segment: u16,
@@ -37,12 +41,13 @@ struct SegmentHashes {
 enum Outcome {
     Done,
     /// The head has changed since it was cached, so the hashes have to be added again.
-    Again,
+    Outdated,
     /// The head does not exist.
-    Headless,
+    NoHead,
 }
 
 impl HostedBloom {
+    /// Adds `hashes` to their segments, and repeats those whose cached head was outdated.
     pub(super) async fn add(&self, hashes: &[u64]) -> Result<()> {
         let mut hashes: Vec<_> = hashes.iter().map(|hash| (self.segment(*hash), *hash)).collect();
         hashes.sort_unstable();
@@ -50,17 +55,17 @@ impl HostedBloom {
 
         let mut pending = Vec::new();
         let mut first = 0;
-        for same in hashes.chunk_by(|one, other| one.0 == other.0) {
+        for group in hashes.chunk_by(|one, other| one.0 == other.0) {
             pending.push(SegmentHashes {
-                segment: same[0].0,
-                hashes: first..first + same.len(),
+                segment: group[0].0,
+                hashes: first..first + group.len(),
             });
-            first += same.len();
+            first += group.len();
         }
 
         let hashes: Vec<_> = hashes.into_iter().map(|(_, hash)| hash).collect();
-        for round in 0..ROUNDS {
-            if round > 0 {
+        for attempt in 0..MAX_ATTEMPTS {
+            if attempt > 0 {
                 add(&self.counters.repeated, pending.len());
             }
 
@@ -83,17 +88,17 @@ impl HostedBloom {
     /// Adds the keys once. Returns the parts whose head has changed.
     async fn add_once(&self, hashes: &[u64], pending: &[SegmentHashes]) -> Result<Vec<SegmentHashes>> {
         let cached = self.cached.load_full();
-        let at = |part: &SegmentHashes| cached[usize::from(part.segment)].clone();
+        let head_of = |part: &SegmentHashes| cached[usize::from(part.segment)].clone();
         let parts: Vec<_> = pending
             .iter()
-            .flat_map(|part| self.split(part, at(part).as_deref()))
+            .flat_map(|part| self.split(part, head_of(part).as_deref()))
             .collect();
 
-        let fill = |number: usize, command: &mut Cmd| {
-            let part: &SegmentHashes = &parts[number];
-            self.command(
+        let add_arguments = |index: usize, command: &mut Cmd| {
+            let part: &SegmentHashes = &parts[index];
+            self.append_arguments(
                 part.segment,
-                at(part).as_deref(),
+                head_of(part).as_deref(),
                 &hashes[part.hashes.clone()],
                 command,
             );
@@ -102,20 +107,20 @@ impl HostedBloom {
         let results = match Wait::for_ack(self.ack, self.ack_timeout) {
             None => {
                 self.scripts
-                    .run(&self.redis, Script::Announce, parts.len(), fill)
+                    .run(&self.redis, Script::Announce, parts.len(), add_arguments)
                     .await?
             }
-            Some(wait) => self.run_durably(parts.len(), fill, wait).await?,
+            Some(wait) => self.run_durably(parts.len(), add_arguments, wait).await?,
         };
 
-        let mut again = Vec::new();
+        let mut retry = Vec::new();
         let mut orphans = Vec::new();
         for (part, result) in parts.iter().zip(results) {
             match self.outcome(part.segment, result)? {
                 Outcome::Done => continue,
-                Outcome::Again => {}
-                Outcome::Headless => {
-                    let cached = at(part);
+                Outcome::Outdated => {}
+                Outcome::NoHead => {
+                    let cached = head_of(part);
                     let tables = cached
                         .iter()
                         .flat_map(|cached| [&cached.serving, &cached.building]);
@@ -123,25 +128,25 @@ impl HostedBloom {
                 }
             }
 
-            again.push(part.clone());
+            retry.push(part.clone());
         }
 
         self.drop_orphans(orphans).await?;
-        Ok(again)
+        Ok(retry)
     }
 
     /// Deletes tables whose head was lost. Other processes may still read them, although announcements no
     /// longer update them.
-    async fn drop_orphans(&self, mut names: Vec<String>) -> Result<()> {
-        if names.is_empty() {
+    async fn drop_orphans(&self, mut tables: Vec<String>) -> Result<()> {
+        if tables.is_empty() {
             return Ok(());
         }
 
-        names.dedup();
+        tables.dedup();
         let unlink = KeyedCommand::new(["UNLINK"]);
 
-        let mut batch = Batch::with_capacity(names.len());
-        for name in &names {
+        let mut batch = Batch::with_capacity(tables.len());
+        for name in &tables {
             batch.push_keyed(&unlink, name.as_bytes());
         }
 
@@ -158,28 +163,29 @@ impl HostedBloom {
         });
 
         let Range { start, end } = part.hashes.clone();
-        let most = MOST_WORDS / (WORDS * usize::from(positions));
+        let max_hashes = MAX_SCRIPT_ARGS / (ARGS_PER_BIT * usize::from(positions));
 
-        let first = (start..end).step_by(most);
+        let first = (start..end).step_by(max_hashes);
         first
             .map(|first| SegmentHashes {
                 segment: part.segment,
-                hashes: first..end.min(first + most),
+                hashes: first..end.min(first + max_hashes),
             })
             .collect()
     }
 
-    fn command(&self, segment: u16, cached: Option<&CachedHead>, hashes: &[u64], command: &mut Cmd) {
-        let names = &self.names[usize::from(segment)];
+    /// Appends the keys and arguments of `announce.lua`, which documents their order.
+    fn append_arguments(&self, segment: u16, cached: Option<&CachedHead>, hashes: &[u64], command: &mut Cmd) {
+        let keys = &self.keys[usize::from(segment)];
         let cached = cached.unwrap_or(&self.empty);
         let tables = [&cached.serving, &cached.building];
-        command.arg(&names.head);
+        command.arg(&keys.head);
 
         for table in tables {
-            command.arg(table.as_ref().map_or(&names.head, |(_, name)| name));
+            command.arg(table.as_ref().map_or(&keys.head, |(_, name)| name));
         }
 
-        command.arg(&names.recent[0]).arg(&names.recent[1]);
+        command.arg(&keys.recent[0]).arg(&keys.recent[1]);
         let is_empty = cached.serving.is_none() && cached.building.is_none();
         command.arg(&cached.bytes[..]).arg(u8::from(is_empty));
         command.arg(self.settings.in_doubt_ms).arg(self.window_bytes);
@@ -198,7 +204,7 @@ impl HostedBloom {
         });
 
         for bits in &bits {
-            command.arg(bits.len() * WORDS);
+            command.arg(bits.len() * ARGS_PER_BIT);
         }
 
         for bit in bits.iter().flatten() {
@@ -206,9 +212,10 @@ impl HostedBloom {
         }
     }
 
+    /// Interprets the reply of the script. If the cached head was outdated, the reply is the current one.
     fn outcome(&self, segment: u16, result: Result<Value>) -> Result<Outcome> {
         match result? {
-            Value::Int(1) => Ok(Outcome::Done),
+            Value::Int(ADDED) => Ok(Outcome::Done),
             Value::Int(_) => {
                 add(&self.counters.overloaded, 1);
                 let message = "too many keys were announced lately";
@@ -221,15 +228,15 @@ impl HostedBloom {
                 ))
             }
             Value::BulkString(head) => {
-                self.learn(segment, &head)?;
+                self.update_head(segment, &head)?;
                 Ok(if head.is_empty() {
-                    Outcome::Headless
+                    Outcome::NoHead
                 } else {
-                    Outcome::Again
+                    Outcome::Outdated
                 })
             }
-            Value::Nil => Ok(Outcome::Again),
-            _ => Err(self.unlike("announce")),
+            Value::Nil => Ok(Outcome::Outdated),
+            _ => Err(self.unexpected_reply("announce")),
         }
     }
 
@@ -238,7 +245,7 @@ impl HostedBloom {
     async fn run_durably(
         &self,
         count: usize,
-        fill: impl Fn(usize, &mut Cmd) + Send + Sync,
+        add_arguments: impl Fn(usize, &mut Cmd) + Send + Sync,
         wait: Wait,
     ) -> Result<Vec<Result<Value>>> {
         // On a single server, a replica or disk that has the last write has all earlier ones, so only the
@@ -253,30 +260,30 @@ impl HostedBloom {
             Vec::with_capacity(count)
         } else {
             self.scripts
-                .run(&self.redis, Script::Announce, first, &fill)
+                .run(&self.redis, Script::Announce, first, &add_arguments)
                 .await?
         };
 
-        let durable = (first..count).map(|number| {
-            let fill = &fill;
+        let durable = (first..count).map(|index| {
+            let add_arguments = &add_arguments;
             async move {
-                let fill = move |command: &mut Cmd| fill(number, command);
+                let add_arguments = move |command: &mut Cmd| add_arguments(index, command);
                 self.scripts
-                    .run_durably(&self.redis, Script::Announce, wait, fill)
+                    .run_durably(&self.redis, Script::Announce, wait, add_arguments)
                     .await
             }
         });
 
-        for acknowledged in together(durable).await {
+        for acknowledged in join_all(durable).await {
             results.push(match acknowledged {
-                Ok(acknowledged) => match lack(self.ack, &acknowledged) {
+                Ok(acknowledged) => match missing_ack(self.ack, &acknowledged) {
                     // A call that changed nothing needs no acknowledgement.
-                    Some(lack) if acknowledged.value == Value::Int(1) => {
+                    Some(missing_ack) if acknowledged.value == Value::Int(ADDED) => {
                         add(&self.counters.unacknowledged, 1);
                         let kind = ErrorKind::Unavailable;
                         let backend = self.redis.backend();
                         // An announcement can be repeated safely.
-                        Err(Error::new(kind, backend, "announce", lack).with_retry(Retry::Safe))
+                        Err(Error::new(kind, backend, "announce", missing_ack).with_retry(Retry::Safe))
                     }
                     _ => Ok(acknowledged.value),
                 },
@@ -285,11 +292,12 @@ impl HostedBloom {
         }
 
         // If the last call wrote nothing, its wait did not cover the earlier calls, so they must be repeated.
-        if !matches!(results.last(), Some(Ok(Value::Int(1)))) {
-            let done = results[..first]
-                .iter_mut()
-                .filter(|result| matches!(result, Ok(Value::Int(1))));
-            done.for_each(|result| *result = Ok(Value::Nil));
+        if !matches!(results.last(), Some(Ok(Value::Int(ADDED)))) {
+            for result in &mut results[..first] {
+                if matches!(result, Ok(Value::Int(ADDED))) {
+                    *result = Ok(Value::Nil);
+                }
+            }
         }
 
         Ok(results)
@@ -301,11 +309,11 @@ fn bits(table: &Table, hashes: &[u64]) -> Vec<u64> {
     let mut bits = Vec::with_capacity(hashes.len() * usize::from(table.positions));
     for hash in hashes {
         let block = table.block(*hash);
-        for (word, mut left) in (0..).zip(block.bits) {
-            while left != 0 {
-                let bit = u64::from(left.trailing_zeros());
+        for (word, mut remaining) in (0..).zip(block.bits) {
+            while remaining != 0 {
+                let bit = u64::from(remaining.trailing_zeros());
                 bits.push(block.index * rule::BITS + word * 64 + (bit ^ 7));
-                left &= left - 1;
+                remaining &= remaining - 1;
             }
         }
     }
@@ -314,7 +322,7 @@ fn bits(table: &Table, hashes: &[u64]) -> Vec<u64> {
 }
 
 /// Describes which acknowledgement is missing, if any.
-fn lack(ack: Ack, acknowledged: &Acknowledged) -> Option<String> {
+fn missing_ack(ack: Ack, acknowledged: &Acknowledged) -> Option<String> {
     let Acknowledged {
         replicas, fsynced, ..
     } = *acknowledged;
@@ -337,7 +345,7 @@ fn lack(ack: Ack, acknowledged: &Acknowledged) -> Option<String> {
 }
 
 /// Runs all futures concurrently, and returns their results in order.
-async fn together<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
+async fn join_all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
     let mut futures: Vec<Pin<Box<F>>> = futures.map(Box::pin).collect();
     let mut outputs: Vec<Option<F::Output>> = futures.iter().map(|_| None).collect();
     poll_fn(|context| {
@@ -383,8 +391,8 @@ mod tests {
 
             let mut expected = vec![0_u8; 640];
             for (word, bits) in block.bits.iter().enumerate() {
-                let at = block.index as usize * 64 + word * 8;
-                expected[at..at + 8].copy_from_slice(&bits.to_le_bytes());
+                let head_of = block.index as usize * 64 + word * 8;
+                expected[head_of..head_of + 8].copy_from_slice(&bits.to_le_bytes());
             }
 
             assert_eq!(string, expected);

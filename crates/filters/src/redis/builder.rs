@@ -1,3 +1,5 @@
+//! The builder of a [`HostedBloom`] filter on Redis.
+
 use std::{
     hash::{BuildHasher, RandomState},
     sync::{Arc, atomic::AtomicBool},
@@ -16,7 +18,7 @@ use super::{
 use crate::{Xxh3, fingerprint};
 
 /// The maximum number of segments. A cluster has no use for more.
-const MOST_SEGMENTS: u16 = 4_096;
+const MAX_SEGMENTS: u16 = 4_096;
 
 /// Builds a [`HostedBloom`] filter.
 #[derive(Clone, Debug)]
@@ -25,7 +27,7 @@ pub struct HostedBuilder {
     segments: u16,
     hasher: u64,
     in_doubt: Duration,
-    unsettled: u64,
+    max_unsettled: u64,
     lease: Duration,
     ack: Ack,
     ack_timeout: Duration,
@@ -39,7 +41,7 @@ impl HostedBuilder {
             segments: 64,
             hasher: fingerprint(&Xxh3::default()),
             in_doubt: Duration::from_secs(60),
-            unsettled: 8_000_000,
+            max_unsettled: 8_000_000,
             lease: Duration::from_secs(15),
             ack: Ack::None,
             ack_timeout: Duration::from_secs(1),
@@ -83,11 +85,11 @@ impl HostedBuilder {
     }
 
     /// Sets the approximate maximum number of remembered keys; 8 million by default, with 8 bytes each.
-    /// Further announcements within that time fail with `Overloaded`.
+    /// Further announcements within that time fail with [`Overloaded`](ErrorKind::Overloaded).
     #[must_use]
-    pub fn unsettled(self, most: u64) -> Self {
+    pub fn max_unsettled(self, max: u64) -> Self {
         Self {
-            unsettled: most,
+            max_unsettled: max,
             ..self
         }
     }
@@ -135,8 +137,9 @@ impl HostedBuilder {
     ///
     /// # Errors
     ///
-    /// Those of [`build`](Self::build). `Unsupported` for a server that confirms a write before it is on disk
-    /// (as Valkey 9 does), that has no append-only file or never syncs it, that cannot be judged, or that is
+    /// [`Config`](ErrorKind::Config) for invalid settings, as in [`build`](Self::build).
+    /// [`Unsupported`](ErrorKind::Unsupported) for a server that confirms a write before it is on disk (as
+    /// Valkey 9 does), that has no append-only file or never syncs it, that cannot be judged, or that is
     /// older than 7.2. Otherwise the errors of the connection.
     ///
     /// # Cancel safety
@@ -155,34 +158,35 @@ impl HostedBuilder {
     ///
     /// # Errors
     ///
-    /// `Unsupported` for [`Ack::Fsync`], unless the servers are [trusted](Self::trust_fsync); see
-    /// [`build_with_fsync`](Self::build_with_fsync). `Config` for braces in the prefix, for zero or more than
-    /// 4096 segments, and for invalid times or limits.
+    /// [`Unsupported`](ErrorKind::Unsupported) for [`Ack::Fsync`], unless the servers are
+    /// [trusted](Self::trust_fsync); see [`build_with_fsync`](Self::build_with_fsync).
+    /// [`Config`](ErrorKind::Config) for braces in the prefix, for zero or more than 4096 segments, and for
+    /// invalid times or limits.
     pub fn build(self, redis: Redis) -> Result<HostedBloom> {
-        let refuse = |message: &str| Err(Error::new(ErrorKind::Config, redis.backend(), "build", message));
+        let invalid = |message: &str| Err(Error::new(ErrorKind::Config, redis.backend(), "build", message));
         if matches!(self.ack, Ack::Fsync { .. }) && !self.is_fsync_trusted {
-            return Err(unverified(redis.backend()));
+            return Err(fsync_unverified(redis.backend()));
         }
 
         if self.prefix.contains(['{', '}']) {
-            return refuse("braces in the prefix would put all segments into one slot");
+            return invalid("braces in the prefix would put all segments into one slot");
         }
 
-        if !(1..=MOST_SEGMENTS).contains(&self.segments) {
-            return refuse("1 to 4096 segments");
+        if !(1..=MAX_SEGMENTS).contains(&self.segments) {
+            return invalid("segments must be from 1 to 4096");
         }
 
         let millis = |time: Duration| u32::try_from(time.as_millis()).ok().filter(|millis| *millis > 0);
         let Some(in_doubt_ms) = millis(self.in_doubt) else {
-            return refuse("the time in doubt must be from 1 ms to 49 days");
+            return invalid("in_doubt must be from 1 ms to 49 days");
         };
 
         let Some(lease_ms) = millis(self.lease).filter(|millis| *millis >= 10) else {
-            return refuse("a lease must last from 10 ms to 49 days");
+            return invalid("a lease must last from 10 ms to 49 days");
         };
 
-        if self.unsettled == 0 {
-            return refuse("no announcement would be accepted");
+        if self.max_unsettled == 0 {
+            return invalid("max_unsettled must be at least 1");
         }
 
         let settings = FilterSettings {
@@ -191,13 +195,13 @@ impl HostedBuilder {
             hasher: self.hasher,
         };
 
-        let names: Box<[_]> = (0..self.segments)
+        let keys: Box<[_]> = (0..self.segments)
             .map(|segment| SegmentKeys::new(&self.prefix, segment))
             .collect();
 
-        // Two windows share the room, and each has a mark of 8 bytes. Hashes are distributed unevenly, the
-        // more so the fewer there are.
-        let share = self.unsettled.div_ceil(2 * u64::from(self.segments));
+        // Each segment remembers its recent keys in two windows of time, which share the limit. Each window
+        // begins with a mark of 8 bytes. Hashes are distributed unevenly, the more so the fewer there are.
+        let share = self.max_unsettled.div_ceil(2 * u64::from(self.segments));
         let window_bytes = share
             .saturating_add(share / 16)
             .saturating_mul(8)
@@ -205,17 +209,17 @@ impl HostedBuilder {
             .min(512 << 20);
 
         Ok(HostedBloom {
-            empty: CachedHead::new(Head::empty(settings), &names[0]),
-            cached: ArcSwap::new(Arc::new(vec![None; names.len()])),
+            empty: CachedHead::new(Head::empty(settings), &keys[0]),
+            cached: ArcSwap::new(Arc::new(vec![None; keys.len()])),
             scripts: Hashes::new(),
             id: RandomState::new().hash_one(&self.prefix),
-            rebuilds: AtomicBool::new(false),
+            is_rebuilding: AtomicBool::new(false),
             counters: Counters::default(),
             ack: self.ack,
             ack_timeout: self.ack_timeout,
             redis,
             settings,
-            names,
+            keys,
             window_bytes,
             lease_ms,
         })
@@ -224,7 +228,7 @@ impl HostedBuilder {
 
 /// Returns the error for a filter whose servers were not probed.
 #[cold]
-pub(super) fn unverified(backend: &'static str) -> Error {
+pub(super) fn fsync_unverified(backend: &'static str) -> Error {
     let message = "Ack::Fsync needs servers that were verified to wait for their disks: build the filter by \
                    HostedBuilder::build_with_fsync";
     Error::new(ErrorKind::Unsupported, backend, "build", message)

@@ -1,4 +1,5 @@
-//! The head of a segment: which tables it has, and their names.
+//! The head of a segment of the Bloom filter on Redis: the record that says which tables of bits the segment
+//! has. One table *serves* checks, and during a rebuild another one is being *built*.
 //!
 //! The head has 84 bytes. Numbers are big-endian:
 //!
@@ -15,7 +16,7 @@
 //! whole filter, with 8 bytes each, and its number of positions with 2 bytes. Heads are compared as bytes, so
 //! each has exactly one encoding.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use backends::{Error, ErrorKind, Result};
 
@@ -26,13 +27,13 @@ use crate::{
 
 const MAGIC: u8 = 194;
 const VERSION: u8 = 1;
-const TABLE: usize = 34;
-const LEN: usize = 16 + 2 * TABLE;
+const TABLE_LEN: usize = 34;
+const HEAD_LEN: usize = 16 + 2 * TABLE_LEN;
 
 /// The number of bytes in a block.
-pub(super) const BLOCK: u64 = rule::BITS / 8;
+pub(super) const BLOCK_BYTES: u64 = rule::BITS / 8;
 /// The maximum length of a string on a server.
-const MAX_TABLE: u64 = 512 << 20;
+const MAX_TABLE_BYTES: u64 = 512 << 20;
 
 /// The settings that all segments of a filter share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,11 +74,11 @@ impl Table {
             planned: plan.items(),
             positions,
         };
-        (table.bytes() <= MAX_TABLE).then_some(table)
+        (table.bytes() <= MAX_TABLE_BYTES).then_some(table)
     }
 
     pub(super) const fn bytes(&self) -> u64 {
-        self.blocks * BLOCK
+        self.blocks * BLOCK_BYTES
     }
 
     pub(super) fn block(&self, hash: u64) -> Block {
@@ -93,7 +94,7 @@ impl Table {
             positions,
         }) = table
         else {
-            return out.extend_from_slice(&[0; TABLE]);
+            return out.extend_from_slice(&[0; TABLE_LEN]);
         };
 
         for number in [epoch, token, blocks, planned] {
@@ -105,31 +106,31 @@ impl Table {
     /// Returns `Err` for invalid bytes.
     fn decode(bytes: &[u8]) -> Result<Option<Self>, ()> {
         let positions = u16::from_be_bytes([bytes[32], bytes[33]]);
-        let epoch = number(bytes, 0);
-        let token = number(bytes, 8);
-        let blocks = number(bytes, 16);
+        let epoch = read_u64(bytes, 0);
+        let token = read_u64(bytes, 8);
+        let blocks = read_u64(bytes, 16);
 
         if bytes.iter().all(|byte| *byte == 0) {
             return Ok(None);
         }
 
-        let is_sound = epoch > 0
-            && (1..=MAX_TABLE / BLOCK).contains(&blocks)
+        let is_valid = epoch > 0
+            && (1..=MAX_TABLE_BYTES / BLOCK_BYTES).contains(&blocks)
             && (1..=crate::MAX_POSITIONS).contains(&positions.into());
 
         let table = Self {
             epoch,
             token,
             blocks,
-            planned: number(bytes, 24),
+            planned: read_u64(bytes, 24),
             positions,
         };
-        if is_sound { Ok(Some(table)) } else { Err(()) }
+        if is_valid { Ok(Some(table)) } else { Err(()) }
     }
 }
 
-fn number(bytes: &[u8], at: usize) -> u64 {
-    bytes[at..at + 8]
+fn read_u64(bytes: &[u8], offset: usize) -> u64 {
+    bytes[offset..offset + 8]
         .iter()
         .fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
@@ -151,7 +152,7 @@ impl Head {
             hasher,
         } = self.settings;
 
-        let mut out = Vec::with_capacity(LEN);
+        let mut out = Vec::with_capacity(HEAD_LEN);
         out.extend_from_slice(&[MAGIC, VERSION]);
         out.extend_from_slice(&segments.to_be_bytes());
         out.extend_from_slice(&in_doubt_ms.to_be_bytes());
@@ -161,16 +162,16 @@ impl Head {
         out
     }
 
-    /// Decodes a head, whose shape must be `shape`.
+    /// Decodes a head, which must have been made with `settings`.
     ///
     /// # Errors
     ///
-    /// `Corrupt` for bytes that are not a head, `Unsupported` for the head of a newer release, and `Config`
-    /// for another shape.
+    /// [`Corrupt`](ErrorKind::Corrupt) for bytes that are not a head, [`Unsupported`](ErrorKind::Unsupported)
+    /// for the head of a newer release, and [`Config`](ErrorKind::Config) for other settings.
     pub(super) fn decode(bytes: &[u8], settings: FilterSettings, backend: &'static str) -> Result<Self> {
         let error = |kind, message: String| Err(Error::new(kind, backend, "head", message));
         match bytes {
-            [MAGIC, VERSION, ..] if bytes.len() == LEN => {}
+            [MAGIC, VERSION, ..] if bytes.len() == HEAD_LEN => {}
             [MAGIC, version, ..] if *version > VERSION => {
                 let message = format!("format {version}, where this release knows {VERSION}");
                 return error(ErrorKind::Unsupported, message);
@@ -181,7 +182,7 @@ impl Head {
         let found = FilterSettings {
             segments: u16::from_be_bytes([bytes[2], bytes[3]]),
             in_doubt_ms: u32::from_be_bytes([bytes[4], bytes[5], bytes[6], bytes[7]]),
-            hasher: number(bytes, 8),
+            hasher: read_u64(bytes, 8),
         };
 
         if found.hasher != settings.hasher {
@@ -199,7 +200,7 @@ impl Head {
             return error(ErrorKind::Config, message);
         }
 
-        let (serving, building) = bytes[16..].split_at(TABLE);
+        let (serving, building) = bytes[16..].split_at(TABLE_LEN);
         match (Table::decode(serving), Table::decode(building)) {
             (Ok(serving), Ok(building)) => Ok(Self {
                 settings,
@@ -208,7 +209,7 @@ impl Head {
             }),
             _ => error(
                 ErrorKind::Corrupt,
-                "the head describes an impossible table".to_owned(),
+                "the head is damaged: the epoch, size or positions of a table are out of range".to_owned(),
             ),
         }
     }
@@ -218,9 +219,11 @@ impl Head {
 #[derive(Clone, Debug)]
 pub(super) struct SegmentKeys {
     /// Includes the colon.
-    stem: String,
+    key_prefix: String,
     pub(super) head: String,
+    /// The keys that were announced in the current window of time, and in the one before.
     pub(super) recent: [String; 2],
+    /// Temporary strings of the script that fills a table.
     pub(super) scratch: [String; 2],
     /// Has a bit for each piece that a rebuild has sent.
     pub(super) filled: String,
@@ -228,28 +231,28 @@ pub(super) struct SegmentKeys {
 
 impl SegmentKeys {
     pub(super) fn new(prefix: &str, segment: u16) -> Self {
-        let stem = format!("{{{prefix}:{segment}}}:");
-        let name = |name: &str| format!("{stem}{name}");
+        let key_prefix = format!("{{{prefix}:{segment}}}:");
+        let name = |name: &str| format!("{key_prefix}{name}");
 
         Self {
             head: name("head"),
             recent: [name("recent:0"), name("recent:1")],
             scratch: [name("scratch:0"), name("scratch:1")],
             filled: name("filled"),
-            stem,
+            key_prefix,
         }
     }
 
     pub(super) fn serving(&self, table: &Table) -> String {
-        format!("{}e{}:{:016x}", self.stem, table.epoch, table.token)
+        format!("{}e{}:{:016x}", self.key_prefix, table.epoch, table.token)
     }
 
     pub(super) fn building(&self, table: &Table) -> String {
-        format!("{}b{}:{:016x}", self.stem, table.epoch, table.token)
+        format!("{}b{}:{:016x}", self.key_prefix, table.epoch, table.token)
     }
 
     pub(super) fn lock(&self) -> String {
-        format!("{}rebuild", self.stem)
+        format!("{}rebuild", self.key_prefix)
     }
 }
 
@@ -265,14 +268,19 @@ pub(super) struct CachedHead {
 }
 
 impl CachedHead {
-    pub(super) fn new(head: Head, names: &SegmentKeys) -> Self {
+    pub(super) fn new(head: Head, keys: &SegmentKeys) -> Self {
         Self {
             head,
             bytes: head.encode(),
-            serving: head.serving.map(|table| (table, names.serving(&table))),
-            building: head.building.map(|table| (table, names.building(&table))),
+            serving: head.serving.map(|table| (table, keys.serving(&table))),
+            building: head.building.map(|table| (table, keys.building(&table))),
             is_lost: AtomicBool::new(false),
         }
+    }
+
+    /// Returns the serving table and its name, unless it was found to be missing.
+    pub(super) fn usable_table(&self) -> Option<&(Table, String)> {
+        self.serving.as_ref().filter(|_| !self.is_lost.load(Relaxed))
     }
 }
 
@@ -280,7 +288,7 @@ impl CachedHead {
 mod tests {
     use super::*;
 
-    const SHAPE: FilterSettings = FilterSettings {
+    const SETTINGS: FilterSettings = FilterSettings {
         segments: 64,
         in_doubt_ms: 60_000,
         hasher: 0x0102_0304_0506_0708,
@@ -304,7 +312,7 @@ mod tests {
         };
 
         Head {
-            settings: SHAPE,
+            settings: SETTINGS,
             serving: Some(serving),
             building: Some(building),
         }
@@ -314,7 +322,7 @@ mod tests {
     fn a_head_comes_back() {
         for head in [
             head(),
-            Head::empty(SHAPE),
+            Head::empty(SETTINGS),
             Head {
                 building: None,
                 ..head()
@@ -325,44 +333,47 @@ mod tests {
             },
         ] {
             let bytes = head.encode();
-            assert_eq!(bytes.len(), LEN);
-            assert_eq!(Head::decode(&bytes, SHAPE, "redis").unwrap(), head);
+            assert_eq!(bytes.len(), HEAD_LEN);
+            assert_eq!(Head::decode(&bytes, SETTINGS, "redis").unwrap(), head);
         }
     }
 
     #[test]
-    fn what_is_no_head_is_told_apart() {
+    fn invalid_heads_are_refused_with_their_cause() {
         let kind =
             |bytes: &[u8], settings| Head::decode(bytes, settings, "redis").map_err(|error| error.kind());
 
         let bytes = head().encode();
         for len in 0..bytes.len() {
-            assert_eq!(kind(&bytes[..len], SHAPE), Err(ErrorKind::Corrupt), "{len}");
+            assert_eq!(kind(&bytes[..len], SETTINGS), Err(ErrorKind::Corrupt), "{len}");
         }
 
         let mut newer = bytes.clone();
         newer[1] = 2;
-        assert_eq!(kind(&newer, SHAPE), Err(ErrorKind::Unsupported));
+        assert_eq!(kind(&newer, SETTINGS), Err(ErrorKind::Unsupported));
 
         for settings in [
             FilterSettings {
                 segments: 32,
-                ..SHAPE
+                ..SETTINGS
             },
-            FilterSettings { hasher: 1, ..SHAPE },
+            FilterSettings {
+                hasher: 1,
+                ..SETTINGS
+            },
             FilterSettings {
                 in_doubt_ms: 1,
-                ..SHAPE
+                ..SETTINGS
             },
         ] {
             assert_eq!(kind(&bytes, settings), Err(ErrorKind::Config));
         }
 
         // Zero blocks, too many blocks, zero positions, too many positions, and epoch zero.
-        for (at, value) in [(32..40, 0), (32..40, 1), (48..50, 0), (48..50, 255), (16..24, 0)] {
+        for (offset, value) in [(32..40, 0), (32..40, 1), (48..50, 0), (48..50, 255), (16..24, 0)] {
             let mut bytes = bytes.clone();
-            bytes[at.clone()].fill(value);
-            assert_eq!(kind(&bytes, SHAPE), Err(ErrorKind::Corrupt), "{at:?}");
+            bytes[offset.clone()].fill(value);
+            assert_eq!(kind(&bytes, SETTINGS), Err(ErrorKind::Corrupt), "{offset:?}");
         }
     }
 
@@ -371,7 +382,7 @@ mod tests {
         let plan = Plan::for_bits(1 << 32, 8.0).unwrap();
         assert_eq!(
             Table::new(plan, plan.total_bits(), 8, 1, 1).unwrap().bytes(),
-            MAX_TABLE
+            MAX_TABLE_BYTES
         );
         assert_eq!(Table::new(plan, plan.total_bits(), 7, 1, 1), None);
 

@@ -1,4 +1,16 @@
-//! Rebuilds a filter while it is in use.
+//! Rebuilds the Bloom filter on Redis while it is in use.
+//!
+//! The filter is split into segments. Each has a *head*, the record that names its serving table and the one
+//! being built. A rebuild takes these steps:
+//!
+//! 1. Take the lock, which is renewed until the end.
+//! 2. *Open* an empty table in each segment. From then on, writers add their keys to both tables. The keys
+//!    that were announced recently are carried over, because the scan may miss their rows.
+//! 3. Scan the database, and set the bits of its keys in the memory of this process.
+//! 4. Send these bits in *pieces*, which the server merges into the new tables.
+//! 5. *Swap* the tables of each segment.
+//!
+//! The scripts in `lua/` document the order of their arguments.
 
 use std::{
     ops::Range,
@@ -25,17 +37,26 @@ use super::{
     head::{CachedHead, Head, Table},
     script::{Script, by_text},
 };
-use crate::{Plan, Rebuilt, Scan, blocked::rule, bytes};
+use crate::{Plan, Rebuilt, Scan, blocked::rule, format};
 
 /// The number of words in a piece. Each piece occupies a server for about 20 us.
-const PIECE: usize = 8_192;
+const PIECE_WORDS: usize = 8_192;
 /// The number of pieces that are sent together.
-const TOGETHER: usize = 64;
+const PIECES_PER_BATCH: usize = 64;
 /// How often a segment's head may change while a rebuild starts.
-const ROUNDS: usize = 8;
+const MAX_ATTEMPTS: usize = 8;
 
-/// How long a slot of a cluster may take to move, and the pause between attempts.
-const MOVE: (Duration, Duration) = (Duration::from_secs(60), Duration::from_millis(50));
+/// How long a slot of a cluster may take to move.
+const SLOT_MOVE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The pause between attempts while a slot moves.
+const SLOT_MOVE_PAUSE: Duration = Duration::from_millis(50);
+
+/// The reply of `lock.lua` to its holder. Others get the remaining time of the lock.
+const LOCK_ACQUIRED: i64 = 0;
+
+// The replies of `fill.lua` and `swap.lua`. Another number means that the table was lost.
+const DONE: i64 = 1;
+const HEAD_CHANGED: i64 = 0;
 
 const OP: &str = "rebuild";
 
@@ -50,13 +71,13 @@ impl Drop for RebuildGuard<'_> {
 
 /// The lock for rebuilds. Dropping it releases the lock in the background.
 struct Lock<'a> {
-    of: &'a HostedBloom,
+    filter: &'a HostedBloom,
     /// Identifies the handle and the rebuild.
     holder: [u8; 16],
     /// The table being built.
     building: Option<Table>,
     renew_at: Instant,
-    is_over: bool,
+    is_released: bool,
 }
 
 /// The bits of all segments, as they will be sent.
@@ -68,7 +89,7 @@ struct SegmentBits {
 impl SegmentBits {
     fn new(table: Table, segments: u16) -> Result<Self> {
         Ok(Self {
-            words: bytes::zeros(table.blocks * rule::WORDS as u64 * u64::from(segments))?,
+            words: format::zeros(table.blocks * rule::WORDS as u64 * u64::from(segments))?,
             table,
         })
     }
@@ -90,57 +111,65 @@ impl SegmentBits {
         let len = self.words_of_segment();
         let first = usize::from(segment) * len;
         (first..first + len)
-            .step_by(PIECE)
-            .map(move |start| start..(first + len).min(start + PIECE))
+            .step_by(PIECE_WORDS)
+            .map(move |start| start..(first + len).min(start + PIECE_WORDS))
             .filter(|piece| self.words[piece.clone()].iter().any(|word| *word != 0))
     }
 }
 
 impl<'a> Lock<'a> {
-    fn new(of: &'a HostedBloom) -> Self {
-        let holder = (u128::from(of.id) << 64 | u128::from(of.token())).to_be_bytes();
+    fn new(filter: &'a HostedBloom) -> Self {
+        let holder = (u128::from(filter.id) << 64 | u128::from(filter.token())).to_be_bytes();
         Self {
-            of,
+            filter,
             holder,
             building: None,
             renew_at: Instant::now(),
-            is_over: false,
+            is_released: false,
         }
     }
 
     /// Acquires or renews the lock.
-    async fn hold(&mut self) -> Result<()> {
-        let of = self.of;
+    async fn acquire(&mut self) -> Result<()> {
+        let filter = self.filter;
         let holder = self.holder;
 
         let arguments = |_, command: &mut Cmd| {
-            command.arg(of.names[0].lock()).arg(&holder[..]).arg(of.lease_ms);
+            command
+                .arg(filter.keys[0].lock())
+                .arg(&holder[..])
+                .arg(filter.lease_ms);
         };
 
-        match of.scripts.run(&of.redis, Script::Lock, 1, arguments).await?.pop() {
-            Some(Ok(Value::Int(0))) => {}
+        match filter
+            .scripts
+            .run(&filter.redis, Script::Lock, 1, arguments)
+            .await?
+            .pop()
+        {
+            Some(Ok(Value::Int(LOCK_ACQUIRED))) => {}
             Some(Ok(Value::Int(for_ms))) => {
-                return Err(of.lost_to_another(format!("another rebuild runs, or died within {for_ms} ms")));
+                return Err(filter.conflict(format!("another rebuild runs, or died within {for_ms} ms")));
             }
             Some(Err(error)) => return Err(error),
-            _ => return Err(of.unlike(OP)),
+            _ => return Err(filter.unexpected_reply(OP)),
         }
 
-        self.renew_at = Instant::now() + Duration::from_millis(of.lease_ms.into()) / 3;
+        self.renew_at = Instant::now() + Duration::from_millis(filter.lease_ms.into()) / 3;
         Ok(())
     }
 
-    /// Renews the lock when it is due. If a server does not answer, the rebuild continues: another rebuild
+    /// Renews the lock when it is due. If a server does not respond, the rebuild continues: another rebuild
     /// that takes over changes the heads, which this one detects.
     async fn renew(&mut self) -> Result<()> {
         if Instant::now() < self.renew_at {
             return Ok(());
         }
 
-        match self.hold().await {
+        match self.acquire().await {
             Err(error) if error.kind() == ErrorKind::Conflict => Err(error),
             Err(_) => {
-                self.renew_at = Instant::now() + Duration::from_millis(self.of.lease_ms.into()) / 10;
+                self.renew_at = Instant::now() + Duration::from_millis(self.filter.lease_ms.into()) / 10;
                 Ok(())
             }
             Ok(()) => Ok(()),
@@ -148,7 +177,7 @@ impl<'a> Lock<'a> {
     }
 
     /// Waits for `work`, and renews the lock in the meantime.
-    async fn during<T>(&mut self, work: impl Future<Output = T>) -> Result<T> {
+    async fn renew_during<T>(&mut self, work: impl Future<Output = T>) -> Result<T> {
         let mut work = pin!(work);
         loop {
             match timeout_at(self.renew_at, &mut work).await {
@@ -164,89 +193,91 @@ impl<'a> Lock<'a> {
         &mut self,
         script: Script,
         count: usize,
-        fill: impl Fn(usize, &mut Cmd) + Send + Sync,
+        add_arguments: impl Fn(usize, &mut Cmd) + Send + Sync,
     ) -> Result<Vec<Result<Value>>> {
-        let of = self.of;
-        let until = Instant::now() + MOVE.0;
+        let filter = self.filter;
+        let deadline = Instant::now() + SLOT_MOVE_TIMEOUT;
         let mut results = self
-            .during(of.scripts.run(&of.redis, script, count, &fill))
+            .renew_during(filter.scripts.run(&filter.redis, script, count, &add_arguments))
             .await??;
 
         loop {
-            let is_refused =
-                |number: &usize| matches!(&results[*number], Err(error) if is_slot_moving(error));
+            let is_refused = |index: &usize| matches!(&results[*index], Err(error) if is_slot_moving(error));
 
             let refused: Vec<_> = (0..count).filter(is_refused).collect();
-            if refused.is_empty() || Instant::now() >= until {
+            if refused.is_empty() || Instant::now() >= deadline {
                 return Ok(results);
             }
 
-            self.during(sleep(MOVE.1)).await?;
-            let fill = |place: usize, command: &mut Cmd| fill(refused[place], command);
-            let again = self
-                .during(of.scripts.run(&of.redis, script, refused.len(), fill))
+            self.renew_during(sleep(SLOT_MOVE_PAUSE)).await?;
+            let add_arguments =
+                |retry_index: usize, command: &mut Cmd| add_arguments(refused[retry_index], command);
+            let retry = self
+                .renew_during(
+                    filter
+                        .scripts
+                        .run(&filter.redis, script, refused.len(), add_arguments),
+                )
                 .await??;
 
-            for (number, result) in refused.iter().zip(again) {
-                results[*number] = result;
+            for (index, result) in refused.iter().zip(retry) {
+                results[*index] = result;
             }
         }
     }
 
     /// Returns the commands that delete the unfinished table and release the lock.
-    fn end(&self) -> Batch {
-        let of = self.of;
-        let mut batch = Batch::with_capacity(1 + of.names.len());
+    fn cleanup_commands(&self) -> Batch {
+        let filter = self.filter;
+        let mut batch = Batch::with_capacity(1 + filter.keys.len());
 
-        let cached = of.cached.load();
-        for (names, cached) in of.names.iter().zip(cached.iter()) {
+        let cached = filter.cached.load();
+        for (keys, cached) in filter.keys.iter().zip(cached.iter()) {
             let Some(table) = self.building else { break };
             // The head differs if the segment was not started, was finished, or was taken over by another
             // rebuild.
-            let head = of.next_head(cached.as_deref(), table);
+            let head = filter.next_head(cached.as_deref(), table);
 
             batch.push(&by_text(Script::Abandon, |command| {
                 command
-                    .arg(&names.head)
-                    .arg(names.building(&table))
-                    .arg(&names.filled);
+                    .arg(&keys.head)
+                    .arg(keys.building(&table))
+                    .arg(&keys.filled);
 
-                command.arg(head.encode()).arg(
-                    Head {
-                        building: None,
-                        ..head
-                    }
-                    .encode(),
-                );
+                let without_table = Head {
+                    building: None,
+                    ..head
+                };
+                command.arg(head.encode()).arg(without_table.encode());
             }));
         }
 
         batch.push(&by_text(Script::Unlock, |command| {
-            command.arg(of.names[0].lock()).arg(&self.holder[..]);
+            command.arg(filter.keys[0].lock()).arg(&self.holder[..]);
         }));
         batch
     }
 
     /// Releases the lock, and waits for it. If a server does not respond, the next rebuild cleans up.
     async fn release(mut self) {
-        if let Ok(connection) = self.of.redis.connection() {
-            drop(connection.send(OP, &self.end()).await);
+        if let Ok(connection) = self.filter.redis.connection() {
+            drop(connection.send(OP, &self.cleanup_commands()).await);
         }
-        self.is_over = true;
+        self.is_released = true;
     }
 }
 
 impl Drop for Lock<'_> {
     fn drop(&mut self) {
-        if self.is_over {
+        if self.is_released {
             return;
         }
 
-        let (Ok(runtime), Ok(connection)) = (Handle::try_current(), self.of.redis.connection()) else {
+        let (Ok(runtime), Ok(connection)) = (Handle::try_current(), self.filter.redis.connection()) else {
             return;
         };
 
-        let batch = self.end();
+        let batch = self.cleanup_commands();
         runtime.spawn(async move { connection.send(OP, &batch).await });
     }
 }
@@ -254,17 +285,17 @@ impl Drop for Lock<'_> {
 impl HostedBloom {
     pub(super) async fn build(&self, plan: Plan, scan: &mut dyn Scan) -> Result<Rebuilt> {
         self.redis.connection()?;
-        if self.rebuilds.swap(true, Ordering::AcqRel) {
-            return Err(self.lost_to_another("another rebuild runs".to_owned()));
+        if self.is_rebuilding.swap(true, Ordering::AcqRel) {
+            return Err(self.conflict("another rebuild runs".to_owned()));
         }
 
-        let only = RebuildGuard(&self.rebuilds);
+        let guard = RebuildGuard(&self.is_rebuilding);
         let mut lock = Lock::new(self);
-        lock.hold().await?;
+        lock.acquire().await?;
 
         let built = self.build_locked(plan, scan, &mut lock).await;
         lock.release().await;
-        drop(only);
+        drop(guard);
         built
     }
 
@@ -306,11 +337,13 @@ impl HostedBloom {
         loop {
             lock.renew().await?;
             batch.clear();
-            let more = lock.during(scan.next(&mut batch)).await??;
+            let has_more = lock.renew_during(scan.next(&mut batch)).await??;
             scanned += batch.len() as u64;
-            batch.iter().for_each(|hash| bits.set(self.segment(*hash), *hash));
+            for hash in &batch {
+                bits.set(self.segment(*hash), *hash);
+            }
 
-            if !more {
+            if !has_more {
                 break;
             }
         }
@@ -319,7 +352,7 @@ impl HostedBloom {
             .flat_map(|segment| bits.pieces(segment).map(move |piece| (segment, piece)))
             .collect();
 
-        for pieces in pieces.chunks(TOGETHER) {
+        for pieces in pieces.chunks(PIECES_PER_BATCH) {
             lock.renew().await?;
             self.send(bits, &segments, pieces, lock).await?;
         }
@@ -338,82 +371,84 @@ impl HostedBloom {
         let mut opened = vec![None; pending.len()];
 
         let mut carried = Vec::new();
-        for _ in 0..ROUNDS {
-            let all = self.cached.load_full();
-            let with = |segment: u16| self.next_head(all[usize::from(segment)].as_deref(), bits.table);
+        for _ in 0..MAX_ATTEMPTS {
+            let heads = self.cached.load_full();
+            let new_head = |segment: u16| self.next_head(heads[usize::from(segment)].as_deref(), bits.table);
 
-            let fill = |number: usize, command: &mut Cmd| {
-                let names = &self.names[usize::from(pending[number])];
-                let cached = all[usize::from(pending[number])].as_deref();
+            let add_arguments = |index: usize, command: &mut Cmd| {
+                let keys = &self.keys[usize::from(pending[index])];
+                let cached = heads[usize::from(pending[index])].as_deref();
                 let stale = cached.and_then(|cached| cached.building.as_ref());
                 command
-                    .arg(&names.head)
-                    .arg(stale.map_or(&names.head, |(_, name)| name));
+                    .arg(&keys.head)
+                    .arg(stale.map_or(&keys.head, |(_, name)| name));
                 command
-                    .arg(names.building(&bits.table))
-                    .arg(&names.recent[0])
-                    .arg(&names.recent[1]);
-                command.arg(&names.filled);
+                    .arg(keys.building(&bits.table))
+                    .arg(&keys.recent[0])
+                    .arg(&keys.recent[1]);
+                command.arg(&keys.filled);
                 command.arg(cached.map_or(&[][..], |cached| &cached.bytes));
                 command
-                    .arg(with(pending[number]).encode())
+                    .arg(new_head(pending[index]).encode())
                     .arg(bits.table.bytes());
             };
 
-            let results = lock.run(Script::Open, pending.len(), fill).await?;
-            let mut again = Vec::new();
+            let results = lock.run(Script::Open, pending.len(), add_arguments).await?;
+            let mut retry = Vec::new();
             for (&segment, result) in pending.iter().zip(results) {
                 match result? {
                     Value::Array(windows) => {
-                        opened[usize::from(segment)] = Some(self.install(segment, with(segment)));
+                        opened[usize::from(segment)] = Some(self.install(segment, new_head(segment)));
 
                         for window in windows {
                             let Value::BulkString(window) = window else {
-                                return Err(self.unlike(OP));
+                                return Err(self.unexpected_reply(OP));
                             };
                             // The first eight bytes are the mark of the window.
                             let hashes = window.as_chunks().0.iter().skip(1);
                             carried.extend(hashes.map(|hash| (segment, u64::from_be_bytes(*hash))));
                         }
                     }
+                    // The cached head was outdated, and this is the current one.
                     Value::BulkString(head) => {
-                        self.learn(segment, &head)?;
-                        again.push(segment);
+                        self.update_head(segment, &head)?;
+                        retry.push(segment);
                     }
-                    _ => return Err(self.unlike(OP)),
+                    _ => return Err(self.unexpected_reply(OP)),
                 }
             }
 
-            pending = again;
+            pending = retry;
 
             if pending.is_empty() {
                 carried.sort_unstable();
                 carried.dedup();
-                carried
-                    .iter()
-                    .for_each(|(segment, hash)| bits.set(*segment, *hash));
+                for (segment, hash) in &carried {
+                    bits.set(*segment, *hash);
+                }
                 return Ok((opened.into_iter().flatten().collect(), carried.len() as u64));
             }
         }
 
-        Err(self.lost_to_another("the heads change as fast as they are read".to_owned()))
+        Err(self.conflict("the heads change as fast as they are read".to_owned()))
     }
 
+    /// Merges `pieces` into the new tables of their segments.
     async fn send(
         &self,
         bits: &SegmentBits,
-        all: &[Arc<CachedHead>],
+        heads: &[Arc<CachedHead>],
         pieces: &[(u16, Range<usize>)],
         lock: &mut Lock<'_>,
     ) -> Result<()> {
-        let fill = |number: usize, command: &mut Cmd| {
-            let (segment, piece) = &pieces[number];
-            let names = &self.names[usize::from(*segment)];
+        let add_arguments = |index: usize, command: &mut Cmd| {
+            let (segment, piece) = &pieces[index];
+            let keys = &self.keys[usize::from(*segment)];
             let words = &bits.words[piece.clone()];
-            command.arg(&names.head).arg(names.building(&bits.table));
-            command.arg(&names.scratch).arg(&names.filled);
+            command.arg(&keys.head).arg(keys.building(&bits.table));
+            command.arg(&keys.scratch).arg(&keys.filled);
             command
-                .arg(&all[usize::from(*segment)].bytes[..])
+                .arg(&heads[usize::from(*segment)].bytes[..])
                 .arg(bits.table.bytes());
 
             let first = piece.start - usize::from(*segment) * bits.words_of_segment();
@@ -426,35 +461,36 @@ impl HostedBloom {
                     .collect::<Vec<u8>>(),
             );
 
-            command.arg(first / PIECE);
+            command.arg(first / PIECE_WORDS);
         };
 
-        let results = lock.run(Script::Fill, pieces.len(), fill).await?;
+        let results = lock.run(Script::Fill, pieces.len(), add_arguments).await?;
         results
             .into_iter()
-            .try_for_each(|result| self.went_well(&result?))
+            .try_for_each(|result| self.check_reply(&result?))
     }
 
-    async fn swap(&self, bits: &SegmentBits, all: &[Arc<CachedHead>], lock: &mut Lock<'_>) -> Result<()> {
+    /// Puts the new table of each segment into use.
+    async fn swap(&self, bits: &SegmentBits, heads: &[Arc<CachedHead>], lock: &mut Lock<'_>) -> Result<()> {
         let table = bits.table;
         let next = |segment: usize| Head {
             serving: Some(table),
             building: None,
-            ..all[segment].head
+            ..heads[segment].head
         };
 
-        let fill = |segment: usize, command: &mut Cmd| {
-            let names = &self.names[segment];
-            let cached = &all[segment];
-            let old = cached.serving.as_ref().map_or(&names.head, |(_, name)| name);
+        let add_arguments = |segment: usize, command: &mut Cmd| {
+            let keys = &self.keys[segment];
+            let cached = &heads[segment];
+            let old = cached.serving.as_ref().map_or(&keys.head, |(_, name)| name);
 
             command
-                .arg(&names.head)
+                .arg(&keys.head)
                 .arg(old)
-                .arg(names.building(&table))
-                .arg(names.serving(&table));
+                .arg(keys.building(&table))
+                .arg(keys.serving(&table));
 
-            command.arg(&names.filled);
+            command.arg(&keys.filled);
             command
                 .arg(&cached.bytes[..])
                 .arg(next(segment).encode())
@@ -462,10 +498,10 @@ impl HostedBloom {
             command.arg(bits.pieces(segment as u16).count());
         };
 
-        let results = lock.run(Script::Swap, all.len(), fill).await?;
+        let results = lock.run(Script::Swap, heads.len(), add_arguments).await?;
         let mut swapped = Ok(());
         for (segment, result) in (0..).zip(results) {
-            match result.and_then(|value| self.went_well(&value)) {
+            match result.and_then(|value| self.check_reply(&value)) {
                 Ok(()) => drop(self.install(segment, next(usize::from(segment)))),
                 Err(error) => swapped = Err(error),
             }
@@ -483,30 +519,31 @@ impl HostedBloom {
         }
     }
 
+    /// Caches a head that this rebuild has written.
     fn install(&self, segment: u16, head: Head) -> Arc<CachedHead> {
-        let cached = Arc::new(CachedHead::new(head, &self.names[usize::from(segment)]));
-        self.remember(segment, Some(&cached));
+        let cached = Arc::new(CachedHead::new(head, &self.keys[usize::from(segment)]));
+        self.cache_head(segment, Some(&cached));
         cached
     }
 
-    fn went_well(&self, reply: &Value) -> Result<()> {
+    fn check_reply(&self, reply: &Value) -> Result<()> {
         match reply {
-            Value::Int(1) => Ok(()),
-            Value::Int(0) => Err(self.taken_over()),
+            Value::Int(DONE) => Ok(()),
+            Value::Int(HEAD_CHANGED) => Err(self.taken_over()),
             Value::Int(_) => {
                 let message = "a server has lost what was being built";
                 let error = Error::new(ErrorKind::Unavailable, self.redis.backend(), OP, message);
                 Err(error.with_retry(Retry::Safe))
             }
-            _ => Err(self.unlike(OP)),
+            _ => Err(self.unexpected_reply(OP)),
         }
     }
 
     fn taken_over(&self) -> Error {
-        self.lost_to_another("another rebuild took over, or a server has lost this one".to_owned())
+        self.conflict("another rebuild took over, or a server has lost this one".to_owned())
     }
 
-    fn lost_to_another(&self, message: String) -> Error {
+    fn conflict(&self, message: String) -> Error {
         Error::new(ErrorKind::Conflict, self.redis.backend(), OP, message)
     }
 }

@@ -1,4 +1,5 @@
-//! Runs the Lua scripts.
+//! The Lua scripts of the Bloom filter on Redis, and how they are run: by their hash, or as text if a server
+//! does not know it.
 
 use ::redis::{Cmd, Value};
 use backends::{
@@ -76,29 +77,29 @@ impl Hashes {
         Self(Script::ALL.map(|script| ::redis::Script::new(script.text()).get_hash().to_owned()))
     }
 
-    fn by_hash(&self, script: Script, fill: impl FnOnce(&mut Cmd)) -> Cmd {
+    fn by_hash(&self, script: Script, add_arguments: impl FnOnce(&mut Cmd)) -> Cmd {
         let mut command = Cmd::new();
         command
             .arg("EVALSHA")
             .arg(&self.0[script as usize])
             .arg(script.keys());
-        fill(&mut command);
+        add_arguments(&mut command);
         command
     }
 
-    /// Runs `script` once for each number below `count`, with the keys and arguments that `fill` adds. This
-    /// takes one round trip for each server. Returns the results in order.
+    /// Runs `script` once for each index below `count`, with the keys and arguments that `add_arguments`
+    /// adds. This takes one round trip for each server. Returns the results in order.
     pub(super) async fn run(
         &self,
         redis: &Redis,
         script: Script,
         count: usize,
-        fill: impl Fn(usize, &mut Cmd) + Send + Sync,
+        add_arguments: impl Fn(usize, &mut Cmd) + Send + Sync,
     ) -> Result<Vec<Result<Value>>> {
         let connection = redis.connection()?;
         let mut batch = Batch::with_capacity(count);
-        for number in 0..count {
-            batch.push(&self.by_hash(script, |command| fill(number, command)));
+        for index in 0..count {
+            batch.push(&self.by_hash(script, |command| add_arguments(index, command)));
         }
 
         let replies = connection.send(script.op(), &batch).await;
@@ -107,19 +108,17 @@ impl Hashes {
             .map(|reply| reply.map(Reply::into_value))
             .collect();
         let is_unknown = |result: &Result<Value>| matches!(result, Err(error) if is_unknown_script(error));
-        let unknown: Vec<_> = (0..count)
-            .filter(|number| is_unknown(&results[*number]))
-            .collect();
+        let unknown: Vec<_> = (0..count).filter(|index| is_unknown(&results[*index])).collect();
 
         if !unknown.is_empty() {
             let mut batch = Batch::with_capacity(unknown.len());
-            for number in &unknown {
-                batch.push(&by_text(script, |command| fill(*number, command)));
+            for index in &unknown {
+                batch.push(&by_text(script, |command| add_arguments(*index, command)));
             }
 
             let replies = connection.send(script.op(), &batch).await;
-            for (number, reply) in unknown.into_iter().zip(replies) {
-                results[number] = reply.map(Reply::into_value);
+            for (index, reply) in unknown.into_iter().zip(replies) {
+                results[index] = reply.map(Reply::into_value);
             }
         }
 
@@ -132,14 +131,16 @@ impl Hashes {
         redis: &Redis,
         script: Script,
         wait: Wait,
-        fill: impl Fn(&mut Cmd) + Send + Sync,
+        add_arguments: impl Fn(&mut Cmd) + Send + Sync,
     ) -> Result<Acknowledged> {
         match redis
-            .durable(script.op(), &self.by_hash(script, &fill), wait)
+            .durable(script.op(), &self.by_hash(script, &add_arguments), wait)
             .await
         {
             Err(error) if is_unknown_script(&error) => {
-                redis.durable(script.op(), &by_text(script, &fill), wait).await
+                redis
+                    .durable(script.op(), &by_text(script, &add_arguments), wait)
+                    .await
             }
             acknowledged => acknowledged,
         }
@@ -147,9 +148,9 @@ impl Hashes {
 }
 
 /// Creates a call with the text of the script, for a server that may not have it cached.
-pub(super) fn by_text(script: Script, fill: impl FnOnce(&mut Cmd)) -> Cmd {
+pub(super) fn by_text(script: Script, add_arguments: impl FnOnce(&mut Cmd)) -> Cmd {
     let mut command = Cmd::new();
     command.arg("EVAL").arg(script.text()).arg(script.keys());
-    fill(&mut command);
+    add_arguments(&mut command);
     command
 }

@@ -1,29 +1,32 @@
-//! Computes the state of the filter from its tables.
+//! Computes the [`State`] of the Bloom filter on Redis. The number of keys is not stored, and is estimated
+//! from the number of set bits.
+//!
+//! The filter is split into segments, each with a *head* that names its table of bits.
 
 use ::redis::{Cmd, Value};
 use backends::{Result, redis_1::Batch};
 
 use super::{
     HostedBloom,
-    head::{BLOCK, Table},
+    head::{BLOCK_BYTES, Table},
 };
 use crate::{State, blocked::rule, rate};
 
 /// The number of bytes in which bits are counted. For a larger filter, only the beginning of each segment is
 /// counted.
-const COUNTED: u64 = 64 << 20;
+const MAX_COUNTED_BYTES: u64 = 64 << 20;
 
 impl HostedBloom {
-    pub(super) async fn survey(&self) -> Result<State> {
-        match self.look_at_tables().await? {
+    pub(super) async fn read_state(&self) -> Result<State> {
+        match self.read_state_once().await? {
             (state, true) => Ok(state),
             // A table was lost, or was replaced after the heads were read. Try once more.
-            (_, false) => self.look_at_tables().await.map(|(state, _)| state),
+            (_, false) => self.read_state_once().await.map(|(state, _)| state),
         }
     }
 
     /// Returns the state, and whether all tables named by the heads exist.
-    async fn look_at_tables(&self) -> Result<(State, bool)> {
+    async fn read_state_once(&self) -> Result<(State, bool)> {
         let rebuilding = self.read_heads("state").await?;
         let cached = self.cached.load_full();
 
@@ -33,17 +36,18 @@ impl HostedBloom {
                 .map(|cached| cached.as_ref().and_then(|cached| cached.serving.as_ref()))
         };
 
-        let most = (COUNTED / u64::from(self.settings.segments)).max(BLOCK);
-        let counted = |table: &Table| table.bytes().min(most / BLOCK * BLOCK);
-        let mut batch = Batch::with_capacity(self.names.len() * 4);
+        let max_per_segment = (MAX_COUNTED_BYTES / u64::from(self.settings.segments)).max(BLOCK_BYTES);
+        let counted = |table: &Table| table.bytes().min(max_per_segment / BLOCK_BYTES * BLOCK_BYTES);
+        let mut batch = Batch::with_capacity(self.keys.len() * 4);
 
+        // Four numbers for each segment: the set bits, the size of the table, and the sizes of both windows.
         let mut command = Cmd::new();
-        for (names, table) in self.names.iter().zip(tables()) {
-            let (name, last) = table.map_or((&names.head, 0), |(table, name)| (name, counted(table) - 1));
+        for (keys, table) in self.keys.iter().zip(tables()) {
+            let (name, last) = table.map_or((&keys.head, 0), |(table, name)| (name, counted(table) - 1));
             command.clear();
             batch.push(command.arg("BITCOUNT").arg(name).arg(0).arg(last));
 
-            for name in [name, &names.recent[0], &names.recent[1]] {
+            for name in [name, &keys.recent[0], &keys.recent[1]] {
                 command.clear();
                 batch.push(command.arg("STRLEN").arg(name));
             }
@@ -52,29 +56,29 @@ impl HostedBloom {
         let mut counts = Vec::with_capacity(batch.len());
         for reply in self.redis.connection()?.send("state", &batch).await {
             let Value::Int(count) = reply?.into_value() else {
-                return Err(self.unlike("state"));
+                return Err(self.unexpected_reply("state"));
             };
             counts.push(u64::try_from(count).unwrap_or_default());
         }
 
         let mut state = State::none();
-        let mut is_whole = true;
+        let mut all_exist = true;
         let mut len = 0.0;
-        let mut rates = 0.0;
+        let mut rate_sum = 0.0;
         state.rebuilding = rebuilding;
 
-        for (counts, table) in counts.chunks_exact(4).zip(tables()) {
-            // Each window has a mark of the same size as a key.
-            state.unsettled += counts[2..]
-                .iter()
-                .map(|bytes| (bytes / 8).saturating_sub(1))
-                .sum::<u64>();
+        for ([set_bits, table_bytes, windows @ ..], table) in counts.as_chunks::<4>().0.iter().zip(tables()) {
+            // A window of recently announced keys has 8 bytes for each, and a mark of the same size.
+            for window_bytes in windows {
+                state.unsettled += (window_bytes / 8).saturating_sub(1);
+            }
 
-            let there = table.filter(|(table, _)| table.bytes() == counts[1]);
-            is_whole &= there.is_some() == table.is_some();
+            let existing = table.filter(|(table, _)| table.bytes() == *table_bytes);
+            all_exist &= existing.is_some() == table.is_some();
 
-            let Some((table, _)) = there else {
-                rates += 1.0;
+            let Some((table, _)) = existing else {
+                // Without a table, every answer is `Maybe`.
+                rate_sum += 1.0;
                 continue;
             };
 
@@ -83,34 +87,34 @@ impl HostedBloom {
             state.size_bytes += table.bytes();
 
             let positions = table.positions.into();
-            let keys = keys(counts[0], counted(table) * 8, positions) * table.blocks as f64;
-            len += keys;
-            rates += rate::blocked(table.blocks, keys.round() as u64, positions);
+            let segment_keys = estimate_keys(*set_bits, counted(table) * 8, positions) * table.blocks as f64;
+            len += segment_keys;
+            rate_sum += rate::blocked(table.blocks, segment_keys.round() as u64, positions);
         }
 
         state.len = len.round() as u64;
-        state.expected_rate = rates / self.names.len() as f64;
-        Ok((state, is_whole))
+        state.expected_rate = rate_sum / self.keys.len() as f64;
+        Ok((state, all_exist))
     }
 
     /// Reads the heads of all segments. Returns whether a rebuild is running.
     pub(super) async fn read_heads(&self, op: &'static str) -> Result<bool> {
-        let mut batch = Batch::with_capacity(self.names.len() + 1);
+        let mut batch = Batch::with_capacity(self.keys.len() + 1);
         let mut command = Cmd::new();
-        for names in &self.names {
+        for keys in &self.keys {
             command.clear();
-            batch.push(command.arg("GET").arg(&names.head));
+            batch.push(command.arg("GET").arg(&keys.head));
         }
 
         command.clear();
-        batch.push(command.arg("EXISTS").arg(self.names[0].lock()));
+        batch.push(command.arg("EXISTS").arg(self.keys[0].lock()));
 
         let mut replies = self.redis.connection()?.send(op, &batch).await.into_iter();
         for (segment, reply) in (0..self.settings.segments).zip(replies.by_ref()) {
             match reply?.into_value() {
-                Value::Nil => self.learn(segment, &[])?,
-                Value::BulkString(head) => self.learn(segment, &head)?,
-                _ => return Err(self.unlike(op)),
+                Value::Nil => self.update_head(segment, &[])?,
+                Value::BulkString(head) => self.update_head(segment, &head)?,
+                _ => return Err(self.unexpected_reply(op)),
             }
         }
 
@@ -120,22 +124,22 @@ impl HostedBloom {
             .map(backends::redis_1::Reply::into_value)
         {
             Some(Value::Int(exists)) => Ok(exists > 0),
-            _ => Err(self.unlike(op)),
+            _ => Err(self.unexpected_reply(op)),
         }
     }
 }
 
 /// Returns the expected share of a block's bits that one key sets. Several positions may select the same bit.
-fn share(positions: u32) -> f64 {
+fn set_ratio_per_key(positions: u32) -> f64 {
     1.0 - (1.0 - 1.0 / rule::BITS as f64).powf(positions.into())
 }
 
 /// Estimates the number of keys in a block from the share of set bits. Keys are distributed over blocks as in
-/// a Poisson process, so `e^(-keys * share)` of the bits are zero.
-fn keys(set: u64, bits: u64, positions: u32) -> f64 {
+/// a Poisson process, so `e^(-keys * set_ratio_per_key)` of the bits are zero.
+fn estimate_keys(set: u64, bits: u64, positions: u32) -> f64 {
     // For a full table, this is the best possible estimate.
     let zero = (bits.saturating_sub(set) as f64).max(0.5) / bits as f64;
-    -zero.ln() / share(positions)
+    -zero.ln() / set_ratio_per_key(positions)
 }
 
 #[cfg(test)]
@@ -143,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_told_from_their_bits() {
+    fn the_number_of_keys_is_estimated_from_the_bits() {
         let blocks = 2_000;
         let positions = 7;
 
@@ -163,10 +167,10 @@ mod tests {
             .map(|word| u64::from(word.count_ones()))
             .sum();
 
-        let found = keys(set, blocks as u64 * rule::BITS, positions) * blocks as f64;
+        let found = estimate_keys(set, blocks as u64 * rule::BITS, positions) * blocks as f64;
         assert!((found / 100_000.0 - 1.0).abs() < 0.01, "{found}");
 
-        let strangers = (1..=400_000_u64).map(|n| xxhash_rust::xxh3::xxh3_64(&(n << 32).to_le_bytes()));
+        let absent_keys = (1..=400_000_u64).map(|n| xxhash_rust::xxh3::xxh3_64(&(n << 32).to_le_bytes()));
         let is_there = |hash: &u64| {
             let block = rule::block(*hash, blocks as u64, positions);
             table[block.index as usize]
@@ -175,15 +179,15 @@ mod tests {
                 .all(|(word, bits)| word & bits == bits)
         };
 
-        let observed = strangers.filter(is_there).count() as f64 / 400_000.0;
+        let observed = absent_keys.filter(is_there).count() as f64 / 400_000.0;
         let expected = rate::blocked(blocks as u64, 100_000, positions);
         assert!((observed / expected - 1.0).abs() < 0.06, "{observed} {expected}");
     }
 
     #[test]
     fn the_empty_and_the_full_have_a_number_of_keys() {
-        assert_eq!(keys(0, 512, 7), 0.0);
-        let full = keys(512, 512, 7);
+        assert_eq!(estimate_keys(0, 512, 7), 0.0);
+        let full = estimate_keys(512, 512, 7);
         assert!(
             full.is_finite() && rate::blocked(1, full.round() as u64, 7) > 0.9,
             "{full}"

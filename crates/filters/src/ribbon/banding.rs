@@ -1,4 +1,10 @@
-//! Gaussian elimination: turns the equations of a segment into a band matrix in echelon form.
+//! Gaussian elimination for a Ribbon filter, over bits (addition is exclusive or).
+//!
+//! Each key is an equation: 32 coefficients that begin at a start *slot*, and the *sum* that the selected
+//! slots must have. Equations are reduced until each slot has at most one row that begins there, and then
+//! solved by back substitution. Equations that contradict others are *bumped* to the next layer of the
+//! filter. A *group* is 64 slots, a *block* is 32, and a *segment* is the range of slots that is solved at
+//! once.
 
 use super::{
     equation::{GROUP, WIDTH, bit, coefficients, sum},
@@ -19,20 +25,20 @@ pub(super) struct Band {
 
 impl Band {
     /// Adds the equations of `sorted` to as many groups as `bumped` has elements. If an equation contradicts
-    /// the others, the equations of its group up to that offset are moved to `left_out`, and `bumped` records
-    /// the offset.
+    /// the others, the equations of its group up to that offset are moved to `bumped_hashes`, and `bumped`
+    /// records the offset.
     ///
     /// Groups are processed from left to right, but the slots of a group from right to left. The equations
     /// left out thus start at the first slots of a group, which those of the previous group have filled.
     ///
-    /// Rows may lie in all `slots`. `behind` is the solution of the block after them.
+    /// Rows may lie in all `slots`. `next_block` is the solution of the block after them.
     pub(super) fn fill<const BITS: usize>(
         &mut self,
         sorted: &SortedEquations,
         slots: usize,
-        behind: &[u32; BITS],
+        next_block: &[u32; BITS],
         bumped: &mut [u8],
-        left_out: &mut Vec<u64>,
+        bumped_hashes: &mut Vec<u64>,
     ) {
         self.rows.clear();
         self.rows.resize(slots, 0);
@@ -40,9 +46,9 @@ impl Band {
         for (group, bumped) in bumped.iter_mut().enumerate() {
             let first = group * GROUP;
             for slot in (first..first + GROUP).rev() {
-                if !self.add(sorted.at(slot), slot, behind) {
+                if !self.add(sorted.at(slot), slot, next_block) {
                     *bumped = (slot - first + 1) as u8;
-                    left_out.extend_from_slice(sorted.between(first, slot + 1));
+                    bumped_hashes.extend_from_slice(sorted.between(first, slot + 1));
                     break;
                 }
             }
@@ -50,24 +56,26 @@ impl Band {
     }
 
     /// Adds all equations that start at `slot`, or none if one of them contradicts the others.
-    fn add<const BITS: usize>(&mut self, equations: &[u64], slot: usize, behind: &[u32; BITS]) -> bool {
+    fn add<const BITS: usize>(&mut self, equations: &[u64], slot: usize, next_block: &[u32; BITS]) -> bool {
         self.added.clear();
         let mut redundant = 0;
-        let room = self.rows.len() - slot;
+        let slots_left = self.rows.len() - slot;
 
         for mixed in equations {
             let mut slot = slot;
             let mut row = coefficients(*mixed);
 
             let mut sums = pack::<BITS>(sum::<BITS>(*mixed));
-            if room < WIDTH {
+            // Coefficients beyond the segment select slots that are solved already. Move them into the sum.
+            if slots_left < WIDTH {
                 let mut blocks = [[0; BITS]; 2];
-                blocks[0] = *behind;
-                sums ^= pack::<BITS>(dot::<BITS>(blocks.as_flattened(), row >> room, 0));
-                row &= (1 << room) - 1;
+                blocks[0] = *next_block;
+                sums ^= pack::<BITS>(dot::<BITS>(blocks.as_flattened(), row >> slots_left, 0));
+                row &= (1 << slots_left) - 1;
             }
 
             let mut row = sums << 32 | u64::from(row);
+            // While the slot has a row, subtract it, and move on to the first remaining coefficient.
             while let Some(other) = self.rows.get(slot).filter(|row| **row != 0) {
                 row ^= other;
                 let zeros = (row as u32).trailing_zeros();
@@ -83,8 +91,10 @@ impl Band {
                 self.rows[slot] = row;
                 self.added.push(slot);
             } else if row == 0 {
+                // 0 = 0: the equation follows from the others.
                 redundant += 1;
             } else {
+                // No coefficients, but a sum: a contradiction. Undo the equations of this start.
                 for slot in &self.added {
                     self.rows[*slot] = 0;
                 }
@@ -97,9 +107,9 @@ impl Band {
     }
 
     /// Solves the rows from right to left, and writes the solution of each block to `columns`, with one word
-    /// for each bit of a sum. `behind` is the solution of the block after the segment.
-    pub(super) fn solve<const BITS: usize>(&self, behind: &[u32; BITS], columns: &mut [[u32; BITS]]) {
-        let mut window = *behind;
+    /// for each bit of a sum. `next_block` is the solution of the block after the segment.
+    pub(super) fn solve<const BITS: usize>(&self, next_block: &[u32; BITS], columns: &mut [[u32; BITS]]) {
+        let mut window = *next_block;
         for (columns, rows) in columns.iter_mut().zip(self.rows.as_chunks::<WIDTH>().0).rev() {
             for row in rows.iter().rev() {
                 for (column, window) in window.iter_mut().enumerate() {

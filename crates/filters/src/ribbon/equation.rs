@@ -1,4 +1,8 @@
-//! The equation of a key: 32 coefficients from a start slot on, and the sum that they must give.
+//! Derives the equation of a key in a Ribbon filter from its hash: a start slot, 32 coefficients from there
+//! on, and the sum that the selected slots must have.
+//!
+//! Slots and sums have up to 16 bits. Each of these bit positions is a *column*, and is solved independently.
+//! Stored filters depend on these functions, so they must never change.
 
 /// The number of slots that an equation spans, and of slots in a block.
 pub(super) const WIDTH: usize = 32;
@@ -41,6 +45,7 @@ pub(super) type Spread = [u64; 2];
 /// The byte that holds the bit of a column, for 8 columns.
 pub(super) const LANES: [u32; 8] = [0, 2, 4, 6, 1, 3, 5, 7];
 
+/// Returns the bits that the first `columns` of 8 columns have in one word of a [`Spread`].
 const fn mask(columns: usize) -> u64 {
     let mut mask = 0;
     let mut column = 0;

@@ -1,4 +1,9 @@
-//! A layer: the solution of a system of equations, and the equations that were bumped.
+//! One layer of a Ribbon filter: the solution of a system of linear equations, one for each key.
+//!
+//! An equation selects some of 32 *slots* from its start on, whose exclusive or must equal its *sum*. Each
+//! bit of a sum is a *column*. Equations that contradict others are *bumped* to the next layer, which is
+//! recorded for each *group* of 64 slots. A *mixed* hash is the hash of a key after it was scrambled for this
+//! layer.
 
 use backends::Result;
 
@@ -7,12 +12,13 @@ use super::{
     equation::{GROUP, WIDTH, coefficients, start},
     partition::{Segments, SortedEquations},
 };
-use crate::bytes;
+use crate::format;
 
 /// For each block of 32 slots, the solution has one word for each bit of a sum, so that a key reads two
 /// neighbouring blocks. For each group, `bumped` is the offset below which keys are in the next layer.
 #[derive(Debug)]
 pub(super) struct Layer {
+    /// The number of slots at which an equation can start.
     starts: u64,
     /// Has one more block than keys can start in.
     columns: Box<[u32]>,
@@ -69,12 +75,12 @@ impl Layer {
     ) -> Result<BuiltLayer> {
         let starts = groups * GROUP as u64;
         let blocks = starts / WIDTH as u64 + 1;
-        let mut columns: Box<[u32]> = bytes::zeros(blocks * BITS as u64)?;
-        let mut bumped: Box<[u8]> = bytes::zeros(groups)?;
+        let mut columns: Box<[u32]> = format::zeros(blocks * BITS as u64)?;
+        let mut bumped: Box<[u8]> = format::zeros(groups)?;
         let segments = Segments::new(hashes, starts, mix)?;
         let mut sorted = SortedEquations::default();
         let mut band = Band::default();
-        let mut left_out = Vec::new();
+        let mut bumped_hashes = Vec::new();
 
         let table = columns.as_chunks_mut::<BITS>().0;
         // Go from right to left: the last equations of a segment depend on slots of the next one, which must
@@ -87,18 +93,18 @@ impl Layer {
 
             // After the last segment, there is one block in which no equation starts.
             let is_last = segment + 1 == segments.len();
-            let behind = if is_last { [0; BITS] } else { table[end] };
+            let next_block = if is_last { [0; BITS] } else { table[end] };
             let solution = &mut table[first..end + usize::from(is_last)];
 
             band.fill(
                 &sorted,
                 solution.len() * WIDTH,
-                &behind,
+                &next_block,
                 &mut bumped[groups],
-                &mut left_out,
+                &mut bumped_hashes,
             );
 
-            band.solve(&behind, solution);
+            band.solve(&next_block, solution);
         }
 
         Ok(BuiltLayer {
@@ -107,13 +113,14 @@ impl Layer {
                 columns,
                 bumped,
             },
-            bumped: left_out,
+            bumped: bumped_hashes,
             redundant: band.redundant,
         })
     }
 
-    /// Avoids branches that depend on the columns, so that the processor can already work on the next key.
-    /// `holds` is [`parity::holds`](super::parity::holds) or another function that does the same.
+    /// Checks the equation of a key. Avoids branches that depend on the columns, so that the CPU can already
+    /// work on the next key. `holds` is [`parity::holds`](super::parity::holds) or another function that does
+    /// the same.
     #[inline(always)]
     pub(super) fn find<const BITS: usize>(
         &self,
@@ -129,6 +136,7 @@ impl Layer {
         let offset = start % WIDTH;
         let columns = &self.columns[block * BITS..][..2 * BITS];
         let row = coefficients(mixed);
+        // The coefficients span two blocks. `far` takes two shifts, because one by 32 bits would overflow.
         let near = row << offset;
 
         let far = row >> 1 >> (WIDTH - 1 - offset);

@@ -1,4 +1,8 @@
-//! Multiplies the coefficients of an equation by columns of the solution.
+//! The inner loop of a look-up in a Ribbon filter, in portable code, SSE2 and AVX2.
+//!
+//! The equation of a key selects some of 32 slots, which lie in two neighbouring blocks: `near` has its
+//! coefficients for the first block, and `far` for the second. A block has one 32-bit word, a *column*, for
+//! each of the `BITS` bits of a slot. The key is present if each column gives the bit of the key's sum.
 //!
 //! The result for a column is the parity of the bits that the coefficients select. It is computed by an
 //! exclusive or of the two halves of a word, repeatedly and for several columns at once. This does not depend
@@ -23,12 +27,13 @@ pub(super) fn dot<const BITS: usize>(columns: &[u32], near: u32, far: u32) -> Sp
             reason = "vectors have no other interface, and halve what an answer takes"
         )]
         // SAFETY: SSE2 is part of x86-64. The function is otherwise safe, and uses no pointers.
-        return unsafe { vector::dot::<BITS>(columns, near, far) };
+        return unsafe { sse2::dot::<BITS>(columns, near, far) };
     }
 
     scalar::<BITS>(columns, near, far)
 }
 
+/// Computes [`dot`] without vector instructions. It packs eight columns into one word while it folds them.
 #[inline(always)]
 fn scalar<const BITS: usize>(columns: &[u32], near: u32, far: u32) -> Spread {
     /// XORs the two halves of each field. Stores the results for `low` in the lower halves, and those for
@@ -39,18 +44,18 @@ fn scalar<const BITS: usize>(columns: &[u32], near: u32, far: u32) -> Spread {
     }
 
     let (first, second) = columns.split_at(BITS);
-    let one = |at: usize| {
-        if at < BITS {
-            u64::from(first[at] & near ^ second[at] & far)
+    let one = |column: usize| {
+        if column < BITS {
+            u64::from(first[column] & near ^ second[column] & far)
         } else {
             0
         }
     };
 
-    let two = |at: usize| one(at) | one(at + 2) << 32;
+    let two = |column: usize| one(column) | one(column + 2) << 32;
     let mut found = masks::<BITS>();
     for (index, found) in found.iter_mut().enumerate() {
-        let four = |at: usize| halve(two(at), two(at + 1), 16, 0x0000_FFFF_0000_FFFF);
+        let four = |column: usize| halve(two(column), two(column + 1), 16, 0x0000_FFFF_0000_FFFF);
         let mut eight = halve(four(8 * index), four(8 * index + 4), 8, 0x00FF_00FF_00FF_00FF);
         eight ^= eight >> 4;
         eight ^= eight >> 2;
@@ -61,10 +66,10 @@ fn scalar<const BITS: usize>(columns: &[u32], near: u32, far: u32) -> Spread {
     found
 }
 
-/// Processes four columns in an SSE2 vector, which every x86-64 processor supports. This halves the number of
-/// instructions, so the processor overlaps twice as many keys.
+/// Processes four columns in an SSE2 vector, which every x86-64 CPU supports. This halves the number of
+/// instructions, so the CPU overlaps twice as many keys.
 #[cfg(target_arch = "x86_64")]
-mod vector {
+mod sse2 {
     use std::arch::x86_64::{
         __m128i, _mm_and_si128, _mm_cvtsi128_si64, _mm_packus_epi16, _mm_set1_epi16, _mm_set1_epi32,
         _mm_setzero_si128, _mm_slli_epi32, _mm_srli_epi16, _mm_srli_epi32, _mm_srli_si128, _mm_xor_si128,
@@ -76,8 +81,8 @@ mod vector {
     #[inline]
     #[target_feature(enable = "sse2")]
     fn four(columns: &[u32], from: usize) -> __m128i {
-        let at = from.min(columns.len() - 4);
-        let (Some(columns), missing) = (columns[at..].first_chunk::<4>(), from - at) else {
+        let column = from.min(columns.len() - 4);
+        let (Some(columns), missing) = (columns[column..].first_chunk::<4>(), from - column) else {
             return _mm_setzero_si128();
         };
 
@@ -91,15 +96,16 @@ mod vector {
         }
     }
 
+    /// Returns the parities of the eight columns from `from` on, one in each byte.
     #[inline]
     #[target_feature(enable = "sse2")]
     fn eight<const BITS: usize>(columns: &[u32], from: usize, near: __m128i, far: __m128i) -> u64 {
-        let masked = |at: usize| {
-            if at >= BITS {
+        let masked = |column: usize| {
+            if column >= BITS {
                 return _mm_setzero_si128();
             }
-            let near = _mm_and_si128(four(columns, at), near);
-            let far = _mm_and_si128(four(columns, BITS + at), far);
+            let near = _mm_and_si128(four(columns, column), near);
+            let far = _mm_and_si128(four(columns, BITS + column), far);
             _mm_xor_si128(near, far)
         };
 
@@ -143,7 +149,7 @@ mod vector {
 
 /// Processes up to eight columns in an AVX2 vector. A look-up of 7 bits takes 89 instructions instead of 102.
 #[cfg(all(target_arch = "x86_64", not(miri)))]
-pub(super) mod wide {
+pub(super) mod avx2 {
     use std::arch::x86_64::{
         __m256i, _mm256_and_si256, _mm256_maskload_epi32, _mm256_movemask_epi8, _mm256_set1_epi8,
         _mm256_set1_epi32, _mm256_set1_epi64x, _mm256_shuffle_epi8, _mm256_srli_epi16, _mm256_xor_si256,
@@ -175,7 +181,7 @@ pub(super) mod wide {
         bytes
     };
 
-    /// Does what [`super::holds`] does.
+    /// Returns whether the equation of a key holds.
     #[inline]
     #[target_feature(enable = "avx2")]
     pub(in super::super) fn holds<const BITS: usize>(
@@ -213,6 +219,7 @@ pub(super) mod wide {
         (halves ^ halves >> 1) & 0x1111_1111 == 0
     }
 
+    /// Returns a mask of the lanes that hold a column.
     const fn exists(columns: usize) -> [i32; 8] {
         let mut mask = [0; 8];
         let mut column = 0;
@@ -256,8 +263,8 @@ mod tests {
                 for mixed in (0..200).map(|key| mix(seed, key << 7)) {
                     let expected = holds::<BITS>(&columns, near, far, mixed);
                     #[expect(unsafe_code, reason = "vector instructions are chosen at run time")]
-                    // SAFETY: the processor has AVX2.
-                    let found = unsafe { wide::holds::<BITS>(&columns, near, far, mixed) };
+                    // SAFETY: the CPU has AVX2.
+                    let found = unsafe { avx2::holds::<BITS>(&columns, near, far, mixed) };
                     assert_eq!(found, expected, "{BITS}: {mixed:x}");
                 }
             }

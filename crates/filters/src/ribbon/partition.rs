@@ -1,11 +1,12 @@
-//! Sorts equations by their start.
+//! Sorts the mixed (scrambled) hashes of a static filter by the slot at which they start, in two counting
+//! sorts: first into *segments* of slots that fit in a CPU cache, and then within one segment at a time.
 
 use std::ops::Range;
 
 use backends::Result;
 
 use super::equation::{GROUP, start};
-use crate::bytes;
+use crate::format;
 
 /// The size of a segment. Solving takes about 30 bytes per slot, so the working memory of a segment fits in a
 /// cache.
@@ -19,7 +20,9 @@ pub(crate) struct Segments {
     mixed: Box<[u64]>,
     /// The end of each segment. The first one begins at 0.
     ends: Vec<usize>,
+    /// A segment has `2^bits` slots.
     bits: u32,
+    /// The total number of slots at which a hash can start.
     starts: u64,
 }
 
@@ -33,17 +36,19 @@ impl Segments {
             ends[segment(mix(*hash))] += 1;
         }
 
+        // Turn the counts into start offsets. Placing the hashes then advances each to the end of its
+        // segment.
         let mut begin = 0;
         for end in &mut ends {
             begin += std::mem::replace(end, begin);
         }
 
-        let mut sorted = bytes::zeros(hashes.len() as u64)?;
+        let mut sorted = format::zeros(hashes.len() as u64)?;
         for hash in hashes {
             let mixed = mix(*hash);
-            let at = &mut ends[segment(mixed)];
-            sorted[*at] = mixed;
-            *at += 1;
+            let next = &mut ends[segment(mixed)];
+            sorted[*next] = mixed;
+            *next += 1;
         }
 
         Ok(Self {
@@ -89,9 +94,9 @@ impl Segments {
         }
 
         for mixed in mixed {
-            let at = &mut sorted.ends[slot(*mixed)];
-            sorted.mixed[*at as usize] = *mixed;
-            *at += 1;
+            let next = &mut sorted.ends[slot(*mixed)];
+            sorted.mixed[*next as usize] = *mixed;
+            *next += 1;
         }
     }
 }

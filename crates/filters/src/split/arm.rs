@@ -1,4 +1,8 @@
-//! NEON, which every processor with ARM's 64-bit instructions has.
+//! The split-block Bloom filter with NEON, which every 64-bit ARM CPU has.
+//!
+//! A key sets one bit in each of the eight *lanes* of a cache line. Lane `i` consists of the 32-bit words `i`
+//! and `i + 8`. The hash is multiplied by a factor for each lane: the highest bit of the product selects the
+//! word, and the next five the bit. `portable.rs` does the same without vectors.
 
 use std::arch::{
     aarch64::{
@@ -12,39 +16,39 @@ use std::arch::{
 use super::portable::FACTORS;
 use crate::lines::{Line, Lines};
 
-/// Shows that the processor has NEON.
+/// Shows that the CPU has NEON.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Vectors(());
 
 impl Vectors {
-    /// Every such processor has the instructions.
+    /// Every such CPU has the instructions.
     pub(super) const fn detect() -> Option<Self> {
         Some(Self(()))
     }
 
     /// Returns whether all bits of `hash` are set in `line`.
     #[inline(always)]
-    pub(super) fn has(self, line: &Line, hash: u64) -> bool {
-        #[expect(unsafe_code, reason = "vector instructions are not in every processor")]
-        // SAFETY: the processor has NEON, since `self` exists.
+    pub(super) fn contains(self, line: &Line, hash: u64) -> bool {
+        #[expect(unsafe_code, reason = "vector instructions are not in every CPU")]
+        // SAFETY: the CPU has NEON, since `self` exists.
         unsafe {
-            has(line, hash)
+            contains(line, hash)
         }
     }
 
     /// Writes one result for each hash.
-    pub(super) fn has_all(self, lines: &Lines, hashes: &[u64], found: &mut [bool]) {
-        #[expect(unsafe_code, reason = "vector instructions are not in every processor")]
-        // SAFETY: the processor has NEON, since `self` exists.
+    pub(super) fn contains_all(self, lines: &Lines, hashes: &[u64], found: &mut [bool]) {
+        #[expect(unsafe_code, reason = "vector instructions are not in every CPU")]
+        // SAFETY: the CPU has NEON, since `self` exists.
         unsafe {
-            has_all(lines, hashes, found);
+            contains_all(lines, hashes, found);
         }
     }
 
     /// Sets the bits of all hashes, and returns the number of new keys.
     pub(super) fn set_all(self, lines: &mut Lines, hashes: &[u64]) -> u64 {
-        #[expect(unsafe_code, reason = "vector instructions are not in every processor")]
-        // SAFETY: the processor has NEON, since `self` exists.
+        #[expect(unsafe_code, reason = "vector instructions are not in every CPU")]
+        // SAFETY: the CPU has NEON, since `self` exists.
         unsafe {
             set_all(lines, hashes)
         }
@@ -52,11 +56,11 @@ impl Vectors {
 }
 
 /// Four lanes of a key: all bits set where the second word is selected, and the number of the bit.
-type Places = (uint32x4_t, int32x4_t);
+type LanePositions = (uint32x4_t, int32x4_t);
 
 #[inline]
 #[target_feature(enable = "neon")]
-fn places(hash: u64) -> [Places; 2] {
+fn lane_positions(hash: u64) -> [LanePositions; 2] {
     let hash = vdupq_n_u32(hash as u32);
     let (factors, _) = FACTORS.as_chunks::<4>();
     [&factors[0], &factors[1]].map(|factors| {
@@ -102,7 +106,10 @@ fn load(line: &Line) -> [uint32x4_t; 4] {
 /// Moves the bit of each lane to its highest bit, and returns whether all of them are set.
 #[inline]
 #[target_feature(enable = "neon")]
-fn all([a, b, c, d]: [uint32x4_t; 4], [(first_high, first), (second_high, second)]: [Places; 2]) -> bool {
+fn all_set(
+    [a, b, c, d]: [uint32x4_t; 4],
+    [(first_high, first), (second_high, second)]: [LanePositions; 2],
+) -> bool {
     let first = vshlq_u32(vbslq_u32(first_high, c, a), first);
     let second = vshlq_u32(vbslq_u32(second_high, d, b), second);
     vmaxvq_s32(vreinterpretq_s32_u32(vandq_u32(first, second))) < 0
@@ -110,16 +117,16 @@ fn all([a, b, c, d]: [uint32x4_t; 4], [(first_high, first), (second_high, second
 
 #[inline]
 #[target_feature(enable = "neon")]
-fn has(line: &Line, hash: u64) -> bool {
-    all(load(line), places(hash))
+fn contains(line: &Line, hash: u64) -> bool {
+    all_set(load(line), lane_positions(hash))
 }
 
 #[target_feature(enable = "neon")]
-fn has_all(lines: &Lines, hashes: &[u64], found: &mut [bool]) {
+fn contains_all(lines: &Lines, hashes: &[u64], found: &mut [bool]) {
     let mut found = found.iter_mut();
     lines.each(hashes, |line, hash| {
         if let Some(found) = found.next() {
-            *found = has(line, hash);
+            *found = contains(line, hash);
         }
     });
 }
@@ -129,11 +136,11 @@ fn set_all(lines: &mut Lines, hashes: &[u64]) -> u64 {
     let mut new = 0;
     lines.each(hashes, |line, hash| {
         let words = load(line);
-        let places = places(hash);
-        new += u64::from(!all(words, places));
+        let lane_positions = lane_positions(hash);
+        new += u64::from(!all_set(words, lane_positions));
 
-        let at: *mut u32 = line.0.as_ptr().cast_mut().cast();
-        for (quarter, (is_high, bit)) in places.into_iter().enumerate() {
+        let address: *mut u32 = line.0.as_ptr().cast_mut().cast();
+        for (quarter, (is_high, bit)) in lane_positions.into_iter().enumerate() {
             let bit = vshlq_u32(vdupq_n_u32(1 << 31), vnegq_s32(bit));
             let low = vorrq_u32(words[quarter], vbicq_u32(bit, is_high));
             let high = vorrq_u32(words[quarter + 2], vandq_u32(bit, is_high));
@@ -142,8 +149,8 @@ fn set_all(lines: &mut Lines, hashes: &[u64]) -> u64 {
             // SAFETY: a line has 16 numbers of 32 bits, and consists of atomics, which may be written through
             // a shared reference. The table is borrowed exclusively, so no other thread uses it.
             unsafe {
-                vst1q_u32(at.add(4 * quarter), low);
-                vst1q_u32(at.add(4 * quarter + 8), high);
+                vst1q_u32(address.add(4 * quarter), low);
+                vst1q_u32(address.add(4 * quarter + 8), high);
             }
         }
     });

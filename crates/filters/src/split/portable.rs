@@ -1,5 +1,6 @@
-//! Maps a key to the bits that it sets in its line, and does so without vector instructions. Stored filters
-//! depend on this mapping, so it must never change.
+//! Maps a key of a split-block filter to the eight bits that it sets in its cache line, one in each *lane*.
+//! This is the version without vector instructions. Stored filters depend on this mapping, so it must never
+//! change.
 //!
 //! Lane `i` of a line consists of its 32-bit words `i` and `i + 8`. A product of the low half of the hash,
 //! with a factor for each lane, selects the word by its highest bit, and the bit by the next five; the
@@ -27,7 +28,7 @@ pub(super) const FACTORS: [u32; LANES] = [
 
 /// Calls `each` with the word of 64 bits, and the bit in it, for every lane.
 #[inline(always)]
-pub(super) fn places(hash: u64, mut each: impl FnMut(usize, u64)) {
+pub(super) fn for_each_bit(hash: u64, mut each: impl FnMut(usize, u64)) {
     for (lane, factor) in FACTORS.into_iter().enumerate() {
         let product = (hash as u32).wrapping_mul(factor);
         let bit = 0x8000_0000 >> (product >> 26 & 31);
@@ -36,19 +37,19 @@ pub(super) fn places(hash: u64, mut each: impl FnMut(usize, u64)) {
     }
 }
 
-pub(super) fn has(line: &Line, hash: u64) -> bool {
+pub(super) fn contains(line: &Line, hash: u64) -> bool {
     let mut missing = 0;
-    places(hash, |word, bit| {
+    for_each_bit(hash, |word, bit| {
         missing |= bit & !line.0[word].load(Ordering::Relaxed);
     });
     missing == 0
 }
 
-pub(super) fn has_all(lines: &Lines, hashes: &[u64], found: &mut [bool]) {
+pub(super) fn contains_all(lines: &Lines, hashes: &[u64], found: &mut [bool]) {
     let mut found = found.iter_mut();
     lines.each(hashes, |line, hash| {
         if let Some(found) = found.next() {
-            *found = has(line, hash);
+            *found = contains(line, hash);
         }
     });
 }
@@ -57,7 +58,7 @@ pub(super) fn set_all(lines: &mut Lines, hashes: &[u64]) -> u64 {
     let mut new = 0;
     lines.each(hashes, |line, hash| {
         let mut changed = 0;
-        places(hash, |word, bit| {
+        for_each_bit(hash, |word, bit| {
             let before = line.0[word].load(Ordering::Relaxed);
             line.0[word].store(before | bit, Ordering::Relaxed);
             changed |= bit & !before;
@@ -76,7 +77,7 @@ mod tests {
     #[test]
     fn the_rule_stays_as_it_is() {
         let mut set = Vec::new();
-        places(0x0123_4567_89AB_CDEF, |word, bit| {
+        for_each_bit(0x0123_4567_89AB_CDEF, |word, bit| {
             set.push(64 * word as u32 + bit.trailing_zeros());
         });
         assert_eq!(set, [282, 313, 322, 369, 150, 447, 198, 495]);

@@ -1,4 +1,5 @@
-//! Stands in for vector instructions on other processors.
+//! The fallback for CPUs on which the split-block filter uses no vector instructions. It has the interface of
+//! `x86.rs` and `arm.rs`.
 
 use crate::lines::{Line, Lines};
 
@@ -11,11 +12,11 @@ impl Vectors {
         None
     }
 
-    pub(super) const fn has(self, _: &Line, _: u64) -> bool {
+    pub(super) const fn contains(self, _: &Line, _: u64) -> bool {
         match self {}
     }
 
-    pub(super) const fn has_all(self, _: &Lines, _: &[u64], _: &mut [bool]) {
+    pub(super) const fn contains_all(self, _: &Lines, _: &[u64], _: &mut [bool]) {
         match self {}
     }
 

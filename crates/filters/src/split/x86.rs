@@ -1,4 +1,8 @@
-//! AVX2.
+//! The split-block Bloom filter with AVX2.
+//!
+//! A key sets one bit in each of the eight *lanes* of a cache line. Lane `i` consists of the 32-bit words `i`
+//! and `i + 8`. The hash is multiplied by a factor for each lane: the highest bit of the product selects the
+//! word, and the next five the bit. `portable.rs` does the same without vectors.
 
 use std::arch::{
     asm,
@@ -13,7 +17,7 @@ use std::arch::{
 use super::portable::{FACTORS, LANES};
 use crate::lines::{Line, Lines};
 
-/// Shows that the processor has AVX2.
+/// Shows that the CPU has AVX2.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Vectors(());
 
@@ -30,15 +34,15 @@ impl Vectors {
 
     /// Returns whether all bits of `hash` are set in `line`.
     #[inline(always)]
-    pub(super) fn has(self, line: &Line, hash: u64) -> bool {
+    pub(super) fn contains(self, line: &Line, hash: u64) -> bool {
         let set: u32;
         #[expect(
             unsafe_code,
             reason = "a function with intrinsics cannot be inlined, and its call takes a third of a look-up"
         )]
-        // SAFETY: the processor has AVX2, since `self` exists. The instructions only read memory, as in
+        // SAFETY: the CPU has AVX2, since `self` exists. The instructions only read memory, as in
         // `load`. All vectors count as changed, because `vzeroupper` clears their upper halves. Without it,
-        // later code for processors without AVX could be slow.
+        // later code for CPUs without AVX could be slow.
         unsafe {
             asm!(
                 "vmovd xmm0, {hash:e}",
@@ -68,18 +72,18 @@ impl Vectors {
     }
 
     /// Writes one result for each hash.
-    pub(super) fn has_all(self, lines: &Lines, hashes: &[u64], found: &mut [bool]) {
+    pub(super) fn contains_all(self, lines: &Lines, hashes: &[u64], found: &mut [bool]) {
         #[expect(unsafe_code, reason = "vector instructions are chosen at run time")]
-        // SAFETY: the processor has AVX2, since `self` exists.
+        // SAFETY: the CPU has AVX2, since `self` exists.
         unsafe {
-            has_all(lines, hashes, found);
+            contains_all(lines, hashes, found);
         }
     }
 
     /// Sets the bits of all hashes, and returns the number of new keys.
     pub(super) fn set_all(self, lines: &mut Lines, hashes: &[u64]) -> u64 {
         #[expect(unsafe_code, reason = "vector instructions are chosen at run time")]
-        // SAFETY: the processor has AVX2, since `self` exists.
+        // SAFETY: the CPU has AVX2, since `self` exists.
         unsafe {
             set_all(lines, hashes)
         }
@@ -89,7 +93,7 @@ impl Vectors {
 /// The products of a hash, and the number of the bit in the selected word.
 #[inline]
 #[target_feature(enable = "avx2")]
-fn places(hash: u64) -> (__m256i, __m256i) {
+fn lane_positions(hash: u64) -> (__m256i, __m256i) {
     let products = _mm256_mullo_epi32(bytemuck::cast(ALIGNED.0), _mm256_set1_epi32(hash as i32));
     (
         products,
@@ -127,20 +131,20 @@ fn load(line: &Line) -> [__m256i; 2] {
 #[inline]
 #[target_feature(enable = "avx2")]
 fn store(line: &Line, [low, high]: [__m256i; 2]) {
-    let at: *mut __m256i = line.0.as_ptr().cast_mut().cast();
+    let address: *mut __m256i = line.0.as_ptr().cast_mut().cast();
     #[expect(unsafe_code, reason = "vectors have no atomic stores")]
     // SAFETY: a line has 64 bytes, is aligned to them, and consists of atomics, which may be written through
     // a shared reference. The caller has the table to itself.
     unsafe {
-        _mm256_store_si256(at, low);
-        _mm256_store_si256(at.add(1), high);
+        _mm256_store_si256(address, low);
+        _mm256_store_si256(address.add(1), high);
     }
 }
 
 /// Moves the bit of each lane to its highest bit, and returns whether all of them are set.
 #[inline]
 #[target_feature(enable = "avx2")]
-fn all(low: __m256i, high: __m256i, products: __m256i, bits: __m256i) -> bool {
+fn all_set(low: __m256i, high: __m256i, products: __m256i, bits: __m256i) -> bool {
     let words = _mm256_blendv_ps(float(low), float(high), float(products));
     _mm256_movemask_ps(float(_mm256_sllv_epi32(_mm256_castps_si256(words), bits))) == 0xFF
 }
@@ -152,13 +156,13 @@ fn float(vector: __m256i) -> __m256 {
 }
 
 #[target_feature(enable = "avx2")]
-fn has_all(lines: &Lines, hashes: &[u64], found: &mut [bool]) {
+fn contains_all(lines: &Lines, hashes: &[u64], found: &mut [bool]) {
     let mut found = found.iter_mut();
     lines.each(hashes, |line, hash| {
         if let Some(found) = found.next() {
             let [low, high] = load(line);
-            let (products, bits) = places(hash);
-            *found = all(low, high, products, bits);
+            let (products, bits) = lane_positions(hash);
+            *found = all_set(low, high, products, bits);
         }
     });
 }
@@ -167,9 +171,9 @@ fn has_all(lines: &Lines, hashes: &[u64], found: &mut [bool]) {
 fn set_all(lines: &mut Lines, hashes: &[u64]) -> u64 {
     let mut new = 0;
     lines.each(hashes, |line, hash| {
-        let (products, bits) = places(hash);
+        let (products, bits) = lane_positions(hash);
         let [low, high] = load(line);
-        new += u64::from(!all(low, high, products, bits));
+        new += u64::from(!all_set(low, high, products, bits));
 
         let bits = _mm256_srlv_epi32(_mm256_set1_epi32(i32::MIN), bits);
         let is_high = _mm256_srai_epi32::<31>(products);

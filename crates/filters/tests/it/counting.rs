@@ -15,7 +15,7 @@ fn small() -> Counting {
 fn what_was_added_and_taken_out_leaves_nothing() {
     let filter = small();
     (0..200).for_each(|key| _ = filter.insert_hash(hash(key)));
-    assert_eq!(filter.stuck(), 0);
+    assert_eq!(filter.saturated(), 0);
     (0..200).for_each(|key| assert!(filter.remove_hash(hash(key))));
     assert_eq!(filter.encode(7)[64..], small().encode(7)[64..]);
     assert!((0..200).all(|key| !filter.contains_hash(hash(key)) && !filter.remove_hash(hash(key))));
@@ -26,15 +26,15 @@ fn full_counters_stick_and_are_counted() {
     let filter = small();
     let key = hash(1);
     (0..14).for_each(|_| _ = filter.insert_hash(key));
-    assert_eq!((filter.len(), filter.stuck()), (1, 0));
+    assert_eq!((filter.len(), filter.saturated()), (1, 0));
     (0..3).for_each(|_| _ = filter.insert_hash(key));
-    assert_eq!(filter.stuck(), 7);
+    assert_eq!(filter.saturated(), 7);
 
     // 17 insertions were made, but only 15 could be counted. After 16 removals, the key must still be
     // present.
     (0..100).for_each(|_| assert!(filter.remove_hash(key)));
     assert!(filter.contains_hash(key));
-    assert_eq!(filter.stuck(), 7);
+    assert_eq!(filter.saturated(), 7);
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn keys_added_at_once_are_counted_as_one_by_one() {
     let mut at_once = small();
     keys().for_each(|hash| _ = single.insert_hash(hash));
     at_once.extend(keys());
-    assert!(single.stuck() >= 7);
+    assert!(single.saturated() >= 7);
     assert_eq!(single.encode(7), at_once.encode(7));
 }
 
@@ -77,7 +77,7 @@ fn threads_that_add_and_take_out_leave_the_keys_of_others() {
     });
 
     (0..100).for_each(|key| assert!(filter.remove_hash(hash(key))));
-    assert_eq!(filter.stuck(), 0);
+    assert_eq!(filter.saturated(), 0);
     assert_eq!(filter.encode(7)[64..], small().encode(7)[64..]);
 }
 

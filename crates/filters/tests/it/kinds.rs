@@ -48,8 +48,8 @@ fn an_overfull_filter_knows_how_wrong_it_is() {
         for times in [3, 20] {
             let hashes: Vec<u64> = (0..5_000 * times).map(hash).collect();
             let filter = AnyFilter::build(kind, Plan::for_rate(5_000, 0.01).unwrap(), &hashes).unwrap();
-            let strangers = (1 << 40..(1 << 40) + 20_000).filter(|key| filter.contains_hash(hash(*key)));
-            let rate = strangers.count() as f64 / 20_000.0;
+            let absent_keys = (1 << 40..(1 << 40) + 20_000).filter(|key| filter.contains_hash(hash(*key)));
+            let rate = absent_keys.count() as f64 / 20_000.0;
             let expected = filter.expected_rate();
 
             assert!(

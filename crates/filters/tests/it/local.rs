@@ -133,7 +133,7 @@ async fn a_rebuild_takes_in_what_the_scan_gives_and_writes_under_way() {
             .unwrap();
 
         assert_eq!((rebuilt.epoch, rebuilt.carried), (2, 0));
-        let strangers = (500..1_002)
+        let absent_keys = (500..1_002)
             .filter(|key| filter.answer(hash(*key)) == Maybe)
             .count();
         assert!(strangers < 25, "{kind}: {strangers}");
@@ -156,7 +156,7 @@ async fn a_filter_says_when_it_has_more_keys_than_planned() {
 
 #[tokio::test]
 async fn too_many_unsettled_writes_are_refused() {
-    let filter = Local::builder().unsettled(10).build().unwrap();
+    let filter = Local::builder().max_unsettled(10).build().unwrap();
     let nine = filter.announce(&hashes(0..9)).await.unwrap();
     assert_eq!(
         filter.announce(&hashes(9..11)).await.unwrap_err().kind(),
@@ -183,7 +183,7 @@ async fn a_rebuild_that_fails_leaves_the_old_filter() {
     for files in [false, true] {
         let builder = Local::builder();
         let filter = if files {
-            builder.folder(scratch.path())
+            builder.directory(scratch.path())
         } else {
             builder
         }
@@ -229,11 +229,11 @@ async fn after_close_calls_say_so() {
 #[tokio::test]
 async fn a_folder_belongs_to_one_process() {
     let scratch = Scratch::new().unwrap();
-    let first = Local::builder().folder(scratch.path()).build().unwrap();
-    let second = Local::builder().folder(scratch.path()).build();
+    let first = Local::builder().directory(scratch.path()).build().unwrap();
+    let second = Local::builder().directory(scratch.path()).build();
     assert_eq!(second.unwrap_err().kind(), ErrorKind::Conflict);
     drop(first);
-    Local::builder().folder(scratch.path()).build().unwrap();
+    Local::builder().directory(scratch.path()).build().unwrap();
 }
 
 #[test]
@@ -248,17 +248,17 @@ fn a_folder_is_free_once_its_filter_is_dropped() {
         });
 
         while !children.is_finished() {
-            drop(Local::builder().folder(scratch.path()).build().unwrap());
+            drop(Local::builder().directory(scratch.path()).build().unwrap());
         }
     });
 }
 
-/// Creates a folder with a filter of 1,000 keys and ten later ones.
+/// Creates a directory with a filter of 1,000 keys and ten later ones.
 async fn stored(kind: Kind, close: bool) -> Scratch {
-    let scratch = Scratch::new().expect("a folder");
+    let scratch = Scratch::new().expect("a directory");
     let filter = Local::builder()
         .kind(kind)
-        .folder(scratch.path())
+        .directory(scratch.path())
         .build()
         .expect("a filter");
 
@@ -285,7 +285,7 @@ async fn a_filter_outlives_its_process() {
         let scratch = stored(kind, close).await;
         let filter = Local::builder()
             .kind(kind)
-            .folder(scratch.path())
+            .directory(scratch.path())
             .build()
             .unwrap();
 
@@ -295,7 +295,7 @@ async fn a_filter_outlives_its_process() {
             "{kind} {close}"
         );
 
-        let strangers = (2_000..4_000)
+        let absent_keys = (2_000..4_000)
             .filter(|key| filter.answer(hash(*key)) == Maybe)
             .count();
         assert!(strangers < 50, "{kind} {close}: {strangers}");
@@ -322,7 +322,7 @@ async fn late_keys_are_found_whatever_room_the_next_process_has_for_them() {
         ] {
             let scratch = Scratch::new().unwrap();
             let life = |late: Option<u64>| {
-                let mut builder = Local::builder().kind(kind).folder(scratch.path());
+                let mut builder = Local::builder().kind(kind).directory(scratch.path());
                 if let Some(late) = late {
                     builder = builder.late_keys(late);
                 }
@@ -372,7 +372,7 @@ async fn a_write_that_the_last_process_left_is_carried_over_though_its_key_was_k
         let build = || {
             Local::builder()
                 .kind(kind)
-                .folder(scratch.path())
+                .directory(scratch.path())
                 .build()
                 .unwrap()
         };
@@ -405,8 +405,8 @@ async fn what_the_last_process_announced_leaves_room_for_the_next() {
     let scratch = Scratch::new().unwrap();
     let build = || {
         Local::builder()
-            .unsettled(100)
-            .folder(scratch.path())
+            .max_unsettled(100)
+            .directory(scratch.path())
             .build()
             .unwrap()
     };
@@ -433,7 +433,7 @@ async fn a_loss_of_power_takes_no_key_that_a_rebuild_carried_over() {
         let build = || {
             Local::builder()
                 .kind(kind)
-                .folder(scratch.path())
+                .directory(scratch.path())
                 .synced()
                 .build()
                 .unwrap()
@@ -477,7 +477,7 @@ async fn damaged_files_are_not_believed() {
         let scratch = stored(kind, true).await;
         let other = Local::builder()
             .kind(kind)
-            .folder(scratch.path())
+            .directory(scratch.path())
             .hasher(99)
             .build()
             .unwrap();
@@ -488,7 +488,7 @@ async fn damaged_files_are_not_believed() {
 async fn believes_nothing(kind: Kind, scratch: &Scratch, name: &str) {
     let filter = Local::builder()
         .kind(kind)
-        .folder(scratch.path())
+        .directory(scratch.path())
         .build()
         .expect("damage is no error");
 
@@ -517,8 +517,8 @@ async fn the_expected_rate_holds_after_late_keys() {
             .unwrap();
         filter.announce(&hashes(20_000..23_000)).await.unwrap().settle();
 
-        let strangers = filter.check(&hashes(1 << 40..(1 << 40) + 200_000)).await.unwrap();
-        let rate = strangers.iter().filter(|answer| **answer == Maybe).count() as f64 / 200_000.0;
+        let absent_keys = filter.check(&hashes(1 << 40..(1 << 40) + 200_000)).await.unwrap();
+        let rate = absent_keys.iter().filter(|answer| **answer == Maybe).count() as f64 / 200_000.0;
         let expected = filter.state().await.unwrap().expected_rate;
         assert!(
             (rate / expected - 1.0).abs() < 0.08,

@@ -3,6 +3,7 @@
 mod bloom_filter;
 mod common;
 mod counting;
+mod deprecated;
 mod golden;
 mod kinds;
 mod local;

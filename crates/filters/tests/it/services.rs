@@ -22,7 +22,7 @@ async fn a_filter_that_is_chosen_at_run_time_serves_requests() {
     let filter: Arc<dyn DynMembership> = Arc::new(
         Local::builder()
             .in_doubt(Duration::MAX)
-            .unsettled(usize::MAX)
+            .max_unsettled(usize::MAX)
             .build()
             .unwrap(),
     );

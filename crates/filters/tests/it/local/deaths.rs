@@ -37,8 +37,8 @@ impl Scan for Rows {
 
 /// The child process of the test below, which starts itself again. It announces keys one after the other,
 /// prints each, and rebuilds continuously.
-async fn a_writer_to_be_killed(folder: &str) {
-    let filter = Local::builder().folder(folder).build().expect("a filter");
+async fn a_writer_to_be_killed(directory: &str) {
+    let filter = Local::builder().directory(directory).build().expect("a filter");
     let from: u64 = env::var("FILTERS_TEST_FROM")
         .expect("a start")
         .parse()
@@ -73,8 +73,8 @@ async fn a_writer_to_be_killed(folder: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_process_forgets_no_key() {
-    if let Ok(folder) = env::var(FOLDER) {
-        return a_writer_to_be_killed(&folder).await;
+    if let Ok(directory) = env::var(FOLDER) {
+        return a_writer_to_be_killed(&directory).await;
     }
 
     let scratch = Scratch::new().unwrap();
@@ -108,7 +108,7 @@ async fn a_killed_process_forgets_no_key() {
 
         child.kill().unwrap();
         child.wait().unwrap();
-        let filter = Local::builder().folder(scratch.path()).build().unwrap();
+        let filter = Local::builder().directory(scratch.path()).build().unwrap();
         let denied: Vec<u64> = (1..from)
             .filter(|key| filter.answer(hash(*key)) == Answer::Absent)
             .collect();

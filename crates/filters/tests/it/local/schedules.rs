@@ -80,7 +80,7 @@ impl World {
 
                 match self.below(3) {
                     0 => {
-                        // A time-out: the database may still apply the write.
+                        // A timeout: the database may still apply the write.
                         self.lost.push(row);
 
                         if self.fault == Fault::SettleDoubts {
@@ -189,13 +189,13 @@ async fn rebuilt(world: &mut World, plan: Plan) -> bool {
 
 /// Runs a series of processes that are killed, each with different settings.
 async fn lives(seed: u64, most: u64) -> bool {
-    let scratch = Scratch::new().expect("a folder");
+    let scratch = Scratch::new().expect("a directory");
     let mut random = SplitMix64(!seed);
     let mut life = || {
         let builder = Local::builder()
             .kind(random.of(&KINDS))
             .late_keys(1 + random.below(40));
-        builder.folder(scratch.path()).build().expect("a filter")
+        builder.directory(scratch.path()).build().expect("a filter")
     };
 
     let mut world = World::new(seed, most, life(), Fault::None);

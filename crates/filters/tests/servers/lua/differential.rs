@@ -150,7 +150,7 @@ impl Run {
                     .serving
                     .as_ref()
                     .is_none_or(|serving| serving.contains_hash(*key));
-                assert_eq!(answer, Answer::may_be(expected), "{key:x}");
+                assert_eq!(answer, Answer::from_found(expected), "{key:x}");
                 self.counts[3 + usize::from(expected)] += 1;
             }
 

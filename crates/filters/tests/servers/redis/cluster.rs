@@ -141,7 +141,7 @@ pub(crate) async fn between(program: &str) -> Result<(), Failed> {
     Ok(())
 }
 
-/// The slot takes longer to move than the request time-out. In the meantime, no new key can be created in it.
+/// The slot takes longer to move than the request timeout. In the meantime, no new key can be created in it.
 pub(crate) async fn rebuilt_between(program: &str) -> Result<(), Failed> {
     let cluster = Arc::new(
         RedisCluster::builder(program)
@@ -165,7 +165,7 @@ pub(crate) async fn rebuilt_between(program: &str) -> Result<(), Failed> {
         let cluster = Arc::clone(&cluster);
         spawn_blocking(move || {
             // The pauses between attempts are at most 50 ms, so this many attempts take longer than the
-            // request time-out.
+            // request timeout.
             let refused = || cluster.errors("TRYAGAIN").is_ok_and(|refused| refused >= 100);
             eventually(LONG, "the rebuild waits", refused);
             cluster.move_slot(slot, from, to)

@@ -60,12 +60,12 @@ pub(crate) async fn restarted(program: &str, remembers: bool) -> Result<(), Fail
             assert_eq!(found(filter, &keys(kind, 20)).await?, 20);
         }
 
-        let strangers = found(filter, &keys(9, 1_000)).await?;
+        let absent_keys = found(filter, &keys(9, 1_000)).await?;
         assert!(
             if remembers {
-                strangers < 60
+                absent_keys < 60
             } else {
-                strangers == 1_000
+                absent_keys == 1_000
             },
             "{strangers}"
         );

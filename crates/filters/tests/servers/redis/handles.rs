@@ -148,21 +148,21 @@ async fn headless(own: &Own) -> Result<(), Failed> {
     let other = own.handle().await?;
     rebuild(&filter, 1_000, keys(1, 1_000)).await?;
 
-    let strangers = keys(2, 4_000);
-    assert!(found(&other, &strangers).await? < 100);
+    let absent_keys = keys(2, 4_000);
+    assert!(found(&other, &absent_keys).await? < 100);
 
     let tables = own.names(3).await?;
     own.ask::<u64>(cmd("DEL").arg(format!("{{{}:3}}:head", own.prefix)))
         .await?;
 
     // A handle that knows the table may continue to read it. Announcements detect the loss.
-    assert!(found(&filter, &strangers).await? < 100);
+    assert!(found(&filter, &absent_keys).await? < 100);
     filter.announce(&keys(3, 100)).await?.settle();
     assert_eq!(found(&other, &keys(3, 100)).await?, 100);
     own.ask::<u64>(cmd("DEL").arg(&tables)).await?;
 
     for filter in [&filter, &other, &own.handle().await?] {
-        let maybe = found(filter, &strangers).await?;
+        let maybe = found(filter, &absent_keys).await?;
         assert!((400..700).contains(&maybe), "{maybe} of 4000, not an eighth");
         assert_eq!(found(filter, &keys(1, 1_000)).await?, 1_000);
         assert_eq!(found(filter, &keys(3, 100)).await?, 100);
@@ -171,7 +171,7 @@ async fn headless(own: &Own) -> Result<(), Failed> {
     rebuild(&other, 1_000, keys(1, 1_000)).await?;
 
     for filter in [&filter, &other] {
-        assert!(found(filter, &strangers).await? < 100);
+        assert!(found(filter, &absent_keys).await? < 100);
         assert_eq!(
             found(filter, &keys(3, 100)).await?,
             100,
@@ -519,7 +519,7 @@ async fn remembered(own: &Own) -> Result<(), Failed> {
 }
 
 async fn overloaded(own: &Own) -> Result<(), Failed> {
-    let filter = own.with(|builder| builder.unsettled(8_000)).await?;
+    let filter = own.with(|builder| builder.max_unsettled(8_000)).await?;
     rebuild(&filter, 10_000, Vec::new()).await?;
 
     let mut taken = 0;
@@ -626,7 +626,7 @@ async fn foreign(own: &Own) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Continues a rebuild whose scan is stuck until its tables exist.
+/// Continues a rebuild whose scan is saturated until its tables exist.
 async fn begun(own: &Own, mut rebuild: Pin<&mut impl Future<Output = Result<Rebuilt>>>) {
     let mut seen = pin!(async { while own.names(7).await.unwrap().len() < 2 {} });
     poll_fn(|context| {
