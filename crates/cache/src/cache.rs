@@ -123,7 +123,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// Cancel-safe: the load continues without its caller, and its result is cached.
     pub fn get(&self, key: &K) -> impl Future<Output = Result<Option<V>>> + Send {
         async move {
-            if !self.0.filter.is_none() && self.0.is_denied(key).await {
+            if !self.0.filter.is_disabled() && self.0.is_denied(key).await {
                 return self.0.check_open("get").map(|()| None);
             }
 
@@ -158,7 +158,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// Cancel-safe, like [`get`](Self::get).
     pub fn get_many(&self, keys: &[K]) -> impl Future<Output = Vec<Result<Option<V>>>> + Send {
         async move {
-            if self.0.filter.is_none() {
+            if self.0.filter.is_disabled() {
                 return self.get_many_unfiltered(keys).await;
             }
 
@@ -223,6 +223,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 Ok(Some(entry)) => Ok(self.0.serve(key, entry)),
                 Ok(None) => {
                     missing.push(index);
+
                     // The load replaces this, unless the runtime ends first.
                     Err(self.0.closed("get_many", RUNTIME_ENDED))
                 }
@@ -294,6 +295,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     async fn write_or_delete(&self, key: &K, value: Option<V>) -> Result<Acks, WriteError> {
         let inner = Arc::clone(&self.0);
         let key = key.clone();
+
         // A caller that is dropped between the write and the invalidation would leave a stale entry.
         let written =
             run_to_completion(Box::pin(async move { inner.write(&key, value.as_ref()).await })).await;

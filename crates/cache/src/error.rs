@@ -1,4 +1,5 @@
-//! Errors of writes.
+//! [`WriteError`], which tells how far a write got: a write first changes the database, and then invalidates
+//! the cached entry.
 
 use std::fmt;
 

@@ -34,7 +34,7 @@ mod disabled {
 
     impl OptionalFilter {
         #[inline]
-        pub(crate) const fn is_none(&self) -> bool {
+        pub(crate) const fn is_disabled(&self) -> bool {
             true
         }
 
@@ -139,7 +139,7 @@ mod enabled {
         }
 
         #[inline]
-        pub(crate) const fn is_none(&self) -> bool {
+        pub(crate) const fn is_disabled(&self) -> bool {
             self.filter.is_none()
         }
 

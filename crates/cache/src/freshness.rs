@@ -1,4 +1,4 @@
-//! Lifetimes of entries, and early refreshes.
+//! Randomises the lifetimes of entries and the times of their refreshes, so that many do not load at once.
 
 use std::time::Duration;
 

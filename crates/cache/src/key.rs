@@ -37,6 +37,7 @@ macro_rules! numbers {
         impl Key for $number {
             fn encode(&self, out: &mut Vec<u8>) {
                 use std::io::Write;
+
                 // Writing to a vector cannot fail.
                 let _ = write!(out, "{self}");
             }

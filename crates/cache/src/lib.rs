@@ -1,12 +1,9 @@
-//! [`examples/late_load.rs`]: crate::Protocol
-//!
-
 // The examples in the README need these features.
 #![cfg_attr(any(not(doctest), all(feature = "redis", feature = "scylla")), doc = include_str!("../README.md"))]
 //!
 //! ## How a request travels
 //!
-//! 1. [`Cache::get`] asks the filter, if there is one, and then the [`Store`]. A hit ends here.
+//! 1. [`Cache::get`] checks the filter, if there is one, and then the [`Store`]. A hit ends here.
 //! 2. After a miss, it joins the load of the key that runs in this process, or starts one.
 //! 3. The load takes the lease of the key from the store, reads the row from the [`Source`], and fills the
 //!    entry. The store refuses the fill if the lease was revoked in the meantime.

@@ -126,6 +126,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         leader: &'a Leader<K, V>,
     ) -> LeaseOutcome<Lease<'a, K, V, S, T>, V> {
         let key = leader.key();
+
         // An invalidation has not reached the server yet, so its entry cannot be trusted.
         if self.retry_queue.contains(key) {
             return LeaseOutcome::None;
@@ -225,6 +226,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         match (lease, self.fill_for(row, started.elapsed(), random)) {
             (Some(mut lease), Some(fill)) => {
                 let step = leader.begin_step();
+
                 // The lease was still valid, so there was no invalidation since the load began.
                 if lease.fill(fill).await {
                     loaded.step = step;
@@ -326,7 +328,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             return;
         };
 
-        let number = leader.flight_id();
+        let flight_id = leader.flight_id();
         let mut lease = Lease {
             inner: self,
             key,
@@ -348,7 +350,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         self.counters.refreshes.increment();
 
         let flight_result =
-            match deadlock::run_as_load(number, self.load_and_fill(Some(lease), &leader)).await {
+            match deadlock::run_as_load(flight_id, self.load_and_fill(Some(lease), &leader)).await {
                 Ok(loaded) => {
                     self.cooldowns.record_success(key);
                     FlightResult::Value(loaded.value, loaded.step)

@@ -273,7 +273,8 @@ where
     /// Returns the weight of a value that exceeds the limit for all values together.
     fn excess_weight(&self, key: &K, fill: &Fill<V>) -> Option<u64> {
         let weight_limit = self.weight_limit.as_ref()?;
-        Some(weight_limit.weigh_value(key, fill.value.as_ref())).filter(|weight| *weight > weight_limit.max())
+        Some(weight_limit.weigh_value(key, fill.value.as_ref()))
+            .filter(|weight| *weight > weight_limit.limit())
     }
 
     /// Evicts entries, one shard after the other, until the total weight is within the limit.
@@ -284,7 +285,7 @@ where
         };
 
         let mut empty_shards = 0;
-        while weight_limit.total() > weight_limit.max() && empty_shards < self.shards.len() {
+        while weight_limit.total() > weight_limit.limit() && empty_shards < self.shards.len() {
             let shard = &self.shards[weight_limit.next_shard(self.shards.len())].0;
             let evicted = shard.lock().evict_content(Lookup {
                 now: self.now(),

@@ -268,6 +268,7 @@ END $changes$;
                 };
 
                 let version = version(column("store", row, 0)?)?;
+
                 // A delete draws a version that no row has, so that version is stale as well.
                 Ok(if is_delete {
                     Floor::at(version)

@@ -1,4 +1,4 @@
-//! A cache whose callers bring their own loads.
+//! [`SimpleCache`], a cache whose callers pass the load of a missing value with each read.
 
 use std::{borrow::Borrow, convert::Infallible, fmt, hash::Hash, sync::Arc, time::Duration};
 
@@ -251,7 +251,7 @@ impl<K, V> fmt::Debug for SimpleCache<K, V> {
         };
 
         f.debug_struct("SimpleCache")
-            .field("place", &location)
+            .field("location", &location)
             .finish_non_exhaustive()
     }
 }

@@ -117,6 +117,7 @@ impl<V> Slot<V> {
         seen: Option<u64>,
     ) -> LeaseResponse<&Content<V>> {
         let is_held = self.lease.is_some() && now < self.leased_until;
+
         // This takes two lookups, because the borrow checker does not accept a conditional return of the
         // borrowed content.
         if self

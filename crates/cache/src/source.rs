@@ -1,4 +1,7 @@
-//! The database behind a cache.
+//! [`Source`], the interface to the database behind a cache, and [`ReadOnly`], a source made from a function.
+//!
+//! A write returns a [`Floor`]: the highest version of the row that it has made stale. The cache refuses such
+//! versions for a while.
 
 use std::{any::TypeId, fmt, sync::Arc};
 

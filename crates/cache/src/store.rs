@@ -1,4 +1,8 @@
-//! The interface that every backend implements.
+//! [`Store`], the interface that every backend of a cache implements, and the types of its requests and
+//! responses.
+//!
+//! A key has up to three things: its *content* (the cached row), a *lease* (the right to fill it, which an
+//! invalidation revokes), and a *floor* (the version that a fill must exceed after an invalidation).
 
 use std::{fmt, pin::Pin, sync::Arc, time::Duration};
 

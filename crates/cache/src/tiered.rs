@@ -324,6 +324,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
 
     async fn fill(&self, key: &K, token: LeaseToken, fill: Fill<V>) -> Result<FillResponse> {
         let filled = self.shared.fill(key, token, fill).await;
+
         // The next reader creates the copy, under a lease of its own.
         self.copies.memory.remove_now(key);
         filled
@@ -347,6 +348,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
 
     async fn invalidate(&self, key: &K, floor: Floor, keep: Duration, ack: Ack) -> Result<Acks> {
         let acks = self.shared.invalidate(key, floor, keep, ack).await;
+
         // Invalidate the copy after the shared store; otherwise a read in between would copy the old entry
         // again. Do this even if the shared store has failed.
         self.copies.memory.invalidate_now(key, floor, FLOOR);

@@ -21,10 +21,11 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     pub(crate) async fn write(self: &Arc<Self>, key: &K, value: Option<&V>) -> Result<Acks, WriteError> {
         // After `close`, no task would deliver a queued invalidation.
         self.check_open("write").map_err(WriteError::Closed)?;
+
         // A row that the filter does not know would never be found. Deletes need no announcement; a rebuild
         // of the filter drops their keys.
         let announced = match value {
-            Some(_) if !self.filter.is_none() => Some(
+            Some(_) if !self.filter.is_disabled() => Some(
                 self.filter
                     .announce(key)
                     .await
@@ -54,6 +55,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         };
 
         let stored = self.source.store(given_key, value).await;
+
         // A write that may still take effect stays unsettled, so that rebuilds of the filter keep its key.
         let is_outcome_known = match &stored {
             Ok(_) => true,
@@ -142,6 +144,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         }
 
         let queued = self.retry_queue.push(key, floor);
+
         // New reads see the queued invalidation, and must not join a load that began earlier.
         self.flights.detach(key);
 

@@ -205,6 +205,7 @@ impl Merge for Blocked {
         }
 
         self.lines.merge(&other.lines);
+
         // This is an upper bound, because keys in both filters count twice.
         self.len.fetch_add(other.len(), Ordering::Relaxed);
         Ok(())

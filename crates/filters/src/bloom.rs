@@ -172,6 +172,7 @@ impl Bloom {
         let positions = self.position_count::<POSITIONS>();
         let first = positions.min(FIRST_POSITIONS);
         let others = positions.saturating_sub(FIRST_POSITIONS);
+
         // The keys that may still be present: their index in `found`, and their remaining sums.
         let mut candidates = [(0, Sums::of(0)); BATCH];
         for batch in hashes.chunks(BATCH) {

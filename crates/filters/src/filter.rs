@@ -1,4 +1,4 @@
-//! The traits of filters.
+//! The traits that the kinds of filters implement, and [`Kind`], which names them.
 
 use std::{fmt, str::FromStr};
 

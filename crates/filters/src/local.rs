@@ -319,6 +319,7 @@ impl Inner {
         }
 
         let inner = Arc::clone(self);
+
         // Use a task that runs to its end and holds the lock until then, because the system reports a write
         // error only once.
         blocking("announce", move || inner.sync().map(|added| *synced = added)).await?
@@ -373,6 +374,7 @@ fn closed(op: &'static str) -> Error {
     Error::new(ErrorKind::Closed, BACKEND, op, "the filter was closed")
 }
 
+/// Runs `work` on a thread that may block. It continues if the caller is dropped.
 async fn blocking<T: Send + 'static>(
     op: &'static str,
     work: impl FnOnce() -> T + Send + 'static,
@@ -430,6 +432,7 @@ impl Membership for Local {
 
     async fn announce(&self, hashes: &[u64]) -> Result<Announced> {
         self.0.check_open("announce")?;
+
         // Register the write first. A rebuild that starts now then either finds the keys there, or is seen by
         // `add` below.
         let registered = self.0.pending_writes.register(hashes)?;
@@ -469,6 +472,8 @@ impl Membership for Local {
 
         // A static filter is built from all keys at once.
         let mut static_keys = self.0.kind.is_static().then(Vec::new);
+
+        // Each round takes one batch: first the pending keys, and then those of the scan.
         loop {
             match &mut static_keys {
                 Some(static_keys) => static_keys.append(&mut hashes),
@@ -509,6 +514,7 @@ struct RunningRebuild {
 }
 
 impl RunningRebuild {
+    /// Creates the next epoch, and lets writers add their keys to it.
     fn begin(inner: &Arc<Inner>, plan: Plan) -> Result<Self> {
         if inner.rebuilding.swap(true, Ordering::AcqRel) {
             return Err(Error::new(
@@ -568,6 +574,7 @@ impl RunningRebuild {
 
             if let Some(files) = &inner.files {
                 files.commit(number, &build.next.encode(hasher))?;
+
                 // Writers must see both changes together.
                 let mut journals = files.journals.lock();
                 journals.serving = journals.next.take();

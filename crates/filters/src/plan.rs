@@ -1,4 +1,5 @@
-//! The dimensions of a filter.
+//! [`Plan`], the dimensions of a filter: its number of keys, its bits for each key, and its *positions*, the
+//! number of bits that one key sets.
 
 use backends::{Error, ErrorKind, Result};
 

@@ -75,6 +75,7 @@ fn over_blocks(mean: f64, rate: impl Fn(f64) -> f64) -> f64 {
 pub(crate) fn mean(len: usize, part: impl Fn(usize) -> f64) -> f64 {
     const MAX_SAMPLES: usize = 1 << 16;
     let samples = len.clamp(1, MAX_SAMPLES);
+
     // `index * len / samples` would overflow for a large table.
     let sample_index = |index: usize| index * (len / samples) + index * (len % samples) / samples;
     (0..samples.min(len))

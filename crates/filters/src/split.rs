@@ -173,6 +173,7 @@ impl Filter for Split {
 impl Insert for Split {
     fn insert_hash(&self, hash: u64) -> bool {
         let line = self.lines.of(hash);
+
         // A locked instruction for each word takes far longer than to see that none is needed.
         if self.contains(line, hash) {
             return false;
@@ -200,6 +201,7 @@ impl Merge for Split {
         }
 
         self.lines.merge(&other.lines);
+
         // This is an upper bound, because keys in both filters count twice.
         self.len.fetch_add(other.len(), Ordering::Relaxed);
         Ok(())

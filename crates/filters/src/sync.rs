@@ -1,4 +1,5 @@
-//! Atomic types. Under the model checker, these are its own.
+//! The atomic types of the filters. Under `--cfg patterns_loom` they are those of Loom, which tests every
+//! interleaving of threads.
 
 #[cfg(not(patterns_loom))]
 pub(crate) use std::sync::atomic::{AtomicU64, Ordering};

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bench::{BoxError, KeyDistribution, Keys, Rng};
-use cache::{LeaseResponse, Memory, Policy, LeaseToken, LeaseRequest};
+use cache::{LeaseRequest, LeaseResponse, LeaseToken, Memory, Policy};
 use peers::Broken;
 use serde::Serialize;
 

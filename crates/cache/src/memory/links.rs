@@ -141,6 +141,7 @@ impl LinkedQueues {
     #[inline]
     pub(super) fn record_use(&mut self, index: u32) {
         let state = &mut self.states[index as usize];
+
         // Avoid the write if nothing changes, so that the cache line stays clean.
         if state.uses < MAX_USES {
             state.uses += 1;

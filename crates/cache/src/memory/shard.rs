@@ -420,6 +420,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
     /// They are not always first, because a running load needs its lease.
     fn victim(&mut self, now: u64) -> Option<u32> {
         let bare = self.links.back(Queue::Bare);
+
         // A tenth of the capacity. Small shards allow up to 16, but at most half.
         let bare_limit = (self.capacity / 10).max((self.capacity / 2).min(16));
 
@@ -449,6 +450,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         loop {
             let small = self.links.back(Queue::Small);
             let main = self.links.back(Queue::Main);
+
             // Evict from the small queue while it is at its limit, and otherwise from the main one.
             let index = small
                 .filter(|_| self.links.len(Queue::Small) >= small_limit)

@@ -41,7 +41,7 @@ impl<K, V> WeightLimit<K, V> {
         }
     }
 
-    pub(super) const fn max(&self) -> u64 {
+    pub(super) const fn limit(&self) -> u64 {
         self.max
     }
 

@@ -76,6 +76,7 @@ impl Timestamps {
     /// [`Invalid`](ErrorKind::Invalid) if the clock is beyond [`Version::MAX`].
     pub fn next(&self) -> Result<Version> {
         let now = (self.time)();
+
         // No other data depends on this number, so relaxed ordering is enough.
         let mut last = self.last.load(Ordering::Relaxed);
         loop {
@@ -156,18 +157,18 @@ mod tests {
 
     #[test]
     fn of_several_writers_never_meet() {
-        let writers = |index| {
+        let writer = |index| {
             Timestamps::of_writer(index, 3)
                 .unwrap()
                 .time(times(&[100, 100, 107]))
         };
 
-        assert_eq!(taken(&writers(0), 3), [102, 105, 108]);
-        assert_eq!(taken(&writers(1), 3), [100, 103, 109]);
-        assert_eq!(taken(&writers(2), 3), [101, 104, 107]);
+        assert_eq!(taken(&writer(0), 3), [102, 105, 108]);
+        assert_eq!(taken(&writer(1), 3), [100, 103, 109]);
+        assert_eq!(taken(&writer(2), 3), [101, 104, 107]);
 
         let version = |version| Version::new(version).unwrap();
-        assert_eq!(writers(1).floor(version(103)), Floor::at(version(102)));
+        assert_eq!(writer(1).floor(version(103)), Floor::at(version(102)));
         assert_eq!(taken(&Timestamps::unique().time(|| 5), 3), [5, 6, 7]);
 
         for (index, writers) in [(0, 0), (3, 3), (4, 3)] {
@@ -212,6 +213,7 @@ mod tests {
     #[test]
     fn are_microseconds_of_the_wall_clock() {
         let now = Timestamps::new().next().unwrap().get();
+
         // Between the years 2025 and 2255.
         assert!(
             (1_735_689_600_000_000..Version::MAX.get()).contains(&now),

@@ -224,6 +224,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Entr
 
             if let Err(error) = &stored {
                 cache.record_fill_error(error);
+
                 // The old value must not stay. If this fails as well, it is queued.
                 drop(cache.invalidate(&key, Floor::UNKNOWN).await);
             }

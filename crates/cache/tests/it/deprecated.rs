@@ -1,5 +1,5 @@
 //! The names of release 0.1.0 keep working.
-#![expect(deprecated, reason = "the old names are the subject")]
+#![expect(deprecated, unused_qualifications, reason = "the old names are the subject")]
 
 use std::{num::NonZeroU64, time::Duration};
 

@@ -25,8 +25,8 @@ fn client(rows: &Rows, filter: &Local) -> Client {
 
 #[tokio::test]
 async fn a_stored_filter_is_not_asked_with_another_hasher() {
-    let folder = testkit::Scratch::new().unwrap();
-    let stored = || Local::builder().folder(folder.path());
+    let directory = testkit::Scratch::new().unwrap();
+    let stored = || Local::builder().directory(directory.path());
 
     let cache = |filter: &Local, hasher: Xxh3| {
         let store = Memory::builder().build::<u64, String>().unwrap();

@@ -44,6 +44,7 @@ pub(crate) fn for_each_bit(hash: u64, positions: u32, mut each: impl FnMut(usize
         let count = remaining.min(POSITIONS_PER_HASH);
         for index in 0..count {
             let position = mixed >> (index * POSITION_BITS);
+
             // Of the nine bits of a position, the upper three select the word.
             each((position >> 6) as usize % WORDS, (position % 64) as u32);
         }

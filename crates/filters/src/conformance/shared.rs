@@ -134,6 +134,7 @@ async fn a_key_announced_by_another_right_after_a_rebuild_is_found(f: Fixture) {
     for seed in 1..5 {
         other.assert_maybe(&keys(seed - 1, 0)).await;
         f.rebuild(1_000, keys(1, 100)).await;
+
         // This handle still believes that the old filter is in use, and never learned of the finished
         // rebuild.
         other.announce(&keys(10 + seed, 100)).await.settle();

@@ -160,6 +160,7 @@ impl<T: Fingerprint> Table<T> {
 
     fn attempt(hashes: &[u64], shape: Shape, attempt: u64) -> Result<Option<Self>> {
         let seed = seed(attempt);
+
         // Neighbours in this order have neighbouring slots, which are then in the CPU cache.
         let mut keys = Segments::new(hashes, shape.start_slots.into(), |hash| mix(hash, seed))?.into_mixed();
 
@@ -203,6 +204,7 @@ fn rotate([first, second, third]: [usize; 3], rank: u8) -> [usize; 3] {
 /// that is. Returns `false` if there is no such order.
 fn peel(keys: &mut [u64], ranks: &mut [u8], shape: Shape) -> Result<bool> {
     let size = shape.size();
+
     // For each slot, `sums` has the exclusive or of its keys. `counts` has their number in the upper six
     // bits, and the exclusive or of their ranks in the lower two. With one key left, these are that key and
     // its rank.

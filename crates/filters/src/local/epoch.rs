@@ -97,6 +97,7 @@ impl Epoch {
     /// Builds the static part.
     pub(super) fn build(&self, kind: Kind, plan: Plan, hashes: &[u64]) -> Result<()> {
         let base = AnyFilter::build(kind, plan, hashes)?;
+
         // Only one rebuild runs at a time, and it calls this once.
         let _ = self.base.set(base);
         Ok(())

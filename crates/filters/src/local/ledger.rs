@@ -113,6 +113,7 @@ impl Ledger {
 
     fn write(&mut self, hashes: &[u64], slots: &[u32]) -> io::Result<()> {
         let mut hashes = hashes.iter();
+
         // One system call for each run of adjacent slots.
         for slots in slots.chunk_by(|slot, next| slot + 1 == *next) {
             self.buffer.clear();

@@ -53,6 +53,7 @@ impl HostedBloom {
         hashes.sort_unstable();
         hashes.dedup();
 
+        // The hashes are sorted by segment, so those of each segment are one range.
         let mut pending = Vec::new();
         let mut first = 0;
         for group in hashes.chunk_by(|one, other| one.0 == other.0) {
@@ -179,6 +180,8 @@ impl HostedBloom {
         let keys = &self.keys[usize::from(segment)];
         let cached = cached.unwrap_or(&self.empty);
         let tables = [&cached.serving, &cached.building];
+
+        // Redis keys. The head stands in for a table that does not exist.
         command.arg(&keys.head);
 
         for table in tables {
@@ -186,6 +189,8 @@ impl HostedBloom {
         }
 
         command.arg(&keys.recent[0]).arg(&keys.recent[1]);
+
+        // The expected head, and the limits of the window of recent hashes.
         let is_empty = cached.serving.is_none() && cached.building.is_none();
         command.arg(&cached.bytes[..]).arg(u8::from(is_empty));
         command.arg(self.settings.in_doubt_ms).arg(self.window_bytes);
@@ -197,6 +202,7 @@ impl HostedBloom {
             command.arg(table.as_ref().map_or(0, |(table, _)| table.bytes()));
         }
 
+        // The arguments of `BITFIELD` for both tables, after their counts.
         let bits = tables.map(|table| {
             table
                 .as_ref()
@@ -250,21 +256,21 @@ impl HostedBloom {
     ) -> Result<Vec<Result<Value>>> {
         // On a single server, a replica or disk that has the last write has all earlier ones, so only the
         // last call waits. On a cluster, each call may go to another server.
-        let first = if self.redis.backend() == "redis" {
+        let first_durable = if self.redis.backend() == "redis" {
             count.saturating_sub(1)
         } else {
             0
         };
 
-        let mut results = if first == 0 {
+        let mut results = if first_durable == 0 {
             Vec::with_capacity(count)
         } else {
             self.scripts
-                .run(&self.redis, Script::Announce, first, &add_arguments)
+                .run(&self.redis, Script::Announce, first_durable, &add_arguments)
                 .await?
         };
 
-        let durable = (first..count).map(|index| {
+        let durable = (first_durable..count).map(|index| {
             let add_arguments = &add_arguments;
             async move {
                 let add_arguments = move |command: &mut Cmd| add_arguments(index, command);
@@ -282,6 +288,7 @@ impl HostedBloom {
                         add(&self.counters.unacknowledged, 1);
                         let kind = ErrorKind::Unavailable;
                         let backend = self.redis.backend();
+
                         // An announcement can be repeated safely.
                         Err(Error::new(kind, backend, "announce", missing_ack).with_retry(Retry::Safe))
                     }
@@ -293,7 +300,7 @@ impl HostedBloom {
 
         // If the last call wrote nothing, its wait did not cover the earlier calls, so they must be repeated.
         if !matches!(results.last(), Some(Ok(Value::Int(ADDED)))) {
-            for result in &mut results[..first] {
+            for result in &mut results[..first_durable] {
                 if matches!(result, Ok(Value::Int(ADDED))) {
                     *result = Ok(Value::Nil);
                 }
@@ -312,6 +319,8 @@ fn bits(table: &Table, hashes: &[u64]) -> Vec<u64> {
         for (word, mut remaining) in (0..).zip(block.bits) {
             while remaining != 0 {
                 let bit = u64::from(remaining.trailing_zeros());
+
+                // `^ 7` reverses the order of the bits within a byte.
                 bits.push(block.index * rule::BITS + word * 64 + (bit ^ 7));
                 remaining &= remaining - 1;
             }
@@ -391,8 +400,8 @@ mod tests {
 
             let mut expected = vec![0_u8; 640];
             for (word, bits) in block.bits.iter().enumerate() {
-                let head_of = block.index as usize * 64 + word * 8;
-                expected[head_of..head_of + 8].copy_from_slice(&bits.to_le_bytes());
+                let offset = block.index as usize * 64 + word * 8;
+                expected[offset..offset + 8].copy_from_slice(&bits.to_le_bytes());
             }
 
             assert_eq!(string, expected);

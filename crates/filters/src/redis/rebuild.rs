@@ -234,6 +234,7 @@ impl<'a> Lock<'a> {
         let cached = filter.cached.load();
         for (keys, cached) in filter.keys.iter().zip(cached.iter()) {
             let Some(table) = self.building else { break };
+
             // The head differs if the segment was not started, was finished, or was taken over by another
             // rebuild.
             let head = filter.next_head(cached.as_deref(), table);
@@ -404,6 +405,7 @@ impl HostedBloom {
                             let Value::BulkString(window) = window else {
                                 return Err(self.unexpected_reply(OP));
                             };
+
                             // The first eight bytes are the mark of the window.
                             let hashes = window.as_chunks().0.iter().skip(1);
                             carried.extend(hashes.map(|hash| (segment, u64::from_be_bytes(*hash))));

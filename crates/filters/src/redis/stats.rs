@@ -1,7 +1,11 @@
-//! Counters of a hosted filter.
+//! The counters of a Bloom filter on Redis.
+//!
+//! The filter is split into *segments*. Each has a *head*, the record that names its table of bits. A key is *announced*
+//! (added) before its row is written.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+/// Declares the public snapshot [`HostedStats`] and the live `Counters`, with the same fields.
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
         /// Counters since a [`HostedBloom`](super::HostedBloom) was built.

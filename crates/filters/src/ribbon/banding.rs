@@ -66,6 +66,7 @@ impl Band {
             let mut row = coefficients(*mixed);
 
             let mut sums = pack::<BITS>(sum::<BITS>(*mixed));
+
             // Coefficients beyond the segment select slots that are solved already. Move them into the sum.
             if slots_left < WIDTH {
                 let mut blocks = [[0; BITS]; 2];
@@ -75,6 +76,7 @@ impl Band {
             }
 
             let mut row = sums << 32 | u64::from(row);
+
             // While the slot has a row, subtract it, and move on to the first remaining coefficient.
             while let Some(other) = self.rows.get(slot).filter(|row| **row != 0) {
                 row ^= other;

@@ -83,6 +83,7 @@ impl Layer {
         let mut bumped_hashes = Vec::new();
 
         let table = columns.as_chunks_mut::<BITS>().0;
+
         // Go from right to left: the last equations of a segment depend on slots of the next one, which must
         // be solved first.
         for segment in (0..segments.len()).rev() {
@@ -136,6 +137,7 @@ impl Layer {
         let offset = start % WIDTH;
         let columns = &self.columns[block * BITS..][..2 * BITS];
         let row = coefficients(mixed);
+
         // The coefficients span two blocks. `far` takes two shifts, because one by 32 bits would overflow.
         let near = row << offset;
 

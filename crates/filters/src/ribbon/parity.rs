@@ -204,6 +204,7 @@ pub(super) mod avx2 {
         };
 
         let selected = _mm256_xor_si256(half(&columns[..BITS], near), half(&columns[BITS..], far));
+
         // With the bit of the sum, the number of ones is even in every column whose equation holds.
         let sum = _mm256_shuffle_epi8(_mm256_set1_epi64x(sums(mixed) as i64), bytemuck::cast(SUM));
         let one: __m256i = _mm256_and_si256(_mm256_set1_epi32(1), exists);

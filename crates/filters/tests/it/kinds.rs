@@ -26,7 +26,7 @@ fn no_key_is_missed() {
 }
 
 #[test]
-fn strangers_pass_at_the_expected_rate() {
+fn absent_keys_pass_at_the_expected_rate() {
     for &kind in KINDS {
         let filter = full(kind);
         let trials = 200_000;

@@ -136,7 +136,7 @@ async fn a_rebuild_takes_in_what_the_scan_gives_and_writes_under_way() {
         let absent_keys = (500..1_002)
             .filter(|key| filter.answer(hash(*key)) == Maybe)
             .count();
-        assert!(strangers < 25, "{kind}: {strangers}");
+        assert!(absent_keys < 25, "{kind}: {absent_keys}");
     }
 }
 
@@ -298,7 +298,7 @@ async fn a_filter_outlives_its_process() {
         let absent_keys = (2_000..4_000)
             .filter(|key| filter.answer(hash(*key)) == Maybe)
             .count();
-        assert!(strangers < 50, "{kind} {close}: {strangers}");
+        assert!(absent_keys < 50, "{kind} {close}: {absent_keys}");
 
         // The writes that the last process announced may still be in progress.
         let rebuilt = filter

@@ -9,7 +9,7 @@ use cache::{Fill, FillResponse, Floor, LeaseResponse, Memory, Policy};
 use clock::{ManualClock, PreciseClock};
 use testkit::SplitMix64;
 
-use super::{POLICIES, ms, read, request, store, token, value};
+use super::{POLICIES, lease_request, ms, read, store, token, value};
 
 #[test]
 fn there_are_never_more_entries_than_the_capacity() {
@@ -41,7 +41,7 @@ fn there_are_never_more_entries_than_the_capacity() {
                             0 => store.invalidate_now(&key, Floor::UNKNOWN, ms(3)),
                             1 => store.put_now(&key, value(key)),
                             _ => {
-                                if store.lease_now(&key, request(i + 1)) == LeaseResponse::Granted {
+                                if store.lease_now(&key, lease_request(i + 1)) == LeaseResponse::Granted {
                                     store.fill_now(&key, token(i + 1), value(key));
                                 }
                             }
@@ -67,7 +67,10 @@ fn one_entry_is_room_enough_for_one_key() {
     for policy in POLICIES {
         let (store, _) = store(1, policy);
         for key in 0..10 {
-            assert_eq!(store.lease_now(&key, request(key + 1)), LeaseResponse::Granted);
+            assert_eq!(
+                store.lease_now(&key, lease_request(key + 1)),
+                LeaseResponse::Granted
+            );
             assert_eq!(
                 store.fill_now(&key, token(key + 1), value(key)),
                 FillResponse::Stored
@@ -85,7 +88,7 @@ fn keys_that_are_never_filled_do_not_push_out_content() {
 
         for key in 0..100_000 {
             assert_eq!(
-                store.lease_now(&(10_000 + key), request(key + 1)),
+                store.lease_now(&(10_000 + key), lease_request(key + 1)),
                 LeaseResponse::Granted
             );
         }
@@ -103,7 +106,7 @@ fn loads_that_are_under_way_keep_their_leases_while_the_store_is_full() {
 
         for first in (10_000..20_000).step_by(100) {
             for key in first..first + 100 {
-                assert_eq!(store.lease_now(&key, request(key)), LeaseResponse::Granted);
+                assert_eq!(store.lease_now(&key, lease_request(key)), LeaseResponse::Granted);
             }
 
             for key in first..first + 100 {
@@ -169,7 +172,7 @@ fn values_never_weigh_more_than_they_may() {
             match random.below(8) {
                 0 => store.invalidate_now(&key, Floor::UNKNOWN, ms(3)),
                 1 => store.remove_now(&key),
-                2 | 3 if store.lease_now(&key, request(turn)) == LeaseResponse::Granted => {
+                2 | 3 if store.lease_now(&key, lease_request(turn)) == LeaseResponse::Granted => {
                     store.fill_now(&key, token(turn), fill(len));
                 }
                 _ => store.put_now(&key, fill(len)),

@@ -67,7 +67,7 @@ pub(crate) async fn restarted(program: &str, remembers: bool) -> Result<(), Fail
             } else {
                 absent_keys == 1_000
             },
-            "{strangers}"
+            "{absent_keys}"
         );
     }
 

@@ -626,7 +626,7 @@ async fn foreign(own: &Own) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Continues a rebuild whose scan is saturated until its tables exist.
+/// Continues a rebuild whose scan is stuck until its tables exist.
 async fn begun(own: &Own, mut rebuild: Pin<&mut impl Future<Output = Result<Rebuilt>>>) {
     let mut seen = pin!(async { while own.names(7).await.unwrap().len() < 2 {} });
     poll_fn(|context| {
