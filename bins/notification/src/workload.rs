@@ -214,6 +214,10 @@ impl Workload for NotifyWorkload {
         ]
     }
 
+    fn unit(&self) -> bench::Unit {
+        bench::Unit::new("notifications").in_batches_of(self.0.load.batch)
+    }
+
     async fn worker(&self, id: usize) -> Result<(), BoxError> {
         if id == 0 { self.0.start().await } else { Ok(()) }
     }

@@ -36,7 +36,12 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         None => args.check().map_err(Usage)?,
     }
 
-    let run = args.run();
+    let (run, _) = binkit::defaults::concurrency_and_batch(
+        "realtime-dashboard",
+        args.backend,
+        &args.run(),
+        Some(args.batch()),
+    );
     let config = run.config(None).in_batches(args.batch());
 
     // Connections and pages outlive the run.
@@ -59,6 +64,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         Backend::Memory => {
             let points = Points((0..args.participants).map(|_| AtomicU32::new(0)).collect());
             let ceiling = alone(&setting.config, "points alone, without ranks and leaders", points)?;
+            let ceiling = binkit::in_batches(ceiling, args.batch());
             setting.measure(&Arc::new(Leaderboard::new(shape)?), None, vec![ceiling], Vec::new)
         }
         Backend::Redis | Backend::RedisCluster => {
@@ -66,7 +72,8 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
             let redis = setting.runtime.block_on(Redis::connect(&config))?;
             let board = Arc::new(RedisBoard::new(redis, &servers::run_name("dashboard"), args.k)?);
             let memory = || setting.runtime.block_on(servers::memory(&config));
-            let status = setting.measure(&board, None, Vec::new(), memory);
+            let ceiling = servers::redis_ceiling(&config, setting.config.concurrency, args.batch());
+            let status = setting.measure(&board, None, Vec::from_iter(ceiling), memory);
             let removed = setting.runtime.block_on(board.remove());
             status.and_then(|status| Ok(removed.map(|()| status)?))
         }

@@ -236,6 +236,10 @@ impl Workload for Points {
         ]
     }
 
+    fn unit(&self) -> bench::Unit {
+        bench::Unit::new("updates").in_batches_of(self.batch as usize)
+    }
+
     async fn worker(&self, id: usize) -> Result<Worker, BoxError> {
         Ok(Worker {
             id,

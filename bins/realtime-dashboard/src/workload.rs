@@ -178,6 +178,12 @@ impl<B: Board + 'static> Workload for ScoreWorkload<B> {
         ]
     }
 
+    fn unit(&self) -> bench::Unit {
+        bench::Unit::new("updates")
+            .in_batches_of(self.0.batch)
+            .without_class(RANKED)
+    }
+
     async fn worker(&self, id: usize) -> Result<usize, BoxError> {
         Ok(id)
     }

@@ -220,6 +220,10 @@ impl Workload for OrderWorkload {
         ]
     }
 
+    fn unit(&self) -> bench::Unit {
+        bench::Unit::new("orders")
+    }
+
     async fn worker(&self, id: usize) -> Result<Worker, BoxError> {
         Ok(Worker {
             id,

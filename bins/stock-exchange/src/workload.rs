@@ -233,6 +233,10 @@ impl Workload for TradeWorkload {
         ]
     }
 
+    fn unit(&self) -> bench::Unit {
+        bench::Unit::new("orders")
+    }
+
     async fn worker(&self, id: usize) -> Result<TraderState, BoxError> {
         Ok(TraderState {
             trader: self.0.gateway.trader(id as u32)?,

@@ -60,6 +60,10 @@ impl Workload for CreateWorkload {
         CLASSES
     }
 
+    fn unit(&self) -> bench::Unit {
+        bench::Unit::new("links")
+    }
+
     async fn worker(&self, _id: usize) -> Result<(), BoxError> {
         Ok(())
     }

@@ -23,7 +23,7 @@ use crate::{
 };
 
 #[expect(clippy::doc_markdown, reason = "shown as help, where brackets would be noise")]
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Args {
     /// What to measure: create makes links, resolve follows them, search finds them by a part of their text;
     /// all does the first two
@@ -123,7 +123,20 @@ impl Args {
     }
 }
 
+impl Args {
+    /// These flags, with the concurrency that loads a disk or a server unless a flag sets it.
+    fn with_defaults(&self) -> Self {
+        let mut args = self.clone();
+        if self.data.is_some() || self.url.is_some() {
+            args.run = binkit::defaults::concurrency_on_disk("url-shortener", &self.run);
+        }
+
+        args
+    }
+}
+
 pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
+    let args = &args.with_defaults();
     let runtime = Runtime::new()?;
     let store = match (&args.data, &args.url) {
         (Some(directory), _) => runtime.block_on(StoreAccess::disk(directory))?,
@@ -208,7 +221,7 @@ fn resolve(args: &Args, store: StoreAccess, ledger: Ledger) -> anyhow::Result<Ex
     let config = args.run.config(None).in_batches(batch);
     let links = ledger.end();
     let keys = binkit::keys(links as u64, args.distribution)?;
-    let ceiling = alone(&config, "an array of URLs", Array::new(links))?;
+    let ceiling = binkit::in_batches(alone(&config, "an array of URLs", Array::new(links))?, batch);
     let clicks = args
         .clicks
         .then(|| Shortener::builder(Memory::new(Numbering::Scattered(Key::random()))).build());

@@ -65,6 +65,10 @@ impl Workload for ResolveWorkload {
         CLASSES
     }
 
+    fn unit(&self) -> bench::Unit {
+        bench::Unit::new("links").in_batches_of(self.batch)
+    }
+
     async fn worker(&self, id: usize) -> Result<(), BoxError> {
         if let Some(shortener) = self.clicks.clone().filter(|_| id == 0) {
             // The task suffixes with the runtime of the run.

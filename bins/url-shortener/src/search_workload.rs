@@ -130,6 +130,10 @@ impl Workload for SearchWorkload {
         CLASSES
     }
 
+    fn unit(&self) -> bench::Unit {
+        bench::Unit::new("searches")
+    }
+
     async fn worker(&self, _id: usize) -> Result<(), BoxError> {
         Ok(())
     }

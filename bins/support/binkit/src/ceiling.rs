@@ -32,6 +32,15 @@ pub fn alone(config: &Config, name: &str, part: impl Part) -> anyhow::Result<Cei
     })
 }
 
+/// Converts the `ceiling` of single requests for a run whose operations are `batch` requests each.
+#[must_use]
+pub fn in_batches(ceiling: Ceiling, batch: usize) -> Ceiling {
+    Ceiling {
+        ops_per_s: ceiling.ops_per_s / batch as f64,
+        ..ceiling
+    }
+}
+
 struct Loop<P>(P);
 
 impl<P: Part> Workload for Loop<P> {

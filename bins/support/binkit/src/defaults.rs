@@ -45,6 +45,7 @@ fn loads(command: &str, backend: Backend) -> (Load, Option<Load>) {
         ("pubsub", Redis | RedisCluster) => (single(256), Some(batched(8, 100))),
         ("pubsub", Kafka | KafkaCluster) => (single(1_024), Some(batched(8, 1_000))),
         ("cache" | "cache-filter", Redis | RedisCluster) => (single(256), None),
+        ("realtime-dashboard", _) => (single(256), Some(batched(8, 512))),
         ("cqrs", _) => (single(1_024), None),
         _ => (single(256), None),
     }

@@ -281,6 +281,7 @@ const STOCK_EXCHANGE: &[Label] = &[
     Label::new("replay_matches", "the journal gives the same bytes again")
         .shown_as("a replay of the journal gives the same events"),
     Label::new("prices_up_to_date", "every price subscriber has the last prices, however slow it is"),
+    Label::new("exchange_finished", "the exchange came to its end"),
     Label::new("trades", "trades"),
     Label::new("duplicates", "repeated orders"),
     Label::new("engine_starts", "lives of the engine").shown_as("starts of the engine"),

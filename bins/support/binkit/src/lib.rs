@@ -30,7 +30,7 @@ mod runtime;
 pub mod servers;
 
 pub use backend::Backend;
-pub use ceiling::{Part, alone};
+pub use ceiling::{Part, alone, in_batches};
 pub use count::{count_in, positive};
 pub use run::{drive, keys, measure};
 pub use runtime::{Runtime, spawn, wait, wait_on};
