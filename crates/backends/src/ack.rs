@@ -1,9 +1,19 @@
+//! Acknowledgement levels: how many copies of a write have to exist before it counts as done.
+
 use std::{fmt, str::FromStr};
 
 use crate::{Error, ErrorKind, Result};
 
 /// How many copies of a write are required, in addition to the one in the memory of the server: determines
 /// which writes a failover or a restart may lose.
+///
+/// ```
+/// use backends::Ack;
+///
+/// let ack: Ack = "replicas:2".parse()?;
+/// assert!(!ack.is_satisfied(1, false));
+/// # Ok::<(), backends::Error>(())
+/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Ack {
     /// No further copies. A failover, or a restart from disk, may lose the latest writes.
@@ -12,7 +22,7 @@ pub enum Ack {
     /// In the memory of this many replicas (`WAIT`). A failover to another replica may lose the write.
     Replicas(u32),
     /// On disks (`WAITAOF`). Needs Redis or Valkey 7.2 or later with append-only files, on servers that were
-    /// checked to wait for their disks before they answer.
+    /// checked to wait for their disks before they reply.
     Fsync {
         /// On the disk of the server itself.
         local: bool,
@@ -22,10 +32,10 @@ pub enum Ack {
 }
 
 impl Ack {
-    /// Whether the requirement is met if `replicas` replicas have the write; `fsynced` tells whether it is on
+    /// Whether the requirement is met if `replicas` replicas have the write; `fsynced` says whether it is on
     /// the disk of the server itself.
     #[must_use]
-    pub const fn is_given(self, replicas: u32, fsynced: bool) -> bool {
+    pub const fn is_satisfied(self, replicas: u32, fsynced: bool) -> bool {
         match self {
             Self::None => true,
             Self::Replicas(wanted) => replicas >= wanted,

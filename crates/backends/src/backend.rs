@@ -1,10 +1,14 @@
-//! One string that chooses the backend.
+//! [`Backend`]: the storages of a service, opened from one string such as `scylla://db/shop memory:`.
+//!
+//! A [`Storage`] is the memory of the process, a directory, or a connection to a server. A pattern is a crate
+//! that keeps its data in one: sagas, caches, rate limits. Its function `open` calls [`Backend::choose`] to
+//! find the storage.
 
 use std::{
     any::{Any, TypeId},
     collections::HashMap,
     fmt, mem,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 #[cfg(feature = "scylla")]
@@ -30,7 +34,7 @@ const BACKEND: &str = "backends";
 /// | text | storage | feature |
 /// |---|---|---|
 /// | `memory:` | the memory of this process | |
-/// | `./data`, `/var/lib/shop` | a local folder, which is created if it is missing | `disk` |
+/// | `./data`, `/var/lib/shop` | a local directory, which is created if it is missing | `disk` |
 /// | `redis://host`, `redis-cluster://host`, .. | Redis or Valkey | `redis` |
 /// | `kafka://host` | Apache Kafka | `kafka` |
 /// | `scylla://host/keyspace` | ScyllaDB or Cassandra | `scylla` |
@@ -65,7 +69,7 @@ pub struct Backend {
 pub enum Storage {
     /// The memory of this process.
     Memory,
-    /// A local folder.
+    /// A local directory.
     #[cfg(feature = "disk")]
     Disk(Disk),
     /// A Redis or Valkey server, or a cluster.
@@ -85,43 +89,47 @@ pub enum Storage {
 /// The values that patterns keep in memory, by type and name.
 #[derive(Default)]
 struct InMemory {
+    /// Each value with its generation.
     values: HashMap<(TypeId, String), (u64, Box<dyn Any + Send>)>,
-    /// The number of values so far, which distinguishes a value from its successor.
-    count: u64,
+    /// The generation of the newest value. It distinguishes a closed value from its replacement.
+    last_generation: u64,
     /// Whether the backend was closed.
     is_closed: bool,
 }
 
 impl Backend {
-    /// Connects to each storage in `text`, within the time-outs of its URL.
+    /// Connects to each storage in `text`, within the timeouts of its URL.
     ///
     /// For other settings, or a server that may be down when the service starts, make the connection yourself
-    /// and convert it: `Backend::from(redis)`. A folder whose path has a space is written as a URL,
+    /// and convert it: `Backend::from(redis)`. A directory whose path has a space is written as a URL,
     /// `file:///srv/my%20data`.
     ///
     /// # Errors
     ///
-    /// `Config` for a text that names no storage, or two of a kind; `Unsupported` for a storage whose feature
-    /// is not enabled; otherwise the errors of the folder and of the connections. Credentials are never
-    /// displayed.
+    /// [`Config`](crate::ErrorKind::Config) for a text that names no storage, or two of a kind;
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) for a storage whose feature is not enabled; otherwise
+    /// the errors of the directory and of the connections. Credentials are never displayed.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe. A dropped call may have created the folder.
+    /// Cancel safe. A dropped call may have created the directory.
     pub async fn open(text: &str) -> Result<Self> {
         Self::open_with_env(text, |_| None).await
     }
 
-    /// The same, with the `PG*` variables that [`Config::parse_with_env`](crate::Config::parse_with_env)
-    /// reads. `env` looks up a variable: `|name| std::env::var(name).ok()`.
+    /// Connects as [`open`](Self::open) does, and adds the `PG*` variables that
+    /// [`Config::parse_with_env`](crate::Config::parse_with_env) reads. `env` looks up a variable:
+    /// `|name| std::env::var(name).ok()`.
     ///
     /// # Errors
     ///
-    /// Those of [`open`](Self::open).
+    /// [`Config`](crate::ErrorKind::Config), [`Unsupported`](crate::ErrorKind::Unsupported),
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout), as for
+    /// [`open`](Self::open).
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe. A dropped call may have created the folder.
+    /// Cancel safe. A dropped call may have created the directory.
     pub async fn open_with_env(text: &str, env: impl Fn(&str) -> Option<String>) -> Result<Self> {
         let addresses = address::parse(text, &env)?;
         let mut storages = Vec::with_capacity(addresses.len());
@@ -143,8 +151,8 @@ impl Backend {
     ///
     /// # Errors
     ///
-    /// `Unsupported` if no storage can hold it; the text names those that can. `Closed` after
-    /// [`close`](Self::close).
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if no storage can hold it; the text names those that
+    /// can. [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
     pub fn choose(&self, what: &str, kinds: &[&str]) -> Result<&Storage> {
         self.check_open("open")?;
         let found = self
@@ -154,35 +162,36 @@ impl Backend {
         found.ok_or_else(|| self.unsupported(what, kinds))
     }
 
-    /// The same for data that may be lost with the process, such as limits: if no other storage can hold it,
-    /// a folder stands for memory.
+    /// [Chooses](Self::choose) a storage for data that may be lost with the process, such as rate limits. If
+    /// none can hold it and the backend has a directory, the data stays in memory.
     ///
     /// # Errors
     ///
-    /// The errors of [`choose`](Self::choose).
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if no storage can hold it, and there is no directory.
+    /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
     pub fn choose_volatile(&self, what: &str, kinds: &[&str]) -> Result<&Storage> {
         static MEMORY: Storage = Storage::Memory;
         self.check_open("open")?;
-        let has_folder = self.storages.iter().any(|storage| storage.name() == "disk");
+        let has_directory = self.storages.iter().any(|storage| storage.name() == "disk");
         self.choose(what, kinds)
-            .or_else(|error| if has_folder { Ok(&MEMORY) } else { Err(error) })
+            .or_else(|error| if has_directory { Ok(&MEMORY) } else { Err(error) })
     }
 
     /// The error of [`choose`](Self::choose).
     #[cold]
     fn unsupported(&self, what: &str, kinds: &[&str]) -> Error {
-        let all: Vec<_> = self.storages.iter().map(Storage::name).collect();
-        let instead: Vec<_> = kinds.iter().map(|kind| example(kind)).collect();
+        let present: Vec<_> = self.storages.iter().map(Storage::name).collect();
+        let suitable: Vec<_> = kinds.iter().map(|kind| example(kind)).collect();
 
         let text = format!(
             "{} cannot hold {what}: add {}",
-            all.join(" and "),
-            instead.join(" or ")
+            present.join(" and "),
+            suitable.join(" or ")
         );
 
         Error::new(
             ErrorKind::Unsupported,
-            all.first().unwrap_or(&BACKEND),
+            present.first().unwrap_or(&BACKEND),
             "open",
             text,
         )
@@ -194,7 +203,8 @@ impl Backend {
     ///
     /// # Errors
     ///
-    /// The error of the first one that cannot; `Closed` after [`close`](Self::close).
+    /// The error of the first one that cannot; [`Closed`](crate::ErrorKind::Closed) after
+    /// [`close`](Self::close).
     pub async fn health(&self) -> Result<()> {
         self.check_open("health")?;
         for storage in &*self.storages {
@@ -203,12 +213,12 @@ impl Backend {
         Ok(())
     }
 
-    /// Closes every storage, for all clones. Pending writes to a folder and to Kafka are completed first.
+    /// Closes every storage, for all clones. Pending writes to a directory and to Kafka are completed first.
     /// Afterwards, `health` and the function `open` of every pattern return `Closed`. Closing twice is not an
     /// error.
     ///
     /// Close the patterns first. One that is still open keeps its own handle on a server, and its data in
-    /// memory, until it is closed or dropped. In a folder, its calls return `Closed`.
+    /// memory, until it is closed or dropped. In a directory, its calls return `Closed`.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -222,18 +232,19 @@ impl Backend {
     ///
     /// # Errors
     ///
-    /// `Timeout` if Kafka has not stored a record in time. The other storages are closed nevertheless.
+    /// [`Timeout`](crate::ErrorKind::Timeout) if Kafka has not stored a record in time. The other storages
+    /// are closed nevertheless.
     ///
     /// # Cancel safety
     ///
     /// A dropped call may leave storages open. Another call closes them.
     pub async fn close(&self) -> Result<()> {
         let values = {
-            let mut in_memory = self.in_memory.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut in_memory = self.lock_memory();
             in_memory.is_closed = true;
             mem::take(&mut in_memory.values)
         };
-
+        // Their destructors run without the lock.
         drop(values);
 
         let mut result = Ok(());
@@ -244,12 +255,7 @@ impl Backend {
     }
 
     fn check_open(&self, op: &'static str) -> Result<()> {
-        if self
-            .in_memory
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .is_closed
-        {
+        if self.lock_memory().is_closed {
             return Err(Error::new(
                 ErrorKind::Closed,
                 BACKEND,
@@ -266,7 +272,8 @@ impl Backend {
     ///
     /// # Errors
     ///
-    /// The errors of [`Name::new`], and the errors of `make`.
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a name that is not a valid [`Name`], and the errors of
+    /// `make`.
     #[doc(hidden)]
     pub async fn in_memory<T, F>(
         &self,
@@ -279,10 +286,10 @@ impl Backend {
         F: Future<Output = Result<()>>,
     {
         Name::new(name)?;
-        let found = self.found::<T>(name);
+        let found = self.lock_memory().find::<T>(name);
 
-        let mut closed = None;
-        if let Some((number, value)) = found {
+        let mut closed_generation = None;
+        if let Some((generation, value)) = found {
             if !health(value.clone())
                 .await
                 .is_err_and(|error| error.kind() == ErrorKind::Closed)
@@ -290,39 +297,39 @@ impl Backend {
                 return Ok(value);
             }
 
-            closed = Some(number);
+            closed_generation = Some(generation);
         }
 
         let made = make()?;
-        let mut in_memory = self.in_memory.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut in_memory = self.lock_memory();
 
         // Another call may have been faster.
-        if let Some((number, value)) = in_memory.find::<T>(name)
-            && closed != Some(number)
+        if let Some((generation, value)) = in_memory.find::<T>(name)
+            && closed_generation != Some(generation)
         {
             return Ok(value);
         }
 
-        in_memory.count += 1;
-        let entry = (in_memory.count, Box::new(made.clone()) as Box<dyn Any + Send>);
+        in_memory.last_generation += 1;
+        let entry = (
+            in_memory.last_generation,
+            Box::new(made.clone()) as Box<dyn Any + Send>,
+        );
         in_memory
             .values
             .insert((TypeId::of::<T>(), name.to_owned()), entry);
         Ok(made)
     }
 
-    fn found<T: Clone + 'static>(&self, name: &str) -> Option<(u64, T)> {
-        self.in_memory
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .find(name)
+    fn lock_memory(&self) -> MutexGuard<'_, InMemory> {
+        self.in_memory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl InMemory {
     fn find<T: Clone + 'static>(&self, name: &str) -> Option<(u64, T)> {
-        let (number, value) = self.values.get(&(TypeId::of::<T>(), name.to_owned()))?;
-        Some((*number, value.downcast_ref::<T>()?.clone()))
+        let (generation, value) = self.values.get(&(TypeId::of::<T>(), name.to_owned()))?;
+        Some((*generation, value.downcast_ref::<T>()?.clone()))
     }
 }
 
@@ -434,7 +441,7 @@ async fn connect(address: Address) -> Result<Storage> {
     match (kind, address) {
         (_, Address::Memory) => Ok(Storage::Memory),
         #[cfg(feature = "disk")]
-        (_, Address::Folder(folder)) => Disk::open(folder).await.map(Storage::Disk),
+        (_, Address::Directory(directory)) => Disk::open(directory).await.map(Storage::Disk),
         #[cfg(feature = "redis")]
         ("redis", Address::Server(config)) => Redis::connect(&config).await.map(Storage::Redis),
         #[cfg(feature = "kafka")]
@@ -487,6 +494,7 @@ impl From<Storage> for Backend {
     }
 }
 
+/// Implements `From<connection>` for `Backend`, for each pair of a feature and its connection.
 macro_rules! from {
     ($($feature:literal $storage:ident)*) => {$(
         #[cfg(feature = $feature)]

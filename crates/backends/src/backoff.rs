@@ -1,11 +1,11 @@
-//! Pauses between attempts.
+//! Exponential backoff with jitter.
 
 use std::{
     hash::{BuildHasher, RandomState},
     time::Duration,
 };
 
-/// Pauses between attempts, which double up to a longest one.
+/// Pauses between attempts, which double up to a maximum.
 ///
 /// Each pause is random, between half of its length and all of it, so that clients that failed together do
 /// not return together. A constant serves as the template:
@@ -25,33 +25,37 @@ use std::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
     next: Duration,
-    longest: Duration,
+    max: Duration,
 }
 
 impl Backoff {
-    /// Pauses that begin with `first` and double up to `longest`.
+    /// Pauses that begin with `first` and double up to `max`.
     #[must_use]
-    pub const fn new(first: Duration, longest: Duration) -> Self {
-        Self { next: first, longest }
+    pub const fn new(first: Duration, max: Duration) -> Self {
+        Self { next: first, max }
     }
 
     /// The pause before the next attempt.
     #[must_use]
     pub fn pause(&mut self) -> Duration {
         // Each `RandomState` has different keys.
-        self.pause_by(RandomState::new().hash_one(0))
+        self.pause_with_random(RandomState::new().hash_one(0))
     }
 
-    /// The same with a random number of the caller, for tests that have to be repeatable.
+    /// The pause before the next attempt, with the jitter taken from `random`. For tests that have to be
+    /// repeatable.
     #[must_use]
-    pub fn pause_by(&mut self, random: u64) -> Duration {
-        let whole = self.next.min(self.longest);
-        self.next = whole.saturating_mul(2);
-        let half = whole / 2;
-        half + half.mul_f64((random >> 11) as f64 / (1_u64 << 53) as f64)
+    pub fn pause_with_random(&mut self, random: u64) -> Duration {
+        let full = self.next.min(self.max);
+        self.next = full.saturating_mul(2);
+
+        // The top 53 bits, which an `f64` holds exactly, give a fraction from 0 to 1.
+        let jitter = (random >> 11) as f64 / (1_u64 << 53) as f64;
+        let half = full / 2;
+        half + half.mul_f64(jitter)
     }
 
-    /// The same as it is after this many pauses.
+    /// The backoff as it is after this many pauses.
     #[must_use]
     pub const fn after(self, pauses: u32) -> Self {
         Self {
@@ -66,7 +70,9 @@ mod tests {
     use super::*;
 
     fn pauses(backoff: &mut Backoff, random: u64) -> Vec<u128> {
-        (0..5).map(|_| backoff.pause_by(random).as_millis()).collect()
+        (0..5)
+            .map(|_| backoff.pause_with_random(random).as_millis())
+            .collect()
     }
 
     #[test]
@@ -82,8 +88,8 @@ mod tests {
     #[test]
     fn extreme_pauses_are_no_error() {
         let mut backoff = Backoff::new(Duration::MAX, Duration::MAX);
-        assert!(backoff.pause_by(u64::MAX) >= Duration::MAX / 2);
-        assert!(backoff.pause_by(u64::MAX) <= Duration::MAX);
+        assert!(backoff.pause_with_random(u64::MAX) >= Duration::MAX / 2);
+        assert!(backoff.pause_with_random(u64::MAX) <= Duration::MAX);
         assert_eq!(
             Backoff::new(Duration::ZERO, Duration::ZERO).pause(),
             Duration::ZERO

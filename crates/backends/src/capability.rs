@@ -27,8 +27,11 @@ macro_rules! capability {
     ($(#[$attr:meta])* pub struct $name:ident { $($properties:tt)* }) => {
         $crate::capability! { @ [$(#[$attr])*] $name [] [] [] [] $($properties)* }
     };
-    // Processes one property at a time. The lists collect the fields, the arguments of `new`, the fields that
-    // it sets, and the builder methods.
+    // The rules that begin with `@` are internal. Each takes one property from `$rest`, extends the four
+    // lists in brackets, and calls the macro again. The lists are: the fields, the arguments of `new`, the
+    // initializers in `new`, and the builder methods.
+    //
+    // A flag: its builder method sets it.
     (@ $attr:tt $name:ident [$($field:tt)*] $args:tt [$($new:tt)*] [$($method:tt)*]
         $(#[$doc:meta])* pub $property:ident: bool = false, $($rest:tt)*
     ) => {
@@ -43,6 +46,7 @@ macro_rules! capability {
             ] $($rest)*
         }
     };
+    // An option: its builder method takes the content.
     (@ $attr:tt $name:ident [$($field:tt)*] $args:tt [$($new:tt)*] [$($method:tt)*]
         $(#[$doc:meta])* pub $property:ident: Option<$type:ty> = None, $($rest:tt)*
     ) => {
@@ -57,6 +61,7 @@ macro_rules! capability {
             ] $($rest)*
         }
     };
+    // A constant: it has no builder method.
     (@ $attr:tt $name:ident [$($field:tt)*] $args:tt [$($new:tt)*] [$($method:tt)*]
         $(#[$doc:meta])* pub $property:ident: $type:ty = const $default:expr, $($rest:tt)*
     ) => {
@@ -66,6 +71,7 @@ macro_rules! capability {
             ] $($rest)*
         }
     };
+    // Any other default: its builder method takes the value.
     (@ $attr:tt $name:ident [$($field:tt)*] $args:tt [$($new:tt)*] [$($method:tt)*]
         $(#[$doc:meta])* pub $property:ident: $type:ty = $default:expr, $($rest:tt)*
     ) => {
@@ -80,6 +86,7 @@ macro_rules! capability {
             ] $($rest)*
         }
     };
+    // No default: an argument of `new`.
     (@ $attr:tt $name:ident [$($field:tt)*] [$($arg:tt)*] [$($new:tt)*] $method:tt
         $(#[$doc:meta])* pub $property:ident: $type:ty, $($rest:tt)*
     ) => {
@@ -88,6 +95,7 @@ macro_rules! capability {
             [$($new)* $property,] $method $($rest)*
         }
     };
+    // No property is left: writes the struct and its methods.
     (@ [$($attr:tt)*] $name:ident [$($field:tt)*] [$($arg:tt)*] [$($new:tt)*] [$($method:tt)*]) => {
         $($attr)*
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]

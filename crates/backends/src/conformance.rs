@@ -1,4 +1,5 @@
-//! The common parts of the conformance suites of the pattern crates.
+//! The common parts of conformance suites. Each pattern crate has one: a list of test cases that all of its
+//! backends must pass.
 
 use std::fmt;
 
@@ -59,7 +60,7 @@ macro_rules! cases {
 }
 
 /// The contract of `open(&backend, name)`, for every pattern: the same [names](crate::Name) are valid on
-/// every storage, a name finds its data again, different names never meet, and a closed backend opens
+/// every storage, a name finds its data again, different names never share data, and a closed backend opens
 /// nothing.
 ///
 /// `visit` opens the pattern under a name, leaves a trace in it, and returns how many traces it found there.
@@ -83,10 +84,10 @@ pub async fn names_separate(
     for suffix in ["", ".staging", ":0", " {é}", " {É}"] {
         let name = format!("{unique}{suffix}");
         match visit(&name).await {
-            // A pattern may refuse a name whose data would meet that of an earlier one.
+            // A pattern may refuse a name whose data would collide with that of an earlier one.
             Err(error) if error.kind() == ErrorKind::Conflict && error.to_string().contains(&name) => {}
             traces => {
-                assert_eq!(done(traces), 0, "{name:?} has met another name");
+                assert_eq!(done(traces), 0, "{name:?} shares data with another name");
                 names.push(name);
             }
         }

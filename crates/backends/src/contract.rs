@@ -1,4 +1,14 @@
-//! Macros for the contracts that backends implement.
+//! Macros that make a trait with async methods usable as `dyn`.
+//!
+//! A *contract* is the trait that all backends of a pattern implement. Its methods return `impl Future`, so
+//! it is not object safe. Its *twin* is a second trait with the same methods, which return boxed futures.
+//! Three macros write the twin and the forwarding methods:
+//!
+//! 1. [`contract!`](crate::contract!) declares the trait, and a macro of the same name that remembers its
+//!    methods.
+//! 2. `contract_methods!` goes through these methods, and marks those that return a future as `async`.
+//! 3. `contract_method!` writes one method in the requested form: `declared`, `required`, `boxed` or
+//!    `forwarded`.
 
 use std::pin::Pin;
 
@@ -83,7 +93,10 @@ macro_rules! contract {
     };
 }
 
-/// Writes the methods of a [`contract!`] for an item, one after the other.
+/// Writes the methods of a [`contract!`], one after the other. `$item` is `[form contract [bounds]]`.
+///
+/// The rules match, in order: the end; a method that returns a future, without and with a default body; any
+/// other method, without and with one.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! contract_methods {
@@ -111,10 +124,11 @@ macro_rules! contract_methods {
     };
 }
 
-/// Writes a method of a [`contract!`] for an item.
+/// Writes one method of a [`contract!`] in the requested form. `$end` is `;` or the default body.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! contract_method {
+    // Methods without a future keep their signature in every form.
     ([declared $contract:ident $bounds:tt] [$($attr:tt)*] fn $name:ident $args:tt -> $output:ty, $end:tt) => {
         $($attr)* fn $name $args -> $output $end
     };
@@ -142,7 +156,8 @@ macro_rules! contract_method {
             (**$self).$name($($arg),*).await
         }
     };
-    // A boxed future borrows its arguments for one lifetime, which is written into every reference.
+    // The remaining forms return a boxed future, which borrows all arguments for one lifetime `'a`. The next
+    // three rules copy the arguments token by token, and write `'a` into every reference.
     ($item:tt $attr:tt async fn $name:ident($($args:tt)*) -> $output:ty, $end:tt) => {
         $crate::contract_method! { @borrow [$item $attr $name($($args)*) $output, $end] [] $($args)* }
     };
@@ -155,6 +170,7 @@ macro_rules! contract_method {
     (@borrow $method:tt [$($args:tt)*] $next:tt $($rest:tt)*) => {
         $crate::contract_method! { @borrow $method [$($args)* $next] $($rest)* }
     };
+    // All arguments are copied: writes the method.
     (@borrow
         [[declared $contract:ident [$($bounds:tt)*]] [$($attr:tt)*] $name:ident $unused:tt $output:ty, $end:tt]
         [$($args:tt)*]

@@ -1,22 +1,22 @@
 //! A macro for types of which only some fields are worth showing.
 
-/// Implements `Debug` for a type, with these fields. What is deeper in it, or the result of a method, has a
-/// name and a path.
+/// Implements `Debug` for a type, and shows only the listed fields. `label: path` shows a nested field or the
+/// result of a method under that label.
 ///
 /// ```
 /// use std::fmt::Debug;
 ///
 /// struct Store<K, C> {
 ///     name: String,
-///     place: (String, [u8; 4]),
+///     location: (String, [u8; 4]),
 ///     keys: Vec<K>,
 ///     clock: C,
 /// }
 ///
-/// backends::impl_debug!(<K, C: Debug> Store { name, folder: place.0, keys: keys.len(), clock });
+/// backends::impl_debug!(<K, C: Debug> Store { name, directory: location.0, keys: keys.len(), clock });
 ///
-/// let store = Store { name: "orders".to_owned(), place: ("/data".to_owned(), [0; 4]), keys: vec![7], clock: 1 };
-/// assert_eq!(format!("{store:?}"), r#"Store { name: "orders", folder: "/data", keys: 1, clock: 1, .. }"#);
+/// let store = Store { name: "orders".to_owned(), location: ("/data".to_owned(), [0; 4]), keys: vec![7], clock: 1 };
+/// assert_eq!(format!("{store:?}"), r#"Store { name: "orders", directory: "/data", keys: 1, clock: 1, .. }"#);
 /// ```
 #[macro_export]
 macro_rules! impl_debug {
@@ -34,6 +34,7 @@ macro_rules! impl_debug {
             }
         }
     };
+    // Internal rules: the value is the path if there is one, otherwise the field.
     (@ $field:expr) => {
         &$field
     };

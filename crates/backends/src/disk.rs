@@ -1,4 +1,8 @@
-//! Durable state in a local folder. Feature `disk`.
+//! Durable state in a local directory, in one SQLite file. Feature `disk`.
+//!
+//! A job is a closure that gets a connection. Writing jobs queue for one thread (`disk/writer.rs`), which
+//! commits them in batches. Reading jobs run on Tokio's blocking threads, each with a connection from a small
+//! pool.
 
 use std::{
     any::Any,
@@ -28,20 +32,20 @@ pub(crate) const BACKEND: &str = "disk";
 
 /// The file that holds the state of all patterns. SQLite keeps its journal next to it.
 const FILE: &str = "patterns.db";
-/// Maximum number of concurrent reads. More would only compete for the same processors.
-const READERS: usize = 8;
-/// Maximum number of waiting writes. Further callers wait for room.
-const QUEUE: usize = 16_384;
+/// Maximum number of concurrent reads. More would only compete for the same CPUs.
+const MAX_READERS: usize = 8;
+/// Maximum number of waiting writes. Further callers wait for capacity.
+const MAX_QUEUED_WRITES: usize = 16_384;
 /// How long another process may lock the file.
-const BUSY: Duration = Duration::from_secs(5);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between two attempts to open the file.
-const PAUSE: Duration = Duration::from_millis(5);
+const OPEN_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A local folder for state that has to survive `kill -9` and a power cut.
+/// A local directory for state that has to survive `kill -9` and a power cut.
 ///
-/// Clones share one connection: a service opens its folder once and gives a clone to each pattern. A write is
-/// acknowledged once it is on the disk; concurrent writes share one synchronization. Several processes may
-/// open one folder, and wait for each other's writes for up to 5 s.
+/// Clones share one connection: a service opens its directory once and gives a clone to each pattern. A write
+/// is acknowledged once it is on the disk; concurrent writes share one synchronization. Several processes may
+/// open one directory, and wait for each other's writes for up to 5 s.
 ///
 /// ```no_run
 /// # async fn f() -> backends::Result<()> {
@@ -55,11 +59,11 @@ const PAUSE: Duration = Duration::from_millis(5);
 pub struct Disk(Arc<Inner>);
 
 struct Inner {
-    folder: PathBuf,
+    directory: PathBuf,
     /// `None` once closed.
     writer: Mutex<Option<Writer>>,
-    idle: Mutex<Vec<Connection>>,
-    reads: Semaphore,
+    idle_readers: Mutex<Vec<Connection>>,
+    read_permits: Semaphore,
 }
 
 struct Writer {
@@ -76,28 +80,29 @@ impl Writer {
 }
 
 impl Disk {
-    /// Opens a folder, or creates it if it is missing. Needs a Tokio runtime.
+    /// Opens a directory, or creates it if it is missing. Needs a Tokio runtime.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// `Config` if the folder cannot be created or written, or contains something else; `Unavailable` while
-    /// another process locks the file.
-    pub async fn open(folder: impl Into<PathBuf>) -> Result<Self> {
-        Self::open_path(folder.into()).await
+    /// [`Config`](crate::ErrorKind::Config) if the directory cannot be created or written, or contains
+    /// something else; [`Unavailable`](crate::ErrorKind::Unavailable) while another process locks the file.
+    pub async fn open(directory: impl Into<PathBuf>) -> Result<Self> {
+        Self::open_path(directory.into()).await
     }
 
-    fn open_path(folder: PathBuf) -> BoxFuture<'static, Result<Self>> {
+    fn open_path(directory: PathBuf) -> BoxFuture<'static, Result<Self>> {
         Box::pin(blocking(move || {
-            fs::create_dir_all(&folder).map_err(|error| {
-                let message = format!("the folder {} cannot be created: {error}", folder.display());
+            fs::create_dir_all(&directory).map_err(|error| {
+                let message = format!("the folder {} cannot be created: {error}", directory.display());
                 Error::new(ErrorKind::Config, BACKEND, "open", message).with_source(error)
             })?;
 
-            let connection = connect(&folder, false)
-                .map_err(|error| disk_error("open", error).about(&folder.join(FILE).display().to_string()))?;
-            let (jobs, queue) = mpsc::channel(QUEUE);
+            let connection = connect(&directory, false).map_err(|error| {
+                disk_error("open", error).about(&directory.join(FILE).display().to_string())
+            })?;
+            let (jobs, queue) = mpsc::channel(MAX_QUEUED_WRITES);
 
             let thread = thread::Builder::new()
                 .name("patterns-disk".to_owned())
@@ -113,18 +118,18 @@ impl Disk {
                 })?;
 
             Ok(Self(Arc::new(Inner {
-                folder,
+                directory,
                 writer: Mutex::new(Some(Writer { jobs, thread })),
-                idle: Mutex::default(),
-                reads: Semaphore::new(READERS),
+                idle_readers: Mutex::default(),
+                read_permits: Semaphore::new(MAX_READERS),
             })))
         }))
     }
 
-    /// The folder.
+    /// The directory.
     #[must_use]
-    pub fn folder(&self) -> &Path {
-        &self.0.folder
+    pub fn directory(&self) -> &Path {
+        &self.0.directory
     }
 
     /// Checks that the file can be read. Writes nothing.
@@ -133,7 +138,9 @@ impl Disk {
     ///
     /// # Errors
     ///
-    /// The errors of the disk, and `Closed`.
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) if the disk fails,
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) if the file is damaged, [`Closed`](crate::ErrorKind::Closed)
+    /// after [`close`](Self::close).
     pub async fn health(&self) -> Result<()> {
         let job = erase(|connection| connection.query_row("SELECT 1", [], |_| Ok(())));
         self.run_read("health", job).await.map(drop)
@@ -153,7 +160,11 @@ impl Disk {
         if let Some(writer) = writer {
             let _ = writer.stop().await;
         }
-        self.0.idle.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.0
+            .idle_readers
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clear();
     }
 
     /// Runs `job` in its own transaction, and returns once the changes are on the disk. If it fails, its
@@ -163,9 +174,9 @@ impl Disk {
     ///
     /// # Errors
     ///
-    /// The errors of `job`, as converted by [`disk_error`]; `Closed`; `Unavailable` while another process
-    /// locks the file. An `Ambiguous` error means that the disk failed or became full while the changes were
-    /// committed.
+    /// The errors of `job`, as converted by [`disk_error`]; [`Closed`](crate::ErrorKind::Closed);
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) while another process locks the file. An `Ambiguous`
+    /// error means that the disk failed or became full while the changes were committed.
     ///
     /// # Panics
     ///
@@ -182,12 +193,12 @@ impl Disk {
     #[cfg(feature = "rusqlite-0_39")]
     fn run_write(&self, op: &'static str, job: Job) -> BoxFuture<'_, Result<Output>> {
         Box::pin(async move {
-            let (write, answered) = PendingWrite::new(op, job);
+            let (write, response) = PendingWrite::new(op, job);
             if self.jobs(op)?.send(write).await.is_err() {
                 return Err(closed(op));
             }
 
-            match answered.await {
+            match response.await {
                 Ok(Ok(result)) => result,
                 Ok(Err(panic)) => resume_unwind(panic),
                 Err(_) => Err(closed(op).with_retry(crate::Retry::Ambiguous)),
@@ -201,7 +212,8 @@ impl Disk {
     ///
     /// # Errors
     ///
-    /// The errors of `job`, as converted by [`disk_error`], all safe to repeat; `Closed`.
+    /// The errors of `job`, as converted by [`disk_error`], all safe to repeat;
+    /// [`Closed`](crate::ErrorKind::Closed).
     ///
     /// # Panics
     ///
@@ -217,23 +229,28 @@ impl Disk {
 
     fn run_read(&self, op: &'static str, job: Job) -> BoxFuture<'_, Result<Output>> {
         Box::pin(async move {
+            // Fails if the directory was closed.
             drop(self.jobs(op)?);
             let shared = Arc::clone(&self.0);
 
-            let Ok(_permit) = self.0.reads.acquire().await else {
+            let Ok(_permit) = self.0.read_permits.acquire().await else {
                 return Err(closed(op));
             };
 
             let read = blocking(move || {
-                let idle = shared.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
+                let idle = shared
+                    .idle_readers
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .pop();
                 let connection = match idle {
                     Some(connection) => connection,
-                    None => connect(&shared.folder, true)?,
+                    None => connect(&shared.directory, true)?,
                 };
 
                 let result = job(&connection);
                 shared
-                    .idle
+                    .idle_readers
                     .lock()
                     .unwrap_or_else(PoisonError::into_inner)
                     .push(connection);
@@ -241,37 +258,41 @@ impl Disk {
                 result
             });
 
-            read.await.map_err(|error| disk_error(op, error).of_read())
+            read.await
+                .map_err(|error| disk_error(op, error).mark_idempotent())
         })
     }
 
-    /// Updates the tables of `pattern`: runs each of `steps` that was not applied to this folder yet, in
-    /// order, in one transaction. Only append to `steps`, so that folders of all earlier releases can be
+    /// Updates the tables of `pattern`: runs each of `steps` that was not applied to this directory yet, in
+    /// order, in one transaction. Only append to `steps`, so that directories of all earlier releases can be
     /// opened.
     ///
     /// Not cancel safe, but safe to repeat.
     ///
     /// # Errors
     ///
-    /// `Unsupported` if a newer release has written the folder, and the errors of [`write`](Self::write).
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if a newer release has written the directory, and the
+    /// errors of [`write`](Self::write).
     #[cfg(feature = "rusqlite-0_39")]
     pub async fn migrate(&self, pattern: &'static str, steps: &'static [&'static str]) -> Result<()> {
         let known = steps.len();
-        match self
-            .write("migrate", move |connection| apply(connection, pattern, steps))
-            .await?
-        {
-            found if found > known => {
-                let message = format!(
-                    "{} was written by a newer release: {pattern} has format {found} there, and {known} here",
-                    self.folder().display()
-                );
-                Err(Error::new(ErrorKind::Unsupported, BACKEND, "migrate", message))
-            }
-            _ => Ok(()),
+        let found = self
+            .write("migrate", move |connection| {
+                apply_migrations(connection, pattern, steps)
+            })
+            .await?;
+        if found <= known {
+            return Ok(());
         }
+
+        let message = format!(
+            "{} was written by a newer release: {pattern} has format {found} there, and {known} here",
+            self.directory().display()
+        );
+        Err(Error::new(ErrorKind::Unsupported, BACKEND, "migrate", message))
     }
 
+    /// The queue of the writing thread.
     fn jobs(&self, op: &'static str) -> Result<mpsc::Sender<PendingWrite>> {
         let writer = self.0.writer.lock().unwrap_or_else(PoisonError::into_inner);
         writer
@@ -281,7 +302,9 @@ impl Disk {
     }
 }
 
-crate::impl_debug!(Disk { folder: 0.folder });
+crate::impl_debug!(Disk {
+    directory: 0.directory
+});
 
 /// A job whose type is erased, so that the code that runs it is compiled once.
 type Job = Box<dyn FnOnce(&Connection) -> rusqlite::Result<Output> + Send>;
@@ -309,14 +332,14 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 
 /// Runs the steps that were not applied yet. Returns how many were applied before.
 #[cfg(feature = "rusqlite-0_39")]
-fn apply(connection: &Connection, pattern: &str, steps: &[&str]) -> rusqlite::Result<usize> {
+fn apply_migrations(connection: &Connection, pattern: &str, steps: &[&str]) -> rusqlite::Result<usize> {
     use rusqlite::{OptionalExtension, params};
 
     connection.execute_batch(
         "CREATE TABLE IF NOT EXISTS patterns_format (pattern TEXT PRIMARY KEY, steps INTEGER NOT NULL) STRICT",
     )?;
 
-    let done: Option<i64> = connection
+    let applied: Option<i64> = connection
         .query_row(
             "SELECT steps FROM patterns_format WHERE pattern = ?1",
             [pattern],
@@ -324,9 +347,9 @@ fn apply(connection: &Connection, pattern: &str, steps: &[&str]) -> rusqlite::Re
         )
         .optional()?;
 
-    let done = usize::try_from(done.unwrap_or(0)).unwrap_or(usize::MAX);
-    if done < steps.len() {
-        for step in &steps[done..] {
+    let applied = usize::try_from(applied.unwrap_or(0)).unwrap_or(usize::MAX);
+    if applied < steps.len() {
+        for step in &steps[applied..] {
             connection.execute_batch(step)?;
         }
 
@@ -336,7 +359,7 @@ fn apply(connection: &Connection, pattern: &str, steps: &[&str]) -> rusqlite::Re
         )?;
     }
 
-    Ok(done)
+    Ok(applied)
 }
 
 fn closed(op: &'static str) -> Error {
@@ -344,25 +367,27 @@ fn closed(op: &'static str) -> Error {
 }
 
 /// Opens the file with retries: SQLite does not wait while another process changes the journal mode, which
-/// happens in a new folder.
-fn connect(folder: &Path, only_reads: bool) -> rusqlite::Result<Connection> {
-    let mut left = BUSY;
+/// happens in a new directory.
+fn connect(directory: &Path, is_read_only: bool) -> rusqlite::Result<Connection> {
+    let mut remaining = BUSY_TIMEOUT;
     loop {
-        match try_connect(folder, only_reads) {
-            Err(error) if error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) && !left.is_zero() => {
-                thread::sleep(PAUSE);
-                left = left.saturating_sub(PAUSE);
+        match try_connect(directory, is_read_only) {
+            Err(error)
+                if error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) && !remaining.is_zero() =>
+            {
+                thread::sleep(OPEN_RETRY_INTERVAL);
+                remaining = remaining.saturating_sub(OPEN_RETRY_INTERVAL);
             }
             connected => return connected,
         }
     }
 }
 
-fn try_connect(folder: &Path, only_reads: bool) -> rusqlite::Result<Connection> {
+fn try_connect(directory: &Path, is_read_only: bool) -> rusqlite::Result<Connection> {
     let flags =
         OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let connection = Connection::open_with_flags(folder.join(FILE), flags)?;
-    connection.busy_timeout(BUSY)?;
+    let connection = Connection::open_with_flags(directory.join(FILE), flags)?;
+    connection.busy_timeout(BUSY_TIMEOUT)?;
     connection.set_prepared_statement_cache_capacity(128);
 
     // Prevents a manipulated file from making SQLite do more than store and find rows.
@@ -379,7 +404,8 @@ fn try_connect(folder: &Path, only_reads: bool) -> rusqlite::Result<Connection> 
 
     // A checkpoint blocks writers, so it runs every 40 MB instead of every 4 MB.
     connection.pragma_update(None, "wal_autocheckpoint", 10_000)?;
+    // A negative size is in KiB: 32 MiB.
     connection.pragma_update(None, "cache_size", -32_768)?;
-    connection.pragma_update(None, "query_only", only_reads)?;
+    connection.pragma_update(None, "query_only", is_read_only)?;
     Ok(connection)
 }

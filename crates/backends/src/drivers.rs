@@ -15,8 +15,13 @@ pub mod redis_1 {
 #[cfg(feature = "rdkafka-0_39")]
 pub mod rdkafka_0_39 {
     #[doc(hidden)]
+    #[expect(deprecated, reason = "the old paths")]
+    pub use crate::deprecated::rdkafka::{Fetched, Taken, confirmed};
+    #[doc(hidden)]
     pub use crate::kafka::kit;
-    pub use crate::kafka::{Fetched, Producer, Record, Taken, TopicInfo, confirmed, kafka_error};
+    pub use crate::kafka::{
+        Producer, Record, RecordBatch, RecordQueue, TopicInfo, confirmed_offset, kafka_error,
+    };
 }
 
 /// For code that uses the `scylla` crate, version 1. Feature `scylla-1`.
@@ -35,6 +40,9 @@ pub mod rusqlite_0_39 {
 /// For code that uses the `tokio-postgres` crate, version 0.7. Feature `tokio-postgres-0_7`.
 #[cfg(feature = "tokio-postgres-0_7")]
 pub mod tokio_postgres_0_7 {
-    pub use crate::postgres::{Connection, Value, column, migration, part_of, postgres_error};
+    #[doc(hidden)]
+    #[expect(deprecated, reason = "the old path")]
+    pub use crate::deprecated::part_of;
+    pub use crate::postgres::{Connection, Value, column, migration, postgres_error, shard_of};
     pub use tokio_postgres;
 }

@@ -1,3 +1,10 @@
+//! The error type of all crates. An [`Error`] has an [`ErrorKind`], which says what went wrong, and a
+//! [`Retry`], which says whether the call may be repeated.
+//!
+//! The handlers of a service (stream consumers, saga steps, reactors) may return errors of any type, often an
+//! `Error` inside a box or `anyhow`. Such errors cannot always be downcast, so two functions look into them
+//! through `Display`: [`Error::wraps_refusal`] and `Error::describe`.
+
 use std::{cell::Cell, error, fmt, time::Duration};
 
 /// The kind of an error, in terms that a caller can act on.
@@ -6,9 +13,9 @@ use std::{cell::Cell, error, fmt, time::Duration};
 pub enum ErrorKind {
     /// The request itself is wrong: a zero cost, a key that is too long, an empty batch.
     Invalid,
-    /// The server cannot be reached, or answered that it cannot serve requests now.
+    /// The server cannot be reached, or replied that it cannot serve requests now.
     Unavailable,
-    /// No answer within the time limit.
+    /// No reply within the time limit.
     Timeout,
     /// A concurrent writer came first; nothing was changed.
     Conflict,
@@ -45,11 +52,11 @@ impl ErrorKind {
 /// Whether the same call may be made again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Retry {
-    /// The same call will fail again.
+    /// A repeated call will fail again.
     Never,
     /// Nothing happened. Call again after a pause.
     Safe,
-    /// The request may have been executed: there was a time-out, or the connection broke after it was sent.
+    /// The request may have been executed: there was a timeout, or the connection broke after it was sent.
     /// Do not repeat a write that is not idempotent without further checks.
     Ambiguous,
 }
@@ -58,6 +65,14 @@ pub enum Retry {
 ///
 /// Its text is one line in lower case. The cause is available as [`source`](error::Error::source). Neither
 /// contains credentials.
+///
+/// ```
+/// use backends::{Error, ErrorKind, Retry};
+///
+/// let error = Error::new(ErrorKind::Timeout, "redis", "acquire", "no reply within 50 ms");
+/// assert_eq!(error.retry(), Retry::Ambiguous);
+/// assert_eq!(error.to_string(), "redis acquire: no reply within 50 ms (timeout)");
+/// ```
 pub struct Error(Box<Inner>);
 
 struct Inner {
@@ -83,43 +98,49 @@ impl Error {
     /// [`is_refusal`](Self::is_refusal).
     pub const REFUSAL: &'static str = "refused, without an effect";
 
-    /// An error that a service returns when it cannot do its work now: `Unavailable`, so the call is made
-    /// again after a pause. `why` is a text or another error.
+    /// A failure of a handler that may pass, such as a service that is down. After a pause, a stream delivers
+    /// the record again, a saga tries the step again, and a reactor gets the event again.
+    ///
+    /// Its kind is [`ErrorKind::Unavailable`]. `cause` is a text or another error.
     ///
     /// ```
     /// use backends::{Error, Retry};
     ///
     /// async fn on_paid() -> backends::Result<()> {
-    ///     Err(Error::later("the printer is busy"))
+    ///     Err(Error::transient("the printer is busy"))
     /// }
-    /// assert_eq!(Error::later("the printer is busy").retry(), Retry::Safe);
-    /// assert_eq!(Error::never("no such customer").retry(), Retry::Never);
+    /// assert_eq!(Error::transient("the printer is busy").retry(), Retry::Safe);
+    /// assert_eq!(Error::permanent("no such customer").retry(), Retry::Never);
     /// ```
-    pub fn later(why: impl fmt::Display) -> Self {
-        Self::new(ErrorKind::Unavailable, "", "", format!("{why:#}"))
+    pub fn transient(cause: impl fmt::Display) -> Self {
+        Self::new(ErrorKind::Unavailable, "", "", format!("{cause:#}"))
     }
 
-    /// An error that no further attempt can avoid: `Invalid`.
-    pub fn never(why: impl fmt::Display) -> Self {
-        Self::new(ErrorKind::Invalid, "", "", format!("{why:#}"))
+    /// A failure of a handler that no further attempt can avoid, such as an unknown customer. A stream moves
+    /// the record to its dead letters, a saga treats the step as refused, and a reactor parks the stream of
+    /// the event.
+    ///
+    /// Its kind is [`ErrorKind::Invalid`]. `cause` is a text or another error.
+    pub fn permanent(cause: impl fmt::Display) -> Self {
+        Self::new(ErrorKind::Invalid, "", "", format!("{cause:#}"))
     }
 
     /// Whether an error of any type says that the request was refused, and had no effect: an error of the
-    /// kind `Invalid`, a command that an aggregate refused, or an error of a service that returns
-    /// [`REFUSAL`](Self::REFUSAL) as its `description`.
+    /// kind [`Invalid`](crate::ErrorKind::Invalid), a command that an aggregate refused, or an error of a
+    /// service that returns [`REFUSAL`](Self::REFUSAL) as its `description`.
     ///
     /// A saga refuses a step after such an error, instead of trying it again.
     pub fn is_refusal(error: &(impl error::Error + ?Sized)) -> bool {
         #[expect(
             deprecated,
-            reason = "the only text of an error that is for programs, and that errors which borrow have, too"
+            reason = "unlike a downcast, it also works for errors that are not 'static"
         )]
         let description = error.description();
         description == Self::REFUSAL
     }
 
-    /// Like [`is_refusal`](Self::is_refusal), for an error that may be wrapped, as `anyhow` and its contexts
-    /// do. The outermost [`Error`] or refusal among `error` and its sources decides.
+    /// Whether `error` is a [refusal](Self::is_refusal), or wraps one, as `anyhow` and its contexts do. The
+    /// outermost [`Error`] or refusal among `error` and its sources decides.
     pub fn wraps_refusal(error: &dyn error::Error) -> bool {
         let mut next = Some(error);
         while let Some(error) = next {
@@ -127,6 +148,8 @@ impl Error {
                 return true;
             }
 
+            // With the flag `-`, an `Error` displays its description, also through a wrapper that hides its
+            // type. Other errors ignore the flag, so a different text shows that this is one of ours.
             let description = format!("{error:-}");
             if description != error.to_string() {
                 return description == Self::REFUSAL;
@@ -138,17 +161,19 @@ impl Error {
         false
     }
 
-    /// Whether `f` asks an error for its `description`, by the flag `-`, which means nothing else. The box
-    /// that `anyhow` converts to hides the type and the description of its error, but passes the formatter
-    /// on.
+    /// Whether `f` has the flag `-` (`{:-}`), by which `wraps_refusal` requests the `description` of an
+    /// error. The box that `anyhow` converts to hides the type and the description of its error, but passes
+    /// the formatter on.
     #[doc(hidden)]
     #[must_use]
     pub fn wants_description(f: &fmt::Formatter<'_>) -> bool {
         f.sign_minus()
     }
 
-    /// An error of `op` on `backend`, with the usual [`Retry`] of its kind: `Safe` for `Unavailable`,
-    /// `Conflict` and `Overloaded`, `Ambiguous` for `Timeout`, and `Never` for all others.
+    /// An error of `op` on `backend`, with the usual [`Retry`] of its kind: `Safe` for
+    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Conflict`](crate::ErrorKind::Conflict) and
+    /// [`Overloaded`](crate::ErrorKind::Overloaded), `Ambiguous` for [`Timeout`](crate::ErrorKind::Timeout),
+    /// and `Never` for all others.
     pub fn new(
         kind: ErrorKind,
         backend: &'static str,
@@ -210,9 +235,10 @@ impl Error {
         FIRST_DISPLAYED.set(FIRST_DISPLAYED.get().or(Some((kind, retry_after))));
     }
 
-    /// Marks the error as that of a request that changes nothing, which is never ambiguous.
+    /// Marks the error as that of a request which is harmless to repeat, such as a read: [`Retry::Ambiguous`]
+    /// becomes [`Retry::Safe`]. Other errors are unchanged.
     #[must_use]
-    pub fn of_read(self) -> Self {
+    pub fn mark_idempotent(self) -> Self {
         if self.retry() == Retry::Ambiguous {
             self.with_retry(Retry::Safe)
         } else {
@@ -220,10 +246,10 @@ impl Error {
         }
     }
 
-    /// The error for a reply that `op` cannot have.
+    /// An [`ErrorKind::Corrupt`] error for a reply of the server that does not fit `op`.
     #[cold]
     #[must_use]
-    pub fn unlike(backend: &'static str, op: &'static str) -> Self {
+    pub fn unexpected_reply(backend: &'static str, op: &'static str) -> Self {
         Self::new(
             ErrorKind::Corrupt,
             backend,
@@ -239,9 +265,9 @@ impl Error {
         self
     }
 
-    /// The same error, without its source, for another request that failed for the same reason.
+    /// A copy without the source, which cannot be cloned. Use it when several requests fail for one reason.
     #[must_use]
-    pub fn for_another(&self) -> Self {
+    pub fn clone_without_source(&self) -> Self {
         Self(Box::new(Inner {
             message: self.0.message.clone(),
             source: None,
@@ -249,9 +275,9 @@ impl Error {
         }))
     }
 
-    /// Names the servers that were asked, if the error says that they cannot be reached.
+    /// Names the servers that were tried, if the error says that they cannot be reached.
     #[cfg(any(feature = "kafka", feature = "scylla", feature = "postgres"))]
-    pub(crate) fn at(self, config: &crate::Config) -> Self {
+    pub(crate) fn with_servers(self, config: &crate::Config) -> Self {
         if self.0.kind != ErrorKind::Unavailable {
             return self;
         }
@@ -380,13 +406,13 @@ mod tests {
 
     #[test]
     fn a_service_says_later_or_never_without_a_backend() {
-        let later = Error::later(std::io::Error::other("no paper"));
+        let later = Error::transient(std::io::Error::other("no paper"));
         assert_eq!(
             (later.to_string(), later.retry()),
             ("no paper (unavailable)".to_owned(), Retry::Safe)
         );
 
-        let never = Error::never("no such seat");
+        let never = Error::permanent("no such seat");
         assert_eq!(
             (never.to_string(), never.retry()),
             ("no such seat (invalid)".to_owned(), Retry::Never)
@@ -399,7 +425,7 @@ mod tests {
         let cause = std::io::Error::other("reset");
         let error = Error::new(ErrorKind::Unavailable, "kafka", "publish", "broker gone").with_source(cause);
         assert_eq!(error::Error::source(&error).unwrap().to_string(), "reset");
-        let other = error.with_retry(Retry::Ambiguous).for_another();
+        let other = error.with_retry(Retry::Ambiguous).clone_without_source();
         assert_eq!(other.to_string(), "kafka publish: broker gone (unavailable)");
         assert_eq!(other.retry(), Retry::Ambiguous);
     }
@@ -414,7 +440,7 @@ mod tests {
 
     #[test]
     fn a_read_is_never_ambiguous() {
-        let of = |kind| Error::new(kind, "redis", "load", "").of_read().retry();
+        let of = |kind| Error::new(kind, "redis", "load", "").mark_idempotent().retry();
         assert_eq!(of(ErrorKind::Timeout), Retry::Safe);
         assert_eq!(of(ErrorKind::Invalid), Retry::Never);
     }

@@ -44,11 +44,11 @@ pub fn url(bytes: &[u8]) {
 /// The URL in messages names the same servers. It shows decoded text, so only a URL without escapes is
 /// compared.
 fn check_shown(url: &str, config: &Config) {
-    let shown = config.to_string();
+    let displayed = config.to_string();
     if !url.contains('%') {
         assert_eq!(
-            Config::parse(&shown).map(|again| again.to_string()).ok(),
-            Some(shown)
+            Config::parse(&displayed).map(|again| again.to_string()).ok(),
+            Some(displayed)
         );
     }
 }

@@ -12,8 +12,11 @@ use crate::{Error, ErrorKind};
 impl Error {
     /// The status of a response that reports this error to a client.
     ///
-    /// `Invalid` is 400, `Conflict` 409, and `Timeout` 504. `Unavailable`, `Overloaded` and `Closed` are 503:
-    /// the client may try again. `Unsupported` is 501. `Corrupt` and `Config` are 500.
+    /// [`Invalid`](crate::ErrorKind::Invalid) is 400, [`Conflict`](crate::ErrorKind::Conflict) 409, and
+    /// [`Timeout`](crate::ErrorKind::Timeout) 504. [`Unavailable`](crate::ErrorKind::Unavailable),
+    /// [`Overloaded`](crate::ErrorKind::Overloaded) and [`Closed`](crate::ErrorKind::Closed) are 503: the
+    /// client may try again. [`Unsupported`](crate::ErrorKind::Unsupported) is 501.
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) and [`Config`](crate::ErrorKind::Config) are 500.
     #[must_use]
     pub fn http_status(&self) -> StatusCode {
         match self.kind() {
@@ -29,14 +32,14 @@ impl Error {
     }
 }
 
-/// For handlers that return `Result<_, (StatusCode, String)>`, as those of axum may: `?` answers with the
+/// For handlers that return `Result<_, (StatusCode, String)>`, as those of axum may: `?` responds with the
 /// status and the text of the error.
 ///
 /// ```
 /// use http::StatusCode;
 ///
 /// async fn seats() -> Result<String, (StatusCode, String)> {
-///     Err(backends::Error::never("no such concert"))?
+///     Err(backends::Error::permanent("no such concert"))?
 /// }
 /// ```
 impl From<Error> for (StatusCode, String) {
@@ -94,7 +97,7 @@ fn a_client_learns_whose_fault_it_was() {
         [503, 504, 500]
     );
 
-    let (status, text) = Error::later("the store is down").into();
+    let (status, text) = Error::transient("the store is down").into();
     assert_eq!(
         (status, &*text),
         (StatusCode::SERVICE_UNAVAILABLE, "the store is down (unavailable)")

@@ -1,4 +1,7 @@
-//! Apache Kafka. Feature `kafka`.
+//! Connections to Apache Kafka. Feature `kafka`.
+//!
+//! The driver is the crate `rdkafka`, which wraps librdkafka. Its requests for metadata block, so they run on
+//! the blocking threads of Tokio.
 
 use std::{
     sync::{
@@ -40,21 +43,21 @@ mod topic;
 
 pub use error::kafka_error;
 #[cfg(feature = "rdkafka-0_39")]
-pub use fetched::{Fetched, Record, Taken};
+pub use fetched::{Record, RecordBatch, RecordQueue};
 #[cfg(feature = "rdkafka-0_39")]
-pub use leaders::confirmed;
+pub use leaders::confirmed_offset;
 pub use producer::Producer;
 
 const BACKEND: &str = Scheme::Kafka.as_str();
 
-/// The default time-out for a message: brokers take 9 s to detect that one of them has failed, and then
+/// The default timeout for a message: brokers take 9 s to detect that one of them has failed, and then
 /// another one leads its partitions.
-const PATIENCE: Duration = Duration::from_secs(30);
+const DEFAULT_MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A connection to Apache Kafka: a producer, and the configuration for consumers.
 ///
 /// The producer waits for all in-sync replicas and is idempotent: a record that the driver repeats within the
-/// request time-out is stored once. The default of that time-out is 30 s. If the driver of a producer fails
+/// request timeout is stored once. The default of that timeout is 30 s. If the driver of a producer fails
 /// permanently, it is replaced.
 ///
 /// A clone is another handle on the same connections, and is closed separately.
@@ -72,7 +75,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 pub struct Kafka {
     config: Config,
     producer: Producer,
-    /// The id of the broker that answers metadata requests.
+    /// The id of the broker that gets the metadata requests.
     broker: Arc<AtomicI32>,
 }
 
@@ -90,30 +93,32 @@ pub struct TopicInfo {
 }
 
 impl Kafka {
-    /// Creates the producer and contacts the brokers, within the request time-out of `config`. Needs a Tokio
+    /// Creates the producer and contacts the brokers, within the request timeout of `config`. Needs a Tokio
     /// runtime.
     ///
     /// Cancel safe: a dropped call leaves nothing behind.
     ///
     /// # Errors
     ///
-    /// `Config` for the URL of another kind of server; `Unavailable` or `Timeout` if no broker answers, which
-    /// may be retried.
+    /// [`Config`](crate::ErrorKind::Config) for the URL of another kind of server;
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) if no broker
+    /// replies, which may be retried.
     pub async fn connect(config: &Config) -> Result<Self> {
         let kafka = Self::connect_later(config)?;
-        kafka.ask_for_brokers("connect").await?;
+        kafka.check_brokers("connect").await?;
         Ok(kafka)
     }
 
-    /// The same without contacting the brokers, for services that have to start while their brokers are down.
-    /// [`health`](Self::health) tells whether they are available. Needs a Tokio runtime.
+    /// Creates the producer without contacting the brokers, for services that have to start while their
+    /// brokers are down. [`health`](Self::health) says whether they are available. Needs a Tokio runtime.
     ///
     /// # Errors
     ///
-    /// `Config` for the URL of another kind of server; `Unsupported` for features that are not compiled in.
+    /// [`Config`](crate::ErrorKind::Config) for the URL of another kind of server;
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) for features that are not compiled in.
     pub fn connect_later(config: &Config) -> Result<Self> {
-        config.expect(&[Scheme::Kafka])?;
-        if !cfg!(feature = "kafka-tls") && (config.tls().is_some() || needs_tls(config)) {
+        config.check_scheme(&[Scheme::Kafka])?;
+        if !cfg!(feature = "kafka-tls") && (config.tls().is_some() || uses_scram(config)) {
             let text = "tls and scram are not compiled in: backends needs the feature kafka-tls";
             return Err(Error::new(ErrorKind::Unsupported, BACKEND, "connect", text));
         }
@@ -121,7 +126,7 @@ impl Kafka {
         Ok(Self {
             config: config.clone(),
             producer: Producer::new(producer_config(config))?,
-            broker: Arc::new(AtomicI32::new(queries::ANY)),
+            broker: Arc::new(AtomicI32::new(queries::ANY_BROKER)),
         })
     }
 
@@ -131,27 +136,28 @@ impl Kafka {
     ///
     /// # Errors
     ///
-    /// `Unavailable`, `Timeout` or `Closed`. If the producer was used and its driver has failed permanently,
+    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
+    /// [`Closed`](crate::ErrorKind::Closed). If the producer was used and its driver has failed permanently,
     /// the reason for that, until the driver is replaced.
     pub async fn health(&self) -> Result<()> {
-        self.ask_for_brokers("health").await?;
+        self.check_brokers("health").await?;
         self.producer.health()
     }
 
-    /// Closes the connection. Waits for up to the request time-out until all records are stored, and fails
+    /// Closes the connection. Waits for up to the request timeout until all records are stored, and fails
     /// the remaining ones. Later calls return `Closed`.
     ///
     /// If the call is dropped, the connection closes nevertheless, without reporting the outcome.
     ///
     /// # Errors
     ///
-    /// `Timeout` if a record was not stored in time.
+    /// [`Timeout`](crate::ErrorKind::Timeout) if a record was not stored in time.
     pub async fn close(&self) -> Result<()> {
         let Some(producer) = self.producer.close() else {
             return Ok(());
         };
-        let deadline = patience(&self.config);
-        blocking("close", move || producer::flush(&producer, deadline)).await
+        let timeout = message_timeout(&self.config);
+        blocking("close", move || producer::flush(&producer, timeout)).await
     }
 
     /// The producer, which is cheap to clone. If it fails permanently, call this again to get its
@@ -159,13 +165,13 @@ impl Kafka {
     ///
     /// # Errors
     ///
-    /// `Closed` after [`close`](Self::close).
+    /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
     #[cfg(feature = "rdkafka-0_39")]
     pub fn producer(&self) -> Result<FutureProducer> {
-        self.producer.wanted("producer")
+        self.producer.driver_for_sending("producer")
     }
 
-    /// The configuration for consumers and admin clients: the brokers and the time-outs.
+    /// The configuration for consumers and admin clients: the brokers and the timeouts.
     #[cfg(feature = "rdkafka-0_39")]
     pub fn client_config(&self) -> ClientConfig {
         client_config(&self.config)
@@ -173,8 +179,8 @@ impl Kafka {
 
     /// How long a request may take, including the retries of the driver.
     #[cfg(feature = "rdkafka-0_39")]
-    pub fn request_deadline(&self) -> Duration {
-        patience(&self.config)
+    pub fn request_timeout(&self) -> Duration {
+        message_timeout(&self.config)
     }
 
     /// The descriptions of these topics, in their order. Each name must be unique. `None` for a missing
@@ -184,7 +190,9 @@ impl Kafka {
     ///
     /// # Errors
     ///
-    /// `Unavailable`, `Timeout` or `Closed`; `Config` for a topic that this client may not describe.
+    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
+    /// [`Closed`](crate::ErrorKind::Closed); [`Config`](crate::ErrorKind::Config) for a topic that this
+    /// client may not describe.
     #[cfg(feature = "rdkafka-0_39")]
     pub async fn topics(
         &self,
@@ -192,10 +200,10 @@ impl Kafka {
         names: Vec<String>,
     ) -> Result<Vec<Result<Option<TopicInfo>>>> {
         let producer = self.producer.driver(op)?;
-        let deadline = patience(&self.config);
+        let timeout = message_timeout(&self.config);
         let broker = Arc::clone(&self.broker);
-        let asked = blocking(op, move || queries::topics(&producer, &broker, &names, deadline)).await;
-        let topics = asked.map_err(Error::of_read)?.into_iter();
+        let result = blocking(op, move || queries::topics(&producer, &broker, &names, timeout)).await;
+        let topics = result.map_err(Error::mark_idempotent)?.into_iter();
         Ok(topics
             .map(|topic| topic.map_err(|code| kafka_error(op, KafkaError::AdminOp(code))))
             .collect())
@@ -207,57 +215,63 @@ impl Kafka {
     ///
     /// # Errors
     ///
-    /// `Unavailable`, `Timeout` or `Closed`.
+    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
+    /// [`Closed`](crate::ErrorKind::Closed).
     #[cfg(feature = "rdkafka-0_39")]
     pub async fn topic_names(&self, op: &'static str) -> Result<Vec<String>> {
-        let all = self.ask_for_all(op, patience(&self.config)).await?;
+        let metadata = self.fetch_metadata(op, message_timeout(&self.config)).await?;
         // A topic without partitions is being deleted.
-        let there = all.topics().iter().filter(|topic| !topic.partitions().is_empty());
-        Ok(there.map(|topic| topic.name().to_owned()).collect())
+        let existing = metadata
+            .topics()
+            .iter()
+            .filter(|topic| !topic.partitions().is_empty());
+        Ok(existing.map(|topic| topic.name().to_owned()).collect())
     }
 
-    /// Waits for up to `at_most` until the leaders of all partitions of these topics accept records. Call it
+    /// Waits for up to `max_wait` until the leaders of all partitions of these topics accept records. Call it
     /// before sending the first record to a topic that may be new. Otherwise, the first records may be lost
-    /// although the driver reports them as stored. [`confirmed`] detects the remaining cases.
+    /// although the driver reports them as stored. [`confirmed_offset`] detects the remaining cases.
     ///
     /// Cancel safe.
     #[cfg(feature = "rdkafka-0_39")]
-    pub async fn wait_for_leaders(&self, topics: Vec<(String, i32)>, at_most: Duration) {
+    pub async fn wait_for_leaders(&self, topics: Vec<(String, i32)>, max_wait: Duration) {
         if let Ok(producer) = self.producer.driver("publish") {
             // The task ends early if the runtime does.
-            let _ = tokio::task::spawn_blocking(move || leaders::wait(&producer, &topics, at_most)).await;
+            let _ = tokio::task::spawn_blocking(move || leaders::wait(&producer, &topics, max_wait)).await;
         }
     }
 
-    /// Waits for up to `at_most` until all brokers know these topics. Call it before a consumer group
+    /// Waits for up to `max_wait` until all brokers know these topics. Call it before a consumer group
     /// subscribes to topics that may be new. Otherwise, it can happen that no member ever reads them. Each
     /// name must be unique.
     ///
     /// Cancel safe.
     #[cfg(feature = "rdkafka-0_39")]
-    pub async fn wait_for_brokers(&self, topics: Vec<String>, at_most: Duration) {
+    pub async fn wait_for_brokers(&self, topics: Vec<String>, max_wait: Duration) {
         if topics.is_empty() {
             return;
         }
 
         if let Ok(producer) = self.producer.driver("subscribe") {
             // The task ends early if the runtime does.
-            let wait = move || queries::wait_for_brokers(&producer, &topics, at_most);
+            let wait = move || queries::wait_for_brokers(&producer, &topics, max_wait);
             let _ = tokio::task::spawn_blocking(wait).await;
         }
     }
 
-    async fn ask_for_brokers(&self, op: &'static str) -> Result<()> {
-        let asked = self.ask_for_all(op, self.config.request_deadline()).await;
-        asked.map(drop).map_err(|error| error.at(&self.config))
+    async fn check_brokers(&self, op: &'static str) -> Result<()> {
+        let result = self
+            .fetch_metadata(op, self.config.effective_request_timeout())
+            .await;
+        result.map(drop).map_err(|error| error.with_servers(&self.config))
     }
 
-    async fn ask_for_all(&self, op: &'static str, deadline: Duration) -> Result<Metadata> {
+    async fn fetch_metadata(&self, op: &'static str, timeout: Duration) -> Result<Metadata> {
         let producer = self.producer.driver(op)?;
-        let asked = blocking(op, move || producer.client().fetch_metadata(None, deadline)).await;
-        let all = asked.map_err(Error::of_read)?;
-        self.broker.store(all.orig_broker_id(), Ordering::Relaxed);
-        Ok(all)
+        let result = blocking(op, move || producer.client().fetch_metadata(None, timeout)).await;
+        let metadata = result.map_err(Error::mark_idempotent)?;
+        self.broker.store(metadata.orig_broker_id(), Ordering::Relaxed);
+        Ok(metadata)
     }
 }
 
@@ -272,7 +286,7 @@ fn producer_config(config: &Config) -> ClientConfig {
         .set("max.in.flight.requests.per.connection", "1")
         .set(
             "message.timeout.ms",
-            patience(config).as_millis().max(1).to_string(),
+            message_timeout(config).as_millis().max(1).to_string(),
         );
 
     producer
@@ -282,19 +296,22 @@ fn closed(op: &'static str) -> Error {
     Error::new(ErrorKind::Closed, BACKEND, op, "the connection was closed")
 }
 
-fn patience(config: &Config) -> Duration {
-    config.chosen_deadline().unwrap_or(PATIENCE)
+fn message_timeout(config: &Config) -> Duration {
+    config
+        .explicit_request_timeout()
+        .unwrap_or(DEFAULT_MESSAGE_TIMEOUT)
 }
 
-/// Whether the login mechanism needs the feature for TLS.
-fn needs_tls(config: &Config) -> bool {
+/// Whether the login is by SCRAM, which the driver implements with OpenSSL.
+fn uses_scram(config: &Config) -> bool {
     config.login().is_some() && config.sasl() != Sasl::Plain
 }
 
 fn client_config(config: &Config) -> ClientConfig {
     let mut client = ClientConfig::new();
+    // The driver refuses timeouts outside of these ranges.
     let timeout = config
-        .request_deadline()
+        .effective_request_timeout()
         .as_millis()
         .clamp(10, 300_000)
         .to_string();
@@ -307,7 +324,11 @@ fn client_config(config: &Config) -> ClientConfig {
         .set("socket.timeout.ms", timeout)
         .set(
             "socket.connection.setup.timeout.ms",
-            config.connect_deadline().as_millis().max(1_000).to_string(),
+            config
+                .effective_connect_timeout()
+                .as_millis()
+                .max(1_000)
+                .to_string(),
         );
 
     let protocol = match (config.tls(), config.login()) {
@@ -322,8 +343,9 @@ fn client_config(config: &Config) -> ClientConfig {
     if let Some(files) = config.tls() {
         let names = ["ssl.ca.location", "ssl.certificate.location", "ssl.key.location"];
         for (name, file) in names.into_iter().zip([&files.ca, &files.cert, &files.key]) {
-            file.iter()
-                .for_each(|file| _ = client.set(name, file.to_string_lossy()));
+            if let Some(file) = file {
+                client.set(name, file.to_string_lossy());
+            }
         }
     }
 
@@ -338,7 +360,8 @@ fn client_config(config: &Config) -> ClientConfig {
 ///
 /// # Errors
 ///
-/// The errors of the driver; `Closed` if the runtime is shutting down.
+/// The error of `f`, as converted by [`kafka_error`]; [`Closed`](crate::ErrorKind::Closed) if the runtime is
+/// shutting down.
 pub async fn blocking<T: Send + 'static>(
     op: &'static str,
     f: impl FnOnce() -> KafkaResult<T> + Send + 'static,
@@ -366,8 +389,8 @@ mod tests {
     /// With the default configuration, brokers take 9 s to detect that one of them has failed.
     #[test]
     fn a_message_has_time_until_another_broker_takes_over() {
-        let patience = |url| patience(&Config::parse(url).unwrap());
-        assert!(patience("kafka://h") > 2 * Duration::from_secs(9));
-        assert_eq!(patience("kafka://h?timeout=3s"), Duration::from_secs(3));
+        let message_timeout = |url| message_timeout(&Config::parse(url).unwrap());
+        assert!(message_timeout("kafka://h") > 2 * Duration::from_secs(9));
+        assert_eq!(message_timeout("kafka://h?timeout=3s"), Duration::from_secs(3));
     }
 }

@@ -1,5 +1,15 @@
+//! [`Backend`]: crate::Backend
+//! [`Config`]: crate::Config
+//! [`Error`]: crate::Error
+//! [`Name`]: crate::Name
+//! [`Retry`]: crate::Retry
+//! [`conformance`]: mod@crate::conformance
+//! [`contract!`]: crate::contract!
+//! [`capability!`]: crate::capability!
+//!
 // The examples of the README need these features.
 #![cfg_attr(any(not(doctest), feature = "redis-1"), doc = include_str!("../README.md"))]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod ack;
 mod backend;
@@ -9,6 +19,7 @@ mod config;
 pub mod conformance;
 mod contract;
 mod debug;
+mod deprecated;
 #[cfg(feature = "disk")]
 #[cfg_attr(
     not(feature = "rusqlite-0_39"),
@@ -72,6 +83,9 @@ pub use backend::{Backend, Storage};
 pub use backoff::Backoff;
 pub use config::{Config, Scheme};
 pub use contract::BoxFuture;
+#[cfg(feature = "redis")]
+#[doc(hidden)]
+pub use deprecated::FsyncHonesty;
 #[cfg(any(
     feature = "redis-1",
     feature = "rdkafka-0_39",
@@ -91,7 +105,7 @@ pub use crate::kafka::Kafka;
 pub use crate::postgres::Postgres;
 #[cfg(feature = "redis")]
 pub use crate::redis::{
-    Channel, ChannelKind, ChannelSink, Channels, FsyncHonesty, NodeMemory, Redis, Scan, Subscription,
+    Channel, ChannelKind, ChannelSink, Channels, FsyncSupport, NodeMemory, Redis, Scan, Subscription,
     SubscriptionEvent, hash_slot,
 };
 #[cfg(feature = "scylla")]

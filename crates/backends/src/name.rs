@@ -8,12 +8,12 @@ use crate::{Error, ErrorKind, Result, text::check_name};
 const MAX_LEN: usize = 200;
 /// How many characters of a name its substitute keeps. With the hash it has 48, as many as the name of a
 /// table in CQL.
-const KEPT: usize = 14;
+const PREFIX_LEN: usize = 14;
 const HASH_DIGITS: usize = 32;
 
 /// A valid name for the function `open` of a pattern: 1 to 200 bytes without control characters.
 ///
-/// The same names are valid for every pattern on every storage, and different names have separate data. A
+/// A valid name works for every pattern on every storage, and different names have separate data. A
 /// storage that does not accept a name in its keys, topics or tables gets a
 /// [substitute](Self::or_substitute). Names of lower-case letters, digits and dashes are the easiest to find
 /// on a server.
@@ -34,7 +34,8 @@ impl<'a> Name<'a> {
     ///
     /// # Errors
     ///
-    /// `Invalid` if it is empty, is longer than 200 bytes, or has a control character.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if it is empty, is longer than 200 bytes, or has a control
+    /// character.
     pub fn new(name: &'a str) -> Result<Self> {
         if (1..=MAX_LEN).contains(&name.len()) && !name.contains(char::is_control) {
             return Ok(Self(name));
@@ -58,7 +59,7 @@ impl<'a> Name<'a> {
         self.or_substitute(|name| check_name("data", name).is_ok())
     }
 
-    /// The same for a storage that accepts no colons, such as Kafka.
+    /// The [portable](Self::portable) name for a storage that accepts no colons, such as Kafka.
     #[must_use]
     pub fn portable_without_colons(self) -> Cow<'a, str> {
         self.or_substitute(|name| check_name("data", name).is_ok() && !name.contains(':'))
@@ -74,21 +75,23 @@ impl<'a> Name<'a> {
             return Cow::Borrowed(self.0);
         }
 
-        let kept: String = self
+        let prefix: String = self
             .0
             .chars()
             .filter(char::is_ascii_alphanumeric)
-            .take(KEPT)
+            .take(PREFIX_LEN)
             .collect();
-        Cow::Owned(format!("x{}_{:032x}", kept.to_ascii_lowercase(), fnv1a(self.0)))
+        Cow::Owned(format!("x{}_{:032x}", prefix.to_ascii_lowercase(), fnv1a(self.0)))
     }
 }
 
 fn is_substitute(name: &str) -> bool {
-    let Some((kept, hash)) = name.strip_prefix('x').and_then(|rest| rest.split_once('_')) else {
+    let Some((prefix, hash)) = name.strip_prefix('x').and_then(|rest| rest.split_once('_')) else {
         return false;
     };
-    kept.len() <= KEPT && hash.len() == HASH_DIGITS && hash.bytes().all(|byte| byte.is_ascii_hexdigit())
+    prefix.len() <= PREFIX_LEN
+        && hash.len() == HASH_DIGITS
+        && hash.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// FNV-1a with 128 bits. Without features, this crate has no dependencies.

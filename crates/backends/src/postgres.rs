@@ -62,23 +62,25 @@ impl Postgres {
     ///
     /// # Errors
     ///
-    /// `Config` for the URL of another kind of server, unusable certificates, a wrong password or an unknown
-    /// database; `Unsupported` for TLS without the feature `postgres-tls`; `Unavailable` if no server takes
-    /// writes, which may be retried.
+    /// [`Config`](crate::ErrorKind::Config) for the URL of another kind of server, unusable certificates, a
+    /// wrong password or an unknown database; [`Unsupported`](crate::ErrorKind::Unsupported) for TLS without
+    /// the feature `postgres-tls`; [`Unavailable`](crate::ErrorKind::Unavailable) if no server takes writes,
+    /// which may be retried.
     pub async fn connect(config: &Config) -> Result<Self> {
         let postgres = Self::connect_later(config)?;
         postgres.pool("connect")?.take("connect").await?.mark_clean();
         Ok(postgres)
     }
 
-    /// The same, but connects with the first request. This is for services that have to start while their
-    /// database is down. [`health`](Self::health) tells whether it is available.
+    /// Creates a pool that connects with its first request. This is for services that have to start while
+    /// their database is down. [`health`](Self::health) says whether it is available.
     ///
     /// # Errors
     ///
-    /// `Config` and `Unsupported`, as [`connect`](Self::connect).
+    /// [`Config`](crate::ErrorKind::Config) and [`Unsupported`](crate::ErrorKind::Unsupported), as
+    /// [`connect`](Self::connect).
     pub fn connect_later(config: &Config) -> Result<Self> {
-        config.expect(&[Scheme::Postgres])?;
+        config.check_scheme(&[Scheme::Postgres])?;
         let pool = Arc::new(Pool::new(config)?);
         Ok(Self {
             config: config.clone(),
@@ -86,19 +88,23 @@ impl Postgres {
         })
     }
 
-    /// Checks that the server answers and takes writes. With `target_session_attrs` in the URL, it has to
+    /// Checks that the server replies and takes writes. With `target_session_attrs` in the URL, it has to
     /// suit that instead.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// `Unavailable`, `Timeout`, `Overloaded` or `Closed`.
+    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout),
+    /// [`Overloaded`](crate::ErrorKind::Overloaded) or [`Closed`](crate::ErrorKind::Closed).
     pub async fn health(&self) -> Result<()> {
-        self.pool("health")?.health().await.map_err(Error::of_read)
+        self.pool("health")?
+            .health()
+            .await
+            .map_err(Error::mark_idempotent)
     }
 
-    /// Closes this handle: later calls return `Closed`. Requests in progress still get their answers. The
+    /// Closes this handle: later calls return `Closed`. Requests in progress still get their replies. The
     /// last handle closes the connections.
     ///
     /// Cancel safe.
@@ -118,8 +124,8 @@ impl Postgres {
     ///
     /// # Errors
     ///
-    /// `Overloaded` if no connection becomes free within the request time-out; `Closed`; the errors of
-    /// [`connect`](Self::connect).
+    /// [`Overloaded`](crate::ErrorKind::Overloaded) if no connection becomes free within the request timeout;
+    /// [`Closed`](crate::ErrorKind::Closed); the errors of [`connect`](Self::connect).
     pub async fn connection(&self) -> Result<Connection> {
         self.pool("connection")?.take("connection").await
     }
@@ -129,16 +135,17 @@ impl Postgres {
     ///
     /// The isolation level is READ COMMITTED, whatever the default of the database is; for another one, use
     /// [`connection`](Self::connection). After a serialization failure or a deadlock, the statement is
-    /// repeated until the request time-out.
+    /// repeated until the request timeout.
     ///
-    /// After the request time-out, the statement is cancelled. The error is `Safe` if the server confirmed
+    /// After the request timeout, the statement is cancelled. The error is `Safe` if the server confirmed
     /// that, and `Ambiguous` if the statement may have been executed. That includes a commit which no
     /// synchronous standby has confirmed.
     ///
     /// # Errors
     ///
-    /// The errors of [`connection`](Self::connection), and those of the statement, as converted by
-    /// [`postgres_error`].
+    /// [`Overloaded`](crate::ErrorKind::Overloaded), [`Unavailable`](crate::ErrorKind::Unavailable),
+    /// [`Timeout`](crate::ErrorKind::Timeout) or [`Closed`](crate::ErrorKind::Closed); otherwise the error of
+    /// the statement, as converted by [`postgres_error`].
     ///
     /// # Cancel safety
     ///
@@ -147,11 +154,12 @@ impl Postgres {
         self.pool(op)?.query(op, &self.sql(sql), values).await
     }
 
-    /// The same on a connection or in a transaction of the caller.
+    /// Runs one statement on a connection or in a transaction of the caller. `patterns.` in the statement
+    /// stands for the schema of the URL.
     ///
     /// # Errors
     ///
-    /// Those of the statement, as converted by [`postgres_error`]. They end the transaction.
+    /// The error of the statement, as converted by [`postgres_error`]. It ends the transaction.
     ///
     /// # Cancel safety
     ///
@@ -179,7 +187,10 @@ impl Postgres {
     ///
     /// # Errors
     ///
-    /// The errors of [`query`](Self::query).
+    /// [`Config`](crate::ErrorKind::Config) if the user may not create what is missing;
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) if the server is down, or another process holds the
+    /// tables for a minute; [`Overloaded`](crate::ErrorKind::Overloaded) or
+    /// [`Closed`](crate::ErrorKind::Closed).
     ///
     /// # Cancel safety
     ///
@@ -211,9 +222,9 @@ impl Postgres {
 ///
 /// # Errors
 ///
-/// `Corrupt` if the column is missing or has another type.
-pub fn column<'a, T: FromSql<'a>>(op: &'static str, row: &'a Row, place: usize) -> Result<T> {
-    row.try_get(place).map_err(|error| {
+/// [`Corrupt`](crate::ErrorKind::Corrupt) if the column is missing or has another type.
+pub fn column<'a, T: FromSql<'a>>(op: &'static str, row: &'a Row, index: usize) -> Result<T> {
+    row.try_get(index).map_err(|error| {
         let text = "a column has an unexpected type or value";
         Error::new(ErrorKind::Corrupt, BACKEND, op, text)
             .with_retry(Retry::Never)
@@ -221,12 +232,12 @@ pub fn column<'a, T: FromSql<'a>>(op: &'static str, row: &'a Row, place: usize) 
     })
 }
 
-/// The part, from 0, to which a key belongs: the first three bytes of its SHA-256, modulo the number of
-/// parts. Functions in the database compute the same.
+/// The shard, from 0, to which a key belongs: the first three bytes of its SHA-256, modulo the number of
+/// shards. Functions in the database compute the same.
 #[must_use]
-pub fn part_of(key: &[u8], parts: u32) -> u32 {
+pub fn shard_of(key: &[u8], shards: u32) -> u32 {
     let hash = Sha256::digest(key);
-    (u32::from(hash[0]) << 16 | u32::from(hash[1]) << 8 | u32::from(hash[2])) % parts.max(1)
+    (u32::from(hash[0]) << 16 | u32::from(hash[1]) << 8 | u32::from(hash[2])) % shards.max(1)
 }
 
 impl Clone for Postgres {

@@ -1,5 +1,7 @@
-//! A queue of requests that one task executes in batches. Internal to the crates of this workspace: it may
-//! change with any release.
+//! A bounded queue of jobs that one task executes in batches. Internal to the crates of this workspace: it
+//! may change with any release.
+//!
+//! No task runs while the queue is empty. The caller whose job finds no [`Worker`] gets one, and spawns it.
 
 use std::{
     collections::VecDeque,
@@ -74,8 +76,8 @@ impl<T> Worker<T> {
         self.next_batch_or_empty(size, || false)
     }
 
-    /// Like [`next_batch`](Self::next_batch), but returns an empty batch instead of finishing while
-    /// `has_other_work` returns `true`.
+    /// Takes jobs as [`next_batch`](Self::next_batch) does, but returns an empty batch instead of finishing
+    /// while `has_other_work` returns `true`.
     pub fn next_batch_or_empty(
         &mut self,
         size: impl FnOnce(&VecDeque<T>) -> usize,
@@ -95,9 +97,9 @@ impl<T> Worker<T> {
     /// Returns jobs to the front of the queue, in their order.
     pub fn put_back(&self, jobs: Vec<T>) {
         let mut state = self.queue.lock();
-        jobs.into_iter()
-            .rev()
-            .for_each(|job| state.waiting.push_front(job));
+        for job in jobs.into_iter().rev() {
+            state.waiting.push_front(job);
+        }
     }
 }
 
@@ -111,7 +113,7 @@ impl<T> Drop for Worker<T> {
     }
 }
 
-/// The error for a caller whose job was dropped without an answer.
+/// The error for a caller whose job was dropped without a reply.
 #[must_use]
 pub fn abandoned(backend: &'static str, op: &'static str) -> Error {
     Error::new(ErrorKind::Unavailable, backend, op, "the runtime has shut down").with_retry(Retry::Ambiguous)

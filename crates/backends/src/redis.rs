@@ -1,17 +1,13 @@
 //! Connections to Redis and Valkey, single servers and clusters. Feature `redis`.
 //!
-//! How a request travels: `RedisConnection` determines the slot of the key (`redis/route.rs`) and the node
-//! that serves it (`redis/cluster.rs`). The node (`redis/node.rs`) provides the shared connection, and
-//! restores it when it breaks. The connection (`redis/multiplexed.rs`) writes the requests of all tasks
-//! together, and matches the replies. Errors tell whether the request may be repeated (`redis/error.rs`).
+//! The client is our own (`redis/multiplexed.rs` says why). The `redis` crate, called the driver, provides
+//! commands, values and errors.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
 use redis::{RedisResult, cmd};
 use tokio::time::Instant;
 
-// Some functions return a `BoxFuture`, so that their body is compiled in this crate. That of an async
-// function is compiled again in each crate that awaits it.
 use crate::{BoxFuture, Config, Error, ErrorKind, Result, Scheme};
 
 mod batch;
@@ -59,7 +55,7 @@ pub use memory::NodeMemory;
     expect(unused_imports, reason = "public with `redis-1`")
 )]
 pub use packed::{Batch, KeyedCommand};
-pub use probe::FsyncHonesty;
+pub use probe::FsyncSupport;
 #[cfg_attr(
     not(feature = "redis-1"),
     expect(unused_imports, reason = "public with `redis-1`")
@@ -85,6 +81,17 @@ use node::Node;
 ///
 /// A request that may have been executed is never repeated: a broken connection is an error with
 /// [`Retry::Ambiguous`](crate::Retry::Ambiguous), and later requests use a new connection.
+/// # How a request travels
+///
+/// 1. On a cluster, the key gives the hash slot, and the slot map the node that serves it (`redis/route.rs`,
+///    `redis/cluster.rs`).
+/// 2. The node provides its shared connection, and restores it when it breaks (`redis/node.rs`).
+/// 3. The connection writes the requests of all tasks together, and matches the replies by their order
+///    (`redis/multiplexed.rs`).
+/// 4. A redirect sends the command to another node. Any other failure becomes an [`Error`], which says
+///    whether the request may be repeated (`redis/error.rs`).
+///
+/// # Example
 ///
 /// ```no_run
 /// # async fn f() -> backends::Result<()> {
@@ -97,22 +104,25 @@ use node::Node;
 /// ```
 pub struct Redis {
     config: Config,
+    /// `None` once this handle is closed.
     connection: RwLock<Option<RedisConnection>>,
 }
 
 impl Redis {
-    /// Connects, within the connect time-out of `config`. Needs a Tokio runtime with I/O and time.
+    /// Connects, within the connect timeout of `config`. Needs a Tokio runtime with I/O and time.
     ///
     /// Cancel safe: a dropped call leaves no connection.
     ///
     /// # Errors
     ///
-    /// `Config` for the URL of another kind of server, or a refused login; `Unavailable` or `Timeout` if no
-    /// server answers, which may be retried.
+    /// [`Config`](crate::ErrorKind::Config) for the URL of another kind of server, or a refused login;
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) if no server
+    /// replies, which may be retried.
     pub async fn connect(config: &Config) -> Result<Self> {
         Self::connect_boxed(config).await
     }
 
+    /// Boxed, so that the body is compiled once, here, and not in each crate that awaits it.
     fn connect_boxed(config: &Config) -> BoxFuture<'_, Result<Self>> {
         Box::pin(Self::connect_now(config))
     }
@@ -121,27 +131,27 @@ impl Redis {
         let redis = Self::connect_later(config)?;
         let backend = redis.backend();
         let mut connection = redis.open("connect")?;
-        let deadline = Instant::now() + config.connect_deadline();
+        let deadline = Instant::now() + config.effective_connect_timeout();
 
         let reached = match connection.server() {
             Server::Single(node) => node.connection(deadline).await.map(drop),
-            Server::Cluster(cluster) => cluster.look(deadline).await,
+            Server::Cluster(cluster) => cluster.ensure_slot_map(deadline).await,
         };
 
-        reached.map_err(|failure| failure.at(backend, "connect").of_read())?;
-        // On a cluster, every master has to answer.
+        reached.map_err(|failure| failure.into_error(backend, "connect").mark_idempotent())?;
+        // On a cluster, every master has to reply.
         if let Err(error) = ping(&mut connection).await
-            // A server that cannot save its data still answers reads.
+            // A server that cannot save its data still serves reads.
             && error.code() != Some("MISCONF")
         {
-            return Err(redis_error(backend, "connect", error).of_read());
+            return Err(redis_error(backend, "connect", error).mark_idempotent());
         }
 
         Ok(redis)
     }
 
-    /// The same, but connects with the first request, for services that have to start while their server is
-    /// down. [`health`](Self::health) tells whether the server is available.
+    /// Creates a handle that connects with its first request, for services that have to start while their
+    /// server is down. [`health`](Self::health) says whether the server is available.
     ///
     /// ```no_run
     /// let config = backends::Config::parse("redis://10.0.0.1")?;
@@ -151,9 +161,9 @@ impl Redis {
     ///
     /// # Errors
     ///
-    /// `Config` for the URL of another kind of server.
+    /// [`Config`](crate::ErrorKind::Config) for the URL of another kind of server.
     pub fn connect_later(config: &Config) -> Result<Self> {
-        config.expect(&[Scheme::Redis, Scheme::RedisCluster])?;
+        config.check_scheme(&[Scheme::Redis, Scheme::RedisCluster])?;
         let settings = Settings::new(config)?;
 
         let server = match config.scheme() {
@@ -174,18 +184,19 @@ impl Redis {
     ///
     /// # Errors
     ///
-    /// `Unavailable`, `Timeout` or `Closed`.
+    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
+    /// [`Closed`](crate::ErrorKind::Closed).
     pub async fn health(&self) -> Result<()> {
         let mut connection = self.open("health")?;
         let pong = ping(&mut connection).await;
-        pong.map_err(|error| redis_error(self.backend(), "health", error).of_read())
+        pong.map_err(|error| redis_error(self.backend(), "health", error).mark_idempotent())
     }
 
     /// Runs a command with one key, and then waits until replicas have received the write, or until it is on
     /// disk, according to `wait`. Returns how many have it. `op` is used in errors.
     ///
     /// The wait blocks its connection, so each call uses a dedicated one. There are up to 16 per server, and
-    /// further calls queue for them in order. The command and the wait together may take the request time-out
+    /// further calls queue for them in order. The command and the wait together may take the request timeout
     /// plus that of `wait`; the time in the queue is limited to the same value.
     ///
     /// Waiting for replicas or disks makes a loss during a failover less likely, but not impossible: a
@@ -195,12 +206,14 @@ impl Redis {
     ///
     /// # Errors
     ///
-    /// Too few replicas are not an error, nor is a write that is not on disk yet. `Overloaded` if no
-    /// connection became free in time, `Unavailable` or `Timeout` if there was no answer, `Invalid` for a
-    /// command without a key on a cluster, otherwise the server's answer to the command. The command may have
-    /// been executed only after errors with [`Retry::Ambiguous`](crate::Retry::Ambiguous). With
-    /// [`Wait::fsync`], these include `Config` if the server has no append-only file, and `Unsupported` if it
-    /// is older than 7.2.
+    /// Too few replicas are not an error, nor is a write that is not on disk yet.
+    /// [`Overloaded`](crate::ErrorKind::Overloaded) if no connection became free in time,
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) if there was
+    /// no reply, [`Invalid`](crate::ErrorKind::Invalid) for a command without a key on a cluster, otherwise
+    /// the server's reply to the command. The command may have been executed only after errors with
+    /// [`Retry::Ambiguous`](crate::Retry::Ambiguous). With [`Wait::fsync`], these include
+    /// [`Config`](crate::ErrorKind::Config) if the server has no append-only file, and
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if it is older than 7.2.
     #[cfg(feature = "redis-1")]
     pub async fn durable(&self, op: &'static str, command: &redis::Cmd, wait: Wait) -> Result<Acknowledged> {
         let connection = self.open(op)?;
@@ -215,8 +228,8 @@ impl Redis {
     ///
     /// # Errors
     ///
-    /// `Config` if a server refuses the login; the previous one then stays in use. A server that does not
-    /// answer is not an error: its next connection uses the new login.
+    /// [`Config`](crate::ErrorKind::Config) if a server refuses the login; the previous one then stays in
+    /// use. A server that does not reply is not an error: its next connection uses the new login.
     pub async fn renew_login(&self, user: &str, password: &str) -> Result<()> {
         let connection = self.open("login")?;
         let nodes = match connection.server() {
@@ -228,19 +241,19 @@ impl Redis {
             return Ok(());
         };
 
-        let before = settings.log_in_as(Some((user.to_owned(), password.to_owned())));
+        let previous = settings.replace_login(Some((user.to_owned(), password.to_owned())));
         for node in &nodes {
-            if let Err(failure) = node.log_in_anew().await {
-                settings.log_in_as(before);
-                return Err(failure.at(self.backend(), "login").of_read());
+            if let Err(failure) = node.reauthenticate().await {
+                settings.replace_login(previous);
+                return Err(failure.into_error(self.backend(), "login").mark_idempotent());
             }
         }
 
         Ok(())
     }
 
-    /// Closes this handle: later calls return `Closed`. Requests in flight still get their answers within the
-    /// request time-out, and the last one closes the connections.
+    /// Closes this handle: later calls return `Closed`. Requests in flight still get their replies within the
+    /// request timeout, and the last one closes the connections.
     ///
     /// Cancel safe.
     #[expect(
@@ -279,12 +292,13 @@ impl Redis {
     ///
     /// # Errors
     ///
-    /// `Closed` after [`close`](Self::close).
+    /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
     #[cfg(feature = "redis-1")]
     pub fn connection(&self) -> Result<RedisConnection> {
         self.open("connection")
     }
 
+    /// The connection, unless this handle is closed.
     fn open(&self, op: &'static str) -> Result<RedisConnection> {
         let connection = self
             .connection
@@ -318,6 +332,7 @@ async fn ping(connection: &mut RedisConnection) -> RedisResult<()> {
     cmd("PING").query_async::<String>(connection).await.map(|_| ())
 }
 
+/// The servers to connect to first.
 fn addresses(config: &Config) -> Vec<Address> {
     // With sentinels, each new connection asks them for the address of the master.
     match config.sentinel() {

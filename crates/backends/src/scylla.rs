@@ -52,35 +52,37 @@ impl Cql {
     ///
     /// # Errors
     ///
-    /// `Config` for the URL of another kind of server, or an unknown keyspace; `Unavailable` if no node
-    /// answers, which may be retried.
+    /// [`Config`](crate::ErrorKind::Config) for the URL of another kind of server, or an unknown keyspace;
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) if no node replies, which may be retried.
     pub async fn connect(config: &Config) -> Result<Self> {
-        config.expect(&[Scheme::Scylla])?;
+        config.check_scheme(&[Scheme::Scylla])?;
         // Connecting takes several requests, one after the other.
-        let deadline = (config.connect_deadline() + config.request_deadline()).saturating_mul(4);
-        let session = timeout(deadline, session::connect(config)).await.map_err(|_| {
+        let max_time =
+            (config.effective_connect_timeout() + config.effective_request_timeout()).saturating_mul(4);
+        let session = timeout(max_time, session::connect(config)).await.map_err(|_| {
             Error::new(
                 ErrorKind::Unavailable,
                 BACKEND,
                 "connect",
                 "no node answered in time",
             )
-            .at(config)
+            .with_servers(config)
         })?;
 
-        let session = session.map_err(|error| error::new_session_error("connect", error).at(config))?;
-        Ok(Self::with(config, LazySession::made(config, session)))
+        let session =
+            session.map_err(|error| error::new_session_error("connect", error).with_servers(config))?;
+        Ok(Self::with(config, LazySession::connected_to(config, session)))
     }
 
-    /// The same, but connects with the first request, and retries until a node answers. This is for services
-    /// that have to start while their database is down. [`health`](Self::health) tells whether it is
+    /// Creates a handle that connects with its first request, and retries until a node replies. This is for
+    /// services that have to start while their database is down. [`health`](Self::health) says whether it is
     /// available.
     ///
     /// # Errors
     ///
-    /// `Config` for the URL of another kind of server.
+    /// [`Config`](crate::ErrorKind::Config) for the URL of another kind of server.
     pub fn connect_later(config: &Config) -> Result<Self> {
-        config.expect(&[Scheme::Scylla])?;
+        config.check_scheme(&[Scheme::Scylla])?;
         Ok(Self::with(config, LazySession::new(config)))
     }
 
@@ -97,7 +99,8 @@ impl Cql {
     ///
     /// # Errors
     ///
-    /// `Unavailable`, `Timeout` or `Closed`.
+    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
+    /// [`Closed`](crate::ErrorKind::Closed).
     pub async fn health(&self) -> Result<()> {
         let session = self.open("health")?.session("health").await?;
         let read = session.query_unpaged("SELECT key FROM system.local", ()).await;
@@ -106,8 +109,8 @@ impl Cql {
             .map_err(|error| cql_error("health", error).with_retry(crate::Retry::Safe))
     }
 
-    /// Closes this handle: later calls return `Closed`. Statements in flight still get their answers within
-    /// the request time-out, and the last one closes the connections.
+    /// Closes this handle: later calls return `Closed`. Statements in flight still get their replies within
+    /// the request timeout, and the last one closes the connections.
     ///
     /// Cancel safe.
     #[expect(
@@ -125,21 +128,23 @@ impl Cql {
     ///
     /// # Errors
     ///
-    /// `Closed` after [`close`](Self::close); `Unavailable` while a handle that [connects
+    /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close);
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) while a handle that [connects
     /// later](Self::connect_later) is not connected.
     #[cfg(feature = "scylla-1")]
     pub fn session(&self) -> Result<Arc<Session>> {
         self.open("session")?.session_now("session")
     }
 
-    /// The same, but waits for the first attempt of a handle that [connects later](Self::connect_later). `op`
-    /// is used in errors.
+    /// The session of the driver, after waiting for the first attempt of a handle that [connects
+    /// later](Self::connect_later). `op` is used in errors.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// The errors of [`session`](Self::session).
+    /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close);
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) if no node was reached.
     #[cfg(feature = "scylla-1")]
     pub async fn connected(&self, op: &'static str) -> Result<Arc<Session>> {
         self.open(op)?.session(op).await
@@ -153,8 +158,8 @@ impl Cql {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a name with characters other than lower-case letters, digits and underscores, otherwise
-    /// the reason why `op` failed.
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a name with characters other than lower-case letters,
+    /// digits and underscores, otherwise the reason why `op` failed.
     ///
     /// # Cancel safety
     ///
@@ -178,14 +183,14 @@ impl Cql {
             let statement = format!("CREATE TABLE IF NOT EXISTS {quoted} {definition}");
             if let Err(error) = table::create(&session, statement).await {
                 // Another process may have created it since this connection was established.
-                let looked = session.refresh_metadata().await;
-                if looked.is_err() || !table::exists(&session, table) {
+                let refreshed = session.refresh_metadata().await;
+                if refreshed.is_err() || !table::exists(&session, table) {
                     return Err(cql_error(op, error));
                 }
             }
         }
 
-        table::ready(&session, op, &quoted, &self.open(op)?.disagree).await?;
+        table::wait_until_ready(&session, op, &quoted, &self.open(op)?.schemas_disagree).await?;
         Ok(quoted)
     }
 

@@ -3,16 +3,20 @@
 
 use std::time::Duration;
 
+#[doc(hidden)]
+#[expect(deprecated, reason = "the old path")]
+pub use crate::deprecated::two_readings;
+
 /// Parses a whole number. It may have `_` between any digits, commas between groups of three, and `k`, `M` or
 /// `G` at the end: `10M`, `1_000`, `1,000,000`, `2.5k`.
 ///
 /// # Errors
 ///
-/// If the text is not a number, or the number is negative, not whole, or above 2^53. A comma in any other
-/// place is also an error, since `0,5` means a half, and so is a number with [two readings](two_readings),
-/// such as `1.000`.
+/// If the text is not a number, or the number is negative, not whole, or above 2^53. A comma anywhere else is
+/// also an error, since `0,5` means a half, and so is an [ambiguous number](describe_ambiguity), such as
+/// `1.000`.
 pub fn parse_count(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is not a number; write it like 1000, 250k or 10M");
+    let invalid = || format!("{text:?} is not a number; write it like 1000, 250k or 10M");
     let trimmed = text.trim();
     let (number, zeros) = match trimmed.char_indices().last() {
         Some((end, 'k' | 'K')) => (trimmed[..end].trim_end(), 3),
@@ -21,9 +25,9 @@ pub fn parse_count(text: &str) -> Result<u64, String> {
         _ => (trimmed, 0),
     };
 
-    let digits = without_separators(number).ok_or_else(wrong)?;
-    if let Some(readings) = two_readings(trimmed) {
-        return Err(readings);
+    let digits = without_separators(number).ok_or_else(invalid)?;
+    if let Some(message) = describe_ambiguity(trimmed) {
+        return Err(message);
     }
 
     // The unit moves the decimal point. Floating point would round: 16.08 times 1,000 is no whole number
@@ -31,7 +35,7 @@ pub fn parse_count(text: &str) -> Result<u64, String> {
     let (whole, fraction) = digits.split_once('.').unwrap_or((&digits, ""));
     let fraction = fraction.trim_end_matches('0');
     if fraction.len() > zeros {
-        return Err(wrong());
+        return Err(invalid());
     }
 
     let count = format!("{whole}{fraction:0<zeros$}")
@@ -45,7 +49,7 @@ pub fn parse_count(text: &str) -> Result<u64, String> {
 /// in some countries, and thousands in others. `None` for a number with one meaning, such as `1.5`, `0.125`
 /// and `1.1250`.
 #[must_use]
-pub fn two_readings(text: &str) -> Option<String> {
+pub fn describe_ambiguity(text: &str) -> Option<String> {
     let trimmed = text.trim();
     let end = trimmed
         .find(|c: char| !(c.is_ascii_digit() || c == '.'))
@@ -70,7 +74,8 @@ pub fn two_readings(text: &str) -> Option<String> {
     ))
 }
 
-/// Removes separators. `None` if one is in the wrong place.
+/// Removes `_` and the commas between groups of three digits. `None` if one of them is misplaced, or if there
+/// is anything but digits and a point.
 fn without_separators(number: &str) -> Option<String> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let groups: Vec<&str> = whole.split(',').collect();
@@ -109,15 +114,15 @@ const UNITS: [(&[&str], f64); 8] = [
 ///
 /// If the text is not a duration.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("{text:?} is not a duration; write it with a unit: 500us, 20ms, 1.5s, 2min, 1h");
+    let invalid = || format!("{text:?} is not a duration; write it with a unit: 500us, 20ms, 1.5s, 2min, 1h");
     let trimmed = text.trim();
     let digits = trimmed
         .find(|c: char| !(c.is_ascii_digit() || c == '.'))
-        .ok_or_else(wrong)?;
+        .ok_or_else(invalid)?;
     let (number, unit) = trimmed.split_at(digits);
-    let number: f64 = number.parse().map_err(|_| wrong())?;
+    let number: f64 = number.parse().map_err(|_| invalid())?;
 
-    Duration::try_from_secs_f64(number * unit_seconds(unit).ok_or_else(wrong)?).map_err(|_| wrong())
+    Duration::try_from_secs_f64(number * unit_seconds(unit).ok_or_else(invalid)?).map_err(|_| invalid())
 }
 
 /// The length of a unit of time in seconds, for any of its names: `s`, `sec`, `Seconds`.
@@ -179,7 +184,7 @@ mod tests {
             assert_eq!(parse_count(text), Ok(count), "{text}");
         }
 
-        for wrong in [
+        for invalid in [
             "",
             "-1",
             "+1",
@@ -204,19 +209,19 @@ mod tests {
             "1.000,5",
             ".",
         ] {
-            assert!(parse_count(wrong).is_err(), "{wrong}");
+            assert!(parse_count(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
     fn a_point_that_could_stand_before_thousands_is_refused_with_both_readings() {
-        for (text, readings) in [
+        for (text, message) in [
             ("1.000", "1000 or 1;"),
             ("10.500", "10500 or 10.5;"),
             ("2.500k", "2500k or 2.5k;"),
             (" 100.000 ", "100000 or 100;"),
         ] {
-            assert!(parse_count(text).unwrap_err().contains(readings), "{text}");
+            assert!(parse_count(text).unwrap_err().contains(message), "{text}");
         }
 
         // Numbers with one meaning.
@@ -243,7 +248,7 @@ mod tests {
             assert_eq!(parse_duration(text), Ok(Duration::from_millis(millis)), "{text}");
         }
 
-        for wrong in [
+        for invalid in [
             "",
             "5",
             "s",
@@ -255,7 +260,7 @@ mod tests {
             "9999999999999999999999h",
             "1 m",
         ] {
-            assert!(parse_duration(wrong).is_err(), "{wrong}");
+            assert!(parse_duration(invalid).is_err(), "{invalid}");
         }
     }
 

@@ -1,4 +1,5 @@
-//! Encrypted connections. Features `redis-tls` and `postgres-tls`.
+//! The rustls client that Redis and PostgreSQL share: trusted roots, the check of server names, and the
+//! client certificate. Features `redis-tls` and `postgres-tls`.
 
 use std::{fmt::Display, path::Path, sync::Arc};
 
@@ -18,15 +19,15 @@ use tokio_rustls::{
 
 use crate::{Config, Error, ErrorKind, Result, config::TlsFiles};
 
-/// Accepts a server that other nodes of its cluster have announced by address, also if its certificate is for
-/// a name in the configuration: managed clusters announce addresses, but have certificates for names.
+/// Accepts a server that is reached by its IP address also if its certificate is for a host name of the URL.
+/// Managed clusters announce their nodes by address, but have certificates for names.
 #[derive(Debug)]
-struct ByName {
+struct ConfiguredNameVerifier {
     verifier: Arc<WebPkiServerVerifier>,
     names: Vec<ServerName<'static>>,
 }
 
-impl ServerCertVerifier for ByName {
+impl ServerCertVerifier for ConfiguredNameVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -82,13 +83,13 @@ pub(crate) fn connector(config: &Config) -> Result<Option<TlsConnector>> {
 
 /// Checks the issuer and the name of a server's certificate.
 pub(crate) fn verifier(config: &Config, tls: &TlsFiles) -> Result<Arc<dyn ServerCertVerifier>> {
-    let bad = |what: String| Error::new(ErrorKind::Config, config.scheme().as_str(), "connect", what);
+    let invalid = |text| config_error(config, text);
     let roots = match tls.ca.as_deref() {
         Some(file) => {
             let mut roots = RootCertStore::empty();
-            for certificate in certificates(file).map_err(bad)? {
+            for certificate in certificates(file).map_err(invalid)? {
                 let added = roots.add(certificate);
-                added.map_err(|error| bad(unusable("ca", file, &error)))?;
+                added.map_err(|error| invalid(unusable("ca", file, &error)))?;
             }
             roots
         }
@@ -100,8 +101,8 @@ pub(crate) fn verifier(config: &Config, tls: &TlsFiles) -> Result<Arc<dyn Server
     };
 
     if roots.is_empty() {
-        return Err(bad(
-            "there are no trusted certificates: name a file with ?ca=".into()
+        return Err(invalid(
+            "there are no trusted certificates: name a file with ?ca=".into(),
         ));
     }
 
@@ -109,7 +110,7 @@ pub(crate) fn verifier(config: &Config, tls: &TlsFiles) -> Result<Arc<dyn Server
     let roots = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
     let verifier = roots
         .build()
-        .map_err(|error| bad(error.to_string().to_lowercase()))?;
+        .map_err(|error| invalid(error.to_string().to_lowercase()))?;
 
     let name = |host: &String| match ServerName::try_from(host.clone()) {
         Ok(name @ ServerName::DnsName(_)) => Some(name),
@@ -118,29 +119,29 @@ pub(crate) fn verifier(config: &Config, tls: &TlsFiles) -> Result<Arc<dyn Server
 
     let nodes = config.nodes().iter().map(|(host, _)| host);
     let names = nodes.chain(&tls.hosts).filter_map(name).collect();
-    Ok(Arc::new(ByName { verifier, names }))
+    Ok(Arc::new(ConfiguredNameVerifier { verifier, names }))
 }
 
-/// A connector that trusts whom `verifier` accepts, and shows the client certificate of `tls`.
+/// A connector that trusts the servers that `verifier` accepts, and presents the client certificate of `tls`.
 pub(crate) fn connector_with(
     config: &Config,
     tls: &TlsFiles,
     verifier: Arc<dyn ServerCertVerifier>,
 ) -> Result<TlsConnector> {
-    let bad = |what: String| Error::new(ErrorKind::Config, config.scheme().as_str(), "connect", what);
+    let invalid = |text| config_error(config, text);
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
-        .map_err(|error| bad(error.to_string().to_lowercase()))?
+        .map_err(|error| invalid(error.to_string().to_lowercase()))?
         .dangerous()
         .with_custom_certificate_verifier(verifier);
 
     let client = match (tls.cert.as_deref(), tls.key.as_deref()) {
         (Some(cert), Some(key)) => {
-            let chain = certificates(cert).map_err(bad)?;
+            let chain = certificates(cert).map_err(invalid)?;
             let private =
-                PrivateKeyDer::from_pem_file(key).map_err(|error| bad(unusable("key", key, &error)))?;
+                PrivateKeyDer::from_pem_file(key).map_err(|error| invalid(unusable("key", key, &error)))?;
             let built = builder.with_client_auth_cert(chain, private);
-            built.map_err(|error| bad(unusable("cert", cert, &error)))?
+            built.map_err(|error| invalid(unusable("cert", cert, &error)))?
         }
         _ => builder.with_no_client_auth(),
     };
@@ -148,6 +149,7 @@ pub(crate) fn connector_with(
     Ok(TlsConnector::from(Arc::new(client)))
 }
 
+/// Reads a PEM file with at least one certificate.
 pub(crate) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     match read {
@@ -155,6 +157,10 @@ pub(crate) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, 
         Ok(_) => Err(format!("{}: holds no certificate", file.display())),
         Err(error) => Err(unusable("certificates", file, &error)),
     }
+}
+
+fn config_error(config: &Config, text: String) -> Error {
+    Error::new(ErrorKind::Config, config.scheme().as_str(), "connect", text)
 }
 
 fn unusable(what: &str, file: &Path, error: &dyn Display) -> String {

@@ -1,13 +1,15 @@
+//! Starts a Redis Cluster on loopback, and changes it as an operator or a failure would.
+
 use std::{io, path::PathBuf, time::Duration};
 
 use crate::{RedisBuilder, RedisServer, Reply, poll};
 
 /// How long the nodes may take to form a cluster.
-const DEADLINE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 /// The node timeout while the cluster forms. A short one speeds up the gossip.
-const MEETING: Duration = Duration::from_secs(3);
+const NODE_TIMEOUT_WHILE_FORMING: Duration = Duration::from_secs(3);
 /// The node timeout afterwards, so that a slow machine does not cause a failover.
-const SERVING: Duration = Duration::from_secs(10);
+const NODE_TIMEOUT: Duration = Duration::from_secs(10);
 const SLOTS: usize = 16_384;
 
 /// A Redis Cluster that belongs to this process.
@@ -17,6 +19,7 @@ const SLOTS: usize = 16_384;
 #[derive(Debug)]
 pub struct RedisCluster {
     nodes: Vec<RedisServer>,
+    /// The id of each node, by which cluster commands name it.
     ids: Vec<String>,
     masters: usize,
 }
@@ -57,19 +60,12 @@ impl RedisClusterBuilder {
     /// Returns an error if a node does not start, or if the cluster does not form within 40 s.
     pub fn start(self) -> io::Result<RedisCluster> {
         let count = self.masters * (1 + self.replicas);
-        let node = |_| {
-            // A replica is linked once it has received anything, even a ping, so ping often.
-            let node = RedisServer::builder(&self.program)
-                .cluster_node(MEETING)
-                .arg("--repl-ping-replica-period")
-                .arg("1");
-            self.arguments.iter().fold(node, RedisBuilder::arg).start()
-        };
-
-        let nodes = (0..count).map(node).collect::<io::Result<Vec<_>>>()?;
+        let nodes = (0..count)
+            .map(|_| self.start_node())
+            .collect::<io::Result<Vec<_>>>()?;
         let ids = nodes
             .iter()
-            .map(|node| Ok(node.ask(&["CLUSTER", "MYID"])?.text()))
+            .map(|node| Ok(node.command(&["CLUSTER", "MYID"])?.text()))
             .collect::<io::Result<_>>()?;
 
         let cluster = RedisCluster {
@@ -78,9 +74,18 @@ impl RedisClusterBuilder {
             masters: self.masters,
         };
 
-        cluster.join()?;
-        cluster.set_node_timeout(SERVING)?;
+        cluster.form_cluster()?;
+        cluster.set_node_timeout(NODE_TIMEOUT)?;
         Ok(cluster)
+    }
+
+    fn start_node(&self) -> io::Result<RedisServer> {
+        // A replica counts as linked once it has received anything, even a ping, so ping often.
+        let node = RedisServer::builder(&self.program)
+            .cluster_node(NODE_TIMEOUT_WHILE_FORMING)
+            .arg("--repl-ping-replica-period")
+            .arg("1");
+        self.arguments.iter().fold(node, RedisBuilder::arg).start()
     }
 }
 
@@ -140,11 +145,11 @@ impl RedisCluster {
     ///
     /// # Errors
     ///
-    /// Returns an error if a running node does not answer.
+    /// Returns an error if a running node does not reply.
     pub fn set_node_timeout(&self, timeout: Duration) -> io::Result<()> {
         let timeout = timeout.as_millis().to_string();
         self.running().try_for_each(|node| {
-            node.ask(&["CONFIG", "SET", "cluster-node-timeout", &timeout])
+            node.command(&["CONFIG", "SET", "cluster-node-timeout", &timeout])
                 .map(drop)
         })
     }
@@ -153,13 +158,13 @@ impl RedisCluster {
     ///
     /// # Errors
     ///
-    /// Returns an error if no node answers.
+    /// Returns an error if no node replies.
     pub fn slot(&self, key: &str) -> io::Result<u16> {
         let reply = self
             .running()
             .next()
             .ok_or(io::ErrorKind::NotConnected)?
-            .ask(&["CLUSTER", "KEYSLOT", key])?;
+            .command(&["CLUSTER", "KEYSLOT", key])?;
 
         let slot = reply.integer().and_then(|slot| u16::try_from(slot).ok());
         slot.ok_or_else(|| io::Error::other(format!("no slot: {reply:?}")))
@@ -177,23 +182,24 @@ impl RedisCluster {
     ///
     /// # Errors
     ///
-    /// Returns an error if a node refuses or does not answer.
+    /// Returns an error if a node refuses or does not reply.
     pub fn move_slot(&self, slot: u16, from: usize, to: usize) -> io::Result<()> {
         let source = &self.nodes[from];
         let target = &self.nodes[to];
         let number = slot.to_string();
-        target.ask(&["CLUSTER", "SETSLOT", &number, "IMPORTING", &self.ids[from]])?;
-        source.ask(&["CLUSTER", "SETSLOT", &number, "MIGRATING", &self.ids[to]])?;
+        target.command(&["CLUSTER", "SETSLOT", &number, "IMPORTING", &self.ids[from]])?;
+        source.command(&["CLUSTER", "SETSLOT", &number, "MIGRATING", &self.ids[to]])?;
 
         let host = target.addr().ip().to_string();
         let port = target.addr().port().to_string();
 
         loop {
-            let keys = source.ask(&["CLUSTER", "GETKEYSINSLOT", &number, "3"])?;
+            let keys = source.command(&["CLUSTER", "GETKEYSINSLOT", &number, "3"])?;
             if keys.items().is_empty() {
                 break;
             }
 
+            // The empty key says that `KEYS` follows; then come the database, and a timeout in milliseconds.
             let mut migrate: Vec<&[u8]> = vec![
                 b"MIGRATE",
                 host.as_bytes(),
@@ -208,25 +214,26 @@ impl RedisCluster {
                 Reply::Bytes(key) => &key[..],
                 Reply::Nothing | Reply::Integer(_) | Reply::List(_) => b"",
             }));
-            source.ask(&migrate)?;
+            source.command(&migrate)?;
         }
 
+        // The target has to learn of the new owner first, then the source, then the other masters.
         let others = (0..self.masters)
             .filter(|n| ![from, to].contains(n))
             .map(|n| &self.nodes[n]);
 
         for node in [target, source].into_iter().chain(others) {
-            node.ask(&["CLUSTER", "SETSLOT", &number, "NODE", &self.ids[to]])?;
+            node.command(&["CLUSTER", "SETSLOT", &number, "NODE", &self.ids[to]])?;
         }
 
         // The next move increments the epoch, so all masters must know the current one.
-        poll(DEADLINE, || self.agree())
+        poll(TIMEOUT, || self.check_same_epoch())
     }
 
     /// Succeeds when all masters are in the same epoch.
-    fn agree(&self) -> io::Result<()> {
+    fn check_same_epoch(&self) -> io::Result<()> {
         let epoch = |node: &RedisServer| {
-            let info = node.ask(&["CLUSTER", "INFO"])?.text();
+            let info = node.command(&["CLUSTER", "INFO"])?.text();
             Ok(info
                 .lines()
                 .find(|line| line.starts_with("cluster_current_epoch:"))
@@ -238,8 +245,8 @@ impl RedisCluster {
             .map(epoch)
             .collect::<io::Result<Vec<_>>>()?;
 
-        let is_one = epochs.iter().all(|epoch| *epoch == epochs[0]);
-        if is_one {
+        let is_same = epochs.iter().all(|epoch| *epoch == epochs[0]);
+        if is_same {
             Ok(())
         } else {
             Err(io::Error::other(format!("different epochs: {epochs:?}")))
@@ -250,11 +257,11 @@ impl RedisCluster {
     ///
     /// # Errors
     ///
-    /// Returns an error if a node does not answer.
+    /// Returns an error if a node does not reply.
     pub fn errors(&self, code: &str) -> io::Result<u64> {
         let start = format!("errorstat_{code}:count=");
         let of_node = |node: &RedisServer| {
-            let info = node.ask(&["INFO", "errorstats"])?.text();
+            let info = node.command(&["INFO", "errorstats"])?.text();
             let count = info
                 .lines()
                 .find_map(|line| line.strip_prefix(&start)?.parse::<u64>().ok());
@@ -272,11 +279,12 @@ impl RedisCluster {
         (master * SLOTS).div_ceil(self.masters)
     }
 
-    fn join(&self) -> io::Result<()> {
+    /// Makes a cluster of the separate nodes: introduces them, assigns the slots, and attaches the replicas.
+    fn form_cluster(&self) -> io::Result<()> {
         for (n, node) in self.nodes.iter().enumerate() {
             // Set distinct epochs, as `redis-cli` does. Otherwise, the nodes would resolve the conflict while
             // slots move.
-            node.ask(&["CLUSTER", "SET-CONFIG-EPOCH", &(n + 1).to_string()])?;
+            node.command(&["CLUSTER", "SET-CONFIG-EPOCH", &(n + 1).to_string()])?;
         }
 
         for (n, node) in self.nodes.iter().enumerate() {
@@ -285,7 +293,7 @@ impl RedisCluster {
                 let addr = other.addr();
                 let bus = other.bus_port().unwrap_or_default().to_string();
 
-                node.ask(&[
+                node.command(&[
                     "CLUSTER",
                     "MEET",
                     &addr.ip().to_string(),
@@ -298,23 +306,24 @@ impl RedisCluster {
         for n in 0..self.masters {
             let first = self.first_slot(n);
             let last = self.first_slot(n + 1) - 1;
-            self.nodes[n].ask(&["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()])?;
+            self.nodes[n].command(&["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()])?;
         }
 
         for n in self.masters..self.nodes.len() {
             // A node must know its master first.
             let follow = ["CLUSTER", "REPLICATE", &self.ids[n % self.masters]];
-            poll(DEADLINE, || self.nodes[n].ask(&follow))?;
+            poll(TIMEOUT, || self.nodes[n].command(&follow))?;
         }
 
-        let all = || (0..self.nodes.len()).try_for_each(|n| self.ready(n));
-        poll(DEADLINE, all)
+        let all = || (0..self.nodes.len()).try_for_each(|n| self.check_ready(n));
+        poll(TIMEOUT, all)
     }
 
-    fn ready(&self, n: usize) -> io::Result<()> {
+    /// Succeeds when node `n` knows the master and the replicas of every slot, and has its own role.
+    fn check_ready(&self, n: usize) -> io::Result<()> {
         let node = &self.nodes[n];
-        let info = node.ask(&["CLUSTER", "INFO"])?.text();
-        let slots = node.ask(&["CLUSTER", "SLOTS"])?;
+        let info = node.command(&["CLUSTER", "INFO"])?.text();
+        let slots = node.command(&["CLUSTER", "SLOTS"])?;
         let role = node.role()?;
 
         // Each range lists its bounds, its master and the replicas.

@@ -5,11 +5,12 @@
 //! | [`Server`] | any server program: kill, freeze, restart; it ends with this process |
 //! | [`RedisServer`] | Redis or Valkey, alone or as a replica |
 //! | [`RedisCluster`] | masters and replicas: kill one, cut its replicas, move a slot |
-//! | [`Port`], [`Scratch`] | ports and folders that no other process uses |
+//! | [`Port`], [`Scratch`] | ports and directories that no other process uses |
 //! | [`find`] | server programs that are installed, or that `scripts/backends` downloaded |
 //! | [`poll`] | repeats a step until it succeeds, with a deadline |
 
 mod cluster;
+mod deprecated;
 mod poll;
 mod port;
 mod programs;

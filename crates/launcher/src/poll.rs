@@ -1,3 +1,5 @@
+//! Waits for a condition that sends no notification, such as a server that starts.
+
 use std::{
     thread,
     time::{Duration, Instant},
@@ -10,14 +12,14 @@ const INTERVAL: Duration = Duration::from_millis(5);
 ///
 /// # Errors
 ///
-/// Returns the last error after the deadline.
+/// Returns the last error once `timeout` has passed.
 #[expect(clippy::disallowed_methods, reason = "servers and sockets live in real time")]
-pub fn poll<T, E>(deadline: Duration, mut step: impl FnMut() -> Result<T, E>) -> Result<T, E> {
+pub fn poll<T, E>(timeout: Duration, mut step: impl FnMut() -> Result<T, E>) -> Result<T, E> {
     let start = Instant::now();
     loop {
         match step() {
             Ok(value) => return Ok(value),
-            Err(last) if start.elapsed() >= deadline => return Err(last),
+            Err(error) if start.elapsed() >= timeout => return Err(error),
             Err(_) => thread::sleep(INTERVAL),
         }
     }

@@ -1,3 +1,8 @@
+//! Reserves loopback ports among the processes of one user.
+//!
+//! Each port has a lock file in the temporary directory. Unlike a bound socket, the lock also holds while a
+//! server is killed and restarted.
+
 use std::{
     env, fs,
     fs::File,
@@ -13,8 +18,8 @@ use rustix::{
 };
 
 /// Below the range that the system uses for outgoing connections.
-const FIRST: u16 = 20_000;
-const COUNT: u16 = 10_000;
+const FIRST_PORT: u16 = 20_000;
+const PORT_COUNT: u16 = 10_000;
 
 /// A port between 20000 and 29999 that is reserved until this value is dropped, even while nothing listens on
 /// it.
@@ -30,16 +35,16 @@ impl Port {
     ///
     /// # Errors
     ///
-    /// Returns an error if all ports are taken, or if the folder for the locks cannot be written.
+    /// Returns an error if all ports are taken, or if the directory for the locks cannot be written.
     pub fn lock() -> io::Result<Self> {
         static NEXT: AtomicU16 = AtomicU16::new(0);
 
-        // Processes start at different ports, so they seldom conflict.
-        let start = process::id().wrapping_mul(97) % u32::from(COUNT);
-        for _ in 0..COUNT {
+        // Consecutive pids start 97 ports apart, so processes seldom try the same ones.
+        let start = process::id().wrapping_mul(97) % u32::from(PORT_COUNT);
+        for _ in 0..PORT_COUNT {
             let step = u32::from(NEXT.fetch_add(1, Ordering::Relaxed));
-            let offset = u16::try_from((start + step) % u32::from(COUNT)).unwrap_or_default();
-            if let Some(port) = Self::try_lock(FIRST + offset)? {
+            let offset = u16::try_from((start + step) % u32::from(PORT_COUNT)).unwrap_or_default();
+            if let Some(port) = Self::try_lock(FIRST_PORT + offset)? {
                 return Ok(port);
             }
         }
@@ -52,12 +57,12 @@ impl Port {
 
     /// Returns `None` if another process has the port, or if a program listens on it.
     fn try_lock(number: u16) -> io::Result<Option<Self>> {
-        let folder = env::temp_dir().join(format!("launcher-ports-{}", getuid().as_raw()));
-        fs::create_dir_all(&folder)?;
+        let directory = env::temp_dir().join(format!("launcher-ports-{}", getuid().as_raw()));
+        fs::create_dir_all(&directory)?;
         let lock = File::options()
             .create(true)
             .append(true)
-            .open(folder.join(number.to_string()))?;
+            .open(directory.join(number.to_string()))?;
         let is_ours = flock(&lock, FlockOperation::NonBlockingLockExclusive).is_ok();
         let is_free = is_ours && TcpListener::bind((Ipv4Addr::LOCALHOST, number)).is_ok();
 

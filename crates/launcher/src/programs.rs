@@ -1,3 +1,5 @@
+//! Finds the installed programs of Redis and Valkey.
+
 use std::{
     env,
     path::{Path, PathBuf},
@@ -5,7 +7,7 @@ use std::{
 };
 
 /// The oldest version of Redis and Valkey that supports all commands of this workspace.
-const OLDEST: (u32, u32) = (7, 2);
+const MIN_VERSION: (u32, u32) = (7, 2);
 
 /// The program `redis-server` or `valkey-server` of version 7.2 or later: in `PATH`, or where
 /// `scripts/backends` downloads it.
@@ -15,7 +17,7 @@ pub fn find(program: &str) -> Option<PathBuf> {
     let downloaded = [backends_home().join("bin"), ".backends/bin".into()];
     env::split_paths(&path)
         .chain(downloaded)
-        .map(|folder| folder.join(program))
+        .map(|directory| directory.join(program))
         .find(|program| is_recent(program) == Some(true))
 }
 
@@ -23,10 +25,10 @@ pub fn find(program: &str) -> Option<PathBuf> {
 #[must_use]
 pub fn is_recent(program: &Path) -> Option<bool> {
     let output = Command::new(program).arg("--version").output().ok()?;
-    version(&String::from_utf8_lossy(&output.stdout)).map(|version| version >= OLDEST)
+    version(&String::from_utf8_lossy(&output.stdout)).map(|version| version >= MIN_VERSION)
 }
 
-/// The folder in which `scripts/backends` stores its files: `BACKENDS_HOME`, or else one in the checkout.
+/// The directory in which `scripts/backends` stores its files: `BACKENDS_HOME`, or else one in the checkout.
 #[must_use]
 pub fn backends_home() -> PathBuf {
     let default = concat!(env!("CARGO_MANIFEST_DIR"), "/../../.backends");
@@ -35,7 +37,7 @@ pub fn backends_home() -> PathBuf {
         .into()
 }
 
-/// The major and minor version.
+/// Parses the major and minor version in the output of `--version`: `Redis server v=8.2.3 sha=..`.
 fn version(text: &str) -> Option<(u32, u32)> {
     let mut numbers = text.split_once("v=")?.1.split(['.', ' ']).map(str::parse);
     Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
@@ -51,6 +53,6 @@ mod tests {
         assert_eq!(version(redis), Some((7, 0)));
         assert_eq!(version("Valkey server v=9.1.2 sha=0"), Some((9, 1)));
         assert_eq!(version("bash 5"), None);
-        assert!(version(redis) < Some(OLDEST));
+        assert!(version(redis) < Some(MIN_VERSION));
     }
 }

@@ -1,3 +1,5 @@
+//! Starts a single Redis or Valkey server: alone, as a replica, or as a node of a cluster.
+
 use std::{
     env, fmt, io,
     io::{Read, Write},
@@ -7,10 +9,19 @@ use std::{
     time::Duration,
 };
 
-use crate::{Port, Reply, Server, reply::ask};
+use crate::{Port, Reply, Server, reply::send_command};
 
 /// A Redis or Valkey server that belongs to this process. It has an append-only file, so a kill and a restart
 /// lose no more than its fsync policy allows.
+///
+/// ```no_run
+/// use launcher::RedisServer;
+///
+/// let mut server = RedisServer::builder(RedisServer::find("redis")?).start()?;
+/// server.command(&["SET", "seats", "7"])?;
+/// server.restart()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug)]
 pub struct RedisServer {
     server: Server,
@@ -22,7 +33,7 @@ pub struct RedisServer {
 pub struct RedisBuilder {
     program: PathBuf,
     arguments: Vec<String>,
-    is_node: bool,
+    is_cluster_node: bool,
 }
 
 /// The role of a server in replication.
@@ -38,8 +49,8 @@ pub struct Role {
 }
 
 impl RedisServer {
-    /// The program for `valkey`, or else for `redis`: what `VALKEY_SERVER_BIN` or `REDIS_SERVER_BIN` names,
-    /// or else what [`find`](crate::find) finds.
+    /// The path of `valkey-server` if `backend` is `valkey`, otherwise that of `redis-server`. The variables
+    /// `VALKEY_SERVER_BIN` and `REDIS_SERVER_BIN` take precedence over the search by [`find`](crate::find).
     ///
     /// # Errors
     ///
@@ -67,7 +78,7 @@ impl RedisServer {
         RedisBuilder {
             program: program.into(),
             arguments: Vec::new(),
-            is_node: false,
+            is_cluster_node: false,
         }
     }
 
@@ -82,8 +93,8 @@ impl RedisServer {
     /// # Errors
     ///
     /// Returns an error if the server is unreachable, or replies with one.
-    pub fn ask(&self, words: &[impl AsRef<[u8]>]) -> io::Result<Reply> {
-        ask(self.addr(), words)
+    pub fn command(&self, args: &[impl AsRef<[u8]>]) -> io::Result<Reply> {
+        send_command(self.addr(), args)
     }
 
     /// The role of the server in replication.
@@ -92,7 +103,8 @@ impl RedisServer {
     ///
     /// Returns an error if the server is unreachable.
     pub fn role(&self) -> io::Result<Role> {
-        let role = self.ask(&["ROLE"])?;
+        // A master replies [role, offset, replicas]; a replica [role, host, port, state, offset].
+        let role = self.command(&["ROLE"])?;
         let items = role.items();
         let is_master = items.first().is_some_and(|name| name.text() == "master");
         let offset = items.get(if is_master { 1 } else { 4 }).and_then(Reply::integer);
@@ -112,7 +124,7 @@ impl RedisServer {
     /// Returns an error if the server is unreachable.
     pub fn online_replicas(&self) -> io::Result<usize> {
         Ok(self
-            .ask(&["ROLE"])?
+            .command(&["ROLE"])?
             .items()
             .get(2)
             .map_or(0, |replicas| replicas.items().len()))
@@ -126,8 +138,8 @@ impl RedisServer {
     ///
     /// Returns an error if the server is unreachable.
     pub fn drop_replicas(&self) -> io::Result<()> {
-        self.ask(&["ACL", "SETUSER", "default", "-psync", "-sync"])?;
-        self.ask(&["CLIENT", "KILL", "TYPE", "replica"]).map(drop)
+        self.command(&["ACL", "SETUSER", "default", "-psync", "-sync"])?;
+        self.command(&["CLIENT", "KILL", "TYPE", "replica"]).map(drop)
     }
 
     /// The `redis://` URL of the server.
@@ -156,7 +168,7 @@ impl RedisBuilder {
     /// since the default one, 10,000 above the server's, may be in use.
     #[must_use]
     pub fn cluster_node(mut self, node_timeout: Duration) -> Self {
-        self.is_node = true;
+        self.is_cluster_node = true;
         let timeout = node_timeout.as_millis().to_string();
         self.arg("--cluster-enabled")
             .arg("yes")
@@ -164,13 +176,13 @@ impl RedisBuilder {
             .arg(timeout)
     }
 
-    /// Starts the server and waits until it answers.
+    /// Starts the server and waits until it replies.
     ///
     /// # Errors
     ///
-    /// The errors of [`Server::start`].
+    /// Returns an error if the server does not start, or does not reply within 120 s.
     pub fn start(self) -> io::Result<RedisServer> {
-        let bus = self.is_node.then(Port::lock).transpose()?;
+        let bus = self.is_cluster_node.then(Port::lock).transpose()?;
         let bus_port = bus
             .as_ref()
             .map(|port| ["--cluster-port".to_owned(), port.number().to_string()]);
@@ -179,10 +191,14 @@ impl RedisBuilder {
             let data = data.to_string_lossy();
             // Serve a replica at once, without the pause in which further replicas could join the same
             // transfer.
-            let own =
+            let defaults =
                 format!("--bind 127.0.0.1 --port {port} --appendonly yes --repl-diskless-sync-delay 0 --dir");
-            let own = own.split(' ').chain([&*data, "--save", ""]).map(str::to_owned);
-            own.chain(self.arguments)
+            let defaults = defaults
+                .split(' ')
+                .chain([&*data, "--save", ""])
+                .map(str::to_owned);
+            defaults
+                .chain(self.arguments)
                 .chain(bus_port.into_iter().flatten())
                 .collect()
         };
@@ -208,19 +224,19 @@ impl DerefMut for RedisServer {
     }
 }
 
-/// Returns an error while the server still loads its data, too.
+/// Succeeds once the server replies to `PING`, which it refuses while it loads its data.
 fn ping(addr: SocketAddr) -> io::Result<()> {
-    let deadline = Duration::from_secs(2);
-    let mut stream = TcpStream::connect_timeout(&addr, deadline)?;
-    stream.set_read_timeout(Some(deadline))?;
+    let timeout = Duration::from_secs(2);
+    let mut stream = TcpStream::connect_timeout(&addr, timeout)?;
+    stream.set_read_timeout(Some(timeout))?;
     stream.write_all(b"PING\r\n")?;
 
-    let mut answer = [0; 7];
-    stream.read_exact(&mut answer)?;
+    let mut reply = [0; 7];
+    stream.read_exact(&mut reply)?;
 
-    if &answer == b"+PONG\r\n" {
+    if &reply == b"+PONG\r\n" {
         Ok(())
     } else {
-        Err(io::Error::other(String::from_utf8_lossy(&answer).into_owned()))
+        Err(io::Error::other(String::from_utf8_lossy(&reply).into_owned()))
     }
 }

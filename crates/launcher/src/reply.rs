@@ -1,3 +1,5 @@
+//! A minimal blocking Redis client (RESP2), for the commands that set up servers.
+
 use std::{
     io,
     io::{BufRead, BufReader, Write},
@@ -5,8 +7,8 @@ use std::{
     time::Duration,
 };
 
-/// How long a server may take to answer a command.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// How long a server may take to reply to a command.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A reply of a Redis server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,52 +51,59 @@ impl Reply {
         }
     }
 
+    /// Reads one reply. Its first byte gives the type.
     fn read(stream: &mut impl BufRead) -> io::Result<Self> {
         let mut line = String::new();
         stream.read_line(&mut line)?;
-
         let Some(line) = line.strip_suffix("\r\n") else {
             return Err(io::ErrorKind::UnexpectedEof.into());
         };
 
         let (kind, rest) = line.split_at_checked(1).unwrap_or_default();
-        let number = || {
-            rest.parse::<i64>()
-                .map_err(|_| io::Error::other(format!("no number: {line}")))
-        };
+        let number = rest
+            .parse::<i64>()
+            .map_err(|_| io::Error::other(format!("no number: {line}")));
 
+        // A negative length stands for null.
         match kind {
             "+" => Ok(Self::Bytes(rest.as_bytes().to_vec())),
             "-" => Err(io::Error::other(rest)),
-            ":" => number().map(Self::Integer),
-            "$" | "*" => match (usize::try_from(number()?), kind) {
-                (Err(_), _) => Ok(Self::Nothing),
-                (Ok(length), "$") => {
-                    let mut bytes = vec![0; length + 2];
-                    stream.read_exact(&mut bytes)?;
-                    bytes.truncate(length);
-                    Ok(Self::Bytes(bytes))
-                }
-                (Ok(length), _) => (0..length)
-                    .map(|_| Self::read(stream))
-                    .collect::<io::Result<_>>()
-                    .map(Self::List),
+            ":" => number.map(Self::Integer),
+            "$" => match usize::try_from(number?) {
+                Ok(len) => Self::read_bulk_string(stream, len),
+                Err(_) => Ok(Self::Nothing),
+            },
+            "*" => match usize::try_from(number?) {
+                Ok(len) => Self::read_array(stream, len),
+                Err(_) => Ok(Self::Nothing),
             },
             _ => Err(io::Error::other(format!("no reply: {line}"))),
         }
     }
+
+    fn read_bulk_string(stream: &mut impl BufRead, len: usize) -> io::Result<Self> {
+        let mut bytes = vec![0; len + "\r\n".len()];
+        stream.read_exact(&mut bytes)?;
+        bytes.truncate(len);
+        Ok(Self::Bytes(bytes))
+    }
+
+    fn read_array(stream: &mut impl BufRead, len: usize) -> io::Result<Self> {
+        let items: io::Result<_> = (0..len).map(|_| Self::read(stream)).collect();
+        items.map(Self::List)
+    }
 }
 
 /// Sends a command over a new connection. An error reply becomes an `Err`.
-pub(crate) fn ask(addr: SocketAddr, words: &[impl AsRef<[u8]>]) -> io::Result<Reply> {
-    let mut stream = TcpStream::connect_timeout(&addr, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+pub(crate) fn send_command(addr: SocketAddr, args: &[impl AsRef<[u8]>]) -> io::Result<Reply> {
+    let mut stream = TcpStream::connect_timeout(&addr, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
 
-    let mut command = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        let word = word.as_ref();
-        command.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        command.extend_from_slice(word);
+    let mut command = format!("*{}\r\n", args.len()).into_bytes();
+    for arg in args {
+        let arg = arg.as_ref();
+        command.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
+        command.extend_from_slice(arg);
         command.extend_from_slice(b"\r\n");
     }
 

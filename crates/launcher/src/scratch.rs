@@ -1,45 +1,32 @@
-use std::{
-    env, fs, io,
-    path::{Path, PathBuf},
-    process,
-    sync::atomic::{AtomicU32, Ordering},
-};
+//! Temporary directories.
 
-/// A private folder, removed when dropped.
+use std::{io, path::Path};
+
+use tempfile::TempDir;
+
+/// A temporary directory that no other process uses. It is removed with its contents when dropped.
+///
+/// ```
+/// let scratch = launcher::Scratch::new()?;
+/// std::fs::write(scratch.path().join("orders"), "7")?;
+/// # Ok::<(), std::io::Error>(())
+/// ```
 #[derive(Debug)]
-pub struct Scratch {
-    path: PathBuf,
-}
+pub struct Scratch(TempDir);
 
 impl Scratch {
-    /// Creates a folder in the directory for temporary files.
+    /// Creates an empty directory under [`std::env::temp_dir`].
     ///
     /// # Errors
     ///
-    /// Returns an error if the folder cannot be created.
+    /// Returns an error if the directory cannot be created.
     pub fn new() -> io::Result<Self> {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-
-        loop {
-            let n = COUNT.fetch_add(1, Ordering::Relaxed);
-            let path = env::temp_dir().join(format!("launcher-{}-{n}", process::id()));
-            match fs::create_dir(&path) {
-                // Left behind by an earlier process with the same pid.
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                created => return created.map(|()| Self { path }),
-            }
-        }
+        TempDir::with_prefix("launcher-").map(Self)
     }
 
-    /// The path of the folder.
+    /// The path of the directory.
     #[must_use]
     pub fn path(&self) -> &Path {
-        &self.path
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.path);
+        self.0.path()
     }
 }

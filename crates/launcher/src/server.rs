@@ -1,3 +1,8 @@
+//! Runs any server program as a child that cannot outlive this process.
+//!
+//! A small shell script, the supervisor, stands between the two. It reads from a pipe, the lifeline, and
+//! kills the server when that closes.
+
 use std::{
     fmt, fs, io,
     io::{BufRead, BufReader, Write},
@@ -13,14 +18,19 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{Port, Scratch, poll};
 
-/// How long a server may take to answer after its start, and to end after a signal.
-const DEADLINE: Duration = Duration::from_secs(120);
+/// How long a server may take to reply after its start, and to end after a signal.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs the server, prints its pid, and ends as soon as the server ends. When the pipe to this process
-/// closes, however the process ends, even by SIGKILL, the supervisor ends the server and removes its folder.
+/// closes, however the process ends, even by SIGKILL, the supervisor ends the server and removes its
+/// directory.
 ///
 /// A parent-death signal would not work: it fires when the thread that spawned the server ends. The kernel
 /// sends SIGHUP to a process group with a stopped member when this process dies.
+///
+/// Its arguments are the log file, the directory to remove, and the server's command line. The lifeline is
+/// its standard input, which it moves to descriptor 3 for a background job that waits for the end of the
+/// pipe.
 const SUPERVISOR: &str = r#"
 exec 2>>"$1"
 folder=$2
@@ -37,18 +47,19 @@ kill -9 0
 "#;
 
 /// A real server that belongs to this process. It listens on loopback, on a port that no other process uses,
-/// and has its own data folder and process group. It ends with this process, or when this value is dropped.
+/// and has its own data directory and process group. It ends with this process, or when this value is
+/// dropped.
 pub struct Server {
     program: PathBuf,
     arguments: Vec<String>,
-    ready: Ready,
+    ready: ReadinessCheck,
     port: Port,
     scratch: Scratch,
     running: Option<Running>,
 }
 
-/// Returns `Ok` when the server at the address answers a real request.
-type Ready = fn(SocketAddr) -> io::Result<()>;
+/// Returns `Ok` when the server at the address replies to a real request.
+type ReadinessCheck = fn(SocketAddr) -> io::Result<()>;
 
 struct Running {
     supervisor: Child,
@@ -59,11 +70,11 @@ struct Running {
 
 impl Server {
     /// Starts `program` and waits until `ready` succeeds. `arguments` receives a free port and an empty data
-    /// folder.
+    /// directory.
     ///
     /// # Errors
     ///
-    /// Returns an error if the server does not start, or does not answer within 60 s; the text contains the
+    /// Returns an error if the server does not start, or does not reply within 120 s; the text contains the
     /// end of its log.
     pub fn start(
         program: impl Into<PathBuf>,
@@ -115,19 +126,19 @@ impl Server {
     ///
     /// Returns an error if the server is already down, or survives the signal.
     pub fn kill(&mut self) -> io::Result<()> {
-        self.end(Signal::KILL)
+        self.stop_with(Signal::KILL)
     }
 
     /// Ends the server by SIGTERM, so that it can save its data; returns when it has ended.
     ///
     /// # Errors
     ///
-    /// Returns an error if the server is already down, or still runs after 60 s.
+    /// Returns an error if the server is already down, or still runs after 120 s.
     pub fn terminate(&mut self) -> io::Result<()> {
-        self.end(Signal::TERM)
+        self.stop_with(Signal::TERM)
     }
 
-    /// Stops the server by SIGSTOP: its connections stay open, and it answers nothing until
+    /// Stops the server by SIGSTOP: its connections stay open, and it does not reply until
     /// [`thaw`](Self::thaw).
     ///
     /// # Errors
@@ -146,12 +157,12 @@ impl Server {
         self.signal(Signal::CONT)
     }
 
-    /// Starts the server again on the same port and data, and waits until it answers. Kills it first if it
+    /// Starts the server again on the same port and data, and waits until it replies. Kills it first if it
     /// still runs.
     ///
     /// # Errors
     ///
-    /// Returns an error if the server does not start, or does not answer within 60 s; the text contains the
+    /// Returns an error if the server does not start, or does not reply within 120 s; the text contains the
     /// end of its log.
     pub fn restart(&mut self) -> io::Result<()> {
         if self.running.is_some() {
@@ -160,6 +171,7 @@ impl Server {
         self.launch()
     }
 
+    /// Starts the supervisor, reads the pid of the server from it, and waits until the server is ready.
     fn launch(&mut self) -> io::Result<()> {
         let mut supervisor = Command::new("/bin/sh")
             .args(["-c", SUPERVISOR, "supervisor"])
@@ -177,7 +189,7 @@ impl Server {
         let mut line = String::new();
         BufReader::new(stdout).read_line(&mut line)?;
         let server = line.trim().parse().ok().and_then(Pid::from_raw);
-        let server = server.ok_or_else(|| self.failed("no pid from its supervisor"))?;
+        let server = server.ok_or_else(|| self.error_with_log("no pid from its supervisor"))?;
 
         self.running = Some(Running {
             supervisor,
@@ -187,50 +199,56 @@ impl Server {
 
         let addr = self.addr();
         let ready = self.ready;
-        let answered = poll(DEADLINE, || match self.ended() {
+        // The inner error ends the polling early: a server that has exited will never be ready.
+        let started = poll(TIMEOUT, || match self.has_exited() {
             Ok(true) => Ok(Err("it ended".to_owned())),
             _ => ready(addr).map(Ok),
         });
 
-        match answered {
+        match started {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(error)) => Err(self.failed(&error)),
-            Err(error) => Err(self.failed(&format!("no answer within {DEADLINE:?}: {error}"))),
+            Ok(Err(error)) => Err(self.error_with_log(&error)),
+            Err(error) => Err(self.error_with_log(&format!("no answer within {TIMEOUT:?}: {error}"))),
         }
     }
 
     /// Whether the process has ended.
-    fn ended(&mut self) -> io::Result<bool> {
+    fn has_exited(&mut self) -> io::Result<bool> {
         self.running
             .as_mut()
             .map_or(Ok(true), |running| Ok(running.supervisor.try_wait()?.is_some()))
     }
 
     fn signal(&self, signal: Signal) -> io::Result<()> {
-        let running = self.running.as_ref().ok_or_else(|| self.failed("it is down"))?;
+        let running = self
+            .running
+            .as_ref()
+            .ok_or_else(|| self.error_with_log("it is down"))?;
         Ok(kill_process(running.server, signal)?)
     }
 
-    fn end(&mut self, signal: Signal) -> io::Result<()> {
+    /// Sends `signal`, and waits until the server has exited.
+    fn stop_with(&mut self, signal: Signal) -> io::Result<()> {
         self.signal(signal)?;
         // The supervisor ends after it has reaped the server, so the port is free then.
-        poll(DEADLINE, || match self.ended() {
+        poll(TIMEOUT, || match self.has_exited() {
             Ok(true) => Ok(()),
             _ => Err(()),
         })
-        .map_err(|()| self.failed(&format!("still there {DEADLINE:?} after {signal:?}")))?;
+        .map_err(|()| self.error_with_log(&format!("still there {TIMEOUT:?} after {signal:?}")))?;
 
         self.running = None;
         Ok(())
     }
 
-    fn failed(&self, what: &str) -> io::Error {
+    /// An error that ends with the last five lines of the log.
+    fn error_with_log(&self, what: &str) -> io::Error {
         let log = fs::read_to_string(self.log()).unwrap_or_default();
         let last: Vec<_> = log.lines().rev().take(5).collect();
-        let end = last.into_iter().rev().collect::<Vec<_>>().join("\n  ");
+        let tail = last.into_iter().rev().collect::<Vec<_>>().join("\n  ");
         let program = self.program.display();
         io::Error::other(format!(
-            "{program} at {}: {what}; the end of its log:\n  {end}",
+            "{program} at {}: {what}; the end of its log:\n  {tail}",
             self.addr()
         ))
     }

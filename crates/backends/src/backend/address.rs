@@ -1,4 +1,7 @@
-//! Parses the text that names the storages of a backend.
+//! Parses the text that names the storages of a backend, such as `./data redis://host memory:`.
+//!
+//! Any word could be a relative path. So words that look like a mistyped URL are refused, instead of creating
+//! a directory.
 
 use std::path::PathBuf;
 
@@ -15,12 +18,12 @@ use crate::{
 #[derive(Debug, PartialEq)]
 pub(crate) enum Address {
     Memory,
-    Folder(PathBuf),
+    Directory(PathBuf),
     Server(Box<Config>),
 }
 
 /// Schemes of servers, and names that are easily taken for one.
-const SERVERS: [&str; 14] = [
+const SERVER_WORDS: [&str; 14] = [
     "redis",
     "rediss",
     "redis-cluster",
@@ -50,18 +53,18 @@ pub(crate) fn parse(text: &str, env: Env<'_>) -> Result<Vec<Address>> {
         .collect::<Result<Vec<_>>>()?;
 
     if addresses.is_empty() {
-        return Err(config(
+        return Err(config_error(
             "no storage is named: use memory:, a folder such as ./data, or redis://host",
         ));
     }
 
-    for (place, address) in addresses.iter().enumerate() {
-        if addresses[..place]
+    for (index, address) in addresses.iter().enumerate() {
+        if addresses[..index]
             .iter()
             .any(|other| other.kind() == address.kind())
         {
-            return Err(config(match address {
-                Address::Folder(_) => {
+            return Err(config_error(match address {
+                Address::Directory(_) => {
                     "two folders are named, but only one can be used; write a space in a path as file:///srv/my%20data"
                 }
                 _ => {
@@ -76,7 +79,7 @@ pub(crate) fn parse(text: &str, env: Env<'_>) -> Result<Vec<Address>> {
 
 fn parse_one(text: &str, env: Env<'_>) -> Result<Address> {
     if is_keyword_string(text) {
-        return Err(config(
+        return Err(config_error(
             "keyword=value pairs of PostgreSQL have to be the whole text; beside other storages, write a URL: postgres://host/database",
         ));
     }
@@ -90,15 +93,15 @@ fn parse_one(text: &str, env: Env<'_>) -> Result<Address> {
         let path = &text["file:".len()..];
         let path = decode(path.strip_prefix("//").unwrap_or(path)).filter(|path| path.starts_with('/'));
         let path =
-            path.ok_or_else(|| config("the URL of a folder needs an absolute path: file:///srv/data"))?;
-        return Ok(Address::Folder(path.into()));
+            path.ok_or_else(|| config_error("the URL of a folder needs an absolute path: file:///srv/data"))?;
+        return Ok(Address::Directory(path.into()));
     }
 
     // A path that begins like this is never taken for a URL.
     let is_path = text.starts_with(['.', '/']);
     if text.contains("://") {
         if is_path {
-            return Err(config(
+            return Err(config_error(
                 "the path of a folder cannot contain ://, and the URL of a server begins with a scheme such as redis://",
             ));
         }
@@ -107,23 +110,23 @@ fn parse_one(text: &str, env: Env<'_>) -> Result<Address> {
 
     let (first, rest) = lower.split_at(lower.find([':', '/']).unwrap_or(lower.len()));
     if !is_path
-        && SERVERS.contains(&first)
+        && SERVER_WORDS.contains(&first)
         && (rest.is_empty() || rest.starts_with(':') || rest.starts_with("//"))
     {
         let text = "a server is named by a URL with ://, such as redis://localhost; for a folder of this name, begin with ./";
-        return Err(config(&format!("{text}{first}")));
+        return Err(config_error(&format!("{text}{first}")));
     }
 
     if !is_path && rest.starts_with(':') {
-        return Err(config(
+        return Err(config_error(
             "neither a folder nor the URL of a server, such as redis://localhost:6379; a folder with a colon begins with ./",
         ));
     }
 
     if first == "~" {
-        return Err(config("only a shell expands ~: write the absolute path"));
+        return Err(config_error("only a shell expands ~: write the absolute path"));
     }
-    Ok(Address::Folder(text.into()))
+    Ok(Address::Directory(text.into()))
 }
 
 impl Address {
@@ -131,7 +134,7 @@ impl Address {
     pub(super) fn kind(&self) -> &'static str {
         match self {
             Self::Memory => "memory",
-            Self::Folder(_) => "disk",
+            Self::Directory(_) => "disk",
             Self::Server(config) => match config.scheme() {
                 Scheme::Redis | Scheme::RedisCluster => "redis",
                 Scheme::Kafka => "kafka",
@@ -142,7 +145,7 @@ impl Address {
     }
 }
 
-fn config(text: &str) -> Error {
+fn config_error(text: &str) -> Error {
     Error::new(ErrorKind::Config, BACKEND, "open", text)
 }
 
@@ -156,26 +159,26 @@ mod tests {
 
     #[test]
     fn folders_and_servers_are_told_apart() {
-        let folder = |path: &str| Address::Folder(path.into());
+        let directory = |path: &str| Address::Directory(path.into());
         let server = |url: &str| Address::Server(Config::parse(url).unwrap().into());
 
         for (text, address) in [
             ("memory:", Address::Memory),
             ("Memory", Address::Memory),
-            ("./data", folder("./data")),
-            ("data", folder("data")),
-            ("redis/data", folder("redis/data")),
-            ("./redis", folder("./redis")),
-            ("./a:b", folder("./a:b")),
-            ("/var/lib/shop", folder("/var/lib/shop")),
-            ("file:///srv/my%20data", folder("/srv/my data")),
-            ("file:/srv/data", folder("/srv/data")),
+            ("./data", directory("./data")),
+            ("data", directory("data")),
+            ("redis/data", directory("redis/data")),
+            ("./redis", directory("./redis")),
+            ("./a:b", directory("./a:b")),
+            ("/var/lib/shop", directory("/var/lib/shop")),
+            ("file:///srv/my%20data", directory("/srv/my data")),
+            ("file:/srv/data", directory("/srv/data")),
             ("redis://u:p@h/2", server("redis://u:p@h/2")),
             (
                 "host=h password='a b' dbname=shop",
                 server("postgres://:a%20b@h/shop"),
             ),
-            ("./host=h", folder("./host=h")),
+            ("./host=h", directory("./host=h")),
             ("Redis://h", server("redis://h")),
             ("SCYLLA://h/Shop", server("scylla://h/Shop")),
         ] {

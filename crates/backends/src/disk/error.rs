@@ -1,3 +1,5 @@
+//! Converts the errors of SQLite: decides their kind, and whether the call may be repeated.
+
 use rusqlite::{Error as Sqlite, ErrorCode, ffi};
 
 use super::BACKEND;

@@ -1,4 +1,8 @@
-//! The thread that writes: jobs that wait at the same time share a transaction and its synchronization.
+//! The thread that writes, by group commit: jobs that wait at the same time share one transaction and one
+//! fsync.
+//!
+//! Each job runs in a savepoint, so one that fails is rolled back alone. No caller gets its result before the
+//! commit.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -12,32 +16,32 @@ use super::{Job, Output, disk_error};
 use crate::{Result, Retry};
 
 /// Maximum number of jobs in a transaction.
-const MOST: usize = 4_096;
+const MAX_BATCH: usize = 4_096;
 
-type Answer = thread::Result<Result<Output>>;
+/// The result of a job, or its panic, which the caller resumes.
+type Outcome = thread::Result<Result<Output>>;
 
 /// A job that waits for its transaction.
 pub(super) struct PendingWrite {
     op: &'static str,
     job: Option<Job>,
-    done: Option<Answer>,
-    answer: oneshot::Sender<Answer>,
+    /// `None` until the job has run.
+    outcome: Option<Outcome>,
+    sender: oneshot::Sender<Outcome>,
 }
 
 impl PendingWrite {
     /// Returns the write, and the receiver of its result.
     #[cfg(feature = "rusqlite-0_39")]
-    pub(super) fn new(op: &'static str, job: Job) -> (Self, oneshot::Receiver<Answer>) {
-        let (answer, answered) = oneshot::channel();
-        (
-            Self {
-                op,
-                job: Some(job),
-                done: None,
-                answer,
-            },
-            answered,
-        )
+    pub(super) fn new(op: &'static str, job: Job) -> (Self, oneshot::Receiver<Outcome>) {
+        let (sender, receiver) = oneshot::channel();
+        let write = Self {
+            op,
+            job: Some(job),
+            outcome: None,
+            sender,
+        };
+        (write, receiver)
     }
 
     /// Runs the job, and returns whether its changes are kept. Fails if SQLite has rolled back the whole
@@ -47,37 +51,38 @@ impl PendingWrite {
             return Ok(false);
         };
 
-        let done = catch_unwind(AssertUnwindSafe(|| job(connection)));
-        let stays = if connection.is_autocommit() {
-            // SQLite aborts the transaction if the disk is full. The job may have hidden the reason.
-            Err(match &done {
+        let outcome = catch_unwind(AssertUnwindSafe(|| job(connection)));
+        let is_kept = if connection.is_autocommit() {
+            // No transaction is open any more: SQLite has aborted it, as it does if the disk is full. The
+            // reason is known only if the job has returned it.
+            Err(match &outcome {
                 Ok(Err(error))
                     if error
                         .sqlite_error_code()
                         .is_some_and(|code| code != ErrorCode::Unknown) =>
                 {
-                    again(error)
+                    clone_error(error)
                 }
                 _ => rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_ABORT_ROLLBACK), None),
             })
         } else {
-            Ok(matches!(done, Ok(Ok(_))))
+            Ok(matches!(outcome, Ok(Ok(_))))
         };
 
-        self.done = Some(done.map(|result| result.map_err(|error| disk_error(self.op, error))));
-        stays
+        self.outcome = Some(outcome.map(|result| result.map_err(|error| disk_error(self.op, error))));
+        is_kept
     }
 
     /// Sends the result to the caller, once the whole transaction was `committed` or has failed.
-    fn answer(self, committed: std::result::Result<(), &rusqlite::Error>) {
-        let answer = match (committed, self.done) {
+    fn respond(self, committed: std::result::Result<(), &rusqlite::Error>) {
+        let response = match (committed, self.outcome) {
             (_, Some(panic @ Err(_))) => panic,
-            (Ok(()), Some(done)) => done,
-            (Err(error), done) => {
-                let error = disk_error(self.op, again(error));
+            (Ok(()), Some(outcome)) => outcome,
+            (Err(error), outcome) => {
+                let error = disk_error(self.op, clone_error(error));
                 // The job was refused, perhaps because of a change that is now undone. It has changed nothing
                 // itself.
-                let is_refused = matches!(done, Some(Ok(Err(_))));
+                let is_refused = matches!(outcome, Some(Ok(Err(_))));
 
                 let is_safe = is_refused && error.retry() == Retry::Ambiguous;
                 Ok(Err(if is_safe {
@@ -90,7 +95,7 @@ impl PendingWrite {
         };
 
         // The caller may no longer wait.
-        let _ = self.answer.send(answer);
+        let _ = self.sender.send(response);
     }
 }
 
@@ -100,7 +105,7 @@ pub(super) fn run(mut connection: Connection, mut jobs: mpsc::Receiver<PendingWr
     while let Some(job) = jobs.blocking_recv() {
         batch.push(job);
 
-        while batch.len() < MOST
+        while batch.len() < MAX_BATCH
             && let Ok(job) = jobs.try_recv()
         {
             batch.push(job);
@@ -108,7 +113,7 @@ pub(super) fn run(mut connection: Connection, mut jobs: mpsc::Receiver<PendingWr
 
         let committed = commit(&mut connection, &mut batch);
         for job in batch.drain(..) {
-            job.answer(committed.as_ref().copied());
+            job.respond(committed.as_ref().copied());
         }
     }
 }
@@ -129,7 +134,7 @@ fn commit(connection: &mut Connection, batch: &mut [PendingWrite]) -> rusqlite::
 }
 
 /// A copy of the error, for another caller.
-fn again(error: &rusqlite::Error) -> rusqlite::Error {
+fn clone_error(error: &rusqlite::Error) -> rusqlite::Error {
     match error {
         rusqlite::Error::SqliteFailure(code, message) => {
             rusqlite::Error::SqliteFailure(*code, message.clone())

@@ -1,3 +1,5 @@
+//! Converts the errors of the Kafka driver: decides their kind, and whether the request may be repeated.
+
 use rdkafka::{error::KafkaError, types::RDKafkaErrorCode as Code};
 
 use super::BACKEND;
@@ -40,7 +42,7 @@ fn classify(code: Code) -> (Kind, Retry, &'static str) {
         Code::QueueFull => (Kind::Overloaded, Retry::Safe, "the queue of the producer is full"),
         Code::ThrottlingQuotaExceeded => (Kind::Overloaded, Retry::Safe, "the quota is used up"),
         Code::PurgeQueue => (Kind::Closed, Retry::Safe, "closed before it was sent"),
-        Code::PurgeInflight => (Kind::Closed, Retry::Ambiguous, "closed before it was answered"),
+        Code::PurgeInflight => (Kind::Closed, Retry::Ambiguous, "closed before the reply"),
         Code::MessageTimedOut | Code::OperationTimedOut | Code::TimedOutQueue | Code::RequestTimedOut => {
             (Kind::Timeout, Retry::Ambiguous, "no answer in time")
         }

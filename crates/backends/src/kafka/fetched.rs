@@ -1,4 +1,7 @@
-//! Batches of records from the driver's queues, which cost less than an event for each record.
+//! Takes fetched Kafka records from librdkafka (the driver) in batches, through its C interface. The safe
+//! interface of `rdkafka` makes an event of each record, which costs more.
+//!
+//! A [`RecordQueue`] yields a [`RecordBatch`], which owns its [`Record`]s.
 
 use std::{
     ffi::{CStr, CString},
@@ -20,14 +23,14 @@ use rdkafka::{
 };
 
 /// The records that a consumer has fetched, for all its partitions or for one.
-pub struct Fetched<C: ConsumerContext + 'static> {
+pub struct RecordQueue<C: ConsumerContext + 'static> {
     queue: *mut rd_kafka_queue_t,
     /// Keeps the client alive as long as its queue.
     consumer: Arc<BaseConsumer<C>>,
 }
 
 /// A batch of records.
-pub struct Taken<C: ConsumerContext + 'static> {
+pub struct RecordBatch<C: ConsumerContext + 'static> {
     records: Vec<*mut rd_kafka_message_t>,
     /// Keeps the client alive as long as its records.
     _consumer: Arc<BaseConsumer<C>>,
@@ -38,7 +41,7 @@ pub struct Taken<C: ConsumerContext + 'static> {
 pub struct Record(rd_kafka_message_t);
 
 #[expect(unsafe_code, reason = "the safe interface makes an event of each record")]
-impl<C: ConsumerContext + 'static> Fetched<C> {
+impl<C: ConsumerContext + 'static> RecordQueue<C> {
     /// The records of all partitions. Only for consumers without a group: the events of a group arrive in the
     /// same queue and would be lost.
     #[must_use]
@@ -56,7 +59,7 @@ impl<C: ConsumerContext + 'static> Fetched<C> {
     #[must_use]
     pub fn of_partition(consumer: &Arc<BaseConsumer<C>>, topic: &str, partition: i32) -> Option<Self> {
         let topic = CString::new(topic).ok()?;
-        // SAFETY: the client and the name are alive; a queue that there is may be kept from others.
+        // SAFETY: the client and the name are alive; the queue is checked for null before it is used.
         let queue = unsafe {
             let queue =
                 rd_kafka_queue_get_partition(consumer.client().native_ptr(), topic.as_ptr(), partition);
@@ -64,6 +67,7 @@ impl<C: ConsumerContext + 'static> Fetched<C> {
                 return None;
             }
 
+            // Stops forwarding the records to the queue of the whole consumer.
             rd_kafka_queue_forward(queue, ptr::null_mut());
             queue
         };
@@ -74,20 +78,20 @@ impl<C: ConsumerContext + 'static> Fetched<C> {
         })
     }
 
-    /// Takes the available records, at most `most`.
+    /// Takes the available records, at most `max`.
     ///
     /// The driver counts an error among them as a record that was read, and skips that record when it resumes
     /// the partition after a pause or a rebalance. Seek back to the record after an error.
     #[must_use]
-    pub fn take(&self, most: usize) -> Taken<C> {
-        let mut records = Vec::with_capacity(most);
-        // SAFETY: the buffer has room for `most` addresses. The driver writes at most that many, and returns
-        // their number.
+    pub fn take(&self, max: usize) -> RecordBatch<C> {
+        let mut records = Vec::with_capacity(max);
+        // SAFETY: the buffer has capacity for `max` addresses. The driver writes at most that many, and
+        // returns their number.
         unsafe {
-            let taken = rd_kafka_consume_batch_queue(self.queue, 0, records.as_mut_ptr(), most);
-            records.set_len(usize::try_from(taken).unwrap_or_default());
+            let count = rd_kafka_consume_batch_queue(self.queue, 0, records.as_mut_ptr(), max);
+            records.set_len(usize::try_from(count).unwrap_or_default());
         }
-        Taken {
+        RecordBatch {
             records,
             _consumer: Arc::clone(&self.consumer),
         }
@@ -96,35 +100,35 @@ impl<C: ConsumerContext + 'static> Fetched<C> {
 
 #[expect(unsafe_code, reason = "the driver has a lock of its own for each queue")]
 // SAFETY: any thread may use a queue.
-unsafe impl<C: ConsumerContext + 'static> Send for Fetched<C> {}
+unsafe impl<C: ConsumerContext + 'static> Send for RecordQueue<C> {}
 
 #[expect(unsafe_code, reason = "the driver counts references to its queue")]
-impl<C: ConsumerContext + 'static> Drop for Fetched<C> {
+impl<C: ConsumerContext + 'static> Drop for RecordQueue<C> {
     fn drop(&mut self) {
         // SAFETY: it is ours, and not used after this.
         unsafe { rd_kafka_queue_destroy(self.queue) }
     }
 }
 
-impl<C: ConsumerContext + 'static> fmt::Debug for Fetched<C> {
+impl<C: ConsumerContext + 'static> fmt::Debug for RecordQueue<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Fetched").finish_non_exhaustive()
+        f.debug_struct("RecordQueue").finish_non_exhaustive()
     }
 }
 
-impl<C: ConsumerContext + 'static> fmt::Debug for Taken<C> {
+impl<C: ConsumerContext + 'static> fmt::Debug for RecordBatch<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Taken")
+        f.debug_struct("RecordBatch")
             .field("records", &self.records.len())
             .finish_non_exhaustive()
     }
 }
 
 #[expect(unsafe_code, reason = "the driver has the records")]
-impl<C: ConsumerContext + 'static> Taken<C> {
+impl<C: ConsumerContext + 'static> RecordBatch<C> {
     /// The records, in their order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Record> {
-        // SAFETY: they are valid until they are destroyed, and a record is one behind a name of ours.
+        // SAFETY: they are valid until they are destroyed, and `Record` is a transparent wrapper.
         self.records
             .iter()
             .map(|record| unsafe { &*record.cast::<Record>() })
@@ -132,12 +136,12 @@ impl<C: ConsumerContext + 'static> Taken<C> {
 }
 
 #[expect(unsafe_code, reason = "the driver has the records")]
-impl<C: ConsumerContext + 'static> Drop for Taken<C> {
+impl<C: ConsumerContext + 'static> Drop for RecordBatch<C> {
     fn drop(&mut self) {
-        // SAFETY: they are ours, and not used after this.
-        self.records
-            .iter()
-            .for_each(|record| unsafe { rd_kafka_message_destroy(*record) });
+        for record in &self.records {
+            // SAFETY: the batch owns the record, which is not used after this.
+            unsafe { rd_kafka_message_destroy(*record) };
+        }
     }
 }
 
@@ -201,16 +205,17 @@ impl Record {
     /// Its key.
     #[must_use]
     pub fn key(&self) -> Option<&[u8]> {
-        // SAFETY: as above.
+        // SAFETY: the key is not null, and the driver says how long it is.
         (!self.0.key.is_null()).then(|| unsafe { slice::from_raw_parts(self.0.key.cast(), self.0.key_len) })
     }
 
     /// The names and values of its headers, in the order of the record.
-    pub fn fields(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+    pub fn headers(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let mut headers = ptr::null_mut();
         // SAFETY: the driver writes the address of headers that live as long as the record.
         let found = unsafe { rd_kafka_message_headers(&raw const self.0, &mut headers) };
 
+        // The number of headers is not known: the iteration ends at the first index that the driver refuses.
         let count = if found.is_error() { 0 } else { usize::MAX };
         (0..count).map_while(move |index| {
             let mut name = ptr::null();

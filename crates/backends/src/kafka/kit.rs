@@ -1,10 +1,14 @@
 //! Internal functions that the crates of this workspace share. They may change with any release.
 
+#[doc(hidden)]
+#[expect(deprecated, reason = "the old paths")]
+pub use crate::deprecated::rdkafka::{Shape, first_kept};
+
 pub use super::{
     blocking, drop_later,
     partition_reader::{Continuity, PartitionReader},
-    position::{first_kept, leader_epochs, set_leader_epochs},
+    position::{leader_epochs, low_watermark, set_leader_epochs},
     producer::flush,
     rebalance::{Rebalance, Rebalances, commit_offsets, refresh_topics},
-    topic::{Admin, Shape, Topic, admin},
+    topic::{Admin, Topic, TopicSpec, admin},
 };

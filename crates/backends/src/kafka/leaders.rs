@@ -4,6 +4,9 @@
 //! brokers accept any number from a producer that is new to a partition. If the first request arrives before
 //! the leader is ready, and the second one after that, the first one cannot be repeated: its number is
 //! outdated. The driver takes the second confirmation for both.
+//!
+//! So [`wait`] delays the first record until the leaders are ready, and [`confirmed_offset`] detects a loss
+//! that happens nevertheless.
 
 use std::{thread, time::Duration};
 
@@ -16,8 +19,8 @@ use rdkafka::{
 };
 use tokio::time::Instant;
 
-/// Pause before the leaders are asked again.
-const PAUSE: Duration = Duration::from_millis(5);
+/// Pause before the leaders are queried again.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Checks the offset that the driver reports for a stored record. Without a valid one, no broker has
 /// confirmed the record, and it may be lost.
@@ -25,32 +28,34 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// # Errors
 ///
 /// An error that [`kafka_error`](super::kafka_error) converts to an ambiguous one.
-pub fn confirmed(offset: i64) -> KafkaResult<u64> {
+pub fn confirmed_offset(offset: i64) -> KafkaResult<u64> {
     u64::try_from(offset).map_err(|_| KafkaError::MessageProduction(Code::Inconsistent))
 }
 
-/// Returns once the leaders of all these partitions answer, or after `at_most`.
-pub(super) fn wait(producer: &FutureProducer, topics: &[(String, i32)], at_most: Duration) {
-    let until = Instant::now() + at_most;
+/// Returns once the leaders of all these partitions reply, or after `max_wait`.
+pub(super) fn wait(producer: &FutureProducer, topics: &[(String, i32)], max_wait: Duration) {
+    let deadline = Instant::now() + max_wait;
     let mut partitions = TopicPartitionList::new();
     for (topic, count) in topics {
         // Only the leader of a partition can return the end of its log.
-        (0..*count).for_each(|partition| _ = partitions.add_partition_offset(topic, partition, Offset::End));
+        for partition in 0..*count {
+            let _ = partitions.add_partition_offset(topic, partition, Offset::End);
+        }
     }
 
     loop {
-        let left = until.saturating_duration_since(Instant::now());
-        if left.is_zero() || !is_early(ask(producer, &partitions, left)) {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        if remaining.is_zero() || !is_not_ready(query_end_offsets(producer, &partitions, remaining)) {
             return;
         }
-        thread::sleep(PAUSE);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// Whether a repeated request may soon get another answer.
-fn is_early(answer: Result<(), Code>) -> bool {
+/// Whether the error says that a partition has no working leader yet.
+fn is_not_ready(reply: Result<(), Code>) -> bool {
     matches!(
-        answer,
+        reply,
         Err(Code::UnknownTopicOrPartition
             | Code::UnknownTopic
             | Code::UnknownPartition
@@ -65,16 +70,20 @@ fn is_early(answer: Result<(), Code>) -> bool {
     unsafe_code,
     reason = "the driver's safe interface has it for consumers alone"
 )]
-fn ask(producer: &FutureProducer, partitions: &TopicPartitionList, at_most: Duration) -> Result<(), Code> {
-    let millis = i32::try_from(at_most.as_millis())
+fn query_end_offsets(
+    producer: &FutureProducer,
+    partitions: &TopicPartitionList,
+    max_wait: Duration,
+) -> Result<(), Code> {
+    let millis = i32::try_from(max_wait.as_millis())
         .unwrap_or(i32::MAX)
         .saturating_add(1);
     let client = producer.client().native_ptr();
 
     // SAFETY: the client and the list are alive, and no other thread uses the list.
-    let answer = unsafe { rd_kafka_offsets_for_times(client, partitions.ptr(), millis) };
-    if answer.is_error() {
-        Err(answer.into())
+    let reply = unsafe { rd_kafka_offsets_for_times(client, partitions.ptr(), millis) };
+    if reply.is_error() {
+        Err(reply.into())
     } else {
         Ok(())
     }
@@ -100,9 +109,9 @@ mod tests {
             .create()
             .unwrap();
 
-        let wait = |at_most| {
+        let wait = |max_wait| {
             let start = Instant::now();
-            wait(&producer, &[("orders".to_owned(), 2)], at_most);
+            wait(&producer, &[("orders".to_owned(), 2)], max_wait);
             start.elapsed()
         };
 

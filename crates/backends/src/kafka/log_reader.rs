@@ -1,4 +1,4 @@
-//! Reads a topic as a log.
+//! Reads a Kafka topic as a log: one partition, from a given offset, without a consumer group.
 
 use std::sync::Arc;
 
@@ -9,34 +9,41 @@ use rdkafka::{
     error::KafkaResult,
 };
 
-use super::{Fetched, kafka_error, topic::Topic};
+use super::{RecordQueue, kafka_error, topic::Topic};
 use crate::Result;
 
 impl Topic<'_> {
-    /// Reads the only partition of the topic from `first` on, without joining a group. `arrived` is called
+    /// Reads the only partition of the topic from `first` on, without joining a group. `on_records` is called
     /// when the first records arrive after all earlier ones were taken. `settings` of the driver override the
     /// defaults.
     ///
     /// # Errors
     ///
-    /// The errors of the driver.
+    /// [`Config`](crate::ErrorKind::Config) if the driver refuses one of `settings`.
     pub fn read_from(
         &self,
         first: Offset,
         settings: &[(&str, &str)],
-        arrived: impl Fn() + Send + Sync + 'static,
-    ) -> Result<Fetched<DefaultConsumerContext>> {
+        on_records: impl Fn() + Send + Sync + 'static,
+    ) -> Result<RecordQueue<DefaultConsumerContext>> {
         let mut config = self.kafka.client_config();
         config
             // The driver requires the name of a group.
             .set("group.id", self.name)
+            // The caller keeps its own position, so no offset is stored or committed.
             .set("enable.auto.commit", "false")
             .set("enable.auto.offset.store", "false")
+            // If `first` was deleted, continue with the oldest record. The default would skip to the end.
             .set("auto.offset.reset", "earliest")
+            // Off by default. A damaged record must not become part of the state that is built from the log.
             .set("check.crcs", "true")
+            // A new leader is tried soon; the default is 500 ms.
             .set("fetch.error.backoff.ms", "50")
+            // After its queue was full, the driver would not fetch for a second, which stalls a replay.
             .set("fetch.queue.backoff.ms", "5")
+            // A broker that returns is found within a second, instead of ten.
             .set("reconnect.backoff.max.ms", "1000")
+            // Each reader prefetches up to 16 MiB, instead of 64.
             .set("queued.max.messages.kbytes", "16384")
             // When records are taken in batches, the driver prints its log messages.
             .set_log_level(RDKafkaLogLevel::Emerg);
@@ -47,11 +54,11 @@ impl Topic<'_> {
 
         let open = || -> KafkaResult<_> {
             let mut consumer: BaseConsumer = config.create()?;
-            consumer.set_nonempty_callback(arrived);
+            consumer.set_nonempty_callback(on_records);
             let mut partition = TopicPartitionList::new();
             partition.add_partition_offset(self.name, 0, first)?;
             consumer.assign(&partition)?;
-            Ok(Fetched::of(&Arc::new(consumer)))
+            Ok(RecordQueue::of(&Arc::new(consumer)))
         };
 
         open().map_err(|error| kafka_error(self.op, error))

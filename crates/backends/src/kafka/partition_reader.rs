@@ -1,4 +1,8 @@
-//! The position of a consumer in one partition, and the rules that keep it from missing a record silently.
+//! The position of a Kafka consumer in one partition, and the rules that keep it from missing a record
+//! silently.
+//!
+//! The leader epoch counts the leaders that a partition has had. With it, brokers can detect that the record
+//! before an offset was lost in a failover.
 
 use std::{cmp::Ordering, mem, time::Duration};
 
@@ -9,7 +13,7 @@ use rdkafka::{
 
 use super::{
     Record,
-    position::{first_kept, set_leader_epochs},
+    position::{low_watermark, set_leader_epochs},
 };
 
 /// Follows the records and errors that a consumer takes from one partition.
@@ -69,11 +73,11 @@ impl PartitionReader {
         self.has_failed
     }
 
-    /// Tells how `record` follows the previous one. Does not contact a broker.
+    /// Determines how `record` follows the previous one. Does not contact a broker.
     #[inline]
     pub fn check<C: ConsumerContext>(&self, consumer: &BaseConsumer<C>, record: &Record) -> Continuity {
         self.continuity(record.offset(), || {
-            first_kept(consumer, record.topic(), record.partition())
+            low_watermark(consumer, record.topic(), record.partition())
         })
     }
 
@@ -111,20 +115,21 @@ impl PartitionReader {
         let Some(offset) = self.take_rewind() else { return };
 
         let mut position = TopicPartitionList::new();
-        let sought = position
+        let result = position
             .add_partition_offset(topic, partition, offset)
             .and_then(|()| {
                 set_leader_epochs(&mut position, &[self.leader_epoch]);
                 consumer.seek_partitions(position, Duration::ZERO)
             });
-        self.has_failed = sought.is_err();
+        self.has_failed = result.is_err();
     }
 
+    /// A gap in the offsets is a loss only if the brokers no longer have the expected one.
     #[inline]
-    fn continuity(&self, offset: i64, first_kept: impl FnOnce() -> Option<u64>) -> Continuity {
+    fn continuity(&self, offset: i64, low_watermark: impl FnOnce() -> Option<u64>) -> Continuity {
         match offset.cmp(&self.next) {
             Ordering::Less => Continuity::Replaced,
-            Ordering::Greater if self.next >= 0 => match first_kept() {
+            Ordering::Greater if self.next >= 0 => match low_watermark() {
                 Some(first_kept) if first_kept.cast_signed() > self.next => {
                     Continuity::Deleted { first_kept }
                 }

@@ -1,5 +1,7 @@
-//! Positions of consumers in partitions whose records may be missing: deleted because of their age, or lost
-//! by the brokers.
+//! Watermarks and leader epochs of Kafka partitions, through the C interface of librdkafka (the driver). They
+//! show whether records are missing: deleted because of their age, or lost by the brokers.
+//!
+//! The leader epoch counts the leaders that a partition has had.
 
 use std::ffi::CString;
 
@@ -15,25 +17,25 @@ use rdkafka::{
 
 /// The first offset of the partition at the last fetch of the driver. Does not contact a broker.
 #[expect(unsafe_code, reason = "the driver's safe interface asks a broker")]
-pub fn first_kept<C: ConsumerContext>(
+pub fn low_watermark<C: ConsumerContext>(
     consumer: &BaseConsumer<C>,
     topic: &str,
     partition: i32,
 ) -> Option<u64> {
     let topic = CString::new(topic).ok()?;
-    let mut first = -1;
-    let mut end = -1;
+    let mut low = -1;
+    let mut high = -1;
 
     // SAFETY: the client and the name are alive, and the driver writes two numbers.
-    let told = unsafe {
+    let code = unsafe {
         let client = consumer.client().native_ptr();
-        rd_kafka_get_watermark_offsets(client, topic.as_ptr(), partition, &mut first, &mut end)
+        rd_kafka_get_watermark_offsets(client, topic.as_ptr(), partition, &mut low, &mut high)
     };
 
-    if told.is_error() {
+    if code.is_error() {
         None
     } else {
-        u64::try_from(first).ok()
+        u64::try_from(low).ok()
     }
 }
 

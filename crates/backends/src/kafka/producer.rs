@@ -1,4 +1,4 @@
-//! A producer that replaces its driver after a permanent failure.
+//! A Kafka producer that replaces its driver, the client of `rdkafka`, after a permanent failure.
 
 use std::{
     mem,
@@ -27,9 +27,9 @@ use crate::{Error, Result};
 
 /// Pause before a record is sent again to a full queue.
 #[cfg(feature = "rdkafka-0_39")]
-const PAUSE: Duration = Duration::from_millis(5);
+const QUEUE_FULL_PAUSE: Duration = Duration::from_millis(5);
 /// A driver that has failed is replaced after this time at the earliest.
-const KEPT: Duration = Duration::from_secs(1);
+const MIN_DRIVER_AGE: Duration = Duration::from_secs(1);
 
 /// Sends records, and replaces a driver that has failed permanently. That happens when brokers refuse
 /// something that the driver requires; it then accepts no more records.
@@ -39,13 +39,13 @@ pub struct Producer {
     created: RwLock<Option<CreatedDriver>>,
     /// Whether the producer was used. A client that only reads may lack the permission to send, which is not
     /// an error.
-    is_wanted: AtomicBool,
+    was_used: AtomicBool,
 }
 
 #[derive(Clone)]
 struct CreatedDriver {
     driver: FutureProducer,
-    at: Instant,
+    created_at: Instant,
 }
 
 impl Producer {
@@ -53,21 +53,21 @@ impl Producer {
     ///
     /// # Errors
     ///
-    /// `Config` for settings that the driver does not accept.
+    /// [`Config`](crate::ErrorKind::Config) for settings that the driver does not accept.
     pub fn new(config: ClientConfig) -> Result<Self> {
         let created = RwLock::new(Some(CreatedDriver::new(&config, "connect")?));
         Ok(Self {
             config,
             created,
-            is_wanted: AtomicBool::new(false),
+            was_used: AtomicBool::new(false),
         })
     }
 
-    /// The current driver, which answers metadata requests even if it has failed.
+    /// The current driver, which serves metadata requests even if it has failed.
     ///
     /// # Errors
     ///
-    /// `Closed`.
+    /// [`Closed`](crate::ErrorKind::Closed).
     pub fn driver(&self, op: &'static str) -> Result<FutureProducer> {
         let created = self.created.read().unwrap_or_else(PoisonError::into_inner);
         created
@@ -83,12 +83,12 @@ impl Producer {
     /// The reason of the failure, if the producer was used and its driver has failed permanently. The driver
     /// will be replaced.
     pub fn health(&self) -> Result<()> {
-        if !self.is_wanted.load(Ordering::Relaxed) {
+        if !self.was_used.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let fault = fault(&self.driver("health")?, "health");
-        let _ = self.renew("health");
-        fault.map_or(Ok(()), Err)
+        let fatal_error = fatal_error(&self.driver("health")?, "health");
+        let _ = self.replace_if_failed("health");
+        fatal_error.map_or(Ok(()), Err)
     }
 
     /// Accepts no more records, and returns the driver. Dropping the driver fails the records in progress,
@@ -103,8 +103,8 @@ impl Producer {
     }
 
     /// Replaces a driver that has failed permanently. Returns its error if it was created too recently.
-    fn renew(&self, op: &'static str) -> Result<()> {
-        if fault(&self.driver(op)?, op).is_none() {
+    fn replace_if_failed(&self, op: &'static str) -> Result<()> {
+        if fatal_error(&self.driver(op)?, op).is_none() {
             return Ok(());
         }
 
@@ -112,12 +112,12 @@ impl Producer {
         let created = created.as_mut().ok_or_else(|| closed(op))?;
 
         // Another thread may have replaced it already.
-        let Some(fault) = fault(&created.driver, op) else {
+        let Some(fatal_error) = fatal_error(&created.driver, op) else {
             return Ok(());
         };
 
-        if created.at.elapsed() < KEPT {
-            return Err(fault);
+        if created.created_at.elapsed() < MIN_DRIVER_AGE {
+            return Err(fatal_error);
         }
 
         let failed = mem::replace(created, CreatedDriver::new(&self.config, op)?);
@@ -129,12 +129,12 @@ impl Producer {
 
 #[cfg(feature = "rdkafka-0_39")]
 impl Producer {
-    /// Passes a record to the driver, once its queue has room. The returned future resolves to the result,
-    /// whose offset must be checked by [`confirmed`](super::confirmed).
+    /// Passes a record to the driver, once its queue has capacity. The returned future resolves to the
+    /// result, whose offset must be checked by [`confirmed_offset`](super::confirmed_offset).
     ///
     /// # Errors
     ///
-    /// `Closed`, or the reason why the record was refused.
+    /// [`Closed`](crate::ErrorKind::Closed), or the reason why the record was refused.
     ///
     /// # Cancel safety
     ///
@@ -153,10 +153,10 @@ impl Producer {
             record = refused;
 
             match error.rdkafka_error_code() {
-                Some(Code::QueueFull) => tokio::time::sleep(PAUSE).await,
+                Some(Code::QueueFull) => tokio::time::sleep(QUEUE_FULL_PAUSE).await,
                 Some(Code::Fatal) => {
-                    self.is_wanted.store(true, Ordering::Relaxed);
-                    self.renew(op)?;
+                    self.was_used.store(true, Ordering::Relaxed);
+                    self.replace_if_failed(op)?;
                 }
                 _ => return Err(kafka_error(op, error)),
             }
@@ -165,9 +165,9 @@ impl Producer {
 
     /// The driver for a caller that sends records itself. A failed driver is replaced, unless it was created
     /// too recently.
-    pub(super) fn wanted(&self, op: &'static str) -> Result<FutureProducer> {
-        self.is_wanted.store(true, Ordering::Relaxed);
-        let _ = self.renew(op);
+    pub(super) fn driver_for_sending(&self, op: &'static str) -> Result<FutureProducer> {
+        self.was_used.store(true, Ordering::Relaxed);
+        let _ = self.replace_if_failed(op);
         self.driver(op)
     }
 }
@@ -177,7 +177,7 @@ impl CreatedDriver {
         let driver = config.create().map_err(|error| kafka_error(op, error))?;
         Ok(Self {
             driver,
-            at: Instant::now(),
+            created_at: Instant::now(),
         })
     }
 }
@@ -191,19 +191,19 @@ impl Clone for Producer {
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
 
-        let is_wanted = AtomicBool::new(self.is_wanted.load(Ordering::Relaxed));
+        let was_used = AtomicBool::new(self.was_used.load(Ordering::Relaxed));
         Self {
             config: self.config.clone(),
             created: RwLock::new(created),
-            is_wanted,
+            was_used,
         }
     }
 }
 
 // Omits the settings, which may contain a password.
-crate::impl_debug!(Producer { is_wanted });
+crate::impl_debug!(Producer { was_used });
 
-/// Waits for up to `at_most` until all records have their results. The driver's safe interface checks only
+/// Waits for up to `max_wait` until all records have their results. The driver's safe interface checks only
 /// every 100 ms, also before it commits a transaction.
 ///
 /// # Errors
@@ -213,8 +213,8 @@ crate::impl_debug!(Producer { is_wanted });
     unsafe_code,
     reason = "the safe interface takes the results from the thread of the producer"
 )]
-pub fn flush(driver: &FutureProducer, at_most: Duration) -> KafkaResult<()> {
-    let millis = i32::try_from(at_most.as_millis()).unwrap_or(i32::MAX);
+pub fn flush(driver: &FutureProducer, max_wait: Duration) -> KafkaResult<()> {
+    let millis = i32::try_from(max_wait.as_millis()).unwrap_or(i32::MAX);
     // SAFETY: the client is alive.
     let flushed = unsafe { rd_kafka_flush(driver.client().native_ptr(), millis) };
     if flushed.is_error() {
@@ -225,7 +225,7 @@ pub fn flush(driver: &FutureProducer, at_most: Duration) -> KafkaResult<()> {
 }
 
 /// The reason why a driver accepts no more records.
-fn fault(driver: &FutureProducer, op: &'static str) -> Option<Error> {
+fn fatal_error(driver: &FutureProducer, op: &'static str) -> Option<Error> {
     let (code, _) = driver.client().fatal_error()?;
     Some(kafka_error(op, KafkaError::MessageProduction(code)))
 }
@@ -243,11 +243,11 @@ mod tests {
     use crate::ErrorKind;
 
     /// Longer than any step takes on a busy machine.
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     /// If brokers have refused something that the driver requires, it accepts no more records.
     #[tokio::test(start_paused = true)]
-    async fn a_driver_that_failed_for_good_is_told_and_replaced() {
+    async fn a_driver_that_failed_for_good_is_reported_and_replaced() {
         let brokers = MockCluster::new(1).unwrap();
         brokers.create_topic("orders", 1, 1).unwrap();
         let refused = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_CLUSTER_AUTHORIZATION_FAILED];
@@ -259,8 +259,8 @@ mod tests {
             .set("enable.idempotence", "true");
 
         let producer = Producer::new(config).unwrap();
-        let has_failed = |driver: &FutureProducer| fault(driver, "send").is_some();
-        eventually(PATIENCE, "a failure", || {
+        let has_failed = |driver: &FutureProducer| fatal_error(driver, "send").is_some();
+        eventually(TIMEOUT, "a failure", || {
             has_failed(&producer.driver("send").unwrap())
         });
 
@@ -270,10 +270,10 @@ mod tests {
         let record = || FutureRecord::<[u8], [u8]>::to("orders").payload(b"7");
         let refused = producer.send("send", record()).await.err().unwrap();
         assert_eq!(refused.kind(), ErrorKind::Config);
-        assert!(has_failed(&producer.wanted("send").unwrap()));
+        assert!(has_failed(&producer.driver_for_sending("send").unwrap()));
         assert_eq!(producer.health().unwrap_err().kind(), ErrorKind::Config);
-        advance(KEPT).await;
-        assert!(!has_failed(&producer.wanted("send").unwrap()));
+        advance(MIN_DRIVER_AGE).await;
+        assert!(!has_failed(&producer.driver_for_sending("send").unwrap()));
 
         producer
             .send("send", record())

@@ -1,5 +1,7 @@
-//! Descriptions of selected topics, by a selected broker. The driver's safe interface always asks for all
-//! topics, and does not return their ids.
+//! Describes selected Kafka topics, as a selected broker knows them. The safe interface of `rdkafka` always
+//! requests all topics, and does not return their ids, so this calls librdkafka (the driver) directly.
+//!
+//! All functions block. A producer serves only as the client that sends the requests.
 
 use std::{
     ffi::{CString, c_int},
@@ -18,7 +20,7 @@ use rdkafka::{
         rd_kafka_TopicCollection_of_topic_names, rd_kafka_TopicDescription_error,
         rd_kafka_TopicDescription_partitions, rd_kafka_TopicDescription_t,
         rd_kafka_TopicDescription_topic_id, rd_kafka_Uuid_least_significant_bits,
-        rd_kafka_Uuid_most_significant_bits, rd_kafka_admin_op_t as Question, rd_kafka_error_code,
+        rd_kafka_Uuid_most_significant_bits, rd_kafka_admin_op_t as AdminOp, rd_kafka_error_code,
         rd_kafka_event_DescribeCluster_result, rd_kafka_event_DescribeTopics_result, rd_kafka_event_destroy,
         rd_kafka_event_error, rd_kafka_event_t, rd_kafka_queue_destroy, rd_kafka_queue_new,
         rd_kafka_queue_poll, rd_kafka_queue_t, rd_kafka_t,
@@ -31,69 +33,70 @@ use tokio::time::Instant;
 
 use super::TopicInfo;
 
-/// The longest time-out that the driver accepts.
-const HOUR: Duration = Duration::from_secs(3_600);
-/// If a broker is silent for this long, another one is asked.
-const SILENCE: Duration = Duration::from_secs(3);
+/// The longest timeout that the driver accepts.
+const MAX_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// If a broker is silent for this long, another one is tried.
+const BROKER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Used in place of a broker's id: the driver chooses a broker, and keeps using it for minutes, whether it is
 /// available or not.
-pub(super) const ANY: i32 = -1;
-/// The pause before brokers that do not know a topic yet are asked again.
-const PAUSE: Duration = Duration::from_millis(5);
+pub(super) const ANY_BROKER: i32 = -1;
+/// The pause before brokers that do not know a topic yet are queried again.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Describes these topics, whose names must be unique. Asks the broker with this id, and stores the id of
-/// another one if it does not answer.
+/// Describes these topics, whose names must be unique. `broker` is the id of the broker to query; it is
+/// replaced if that broker does not reply.
 pub(super) fn topics(
     producer: &FutureProducer,
     broker: &AtomicI32,
     names: &[String],
-    deadline: Duration,
+    timeout: Duration,
 ) -> KafkaResult<Vec<Result<Option<TopicInfo>, Code>>> {
-    let texts = names
+    let c_names = names
         .iter()
         .map(|name| CString::new(&**name))
         .collect::<Result<Vec<_>, _>>();
-    let texts = texts.map_err(|_| KafkaError::AdminOp(Code::InvalidTopic))?;
-    let until = Instant::now() + deadline.min(HOUR);
+    let c_names = c_names.map_err(|_| KafkaError::AdminOp(Code::InvalidTopic))?;
+    let deadline = Instant::now() + timeout.min(MAX_TIMEOUT);
 
     loop {
-        let left = until.saturating_duration_since(Instant::now());
-        let answer = ask(
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let reply = describe_topics(
             producer,
             broker.load(Ordering::Relaxed),
-            &texts,
-            left.min(SILENCE),
+            &c_names,
+            remaining.min(BROKER_TIMEOUT),
         );
 
         let is_silent = matches!(
-            answer,
+            reply,
             Err(KafkaError::AdminOp(
                 Code::OperationTimedOut | Code::RequestTimedOut | Code::BrokerTransportFailure
             ))
         );
 
-        let left = until.saturating_duration_since(Instant::now());
-        if !is_silent || left.is_zero() {
-            return read_all(&answer?, names);
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        if !is_silent || remaining.is_zero() {
+            return parse_topics(&reply?, names);
         }
 
-        let all = producer.client().fetch_metadata(None, left)?;
-        broker.store(all.orig_broker_id(), Ordering::Relaxed);
+        // Whichever broker replies to this is alive.
+        let metadata = producer.client().fetch_metadata(None, remaining)?;
+        broker.store(metadata.orig_broker_id(), Ordering::Relaxed);
     }
 }
 
-/// Returns once all brokers know these topics, whose names must be unique, or after `at_most`.
+/// Returns once all brokers know these topics, whose names must be unique, or after `max_wait`.
 ///
 /// The leader of a consumer group asks one broker which partitions there are. If this broker does not know a
 /// new topic yet, no member reads it, and nothing makes the driver assign it later.
-pub(super) fn wait_for_brokers(producer: &FutureProducer, names: &[String], at_most: Duration) {
-    let until = Instant::now() + at_most;
-    let left = || until.saturating_duration_since(Instant::now());
-    let Ok(mut brokers) = brokers(producer, left()) else {
+pub(super) fn wait_for_brokers(producer: &FutureProducer, names: &[String], max_wait: Duration) {
+    let deadline = Instant::now() + max_wait;
+    let remaining = || deadline.saturating_duration_since(Instant::now());
+    let Ok(mut brokers) = brokers(producer, remaining()) else {
         return;
     };
 
-    let Ok(texts) = names
+    let Ok(c_names) = names
         .iter()
         .map(|name| CString::new(&**name))
         .collect::<Result<Vec<_>, _>>()
@@ -101,40 +104,41 @@ pub(super) fn wait_for_brokers(producer: &FutureProducer, names: &[String], at_m
         return;
     };
 
-    let is_late = |broker: &i32| {
-        let answer = ask(producer, *broker, &texts, left()).and_then(|answer| read_all(&answer, names));
-        answer.is_ok_and(|topics| topics.iter().any(|topic| matches!(topic, Ok(None))))
+    let lacks_a_topic = |broker: &i32| {
+        let reply = describe_topics(producer, *broker, &c_names, remaining())
+            .and_then(|reply| parse_topics(&reply, names));
+        reply.is_ok_and(|topics| topics.iter().any(|topic| matches!(topic, Ok(None))))
     };
 
     loop {
-        brokers.retain(is_late);
-        if brokers.is_empty() || left().is_zero() {
+        brokers.retain(lacks_a_topic);
+        if brokers.is_empty() || remaining().is_zero() {
             return;
         }
-        thread::sleep(PAUSE);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Returns the ids of all brokers that are up.
-fn brokers(producer: &FutureProducer, deadline: Duration) -> KafkaResult<Vec<i32>> {
+fn brokers(producer: &FutureProducer, timeout: Duration) -> KafkaResult<Vec<i32>> {
     #[expect(unsafe_code, reason = "the driver's safe interface does not have it")]
     // SAFETY: the client, the options and the queue are alive.
     let send = |client, options, queue| unsafe { rd_kafka_DescribeCluster(client, options, queue) };
 
-    let answer = request(
+    let reply = request(
         producer,
-        Question::RD_KAFKA_ADMIN_OP_DESCRIBECLUSTER,
-        ANY,
-        deadline,
+        AdminOp::RD_KAFKA_ADMIN_OP_DESCRIBECLUSTER,
+        ANY_BROKER,
+        timeout,
         send,
     )?;
 
     let mut count = 0;
     #[expect(unsafe_code, reason = "the driver has the descriptions")]
     // SAFETY: the reply belongs to this request, since it is not an error; the driver says how many addresses
-    // there are, and all that is read of them lives as long as the answer.
+    // there are, and all that is read of them lives as long as the reply.
     unsafe {
-        let result = rd_kafka_event_DescribeCluster_result(answer.0);
+        let result = rd_kafka_event_DescribeCluster_result(reply.0);
         let nodes = rd_kafka_DescribeCluster_result_nodes(result, &mut count);
         if nodes.is_null() {
             return Ok(Vec::new());
@@ -148,15 +152,15 @@ fn brokers(producer: &FutureProducer, deadline: Duration) -> KafkaResult<Vec<i32
 }
 
 #[expect(unsafe_code, reason = "the driver has the descriptions")]
-fn read_all(
-    answer: &DriverValue<rd_kafka_event_t>,
+fn parse_topics(
+    reply: &DriverValue<rd_kafka_event_t>,
     names: &[String],
 ) -> KafkaResult<Vec<Result<Option<TopicInfo>, Code>>> {
     let mut count = 0;
     // SAFETY: the reply belongs to this request, since it is not an error; the driver says how many addresses
-    // there are, and all that is read of them lives as long as the answer.
+    // there are, and all that is read of them lives as long as the reply.
     unsafe {
-        let result = rd_kafka_event_DescribeTopics_result(answer.0);
+        let result = rd_kafka_event_DescribeTopics_result(reply.0);
         let topics = rd_kafka_DescribeTopics_result_topics(result, &mut count);
         if topics.is_null() || count != names.len() {
             return Err(KafkaError::AdminOp(Code::BadMessage));
@@ -166,14 +170,14 @@ fn read_all(
         Ok(topics
             .iter()
             .zip(names)
-            .map(|(topic, name)| read(&**topic, name))
+            .map(|(topic, name)| parse_topic(&**topic, name))
             .collect())
     }
 }
 
 /// Reads the description of a topic.
 #[expect(unsafe_code, reason = "the driver has the description")]
-fn read(topic: &rd_kafka_TopicDescription_t, name: &str) -> Result<Option<TopicInfo>, Code> {
+fn parse_topic(topic: &rd_kafka_TopicDescription_t, name: &str) -> Result<Option<TopicInfo>, Code> {
     let mut partitions = 0;
     // SAFETY: the description is alive, and owns everything that is read from it. Without an error, the
     // driver returns a null pointer, which `rd_kafka_error_code` accepts.
@@ -200,12 +204,12 @@ fn read(topic: &rd_kafka_TopicDescription_t, name: &str) -> Result<Option<TopicI
     }
 }
 
-/// Asks one broker for the descriptions of topics, and waits for the answer.
-fn ask(
+/// Requests the descriptions of topics from one broker, and waits for the reply.
+fn describe_topics(
     producer: &FutureProducer,
     broker: i32,
     names: &[CString],
-    deadline: Duration,
+    timeout: Duration,
 ) -> KafkaResult<DriverValue<rd_kafka_event_t>> {
     let mut addresses: Vec<_> = names.iter().map(|name| name.as_ptr()).collect();
     #[expect(unsafe_code, reason = "the driver's safe interface does not have it")]
@@ -219,49 +223,49 @@ fn ask(
 
     request(
         producer,
-        Question::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS,
+        AdminOp::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS,
         broker,
-        deadline,
+        timeout,
         send,
     )
 }
 
-/// Sends a request to one broker, and waits for the answer.
+/// Sends a request to one broker, and waits for the reply.
 #[expect(unsafe_code, reason = "the driver's safe interface does not have it")]
 fn request(
     producer: &FutureProducer,
-    question: Question,
+    operation: AdminOp,
     broker: i32,
-    deadline: Duration,
+    timeout: Duration,
     send: impl FnOnce(*mut rd_kafka_t, *const rd_kafka_AdminOptions_t, *mut rd_kafka_queue_t),
 ) -> KafkaResult<DriverValue<rd_kafka_event_t>> {
     let client = producer.client().native_ptr();
-    let millis = deadline.as_millis().max(1) as c_int;
+    let millis = timeout.as_millis().max(1) as c_int;
 
     // SAFETY: the client is alive as long as the producer, and each value is used before it is freed.
     unsafe {
-        let options = rd_kafka_AdminOptions_new(client, question);
+        let options = rd_kafka_AdminOptions_new(client, operation);
         let options = DriverValue(options, rd_kafka_AdminOptions_destroy);
 
         // The call cannot fail for these values, and there is no buffer for an error.
         rd_kafka_AdminOptions_set_request_timeout(options.0, millis, ptr::null_mut(), 0);
-        if broker > ANY {
+        if broker > ANY_BROKER {
             rd_kafka_AdminOptions_set_broker(options.0, broker, ptr::null_mut(), 0);
         }
 
         let queue = DriverValue(rd_kafka_queue_new(client), rd_kafka_queue_destroy);
         send(client, options.0, queue.0);
 
-        let answer = DriverValue(rd_kafka_queue_poll(queue.0, millis), rd_kafka_event_destroy);
-        if answer.0.is_null() {
+        let reply = DriverValue(rd_kafka_queue_poll(queue.0, millis), rd_kafka_event_destroy);
+        if reply.0.is_null() {
             return Err(KafkaError::AdminOp(Code::OperationTimedOut));
         }
 
-        let code = rd_kafka_event_error(answer.0);
+        let code = rd_kafka_event_error(reply.0);
         if code.is_error() {
             Err(KafkaError::AdminOp(code.into()))
         } else {
-            Ok(answer)
+            Ok(reply)
         }
     }
 }

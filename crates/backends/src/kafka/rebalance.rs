@@ -1,4 +1,4 @@
-//! Rebalances of consumer groups.
+//! Rebalances of Kafka consumer groups, in which the group moves partitions between its members.
 
 use std::{
     sync::{
@@ -16,12 +16,12 @@ use rdkafka::{
     types::{RDKafkaErrorCode as Code, RDKafkaRespErr},
 };
 
-/// The context of a member of a consumer group. The callback of the driver only notes a rebalance, and the
-/// owner of the consumer answers it. So a member can keep revoked partitions until their records are handled
-/// and committed.
+/// The context of a member of a consumer group. The callback of the driver only stores a rebalance, and the
+/// owner of the consumer accepts it later. So a member can keep revoked partitions until their records are
+/// handled and committed.
 #[derive(Debug, Default)]
 pub struct Rebalances {
-    noted: Mutex<Option<Rebalance>>,
+    pending: Mutex<Option<Rebalance>>,
     is_closing: AtomicBool,
 }
 
@@ -35,36 +35,36 @@ pub enum Rebalance {
 }
 
 impl Rebalances {
-    /// Whether a rebalance waits for an answer.
-    pub fn is_noted(&self) -> bool {
-        self.noted().is_some()
+    /// Whether a rebalance waits to be accepted.
+    pub fn is_pending(&self) -> bool {
+        self.pending().is_some()
     }
 
-    /// The rebalance that waits for an answer.
+    /// The rebalance that waits to be accepted.
     pub fn take(&self) -> Option<Rebalance> {
-        self.noted().take()
+        self.pending().take()
     }
 
-    /// Notes a rebalance again that cannot be answered yet.
+    /// Returns a rebalance that cannot be accepted yet.
     pub fn put_back(&self, rebalance: Rebalance) {
-        self.noted().get_or_insert(rebalance);
+        self.pending().get_or_insert(rebalance);
     }
 
     /// Accepts all rebalances from now on, since the member ends.
     pub fn close(&self, consumer: &BaseConsumer<Self>) {
         self.is_closing.store(true, Ordering::Release);
-        self.take()
-            .iter()
-            .for_each(|rebalance| rebalance.accept(consumer));
+        if let Some(rebalance) = self.take() {
+            rebalance.accept(consumer);
+        }
     }
 
-    fn noted(&self) -> MutexGuard<'_, Option<Rebalance>> {
-        self.noted.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pending(&self) -> MutexGuard<'_, Option<Rebalance>> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Rebalance {
-    /// Answers the rebalance, which the driver waits for.
+    /// Applies the rebalance, which the driver waits for.
     pub fn accept(&self, consumer: &BaseConsumer<Rebalances>) {
         // The call fails if the group has removed this member in the meantime. Another rebalance follows
         // then.
@@ -85,7 +85,8 @@ const COMMIT_PAUSE: Duration = Duration::from_millis(50);
 ///
 /// # Errors
 ///
-/// The errors of the driver.
+/// The last error of the commit: at once if it is not caused by a rebalance or the partitions are lost,
+/// otherwise after about 5 s.
 pub fn commit_offsets(
     consumer: &BaseConsumer<Rebalances>,
     offsets: &TopicPartitionList,
@@ -111,13 +112,13 @@ pub fn commit_offsets(
 }
 
 /// How often members of a group look for new topics and partitions.
-const REFRESH: &str = "1000";
+const METADATA_REFRESH_MS: &str = "1000";
 
 /// Makes a member of a consumer group notice new topics and partitions within a second. By default, the
-/// driver looks for them every five minutes, even if the broker that it asked did not know a new topic yet.
+/// driver looks for them every five minutes, even if the broker that it queried did not know a new topic yet.
 pub fn refresh_topics(config: &mut ClientConfig) {
     config
-        .set("topic.metadata.refresh.interval.ms", REFRESH)
+        .set("topic.metadata.refresh.interval.ms", METADATA_REFRESH_MS)
         // The driver would derive this from the interval, and give up its topics while brokers are slow.
         .set("metadata.max.age.ms", "900000");
 }
@@ -140,7 +141,7 @@ impl ConsumerContext for Rebalances {
         if self.is_closing.load(Ordering::Acquire) {
             rebalance.accept(consumer);
         } else {
-            *self.noted() = Some(rebalance);
+            *self.pending() = Some(rebalance);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Creates, describes and deletes topics.
+//! Creates, describes and deletes Kafka topics. A *log* is a topic with one partition, whose records never
+//! expire.
 
 use std::{collections::HashMap, ops::Deref, sync::Arc, time::Duration};
 
@@ -15,21 +16,21 @@ use tokio::time::{Instant, sleep};
 use super::{BACKEND, Kafka, drop_later, kafka_error};
 use crate::{Error, ErrorKind, Result, Retry};
 
-/// Pause before the brokers are asked again for a new topic.
-const PAUSE: Duration = Duration::from_millis(5);
+/// Pause before the brokers are queried again for a new topic.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a partition may take to get a leader. Other partitions can be written to meanwhile.
-const LEADERS: Duration = Duration::from_secs(5);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The settings of a log, which loses no record by itself.
-const KEEPS: [(&str, &str); 3] = [
+const KEEP_FOREVER: [(&str, &str); 3] = [
     ("retention.ms", "-1"),
     ("retention.bytes", "-1"),
     ("cleanup.policy", "delete"),
 ];
 /// The setting that limits the length of records.
-const LONGEST: &str = "max.message.bytes";
-/// Smaller files can be deleted earlier.
-const FILES: (&str, &str) = ("segment.bytes", "134217728");
+const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
+/// Segments of 128 MiB instead of 1 GiB: brokers free the space of deleted records only by whole segments.
+const SEGMENT_SIZE: (&str, &str) = ("segment.bytes", "134217728");
 
 /// A topic, identified by its name.
 #[derive(Clone, Copy, Debug)]
@@ -44,7 +45,7 @@ pub struct Topic<'a> {
 
 /// The settings of a new topic.
 #[derive(Clone, Copy, Debug)]
-pub struct Shape<'a> {
+pub struct TopicSpec<'a> {
     /// Number of partitions.
     pub partitions: i32,
     /// Number of replicas per partition; -1 for the default of the brokers.
@@ -62,22 +63,25 @@ impl Topic<'_> {
     ///
     /// # Errors
     ///
-    /// The errors of the brokers; `Timeout` if they do not know the topic in time.
-    pub async fn open(&self, shape: &Shape<'_>) -> Result<(u32, bool)> {
-        let deadline = self.kafka.request_deadline();
-        let until = Instant::now() + deadline;
+    /// [`Config`](crate::ErrorKind::Config) without the permission, [`Invalid`](crate::ErrorKind::Invalid)
+    /// for settings that the brokers refuse, [`Unavailable`](crate::ErrorKind::Unavailable) if they are down;
+    /// [`Timeout`](crate::ErrorKind::Timeout) if they do not know the topic in time.
+    pub async fn open(&self, spec: &TopicSpec<'_>) -> Result<(u32, bool)> {
+        let timeout = self.kafka.request_timeout();
+        let deadline = Instant::now() + timeout;
 
-        let mut made = None;
+        // `Some` once creation was requested: `true` if this call was the one that created the topic.
+        let mut created = None;
         let partitions = loop {
             if let Some(partitions) = self.partitions().await? {
                 break partitions;
             }
 
-            // The broker that is asked may learn about the topic later than the one that created it.
-            if made.is_none() {
-                made = Some(self.create(shape).await?);
-            } else if Instant::now() < until {
-                sleep(PAUSE).await;
+            // The broker that is queried may learn about the topic later than the one that created it.
+            if created.is_none() {
+                created = Some(self.create(spec).await?);
+            } else if Instant::now() < deadline {
+                sleep(POLL_INTERVAL).await;
             } else {
                 let error = Error::new(
                     ErrorKind::Timeout,
@@ -92,28 +96,28 @@ impl Topic<'_> {
         // Records that are sent to a new partition too early may be lost.
         let partition = (self.name.to_owned(), partitions.cast_signed());
         self.kafka
-            .wait_for_leaders(vec![partition], deadline.min(LEADERS))
+            .wait_for_leaders(vec![partition], timeout.min(LEADER_TIMEOUT))
             .await;
-        Ok((partitions, made.unwrap_or_default()))
+        Ok((partitions, created.unwrap_or_default()))
     }
 
-    /// Opens the topic as a log: with one partition, and with records that only [`cut_off`](Self::cut_off)
-    /// deletes. `longest` is the length of the longest record in bytes, and `what` names the values in the
-    /// log for errors.
+    /// Opens the topic as a log: with one partition, and with records that only
+    /// [`delete_records_before`](Self::delete_records_before) deletes. `max_record_len` is the length of the
+    /// longest record in bytes, and `what` names the values in the log for errors.
     ///
     /// A dropped call may have created the topic.
     ///
     /// # Errors
     ///
-    /// `Config` if the topic exists with several partitions, or with settings by which it would lose or
-    /// refuse records. A client that may not read the settings relies on them. Also the errors of
-    /// [`open`](Self::open).
-    pub async fn open_log(&self, what: &str, longest: usize) -> Result<()> {
-        let room = longest.to_string();
-        let settings = [&KEEPS[..], &[(LONGEST, &*room), FILES]].concat();
+    /// [`Config`](crate::ErrorKind::Config) if the topic exists with several partitions, or with settings by
+    /// which it would lose or refuse records. A client that may not read the settings relies on them. Also
+    /// the errors of [`open`](Self::open).
+    pub async fn open_log(&self, what: &str, max_record_len: usize) -> Result<()> {
+        let limit = max_record_len.to_string();
+        let settings = [&KEEP_FOREVER[..], &[(MAX_MESSAGE_BYTES, &*limit), SEGMENT_SIZE]].concat();
 
         let (partitions, was_created) = self
-            .open(&Shape {
+            .open(&TopicSpec {
                 partitions: 1,
                 replicas: -1,
                 settings: &settings,
@@ -135,11 +139,11 @@ impl Topic<'_> {
 
         // A broker that does not know the topic yet would report no settings.
         self.kafka
-            .wait_for_brokers(vec![name.to_owned()], self.kafka.request_deadline())
+            .wait_for_brokers(vec![name.to_owned()], self.kafka.request_timeout())
             .await;
 
-        let settings = self.settings(self.kafka.request_deadline()).await?;
-        for (key, needed) in KEEPS {
+        let settings = self.settings(self.kafka.request_timeout()).await?;
+        for (key, needed) in KEEP_FOREVER {
             if let Some(value) = settings.get(key).filter(|value| *value != needed) {
                 return refuse(format!(
                     "the topic {name} would lose {what}: set its {key} to {needed}, not {value}"
@@ -148,22 +152,24 @@ impl Topic<'_> {
         }
 
         match settings
-            .get(LONGEST)
+            .get(MAX_MESSAGE_BYTES)
             .and_then(|value| value.parse::<usize>().ok())
         {
-            Some(room) if room < longest => refuse(format!(
-                "the topic {name} would refuse long records: set its {LONGEST} to {longest}, not {room}"
+            Some(limit) if limit < max_record_len => refuse(format!(
+                "the topic {name} would refuse long records: set its {MAX_MESSAGE_BYTES} to {max_record_len}, not {limit}"
             )),
             _ => Ok(()),
         }
     }
 
-    /// Deletes the records of a log before this offset.
+    /// Deletes the records of a log before this offset. A dropped call may have deleted them.
     ///
     /// # Errors
     ///
-    /// The errors of the brokers.
-    pub async fn cut_off(&self, before: u64) -> Result<()> {
+    /// [`Config`](crate::ErrorKind::Config) without the permission;
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) if the
+    /// brokers do not reply.
+    pub async fn delete_records_before(&self, before: u64) -> Result<()> {
         let failed = |error| kafka_error(self.op, error);
         let (admin, options) = self.admin()?;
         let mut list = TopicPartitionList::new();
@@ -182,7 +188,9 @@ impl Topic<'_> {
     ///
     /// # Errors
     ///
-    /// The errors of [`Kafka::topics`].
+    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
+    /// [`Closed`](crate::ErrorKind::Closed); [`Config`](crate::ErrorKind::Config) if this client may not
+    /// describe the topic.
     pub async fn partitions(&self) -> Result<Option<u32>> {
         let found = self
             .kafka
@@ -198,46 +206,43 @@ impl Topic<'_> {
     }
 
     /// Creates the topic. Returns `false` if another client was faster.
-    async fn create(&self, shape: &Shape<'_>) -> Result<bool> {
+    async fn create(&self, spec: &TopicSpec<'_>) -> Result<bool> {
         let (admin, options) = self.admin()?;
-        let new = NewTopic::new(
-            self.name,
-            shape.partitions,
-            TopicReplication::Fixed(shape.replicas),
-        );
+        let new = NewTopic::new(self.name, spec.partitions, TopicReplication::Fixed(spec.replicas));
 
-        let new = shape
+        let new = spec
             .settings
             .iter()
             .fold(new, |new, (key, value)| new.set(key, value));
 
-        let made = admin.create_topics([&new], &options).await;
-        match made.map_err(|error| kafka_error(self.op, error))?.pop() {
+        let created = admin.create_topics([&new], &options).await;
+        match created.map_err(|error| kafka_error(self.op, error))?.pop() {
             Some(Err((_, Code::TopicAlreadyExists))) => Ok(false),
             Some(Err((_, code))) => Err(kafka_error(self.op, KafkaError::AdminOp(code))),
             Some(Ok(_)) | None => Ok(true),
         }
     }
 
-    /// The settings of the topic. The brokers may take up to `at_most` to answer. Empty if this client may
+    /// The settings of the topic. The brokers may take up to `max_wait` to reply. Empty if this client may
     /// not read them. Cancel safe.
     ///
     /// # Errors
     ///
-    /// The errors of the driver.
-    pub async fn settings(&self, at_most: Duration) -> Result<HashMap<String, String>> {
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) if the
+    /// brokers do not reply.
+    pub async fn settings(&self, max_wait: Duration) -> Result<HashMap<String, String>> {
         let (admin, _) = self.admin()?;
-        let options = AdminOptions::new().request_timeout(Some(at_most.min(self.kafka.request_deadline())));
-        let told = admin
+        let options = AdminOptions::new().request_timeout(Some(max_wait.min(self.kafka.request_timeout())));
+        let described = admin
             .describe_configs([&ResourceSpecifier::Topic(self.name)], &options)
             .await;
-        let told = told
+        let described = described
             .map_err(|error| kafka_error(self.op, error))?
             .into_iter()
             .flatten();
 
-        Ok(told
-            .flat_map(|told| told.entries)
+        Ok(described
+            .flat_map(|described| described.entries)
             .filter_map(|entry| Some((entry.name, entry.value?)))
             .collect())
     }
@@ -246,7 +251,9 @@ impl Topic<'_> {
     ///
     /// # Errors
     ///
-    /// The errors of the brokers.
+    /// [`Config`](crate::ErrorKind::Config) without the permission;
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) if the
+    /// brokers do not reply.
     pub async fn remove(&self) -> Result<()> {
         let (admin, options) = self.admin()?;
         let removed = admin.delete_topics(&[self.name], &options).await;
@@ -256,33 +263,33 @@ impl Topic<'_> {
         }
     }
 
-    /// An admin client for other requests, with the time-out for them.
+    /// An admin client for other requests, with the timeout for them.
     ///
     /// # Errors
     ///
-    /// `Config` for settings that the driver refuses.
+    /// [`Config`](crate::ErrorKind::Config) for settings that the driver refuses.
     pub fn admin(&self) -> Result<(Admin, AdminOptions)> {
         admin(self.kafka, self.op)
     }
 }
 
-/// An admin client, with the time-out for its requests.
+/// An admin client, with the timeout for its requests.
 ///
 /// # Errors
 ///
-/// `Config` for settings that the driver refuses.
+/// [`Config`](crate::ErrorKind::Config) for settings that the driver refuses.
 pub fn admin(kafka: &Kafka, op: &'static str) -> Result<(Admin, AdminOptions)> {
     let admin = kafka
         .client_config()
         .create()
         .map_err(|error| kafka_error(op, error))?;
-    let deadline = Some(kafka.request_deadline());
+    let timeout = Some(kafka.request_timeout());
 
     Ok((
         Admin(Arc::new(admin)),
         AdminOptions::new()
-            .operation_timeout(deadline)
-            .request_timeout(deadline),
+            .operation_timeout(timeout)
+            .request_timeout(timeout),
     ))
 }
 

@@ -22,7 +22,7 @@ use super::tls::Tls;
 use crate::BoxFuture;
 
 /// PgBouncer keeps a request for up to 10 s while all its connections are in use.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Where a connection leads.
 #[derive(Clone)]
@@ -42,7 +42,7 @@ pub(super) enum Peer {
 /// Sends the cancel request in the background. The server does not report whether the statement was
 /// cancelled.
 pub(super) fn cancel(token: CancelToken, peer: Peer, tls: Option<Tls>) {
-    tokio::spawn(timeout(PATIENCE, async move {
+    tokio::spawn(timeout(CANCEL_TIMEOUT, async move {
         match peer {
             Peer::Tcp { address, name } => {
                 let stream = TcpStream::connect(address).await.ok()?;
@@ -128,6 +128,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ClosedByServer<S> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
+            // Discards whatever arrives, until the server closes its end.
             let mut bytes = [0; 64];
             let mut buffer = ReadBuf::new(&mut bytes);
             let read = ready!(Pin::new(&mut self.0).poll_read(context, &mut buffer));

@@ -1,4 +1,7 @@
-//! Finds a server among the hosts of a URL, and logs in.
+//! Finds a PostgreSQL server among the hosts of a URL, and logs in.
+//!
+//! A host may resolve to several addresses, called peers. They are tried in order until one suits the *target*,
+//! which is the option `target_session_attrs`: a server that takes writes, a standby, and so on.
 
 use std::{
     fs,
@@ -9,7 +12,7 @@ use std::{
 
 use tokio::{net::lookup_host, task::spawn_blocking, time::timeout};
 use tokio_postgres::{
-    Config as Driver,
+    Config as DriverConfig,
     config::{ChannelBinding, SslMode as DriverSslMode},
 };
 
@@ -33,7 +36,7 @@ use crate::{
 pub(super) struct Connector {
     config: Config,
     /// The settings that all hosts share.
-    driver: Driver,
+    driver: DriverConfig,
     hosts: Vec<Host>,
     tls: Option<Tls>,
 }
@@ -63,7 +66,7 @@ impl Connector {
             config: config.clone(),
             driver: driver_config(config),
             hosts,
-            tls: tls::of(config)?,
+            tls: tls::from_config(config)?,
         })
     }
 
@@ -87,16 +90,18 @@ impl Connector {
             }
         }
 
-        let silent = || Error::new(ErrorKind::Unavailable, BACKEND, op, "no server answered in time");
+        let timed_out = || Error::new(ErrorKind::Unavailable, BACKEND, op, "no server answered in time");
         search
             .fallback
-            .ok_or_else(|| search.error.unwrap_or_else(silent).at(&self.config))
+            .ok_or_else(|| search.error.unwrap_or_else(timed_out).with_servers(&self.config))
     }
 
     /// Tries each address of `host`.
     async fn search_host(&self, op: &'static str, host: &Host, search: &mut Search) -> Option<Session> {
         let lookups = async { (self.resolve(op, host).await, self.password_from_file(host).await) };
-        let (peers, password) = timeout(self.config.connect_deadline(), lookups).await.ok()?;
+        let (peers, password) = timeout(self.config.effective_connect_timeout(), lookups)
+            .await
+            .ok()?;
         let peers = peers.map_err(|error| search.fail(error)).ok()?;
 
         let mut driver = self.driver.clone();
@@ -107,17 +112,19 @@ impl Connector {
         self.search_peers(op, &driver, peers, search).await
     }
 
-    /// Gives each address the whole time-out, so that a silent one does not hide the others.
+    /// Gives each address the whole timeout, so that a silent one does not hide the others.
     async fn search_peers(
         &self,
         op: &'static str,
-        driver: &Driver,
+        driver: &DriverConfig,
         peers: Vec<Peer>,
         search: &mut Search,
     ) -> Option<Session> {
         for peer in peers {
             // The driver limits only the time until the host accepts the connection.
-            let Ok(opened) = timeout(self.config.connect_deadline(), self.log_in(driver, peer)).await else {
+            let Ok(opened) =
+                timeout(self.config.effective_connect_timeout(), self.log_in(driver, peer)).await
+            else {
                 continue;
             };
 
@@ -193,7 +200,7 @@ impl Connector {
     }
 
     /// Logs in with TLS, without it, or in both ways, as `sslmode` says.
-    async fn log_in(&self, driver: &Driver, peer: Peer) -> Result<Session, tokio_postgres::Error> {
+    async fn log_in(&self, driver: &DriverConfig, peer: Peer) -> Result<Session, tokio_postgres::Error> {
         let mut driver = driver.clone();
 
         let tls = match &peer {
@@ -209,6 +216,8 @@ impl Connector {
             }
         };
 
+        // The mode of the first attempt, and that of a second one if the server refuses the first for its
+        // encryption.
         let (first, second) = match tls.map(|_| self.config.postgres().ssl_mode) {
             None | Some(SslMode::Disable) => (DriverSslMode::Disable, None),
             Some(SslMode::Allow) => (DriverSslMode::Disable, Some(DriverSslMode::Require)),
@@ -258,7 +267,7 @@ impl Search {
         None
     }
 
-    /// A refused login says more than that another host is down.
+    /// Keeps the error to report. A refused login is more useful than that another host is down.
     fn fail(&mut self, error: Error) {
         if self
             .error
@@ -270,7 +279,7 @@ impl Search {
     }
 }
 
-/// Why a server is not what `target` asks for.
+/// Why a server is not what `target` requires.
 pub(super) fn mismatch(target: Target, status: Status) -> Option<&'static str> {
     match target {
         Target::PreferReadWrite | Target::ReadWrite if status.is_read_only => {
@@ -283,9 +292,9 @@ pub(super) fn mismatch(target: Target, status: Status) -> Option<&'static str> {
     }
 }
 
-fn driver_config(config: &Config) -> Driver {
+fn driver_config(config: &Config) -> DriverConfig {
     let options = config.postgres();
-    let mut driver = Driver::new();
+    let mut driver = DriverConfig::new();
 
     let (user, password) = config.login().unwrap_or(("postgres", ""));
     let database = config.path().and_then(decode);
@@ -303,7 +312,7 @@ fn driver_config(config: &Config) -> Driver {
         None => ChannelBinding::Prefer,
     });
 
-    if let Some(name) = config.called() {
+    if let Some(name) = config.client_name() {
         driver.application_name(name);
     }
 

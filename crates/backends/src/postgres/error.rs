@@ -1,6 +1,9 @@
+//! Converts the errors of `tokio-postgres` (the driver): decides their kind, and whether the statement may be
+//! repeated.
+
 use std::io;
 
-use tokio_postgres::error::{DbError, Error as Driver, Severity, SqlState};
+use tokio_postgres::error::{DbError, Error as DriverError, Severity, SqlState};
 
 use super::BACKEND;
 use crate::{Error, ErrorKind as Kind, Retry};
@@ -9,18 +12,18 @@ use crate::{Error, ErrorKind as Kind, Retry};
 /// a whole; this includes the errors of `COMMIT` itself. `Ambiguous` means that the connection was lost, and
 /// that the statement or the `COMMIT` may have been executed.
 #[must_use]
-pub fn postgres_error(op: &'static str, error: Driver) -> Error {
+pub fn postgres_error(op: &'static str, error: DriverError) -> Error {
     let (kind, retry, text) = match error.as_db_error() {
-        Some(answer) => {
-            let (kind, retry, what) = classify(answer);
-            (kind, retry, format!("{what}: {}", first_line(answer.message())))
+        Some(db_error) => {
+            let (kind, retry, what) = classify(db_error);
+            (kind, retry, format!("{what}: {}", first_line(db_error.message())))
         }
         None if error.is_closed() || is_io(&error) => (
             Kind::Unavailable,
             Retry::Ambiguous,
             "the connection broke".to_owned(),
         ),
-        // A value that does not suit its column, or an answer that does not suit the statement.
+        // A value that does not suit its column, or a reply that does not suit the statement.
         None => (Kind::Corrupt, Retry::Ambiguous, error.to_string()),
     };
 
@@ -30,9 +33,9 @@ pub fn postgres_error(op: &'static str, error: Driver) -> Error {
 }
 
 /// Converts an error of connecting. No statement was sent yet, so it is never ambiguous.
-pub(super) fn connect_error(op: &'static str, error: Driver) -> Error {
+pub(super) fn connect_error(op: &'static str, error: DriverError) -> Error {
     if error.as_db_error().is_some() {
-        return postgres_error(op, error).of_read();
+        return postgres_error(op, error).mark_idempotent();
     }
 
     // Neither a wrong certificate nor a missing password is different next time.
@@ -52,7 +55,7 @@ pub(super) fn connect_error(op: &'static str, error: Driver) -> Error {
 
 /// Whether a login may succeed with TLS after it failed without, or the other way round. A certificate that
 /// `sslrootcert` does not vouch for is no reason to give up encryption.
-pub(super) fn depends_on_encryption(error: &Driver) -> bool {
+pub(super) fn depends_on_encryption(error: &DriverError) -> bool {
     match error.code() {
         Some(code) => *code == SqlState::INVALID_AUTHORIZATION_SPECIFICATION,
         None => {
@@ -63,7 +66,7 @@ pub(super) fn depends_on_encryption(error: &Driver) -> bool {
 }
 
 /// Whether the server has rolled the transaction back in favour of another one.
-pub(super) fn is_serialization_failure(error: &Driver) -> bool {
+pub(super) fn is_serialization_failure(error: &DriverError) -> bool {
     matches!(
         error.code(),
         Some(&SqlState::T_R_SERIALIZATION_FAILURE | &SqlState::T_R_DEADLOCK_DETECTED)
@@ -71,7 +74,7 @@ pub(super) fn is_serialization_failure(error: &Driver) -> bool {
 }
 
 /// Whether the statement was refused because the server takes no writes.
-pub(super) fn is_read_only(error: &Driver) -> bool {
+pub(super) fn is_read_only(error: &DriverError) -> bool {
     error.as_db_error().is_some_and(needs_primary)
 }
 
@@ -88,7 +91,7 @@ fn needs_primary(error: &DbError) -> bool {
     }
 }
 
-fn cause_of(error: &Driver) -> Option<String> {
+fn cause_of(error: &DriverError) -> Option<String> {
     std::error::Error::source(error).map(|source| first_line(&source.to_string()).to_lowercase())
 }
 
@@ -103,11 +106,11 @@ fn remedy(cause: &str) -> &'static str {
     }
 }
 
-fn is_tls_refusal(error: &Driver) -> bool {
+fn is_tls_refusal(error: &DriverError) -> bool {
     error.to_string().contains("TLS handshake") && !is_io(error)
 }
 
-fn is_io(error: &Driver) -> bool {
+fn is_io(error: &DriverError) -> bool {
     let source = std::error::Error::source(error).and_then(|source| source.downcast_ref::<io::Error>());
     source.is_some_and(|error| {
         !matches!(
@@ -139,6 +142,8 @@ fn classify(error: &DbError) -> (Kind, Retry, &'static str) {
         ),
         SqlState::UNIQUE_VIOLATION => (Kind::Conflict, Retry::Never, "the row exists"),
         SqlState::INSUFFICIENT_PRIVILEGE => (Kind::Config, Retry::Never, "the user lacks the permission"),
+        // The first two characters of an SQLSTATE are its class: 08 connection, 57 operator intervention, 58
+        // system, 53 resources, 28 authorization, 3D unknown database, XX internal.
         _ => match code.code().get(..2).unwrap_or_default() {
             "08" | "57" | "58" => (Kind::Unavailable, Retry::Safe, "the server ended the request"),
             "53" => (Kind::Unavailable, Retry::Safe, "the server lacks a resource"),
@@ -148,19 +153,15 @@ fn classify(error: &DbError) -> (Kind, Retry, &'static str) {
         },
     };
 
-    // An error rolls the transaction back. One that ends the connection may come after the commit.
+    // The severity `ERROR` rolls the transaction back. `FATAL` ends the connection, and may come after the
+    // commit.
     let is_error = matches!(error.parsed_severity(), Some(Severity::Error));
     let may_have_run = !is_error && retry == Retry::Safe && kind == Kind::Unavailable;
 
-    (
-        kind,
-        if may_have_run && *code != SqlState::CANNOT_CONNECT_NOW {
-            Retry::Ambiguous
-        } else {
-            retry
-        },
-        text,
-    )
+    if may_have_run && *code != SqlState::CANNOT_CONNECT_NOW {
+        return (kind, Retry::Ambiguous, text);
+    }
+    (kind, retry, text)
 }
 
 fn first_line(text: &str) -> &str {

@@ -1,25 +1,29 @@
-//! Creates tables and functions, also if several processes do so at the same time.
+//! Creates the tables and functions of a pattern in PostgreSQL, also if several processes do so at the same
+//! time.
+//!
+//! A pattern has a list of steps, SQL scripts that are only ever appended to. The table `patterns.format1`
+//! records how many of them a database has. Missing ones run in one transaction, under an advisory lock.
 
 use std::{fmt::Write, sync::Arc, sync::PoisonError, time::Duration};
 
 use tokio::time::{sleep, timeout};
-use tokio_postgres::{Client, Error as Driver, IsolationLevel, error::SqlState, types::Type};
+use tokio_postgres::{Client, Error as DriverError, IsolationLevel, error::SqlState, types::Type};
 
 use super::{BACKEND, Postgres, column, pool::Pool, postgres_error, schema};
 use crate::{Backoff, Error, ErrorKind, Result};
 
 /// How long the steps may take. They wait for other processes that apply them.
-const PATIENCE: Duration = Duration::from_secs(60);
+const MIGRATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pauses after another process was faster.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 /// How often another process may be faster.
-const ATTEMPTS: usize = 10;
+const MAX_RETRIES: usize = 10;
 
 /// Lets one process at a time apply steps.
 const LOCK: &str = "pg_advisory_xact_lock(7310579629371452)";
 
-/// Tells which steps a database has.
-const FORMAT: &str =
+/// Creates the table that records the steps.
+const CREATE_FORMAT_TABLE: &str =
     "CREATE TABLE IF NOT EXISTS patterns.format1 (pattern text PRIMARY KEY, steps int NOT NULL);";
 
 pub(super) async fn migrate(
@@ -28,12 +32,12 @@ pub(super) async fn migrate(
     pattern: &'static str,
     steps: &[&str],
 ) -> Result<()> {
-    let known = (pattern, steps.len());
+    let cache_key = (pattern, steps.len());
     if pool
         .migrated
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
-        .contains(&known)
+        .contains(&cache_key)
     {
         return Ok(());
     }
@@ -41,19 +45,23 @@ pub(super) async fn migrate(
     let mut connection = pool.take("migrate").await?;
     let mut backoff = BACKOFF;
 
-    let mut left = ATTEMPTS;
+    let mut retries_left = MAX_RETRIES;
     loop {
-        let applied = timeout(PATIENCE, apply(postgres, &mut connection, pattern, steps)).await;
+        let applied = timeout(
+            MIGRATION_TIMEOUT,
+            apply(postgres, &mut connection, pattern, steps),
+        )
+        .await;
         match applied {
             Ok(Ok(())) => break,
-            Ok(Err(error)) if left > 0 && error.code().is_some_and(is_race) => left -= 1,
+            Ok(Err(error)) if retries_left > 0 && error.code().is_some_and(is_race) => retries_left -= 1,
             Ok(Err(error)) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
                 let what = format!(
                     "the tables of {pattern} need the SQL of `patterns migration`, or the documented rights"
                 );
                 return Err(postgres_error("migrate", error).about(&what));
             }
-            Ok(Err(error)) => return Err(postgres_error("migrate", error).of_read()),
+            Ok(Err(error)) => return Err(postgres_error("migrate", error).mark_idempotent()),
             Err(_) => {
                 let text = "another process holds the tables";
                 return Err(Error::new(ErrorKind::Unavailable, BACKEND, "migrate", text));
@@ -67,7 +75,7 @@ pub(super) async fn migrate(
     pool.migrated
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
-        .push(known);
+        .push(cache_key);
     Ok(())
 }
 
@@ -76,10 +84,10 @@ pub(super) async fn migrate(
 /// up to date that has the tables of an earlier one.
 #[must_use]
 pub fn migration(schema: &str, pattern: &str, steps: &[&str]) -> String {
-    let mut sql = format!("{FORMAT}\n");
-    for (place, step) in steps.iter().enumerate() {
+    let mut sql = format!("{CREATE_FORMAT_TABLE}\n");
+    for (index, step) in steps.iter().enumerate() {
         let step = step.trim_matches('\n');
-        let number = place + 1;
+        let number = index + 1;
 
         // Writing to a string cannot fail.
         let _ = writeln!(
@@ -107,12 +115,13 @@ fn create_schema(name: &str) -> String {
     )
 }
 
+/// Makes one attempt: checks without a lock whether steps are missing, and if so applies them.
 async fn apply(
     postgres: &Postgres,
     client: &mut Client,
     pattern: &str,
     steps: &[&str],
-) -> Result<(), Driver> {
+) -> Result<(), DriverError> {
     // Most services find everything there, and have no right to create it.
     let transaction = client
         .build_transaction()
@@ -120,7 +129,7 @@ async fn apply(
         .start()
         .await?;
 
-    let counted = count(postgres, &transaction, pattern).await;
+    let counted = applied_steps(postgres, &transaction, pattern).await;
     transaction.rollback().await?;
 
     match counted {
@@ -143,17 +152,20 @@ async fn apply(
         .start()
         .await?;
 
-    // Not on every server that speaks this protocol, so a race is possible nevertheless. A step that waits
-    // for a table blocks the statements of running services, so it soon gives way.
+    // The advisory lock does not work on every server that speaks this protocol, so a race is possible
+    // nevertheless. A step that waits for a table blocks the statements of running services, so it gives up
+    // after 2 s.
     transaction
         .batch_execute(&format!("SELECT {LOCK}; SET LOCAL lock_timeout = '2s'"))
         .await?;
     transaction
         .batch_execute(&create_schema(postgres.schema()))
         .await?;
-    transaction.batch_execute(&postgres.sql(FORMAT)).await?;
+    transaction
+        .batch_execute(&postgres.sql(CREATE_FORMAT_TABLE))
+        .await?;
 
-    let done = count(postgres, &transaction, pattern).await?;
+    let done = applied_steps(postgres, &transaction, pattern).await?;
     for step in steps.iter().skip(done) {
         transaction.batch_execute(&postgres.sql(step)).await?;
     }
@@ -172,11 +184,11 @@ async fn apply(
 }
 
 /// The number of steps that the database has.
-async fn count(
+async fn applied_steps(
     postgres: &Postgres,
     client: &(impl tokio_postgres::GenericClient + Sync),
     pattern: &str,
-) -> Result<usize, Driver> {
+) -> Result<usize, DriverError> {
     let select = postgres.sql("SELECT steps FROM patterns.format1 WHERE pattern = $1");
     let rows = client.query_typed(&select, &[(&pattern, Type::TEXT)]).await?;
     let steps = rows.first().and_then(|row| column::<i32>("migrate", row, 0).ok());

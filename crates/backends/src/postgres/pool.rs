@@ -1,5 +1,8 @@
-//! The pool. A connection keeps its permit until it is clean or closed, so the server never has more of them
-//! than the limit.
+//! The pool of PostgreSQL connections.
+//!
+//! A caller takes a permit, and then an idle session or a new one. A session that comes back *clean* is
+//! reused at once; a *dirty* one is first reset in the background. It keeps its permit until then, so the
+//! server never has more connections than the limit.
 
 use std::{
     mem,
@@ -14,7 +17,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 use tokio_postgres::{
-    Client, Error as Driver, Row,
+    Client, Error as DriverError, Row,
     types::{ToSql, Type},
 };
 
@@ -30,7 +33,7 @@ use crate::{Backoff, Config, Error, ErrorKind, Result, config::postgres::Target}
 pub type Value<'a> = (&'a (dyn ToSql + Sync), Type);
 
 /// The size of a pool.
-const CONNECTIONS: usize = 16;
+const DEFAULT_MAX_CONNECTIONS: usize = 16;
 /// A connection that was idle for this long is checked before it is used.
 const MAX_IDLE: Duration = Duration::from_secs(10);
 /// A busy connection is checked this often: the role and the settings of its server may change, also behind a
@@ -42,6 +45,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_m
 /// The connections that the clones of a handle share.
 pub(super) struct Pool {
     connector: Connector,
+    /// The kind of server that the URL requests by `target_session_attrs`.
     target: Target,
     connect_timeout: Duration,
     request_timeout: Duration,
@@ -88,9 +92,11 @@ impl Pool {
         Ok(Self {
             connector: Connector::new(config)?,
             target: options.target,
-            connect_timeout: config.connect_deadline(),
-            request_timeout: config.request_deadline(),
-            permits: Arc::new(Semaphore::new(options.max_connections.unwrap_or(CONNECTIONS))),
+            connect_timeout: config.effective_connect_timeout(),
+            request_timeout: config.effective_request_timeout(),
+            permits: Arc::new(Semaphore::new(
+                options.max_connections.unwrap_or(DEFAULT_MAX_CONNECTIONS),
+            )),
             idle: Mutex::default(),
             migrated: Mutex::default(),
         })
@@ -134,7 +140,7 @@ impl Pool {
             }
 
             match timeout(GRACE, session.check()).await {
-                Ok(Ok(())) if self.suits(&session) => return Some(session),
+                Ok(Ok(())) if self.matches_target(&session) => return Some(session),
                 Ok(_) => {}
                 Err(_) => {
                     // The others would each take as long to fail.
@@ -184,13 +190,14 @@ impl Pool {
         }
     }
 
-    /// Checks that a server answers, and is of the kind that the URL asks for.
+    /// Checks that a server replies, and is of the kind that the URL requires.
     pub(super) async fn health(self: &Arc<Self>) -> Result<()> {
         let op = "health";
         let mut connection = self.take(op).await?;
 
         let mut problem = connection.check(op).await?;
 
+        // After a failover, a new connection may lead to the right server.
         if problem.is_some() && !connection.is_new {
             drop(connection);
             problem = self.take(op).await?.check(op).await?;
@@ -205,7 +212,7 @@ impl Pool {
     async fn recycle(self: Arc<Self>, mut session: Session, state: State, _permit: OwnedSemaphorePermit) {
         if state == State::Dirty {
             match timeout(GRACE, session.reset()).await {
-                Ok(Ok(())) if self.suits(&session) => return self.put_back(session),
+                Ok(Ok(())) if self.matches_target(&session) => return self.put_back(session),
                 Ok(_) => {}
                 Err(_) => session.cancel(),
             }
@@ -222,7 +229,7 @@ impl Pool {
         });
     }
 
-    fn suits(&self, session: &Session) -> bool {
+    fn matches_target(&self, session: &Session) -> bool {
         mismatch(self.target, session.status()).is_none()
     }
 
@@ -237,49 +244,49 @@ impl Connection {
         self.state = State::Clean;
     }
 
-    /// Runs a statement within the request time-out. The outer error says that the outcome is unknown.
+    /// Runs a statement within the request timeout. The outer error says that the outcome is unknown.
     async fn run(
         &mut self,
         op: &'static str,
         sql: &str,
         values: &[Value<'_>],
-    ) -> Result<Result<Vec<Row>, Driver>> {
+    ) -> Result<Result<Vec<Row>, DriverError>> {
         let Some((session, _)) = &self.held else {
             unreachable!("only `drop` takes the session")
         };
 
-        let mut answer = pin!(session.query(sql, values));
+        let mut reply = pin!(session.query(sql, values));
 
-        let (answer, is_cancelled) = match timeout(self.pool.request_timeout, &mut answer).await {
-            Ok(answer) => (Some(answer), false),
+        let (reply, is_cancelled) = match timeout(self.pool.request_timeout, &mut reply).await {
+            Ok(reply) => (Some(reply), false),
             Err(_) => {
                 // A statement that waits for a lock would otherwise be executed some time later.
                 self.state = State::Retired;
                 session.cancel();
-                (timeout(GRACE, answer).await.ok(), true)
+                (timeout(GRACE, reply).await.ok(), true)
             }
         };
 
-        let unknown = |text| Err(Error::new(ErrorKind::Timeout, BACKEND, op, text));
-        match answer {
-            None => unknown("no answer in time"),
+        let ambiguous = |text| Err(Error::new(ErrorKind::Timeout, BACKEND, op, text));
+        match reply {
+            None => ambiguous("no answer in time"),
             Some(Ok(_)) if session.has_skipped_replication() => {
                 self.state = State::Retired;
-                unknown("committed, but no synchronous standby has confirmed it")
+                ambiguous("committed, but no synchronous standby has confirmed it")
             }
             // A cancel also ends the wait for the standbys, and the statement succeeds. A proxy may have
             // dropped the warning.
-            Some(Ok(_)) if is_cancelled => unknown("no answer in time"),
-            Some(answer) => {
+            Some(Ok(_)) if is_cancelled => ambiguous("no answer in time"),
+            Some(reply) => {
                 // An error may have left our own transaction open.
-                let has_ended = answer.is_ok() || session.status().is_read_committed;
-                let is_conflict = answer.as_ref().is_err_and(is_serialization_failure);
+                let has_ended = reply.is_ok() || session.status().is_read_committed;
+                let is_conflict = reply.as_ref().is_err_and(is_serialization_failure);
 
                 // After a conflict, the reset finds out whether the default isolation level has changed.
                 if has_ended && !is_cancelled && !is_conflict && !is_utility(sql) {
                     self.state = State::Clean;
                 }
-                Ok(answer)
+                Ok(reply)
             }
         }
     }

@@ -1,4 +1,7 @@
-//! One connection to a server, and what is known about its state.
+//! One connection to a PostgreSQL server, and what is known about its state.
+//!
+//! A pooler such as PgBouncer may stand between, and give each transaction another server connection. So
+//! nothing here relies on settings of the session.
 
 use std::{
     future::poll_fn,
@@ -16,7 +19,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 use tokio_postgres::{
-    AsyncMessage, Client, Config as Driver, Connection, Error, NoTls, Row, SimpleQueryMessage,
+    AsyncMessage, Client, Config as DriverConfig, Connection, Error, NoTls, Row, SimpleQueryMessage,
     config::SslMode,
 };
 
@@ -51,11 +54,12 @@ pub(super) struct Session {
     pub(super) runtime: Handle,
     peer: Peer,
     tls: Option<Tls>,
+    /// Whether no pooler stands between.
     is_direct: bool,
     status: Status,
     /// When `status` was read.
     pub(super) checked_at: Instant,
-    /// Set when the server has stopped waiting for its synchronous standbys, which it tells only by a
+    /// Set when the server has stopped waiting for its synchronous standbys, which it reports only by a
     /// warning.
     skipped_replication: Arc<AtomicBool>,
 }
@@ -69,7 +73,7 @@ pub(super) struct Status {
 }
 
 impl Session {
-    pub(super) async fn open(driver: &Driver, peer: &Peer, tls: Option<&Tls>) -> Result<Self, Error> {
+    pub(super) async fn open(driver: &DriverConfig, peer: &Peer, tls: Option<&Tls>) -> Result<Self, Error> {
         let tls = tls.filter(|_| driver.get_ssl_mode() != SslMode::Disable).cloned();
         let skipped_replication = Arc::default();
 
@@ -120,6 +124,7 @@ impl Session {
         Ok(())
     }
 
+    /// Runs `script`, whose last row has the columns of [`STATUS`], and optionally [`IS_DIRECT`] after them.
     async fn read_status(&mut self, script: &str) -> Result<(), Error> {
         let messages = self.client.simple_query(script).await?;
         let row = messages.iter().rev().find_map(|message| match message {
@@ -183,7 +188,7 @@ impl Session {
         }
     }
 
-    /// Closes the socket of a server that does not answer.
+    /// Closes the socket of a server that does not reply.
     pub(super) fn abort(&self) {
         self.task.abort();
     }
@@ -192,7 +197,7 @@ impl Session {
 /// Whether a statement neither reads nor writes rows. It may be refused in a transaction, as `VACUUM` is, or
 /// change the session, as `SET` does.
 pub(super) fn is_utility(sql: &str) -> bool {
-    const OTHERS: [&str; 9] = [
+    const ROW_STATEMENTS: [&str; 9] = [
         "SELECT", "WITH", "INSERT", "UPDATE", "DELETE", "MERGE", "VALUES", "TABLE", "DO",
     ];
 
@@ -201,9 +206,13 @@ pub(super) fn is_utility(sql: &str) -> bool {
         .split(|c: char| !c.is_ascii_alphabetic())
         .next()
         .unwrap_or_default();
-    !word.is_empty() && !OTHERS.iter().any(|other| other.eq_ignore_ascii_case(word))
+    !word.is_empty()
+        && !ROW_STATEMENTS
+            .iter()
+            .any(|other| other.eq_ignore_ascii_case(word))
 }
 
+/// Starts the task that drives the connection, and that watches for the warning about skipped replication.
 fn spawn<S, T>(
     (client, mut connection): (Client, Connection<S, T>),
     skipped_replication: &Arc<AtomicBool>,

@@ -1,4 +1,9 @@
-//! Encrypted connections. Feature `postgres-tls`.
+//! Adapts rustls to the TLS traits of `tokio-postgres`. Without the feature `postgres-tls`, URLs that require
+//! TLS are refused.
+//!
+//! It also provides channel binding: a SCRAM login includes a digest of the server's certificate, which
+//! exposes a proxy that decrypts the connection. `tokio-postgres-rustls` 0.14 does the same, but has no
+//! digest for certificates that are signed by ECDSA with SHA-512 or SHA-1.
 
 use crate::{Config, Result};
 
@@ -17,7 +22,7 @@ pub(super) type Tls = tokio_postgres::NoTls;
 
 /// The TLS settings of `config`. Reads the files that it names.
 #[cfg(not(feature = "postgres-tls"))]
-pub(super) fn of(config: &Config) -> Result<Option<Tls>> {
+pub(super) fn from_config(config: &Config) -> Result<Option<Tls>> {
     use crate::config::postgres::SslMode;
 
     let options = config.postgres();
@@ -36,7 +41,7 @@ pub(super) fn of(config: &Config) -> Result<Option<Tls>> {
 
 /// The TLS settings of `config`. Reads the files that it names.
 #[cfg(feature = "postgres-tls")]
-pub(super) fn of(config: &Config) -> Result<Option<Tls>> {
+pub(super) fn from_config(config: &Config) -> Result<Option<Tls>> {
     let Some(files) = config.tls() else {
         return Ok(None);
     };
@@ -63,9 +68,9 @@ mod with_rustls {
     #[derive(Clone)]
     pub(crate) struct Tls(pub(crate) TlsConnector);
 
-    pub(crate) struct ToHost(TlsConnector, ServerName<'static>);
+    pub(crate) struct HostConnector(TlsConnector, ServerName<'static>);
 
-    pub(crate) struct Encrypted<S>(Box<client::TlsStream<S>>);
+    pub(crate) struct EncryptedStream<S>(Box<client::TlsStream<S>>);
 
     /// A connection below TLS.
     pub(crate) trait Transport: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
@@ -73,42 +78,43 @@ mod with_rustls {
     impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Transport for S {}
 
     impl<S: Transport> MakeTlsConnect<S> for Tls {
-        type Stream = Encrypted<S>;
-        type TlsConnect = ToHost;
+        type Stream = EncryptedStream<S>;
+        type TlsConnect = HostConnector;
         type Error = io::Error;
 
-        fn make_tls_connect(&mut self, host: &str) -> io::Result<ToHost> {
+        fn make_tls_connect(&mut self, host: &str) -> io::Result<HostConnector> {
             let name = ServerName::try_from(host.to_owned());
-            Ok(ToHost(
+            Ok(HostConnector(
                 self.0.clone(),
                 name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?,
             ))
         }
     }
 
-    impl<S: Transport> TlsConnect<S> for ToHost {
-        type Stream = Encrypted<S>;
+    impl<S: Transport> TlsConnect<S> for HostConnector {
+        type Stream = EncryptedStream<S>;
         type Error = io::Error;
-        type Future = BoxFuture<'static, io::Result<Encrypted<S>>>;
+        type Future = BoxFuture<'static, io::Result<EncryptedStream<S>>>;
 
         fn connect(self, socket: S) -> Self::Future {
-            Box::pin(async move { Ok(Encrypted(Box::new(self.0.connect(self.1, socket).await?))) })
+            Box::pin(async move { Ok(EncryptedStream(Box::new(self.0.connect(self.1, socket).await?))) })
         }
     }
 
-    impl<S: Transport> TlsStream for Encrypted<S> {
+    impl<S: Transport> TlsStream for EncryptedStream<S> {
         fn channel_binding(&self) -> ChannelBinding {
             let certificates = self.0.get_ref().1.peer_certificates();
-            let end_point = certificates.and_then(|chain| end_point(chain.first()?));
-            end_point.map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
+            let certificate_digest = certificates.and_then(|chain| certificate_digest(chain.first()?));
+            certificate_digest.map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
         }
     }
 
     /// The digest of a certificate that identifies the server in a login, by the algorithm of its signature
     /// (RFC 5929, section 4.1).
-    fn end_point(certificate: &[u8]) -> Option<Vec<u8>> {
+    fn certificate_digest(certificate: &[u8]) -> Option<Vec<u8>> {
         let algorithm: &Algorithm = match Certificate::parse(certificate)?.signature_oid()? {
-            // SHA-1 and SHA-256, with RSA and with ECDSA.
+            // The last bytes of the object identifier: `1.1.n` is RSA, `4.1` and `4.3.n` are ECDSA. SHA-1 is
+            // replaced by SHA-256.
             [.., 1, 1, 5 | 11] | [.., 4, 1] | [.., 4, 3, 2] => &SHA256,
             [.., 1, 1, 12] | [.., 4, 3, 3] => &SHA384,
             [.., 1, 1, 13] | [.., 4, 3, 4] => &SHA512,
@@ -118,7 +124,7 @@ mod with_rustls {
         Some(digest(algorithm, certificate).as_ref().to_vec())
     }
 
-    impl<S: Transport> AsyncRead for Encrypted<S> {
+    impl<S: Transport> AsyncRead for EncryptedStream<S> {
         fn poll_read(
             mut self: Pin<&mut Self>,
             context: &mut Context<'_>,
@@ -128,7 +134,7 @@ mod with_rustls {
         }
     }
 
-    impl<S: Transport> AsyncWrite for Encrypted<S> {
+    impl<S: Transport> AsyncWrite for EncryptedStream<S> {
         fn poll_write(
             mut self: Pin<&mut Self>,
             context: &mut Context<'_>,

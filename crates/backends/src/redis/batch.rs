@@ -1,4 +1,8 @@
-//! Batches of independent commands.
+//! Sends a batch of independent commands, and returns one result for each.
+//!
+//! On a cluster, the commands are grouped by node and sent in rounds. A node does not execute a command whose
+//! slot has moved, but redirects it; such commands form the next round. `asking` marks one that has to be
+//! preceded by `ASKING`, because its slot is still moving to that node.
 
 use std::{ops::Range, sync::Arc};
 
@@ -6,7 +10,7 @@ use redis::{RedisError, Value};
 use tokio::time::Instant;
 
 use super::{
-    cluster::{Cluster, CommandGroups, NodeCommands, Redirects, refusal},
+    cluster::{Cluster, CommandGroups, NodeCommands, Redirects, RoutedCommand, refusal},
     connection::Server,
     error::{Failure, redis_error},
     multiplexed::{MultiplexedConnection, PendingReply},
@@ -18,45 +22,48 @@ use super::{
 use crate::{BoxFuture, Error};
 
 /// Maximum number of commands in flight.
-const TOGETHER: usize = 16_384;
+const MAX_IN_FLIGHT: usize = 16_384;
 
-pub(super) fn each<'a>(
+/// Boxed, so that the body is compiled once, here, and not in each crate that awaits it.
+pub(super) fn send_batch<'a>(
     server: &'a Server,
     backend: &'static str,
     op: &'static str,
     batch: &'a Batch,
 ) -> BoxFuture<'a, Vec<Result<Reply, Error>>> {
-    Box::pin(each_in_turn(server, backend, op, batch))
+    Box::pin(send_in_chunks(server, backend, op, batch))
 }
 
-async fn each_in_turn(
+async fn send_in_chunks(
     server: &Server,
     backend: &'static str,
     op: &'static str,
     batch: &Batch,
 ) -> Vec<Result<Reply, Error>> {
-    let result = |reply| match reply {
+    let to_result = |reply| match reply {
         Reply::Value(Value::ServerError(error)) => Err(redis_error(backend, op, RedisError::from(error))),
         reply => Ok(reply),
     };
 
     let mut results = Vec::with_capacity(batch.len());
     while results.len() < batch.len() {
-        let places = results.len()..batch.len().min(results.len() + TOGETHER);
+        let range = results.len()..batch.len().min(results.len() + MAX_IN_FLIGHT);
         match server {
             Server::Single(node) => {
-                let bytes = batch.encoded(places.clone());
+                let bytes = batch.encoded(range.clone());
                 let encode = |out: &mut Vec<u8>| out.extend_from_slice(bytes);
-                match node.request(places.len(), node.deadline(), encode).await {
-                    Ok(replies) => results.extend(replies.into_iter().map(result)),
-                    Err(failure) => results.extend(places.map(|_| Err(failure.clone().at(backend, op)))),
+                match node.request(range.len(), node.deadline(), encode).await {
+                    Ok(replies) => results.extend(replies.into_iter().map(to_result)),
+                    Err(failure) => {
+                        results.extend(range.map(|_| Err(failure.clone().into_error(backend, op))));
+                    }
                 }
             }
             Server::Cluster(cluster) => {
-                let answers = on_cluster(cluster, batch, places).await;
-                results.extend(answers.into_iter().map(|answer| match answer {
-                    Ok(reply) => result(reply),
-                    Err(failure) => Err(failure.at(backend, op)),
+                let replies = on_cluster(cluster, batch, range).await;
+                results.extend(replies.into_iter().map(|reply| match reply {
+                    Ok(reply) => to_result(reply),
+                    Err(failure) => Err(failure.into_error(backend, op)),
                 }));
             }
         }
@@ -65,131 +72,162 @@ async fn each_in_turn(
     results
 }
 
-type Answers = Vec<Result<Reply, Failure>>;
+type Replies = Vec<Result<Reply, Failure>>;
 
-async fn on_cluster(cluster: &Arc<Cluster>, batch: &Batch, places: Range<usize>) -> Answers {
+/// Sends the commands of `batch` in `range`, round after round, until none is redirected.
+async fn on_cluster(cluster: &Arc<Cluster>, batch: &Batch, range: Range<usize>) -> Replies {
     let deadline = Instant::now() + cluster.settings.request_timeout;
-    let first = places.start;
+    let offset = range.start;
 
-    if let Err(failure) = cluster.look(deadline).await {
-        return places.map(|_| Err(failure.clone())).collect();
+    if let Err(failure) = cluster.ensure_slot_map(deadline).await {
+        return range.map(|_| Err(failure.clone())).collect();
     }
 
-    let routes: Vec<_> = places.clone().map(|place| route_of(batch.words(place))).collect();
-    let mut answers: Answers = places.map(|_| Ok(Reply::Value(Value::Nil))).collect();
+    let routes: Vec<_> = range.clone().map(|index| route_of(batch.words(index))).collect();
+    // Placeholders, each of which is overwritten.
+    let mut replies: Replies = range.map(|_| Ok(Reply::Value(Value::Nil))).collect();
 
-    let CommandGroups { mut parts, unserved } = cluster.group(routes.iter().copied());
+    let CommandGroups {
+        mut by_node,
+        unserved,
+    } = cluster.group(routes.iter().copied());
     for index in unserved {
-        answers[index] = Err(Failure::down("no node is known to serve the slot"));
+        replies[index] = Err(Failure::down("no node is known to serve the slot"));
     }
 
     let mut redirects = Redirects::new();
-    while !parts.is_empty() {
-        send(&parts, batch, first, deadline, &mut answers).await;
-        let mut next: Vec<NodeCommands> = Vec::new();
-
-        let mut course_is_open = None;
-        for (node, items) in parts {
-            let mut is_lost = false;
-            for (index, asking) in items {
-                let refusal = match &answers[index] {
-                    Ok(Reply::Value(value)) => refusal(value),
-                    Ok(_) => None,
-                    Err(_) => {
-                        is_lost = true;
-                        continue;
-                    }
-                };
-
-                let (Some(refusal), Route::Slot(slot)) = (refusal, routes[index]) else {
-                    continue;
-                };
-
-                // Commands that were refused together share one redirect, and at most one pause.
-                let goes_on = match course_is_open {
-                    Some(goes_on) => goes_on,
-                    None => *course_is_open.insert(redirects.goes_on(&refusal, deadline).await),
-                };
-
-                let target = cluster.target(refusal, slot, &node, asking);
-                let Some((to, asking)) = target.filter(|_| goes_on) else {
-                    continue;
-                };
-
-                match next.iter_mut().find(|(node, _)| node.address == to.address) {
-                    Some((_, items)) => items.push((index, asking)),
-                    None => next.push((to, vec![(index, asking)])),
-                }
-            }
-
-            if is_lost {
-                cluster.refresh_soon();
-            }
-        }
-
-        parts = next;
+    while !by_node.is_empty() {
+        send_round(&by_node, batch, offset, deadline, &mut replies).await;
+        by_node = next_round(cluster, by_node, &routes, &replies, &mut redirects, deadline).await;
     }
 
-    answers
+    replies
 }
 
-/// Sends the commands to all nodes before waiting for the first answer.
-async fn send(parts: &[NodeCommands], batch: &Batch, first: usize, deadline: Instant, answers: &mut Answers) {
-    let mut pending = Vec::with_capacity(parts.len());
+/// Groups the commands that were refused in the last round by the node to try next.
+async fn next_round(
+    cluster: &Arc<Cluster>,
+    sent: Vec<NodeCommands>,
+    routes: &[Route],
+    replies: &Replies,
+    redirects: &mut Redirects,
+    deadline: Instant,
+) -> Vec<NodeCommands> {
+    let mut next: Vec<NodeCommands> = Vec::new();
+    // Decided at the first refusal, so that a round counts as one redirect and pauses at most once.
+    let mut decision = None;
+
+    for NodeCommands { node, commands } in sent {
+        if commands.iter().any(|command| replies[command.index].is_err()) {
+            // The node did not reply, and may have been replaced.
+            cluster.refresh_soon();
+        }
+
+        for RoutedCommand { index, asking } in commands {
+            let Ok(Reply::Value(value)) = &replies[index] else {
+                continue;
+            };
+            let (Some(refusal), Route::Slot(slot)) = (refusal(value), routes[index]) else {
+                continue;
+            };
+
+            let may_retry = match decision {
+                Some(may_retry) => may_retry,
+                None => *decision.insert(redirects.may_retry(&refusal, deadline).await),
+            };
+            // Also without a retry, since it updates the slot map.
+            let target = cluster.target(refusal, slot, &node, asking);
+            let Some((target, asking)) = target.filter(|_| may_retry) else {
+                continue;
+            };
+
+            let command = RoutedCommand { index, asking };
+            match next.iter_mut().find(|group| group.node.address == target.address) {
+                Some(group) => group.commands.push(command),
+                None => next.push(NodeCommands {
+                    node: target,
+                    commands: vec![command],
+                }),
+            }
+        }
+    }
+
+    next
+}
+
+/// Sends the commands to all nodes before waiting for the first reply. Their indices count from `offset` in
+/// `batch`, and from 0 in `replies`.
+async fn send_round(
+    groups: &[NodeCommands],
+    batch: &Batch,
+    offset: usize,
+    deadline: Instant,
+    replies: &mut Replies,
+) {
+    let mut in_flight = Vec::with_capacity(groups.len());
     let mut connecting = Vec::new();
-    for part in parts {
-        match part.0.ready() {
-            Ok(Some(connection)) => pending.push((part, start(connection, part, batch, first))),
-            Ok(None) => connecting.push(part),
-            Err(failure) => pending.push((part, Err(failure))),
+    for group in groups {
+        match group.node.ready() {
+            Ok(Some(connection)) => {
+                in_flight.push((group, enqueue(connection, &group.commands, batch, offset)));
+            }
+            Ok(None) => connecting.push(group),
+            Err(failure) => in_flight.push((group, Err(failure))),
         }
     }
 
     // All connections are being established by now, so the total time is that of the slowest one.
-    for part in connecting {
-        let started = match part.0.connection(deadline).await {
-            Ok(connection) => start(connection, part, batch, first),
-            Err(failure) => Err(failure),
-        };
-        pending.push((part, started));
+    for group in connecting {
+        let connection = group.node.connection(deadline).await;
+        let enqueued = connection.and_then(|connection| enqueue(connection, &group.commands, batch, offset));
+        in_flight.push((group, enqueued));
     }
 
-    for ((_, items), started) in pending {
-        let replies = match started {
+    for (group, enqueued) in in_flight {
+        let received = match enqueued {
             Ok((connection, pending)) => connection.wait(pending, deadline).await,
             Err(failure) => Err(failure),
         };
+        store_replies(&group.commands, received, replies);
+    }
+}
 
-        match replies {
-            Ok(replies) => {
-                let mut replies = replies.into_iter();
-                for (index, asking) in items {
-                    if *asking {
-                        replies.next();
-                    }
-                    answers[*index] = replies.next().ok_or_else(Failure::broken);
+/// Stores what one node has replied, or its failure, at the indices of its commands.
+fn store_replies(commands: &[RoutedCommand], received: Result<Vec<Reply>, Failure>, replies: &mut Replies) {
+    match received {
+        Ok(received) => {
+            let mut received = received.into_iter();
+            for command in commands {
+                if command.asking {
+                    // The reply to `ASKING` itself.
+                    received.next();
                 }
+                replies[command.index] = received.next().ok_or_else(Failure::broken);
             }
-            Err(failure) => items
-                .iter()
-                .for_each(|(index, _)| answers[*index] = Err(failure.clone())),
+        }
+        Err(failure) => {
+            for command in commands {
+                replies[command.index] = Err(failure.clone());
+            }
         }
     }
 }
 
-fn start(
+/// Appends the commands of one node to the write buffer of its connection.
+fn enqueue(
     connection: Arc<MultiplexedConnection>,
-    (_, items): &NodeCommands,
+    commands: &[RoutedCommand],
     batch: &Batch,
-    first: usize,
+    offset: usize,
 ) -> Result<(Arc<MultiplexedConnection>, PendingReply), Failure> {
-    let due = items.len() + items.iter().filter(|(_, asking)| *asking).count();
-    let pending = connection.send(due, |out| {
-        for (index, asking) in items {
-            if *asking {
+    let reply_count = commands.len() + commands.iter().filter(|command| command.asking).count();
+    let pending = connection.send(reply_count, |out| {
+        for command in commands {
+            if command.asking {
                 out.extend_from_slice(ASKING);
             }
-            out.extend_from_slice(batch.encoded(first + index..first + index + 1));
+            let index = offset + command.index;
+            out.extend_from_slice(batch.encoded(index..index + 1));
         }
     })?;
 

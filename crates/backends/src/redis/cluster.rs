@@ -1,4 +1,9 @@
-//! A cluster: finds the node that serves a slot, and follows slots that move.
+//! A Redis Cluster: finds the node that serves a key, and follows redirects.
+//!
+//! Each key belongs to one of 16,384 hash slots, and each slot to one master. The slot map caches that
+//! assignment. A node that does not own a slot refuses the command without executing it: by `MOVED` if the
+//! slot has another owner, or by `ASK` if the slot is moving and this key has left already. After `ASK`, the
+//! command goes to the other node with `ASKING` before it, which the flag `asking` stands for.
 
 use std::{
     collections::HashMap,
@@ -14,17 +19,17 @@ use tokio::{
 };
 
 use super::{
-    connection::settle,
+    connection::expected_replies,
     endpoint::{Address, Settings},
     error::Failure,
     node::Node,
     route::{Route, SLOTS, route},
-    topology::{NAMELESS, Range, ask},
+    topology::{NAMELESS, Range, fetch_slot_ranges},
 };
 use crate::{Backoff, ErrorKind, Result, Retry};
 
 /// How many redirects in a row a request follows.
-const REDIRECTS: usize = 5;
+const MAX_REDIRECTS: usize = 5;
 /// Pauses after `TRYAGAIN`, up to the time that moving a few keys takes.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(32));
 /// Pause between two refreshes of the slot map.
@@ -34,6 +39,7 @@ const UNSERVED: u16 = u16::MAX;
 
 pub(super) struct Cluster {
     pub(super) settings: Arc<Settings>,
+    /// The nodes in the URL, from which the others are learned.
     seeds: Vec<Address>,
     map: RwLock<SlotMap>,
     refresh: Mutex<Refresh>,
@@ -44,13 +50,15 @@ struct SlotMap {
     slots: Vec<u16>,
     /// All known nodes, masters first.
     nodes: Vec<Arc<Node>>,
+    /// How many of `nodes` are masters; 0 until the map is loaded.
     masters: usize,
     /// The master for the next command without a key.
-    turn: usize,
+    next_master: usize,
     /// How often slots have changed their master.
     epoch: u64,
 }
 
+/// The state of the background task that reloads the slot map.
 #[derive(Default)]
 struct Refresh {
     running: bool,
@@ -87,8 +95,8 @@ impl SlotMap {
     /// The nodes that serve slots, including changes since the last refresh.
     fn owners(&self) -> Vec<Arc<Node>> {
         let mut owns = vec![false; self.nodes.len()];
-        for place in &self.slots {
-            if let Some(owns) = owns.get_mut(usize::from(*place)) {
+        for index in &self.slots {
+            if let Some(owns) = owns.get_mut(usize::from(*index)) {
                 *owns = true;
             }
         }
@@ -115,7 +123,7 @@ impl Cluster {
             slots: vec![UNSERVED; SLOTS.into()],
             nodes,
             masters: 0,
-            turn: 0,
+            next_master: 0,
             epoch: 0,
         };
 
@@ -128,7 +136,7 @@ impl Cluster {
     }
 
     /// Loads the slot map, unless it is known.
-    pub(super) async fn look(&self, deadline: Instant) -> Result<(), Failure> {
+    pub(super) async fn ensure_slot_map(&self, deadline: Instant) -> Result<(), Failure> {
         let nodes = {
             let map = self.map();
             if map.masters > 0 {
@@ -137,8 +145,8 @@ impl Cluster {
             map.nodes.clone()
         };
 
-        let ranges = ask(nodes, deadline).await?;
-        self.adopt(&ranges);
+        let ranges = fetch_slot_ranges(nodes, deadline).await?;
+        self.replace_slot_map(&ranges);
         Ok(())
     }
 
@@ -158,27 +166,32 @@ impl Cluster {
     pub(super) fn group(self: &Arc<Self>, routes: impl Iterator<Item = Route>) -> CommandGroups {
         let map = self.map();
         let mut groups = CommandGroups {
-            parts: Vec::new(),
+            by_node: Vec::new(),
             unserved: Vec::new(),
         };
 
-        let mut part_of = vec![usize::MAX; map.nodes.len()];
+        // For each node of the map, the index of its group, once it has one.
+        let mut group_of = vec![None; map.nodes.len()];
         for (index, route) in routes.enumerate() {
-            let node = match route {
+            let node_index = match route {
                 Route::Slot(slot) => usize::from(map.slots[usize::from(slot)]),
                 Route::Any | Route::Masters => 0,
             };
-
-            let (Some(part), Some(home)) = (part_of.get_mut(node), map.nodes.get(node)) else {
+            let Some(node) = map.nodes.get(node_index) else {
                 groups.unserved.push(index);
                 continue;
             };
 
-            if *part == usize::MAX {
-                *part = groups.parts.len();
-                groups.parts.push((Arc::clone(home), Vec::new()));
-            }
-            groups.parts[*part].1.push((index, false));
+            let group = *group_of[node_index].get_or_insert_with(|| {
+                groups.by_node.push(NodeCommands {
+                    node: Arc::clone(node),
+                    commands: Vec::new(),
+                });
+                groups.by_node.len() - 1
+            });
+            groups.by_node[group]
+                .commands
+                .push(RoutedCommand { index, asking: false });
         }
 
         drop(map);
@@ -188,9 +201,10 @@ impl Cluster {
         groups
     }
 
+    /// Sends a command to the node or nodes that its key or its name selects.
     pub(super) async fn command(self: &Arc<Self>, command: &Cmd) -> Result<Value, Failure> {
         let deadline = Instant::now() + self.settings.request_timeout;
-        self.look(deadline).await?;
+        self.ensure_slot_map(deadline).await?;
 
         match route(command) {
             Route::Slot(slot) => {
@@ -200,19 +214,21 @@ impl Cluster {
                         .map(|value| (value, ()))
                 };
 
-                self.follow(slot, deadline, exchange)
+                self.with_redirects(slot, deadline, exchange)
                     .await
                     .map(|(value, ())| value)
             }
-            Route::Masters => self.masters(command, deadline).await,
-            Route::Any => self.any().command(command, false, deadline).await,
+            Route::Masters => self.broadcast(command, deadline).await,
+            Route::Any => self.any_master().command(command, false, deadline).await,
         }
     }
 
     /// Runs `exchange` with the node that serves the slot, and again with the node that a refusal names.
+    /// `exchange` gets the node and `asking`, and returns the reply to its command with anything else that it
+    /// has read.
     ///
     /// Cancel safe if `exchange` is.
-    pub(super) async fn follow<T, F>(
+    pub(super) async fn with_redirects<T, F>(
         self: &Arc<Self>,
         slot: u16,
         deadline: Instant,
@@ -221,24 +237,24 @@ impl Cluster {
     where
         F: Future<Output = Result<(Value, T), Failure>>,
     {
-        self.look(deadline).await?;
+        self.ensure_slot_map(deadline).await?;
         let mut node = self.owner(slot)?;
         let mut asking = false;
 
         let mut redirects = Redirects::new();
         loop {
-            let answer = exchange(Arc::clone(&node), asking)
+            let reply = exchange(Arc::clone(&node), asking)
                 .await
                 .inspect_err(|_| self.refresh_soon())?;
 
-            let Some(refusal) = refusal(&answer.0) else {
-                return Ok(answer);
+            let Some(refusal) = refusal(&reply.0) else {
+                return Ok(reply);
             };
 
-            let goes_on = redirects.goes_on(&refusal, deadline).await;
+            let may_retry = redirects.may_retry(&refusal, deadline).await;
             match self.target(refusal, slot, &node, asking) {
-                Some(next) if goes_on => (node, asking) = next,
-                _ => return Ok(answer),
+                Some(next) if may_retry => (node, asking) = next,
+                _ => return Ok(reply),
             }
         }
     }
@@ -253,7 +269,7 @@ impl Cluster {
         asking: bool,
     ) -> Option<(Arc<Node>, bool)> {
         match refusal {
-            Refusal::Moved(Some(to)) => Some((self.moved(slot, to.or_host(node)), false)),
+            Refusal::Moved(Some(to)) => Some((self.record_move(slot, to.or_host(node)), false)),
             Refusal::Ask(Some(to)) => Some((self.node(to.or_host(node)), true)),
             // The remaining keys are being moved to or from this node. New keys can only be created here.
             Refusal::TryAgain => Some((Arc::clone(node), asking)),
@@ -279,15 +295,17 @@ impl Cluster {
         count: usize,
     ) -> Result<Vec<Value>, Failure> {
         let deadline = Instant::now() + self.settings.request_timeout;
-        self.look(deadline).await?;
+        self.ensure_slot_map(deadline).await?;
         let mut slots = pipeline.cmd_iter().filter_map(|command| match route(command) {
             Route::Slot(slot) => Some(slot),
             Route::Masters | Route::Any => None,
         });
 
         let Some(slot) = slots.next() else {
-            return settle(
-                self.any().pipeline(pipeline, offset, count, deadline).await?,
+            return expected_replies(
+                self.any_master()
+                    .pipeline(pipeline, offset, count, deadline)
+                    .await?,
                 offset,
             );
         };
@@ -300,19 +318,19 @@ impl Cluster {
         let mut node = self.owner(slot)?;
         let mut redirects = Redirects::new();
         loop {
-            let answers = node.pipeline(pipeline, offset, count, deadline).await;
-            let answers = answers.inspect_err(|_| self.refresh_soon())?;
+            let replies = node.pipeline(pipeline, offset, count, deadline).await;
+            let replies = replies.inspect_err(|_| self.refresh_soon())?;
             let refused = |value: &Value| matches!(refusal(value), Some(Refusal::Moved(_)));
 
             let nothing_happened = if pipeline.is_transaction() {
-                is_aborted(&answers)
+                is_aborted(&replies)
             } else {
-                answers.iter().all(refused)
+                replies.iter().all(refused)
             };
 
-            let moved = answers.iter().find(|value| refused(value)).and_then(refusal);
+            let moved = replies.iter().find(|value| refused(value)).and_then(refusal);
             let next = match moved {
-                Some(moved) if nothing_happened && redirects.goes_on(&moved, deadline).await => {
+                Some(moved) if nothing_happened && redirects.may_retry(&moved, deadline).await => {
                     self.target(moved, slot, &node, false)
                 }
                 _ => None,
@@ -320,35 +338,35 @@ impl Cluster {
 
             match next {
                 Some((next, _)) => node = next,
-                None => return settle(answers, offset),
+                None => return expected_replies(replies, offset),
             }
         }
     }
 
-    /// Sends a command to all masters at once. Returns the last answer, or an error if one of them failed. A
-    /// script that only some of them have loaded can be used on those.
-    async fn masters(self: &Arc<Self>, command: &Cmd, deadline: Instant) -> Result<Value, Failure> {
+    /// Sends a command to all masters at once. `PING` fails if one of them fails. Other commands succeed if
+    /// one of them does: a script that only some have loaded can be used on those.
+    async fn broadcast(self: &Arc<Self>, command: &Cmd, deadline: Instant) -> Result<Value, Failure> {
         let masters = self.owners();
-        let must_all = command.args_iter().next().is_some_and(|name| match name {
+        let needs_all = command.args_iter().next().is_some_and(|name| match name {
             redis::Arg::Simple(name) => name.eq_ignore_ascii_case(b"PING"),
             _ => false,
         });
 
-        let mut asked = JoinSet::new();
+        let mut requests = JoinSet::new();
         for node in masters {
             let command = command.clone();
-            asked.spawn(async move { node.command(&command, false, deadline).await });
+            requests.spawn(async move { node.command(&command, false, deadline).await });
         }
 
-        let mut answer = None;
+        let mut reply = None;
         let mut failure = None;
-        while let Some(result) = asked.join_next().await {
+        while let Some(result) = requests.join_next().await {
             match result.unwrap_or_else(|_| Err(Failure::broken())) {
-                Ok(Value::ServerError(error)) if must_all || answer.is_none() => {
-                    answer = Some(Value::ServerError(error));
+                Ok(Value::ServerError(error)) if needs_all || reply.is_none() => {
+                    reply = Some(Value::ServerError(error));
                 }
-                Ok(value) if !matches!(answer, Some(Value::ServerError(_))) || !must_all => {
-                    answer = Some(value);
+                Ok(value) if !matches!(reply, Some(Value::ServerError(_))) || !needs_all => {
+                    reply = Some(value);
                 }
                 Ok(_) => {}
                 Err(error) => failure = Some(error),
@@ -359,25 +377,25 @@ impl Cluster {
             self.refresh_soon();
         }
 
-        match (answer, failure) {
-            (_, Some(failure)) if must_all => Err(failure),
-            (Some(answer), _) => Ok(answer),
+        match (reply, failure) {
+            (_, Some(failure)) if needs_all => Err(failure),
+            (Some(reply), _) => Ok(reply),
             (None, Some(failure)) => Err(failure),
             (None, None) => Err(Failure::down("the cluster has no master")),
         }
     }
 
     /// Selects the masters in turn, connected ones first.
-    fn any(&self) -> Arc<Node> {
+    fn any_master(&self) -> Arc<Node> {
         let mut map = self.map_mut();
         let masters = map.masters.max(1);
-        map.turn = (map.turn + 1) % masters;
+        map.next_master = (map.next_master + 1) % masters;
 
-        let turns = (map.turn..masters).chain(0..map.turn);
-        let up = turns
+        let candidates = (map.next_master..masters).chain(0..map.next_master);
+        let connected = candidates
             .clone()
-            .find(|&turn| matches!(map.nodes[turn].ready(), Ok(Some(_))));
-        Arc::clone(&map.nodes[up.unwrap_or(map.turn)])
+            .find(|&index| matches!(map.nodes[index].ready(), Ok(Some(_))));
+        Arc::clone(&map.nodes[connected.unwrap_or(map.next_master)])
     }
 
     /// The masters that have slots.
@@ -413,11 +431,11 @@ impl Cluster {
     }
 
     /// Stores which node serves the slot now.
-    fn moved(self: &Arc<Self>, slot: u16, to: Address) -> Arc<Node> {
+    fn record_move(self: &Arc<Self>, slot: u16, to: Address) -> Arc<Node> {
         let node = self.node(to);
         let mut map = self.map_mut();
-        if let Some(place) = map.nodes.iter().position(|known| known.address == node.address) {
-            let master = u16::try_from(place).unwrap_or(UNSERVED);
+        if let Some(index) = map.nodes.iter().position(|known| known.address == node.address) {
+            let master = u16::try_from(index).unwrap_or(UNSERVED);
             let before = mem::replace(&mut map.slots[usize::from(slot)], master);
             map.epoch += u64::from(before != master);
         }
@@ -432,12 +450,13 @@ impl Cluster {
         let mut refresh = self.refresh();
         if !refresh.running {
             refresh.running = true;
-            let due = refresh.last.map(|last| last + REFRESH_PAUSE);
-            tokio::spawn(look_again(Arc::downgrade(self), due));
+            let not_before = refresh.last.map(|last| last + REFRESH_PAUSE);
+            tokio::spawn(refresh_slot_map(Arc::downgrade(self), not_before));
         }
     }
 
-    fn adopt(&self, ranges: &[Range]) {
+    /// Builds a new slot map from what a node has reported.
+    fn replace_slot_map(&self, ranges: &[Range]) {
         let mut map = self.map_mut();
         let mut known: HashMap<Address, Arc<Node>> = map
             .nodes
@@ -445,13 +464,13 @@ impl Cluster {
             .map(|node| (node.address.clone(), Arc::clone(node)))
             .collect();
 
-        let mut places = HashMap::new();
+        let mut indices = HashMap::new();
         let mut slots = vec![UNSERVED; SLOTS.into()];
         let mut nodes = Vec::new();
         let mut masters = 0;
 
-        let mut place_of = |address: &Address| {
-            *places.entry(address.clone()).or_insert_with(|| {
+        let mut index_of = |address: &Address| {
+            *indices.entry(address.clone()).or_insert_with(|| {
                 // A node that is still there keeps its connections.
                 let node = known.remove(address);
                 nodes.push(node.unwrap_or_else(|| Node::new(address.clone(), Arc::clone(&self.settings))));
@@ -460,21 +479,21 @@ impl Cluster {
         };
 
         for range in ranges {
-            let place = place_of(&range.master);
-            masters = masters.max(place + 1);
+            let index = index_of(&range.master);
+            masters = masters.max(index + 1);
             slots[usize::from(range.first)..=usize::from(range.last)]
-                .fill(u16::try_from(place).unwrap_or(UNSERVED));
+                .fill(u16::try_from(index).unwrap_or(UNSERVED));
         }
 
         for replica in ranges.iter().flat_map(|range| &range.replicas) {
-            place_of(replica);
+            index_of(replica);
         }
 
         let mut next = SlotMap {
             slots,
             nodes,
             masters,
-            turn: map.turn,
+            next_master: map.next_master,
             epoch: map.epoch,
         };
 
@@ -483,8 +502,8 @@ impl Cluster {
         *map = next;
     }
 
-    /// The nodes that can be asked for the slot map: connected ones, or all of them.
-    fn informants(&self, only_ready: bool) -> Vec<Arc<Node>> {
+    /// The nodes from which the slot map can be loaded: connected ones, or all of them.
+    fn topology_sources(&self, only_ready: bool) -> Vec<Arc<Node>> {
         let map = self.map();
         if only_ready {
             let ready = map.nodes.iter().filter(|node| node.is_up());
@@ -510,14 +529,24 @@ impl Cluster {
     }
 }
 
-/// The commands for a node: their indices, and whether each needs `ASKING`.
-pub(super) type NodeCommands = (Arc<Node>, Vec<(usize, bool)>);
-
 /// Commands, grouped by node.
 pub(super) struct CommandGroups {
-    pub(super) parts: Vec<NodeCommands>,
-    /// Commands for slots that no node serves.
+    pub(super) by_node: Vec<NodeCommands>,
+    /// The indices of commands for slots that no node serves.
     pub(super) unserved: Vec<usize>,
+}
+
+/// The commands of a batch that go to one node.
+pub(super) struct NodeCommands {
+    pub(super) node: Arc<Node>,
+    pub(super) commands: Vec<RoutedCommand>,
+}
+
+pub(super) struct RoutedCommand {
+    /// Its index among the commands that were grouped.
+    pub(super) index: usize,
+    /// Whether `ASKING` has to be sent before it.
+    pub(super) asking: bool,
 }
 
 impl Redirects {
@@ -530,8 +559,9 @@ impl Redirects {
     }
 
     /// Whether to try another node. Pauses first if that can help.
-    pub(super) async fn goes_on(&mut self, refusal: &Refusal, deadline: Instant) -> bool {
-        // A node that asks to wait was the right one. The slot may have moved when the command is repeated.
+    pub(super) async fn may_retry(&mut self, refusal: &Refusal, deadline: Instant) -> bool {
+        // A node that wants the client to wait was the right one. The slot may have moved when the command is
+        // repeated.
         let waits = matches!(
             refusal,
             Refusal::TryAgain | Refusal::Moved(None) | Refusal::Ask(None)
@@ -539,21 +569,21 @@ impl Redirects {
         self.redirects = if waits { 0 } else { self.redirects + 1 };
 
         // Two nodes that redirect to each other are about to agree.
-        let rests = waits || self.redirects > 2;
-        let pause = if rests {
+        let pauses = waits || self.redirects > 2;
+        let pause = if pauses {
             self.backoff.pause()
         } else {
             Duration::ZERO
         };
 
         // A command that is sent too late could only become ambiguous, so a fifth of the time is reserved for
-        // the last answer.
+        // the last reply.
         let now = Instant::now();
-        if self.redirects > REDIRECTS || now + pause + (now - self.began) / 4 >= deadline {
+        if self.redirects > MAX_REDIRECTS || now + pause + (now - self.began) / 4 >= deadline {
             return false;
         }
 
-        if rests {
+        if pauses {
             sleep(pause).await;
         }
         true
@@ -561,11 +591,11 @@ impl Redirects {
 }
 
 impl Address {
-    /// If the node does not know its own host name, uses that of the node that was asked.
-    fn or_host(self, asked: &Node) -> Self {
+    /// If the node does not know its own host name, uses that of the node that sent the redirect.
+    fn or_host(self, source: &Node) -> Self {
         if self.host.is_empty() {
             Self {
-                host: Arc::clone(&asked.address.host),
+                host: Arc::clone(&source.address.host),
                 port: self.port,
             }
         } else {
@@ -574,9 +604,9 @@ impl Address {
     }
 }
 
-/// Whether the answer shows that the command was not executed because the cluster is changing.
-pub(super) fn refusal(answer: &Value) -> Option<Refusal> {
-    let Value::ServerError(error) = answer else {
+/// Whether the reply shows that the command was not executed because the cluster is changing.
+pub(super) fn refusal(reply: &Value) -> Option<Refusal> {
+    let Value::ServerError(error) = reply else {
         return None;
     };
 
@@ -609,13 +639,14 @@ fn redirect(error: &ServerError) -> Option<Address> {
     })
 }
 
-/// Whether the last answer belongs to a transaction that was aborted as a whole.
-fn is_aborted(answers: &[Value]) -> bool {
-    let last = answers.last();
+/// Whether the last reply belongs to a transaction that was aborted as a whole.
+fn is_aborted(replies: &[Value]) -> bool {
+    let last = replies.last();
     matches!(last, Some(Value::ServerError(error)) if error.kind() == Some(ServerErrorKind::ExecAbort))
 }
 
-async fn look_again(cluster: Weak<Cluster>, due: Option<Instant>) {
+/// Reloads the slot map: from the connected nodes, or if that fails from all that are known.
+async fn refresh_slot_map(cluster: Weak<Cluster>, not_before: Option<Instant>) {
     /// Allows the next refresh, also if the runtime drops this task.
     struct RefreshGuard(Weak<Cluster>);
 
@@ -631,8 +662,8 @@ async fn look_again(cluster: Weak<Cluster>, due: Option<Instant>) {
     }
 
     let running = RefreshGuard(cluster);
-    if let Some(due) = due {
-        sleep_until(due).await;
+    if let Some(not_before) = not_before {
+        sleep_until(not_before).await;
     }
 
     for only_ready in [true, false] {
@@ -640,13 +671,13 @@ async fn look_again(cluster: Weak<Cluster>, due: Option<Instant>) {
             return;
         };
 
-        let nodes = cluster.informants(only_ready);
+        let nodes = cluster.topology_sources(only_ready);
         let timeout = cluster.settings.request_timeout;
         drop(cluster);
 
-        if let Ok(ranges) = ask(nodes, Instant::now() + timeout).await {
+        if let Ok(ranges) = fetch_slot_ranges(nodes, Instant::now() + timeout).await {
             if let Some(cluster) = running.0.upgrade() {
-                cluster.adopt(&ranges);
+                cluster.replace_slot_map(&ranges);
             }
             return;
         }

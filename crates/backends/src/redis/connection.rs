@@ -1,3 +1,5 @@
+//! [`RedisConnection`]: sends the driver's commands and pipelines, and our batches, to a server or a cluster.
+
 use std::{fmt, sync::Arc};
 
 use redis::{Cmd, Pipeline, RedisFuture, Value, aio::ConnectionLike};
@@ -10,7 +12,7 @@ use super::{batch, cluster::Cluster, error::Failure, node::Node, packed::Batch, 
 /// On a cluster, a command goes to the master of its key's slot. It follows a slot that has moved or is
 /// moving, which is safe because a node that refused a command has not executed it. `PING`, `SCRIPT` and
 /// `FUNCTION` go to every master, other commands without a key to one of them. A pipeline must keep to one
-/// slot, and is redirected only if all of it was refused; [`each`](Self::each) has no such limits.
+/// slot, and is redirected only if all of it was refused; [`send_each`](Self::send_each) has no such limits.
 ///
 /// Do not send commands that block or that change the connection (`WAIT`, `BLPOP`, `SUBSCRIBE`, `WATCH`,
 /// `SELECT`): they would affect all other users of the connection. Use `Redis::durable` instead of `WAIT`.
@@ -43,14 +45,14 @@ impl RedisConnection {
     /// All commands are sent at once, those for the same node in one piece, and each is executed
     /// independently. On a cluster, commands that a node refused because their slot is moving are sent again,
     /// later than the others. Commands that may have been executed are never repeated. `op` is used in
-    /// errors. The request time-out applies to every 16,384 commands.
+    /// errors. The request timeout applies to every 16,384 commands.
     ///
     /// Cancel safe: the connection stays usable, but commands that were sent are executed.
     ///
     /// # Errors
     ///
     /// One per command, as converted by [`redis_error`](super::redis_error).
-    pub async fn each(&self, op: &'static str, commands: &[Cmd]) -> Vec<crate::Result<Value>> {
+    pub async fn send_each(&self, op: &'static str, commands: &[Cmd]) -> Vec<crate::Result<Value>> {
         let mut batch = Batch::with_capacity(commands.len());
         for command in commands {
             batch.push(command);
@@ -63,27 +65,27 @@ impl RedisConnection {
             .collect()
     }
 
-    /// The same as [`each`](Self::each) for commands that are already encoded, with replies in a compact
-    /// form. Use it for frequent calls, to reduce the processor time.
+    /// Sends commands that are already encoded, as [`send_each`](Self::send_each) does, and returns replies
+    /// in a compact form. Use it for frequent calls, to reduce the CPU time.
     ///
-    /// Cancel safe like `each`.
+    /// Cancel safe: the connection stays usable, but commands that were sent are executed.
     ///
     /// # Errors
     ///
-    /// The errors of `each`.
+    /// One per command, as converted by [`redis_error`](super::redis_error).
     pub async fn send(&self, op: &'static str, batch: &Batch) -> Vec<crate::Result<Reply>> {
-        batch::each(&self.server, self.backend, op, batch).await
+        batch::send_batch(&self.server, self.backend, op, batch).await
     }
 }
 
 impl ConnectionLike for RedisConnection {
     fn req_packed_command<'a>(&'a mut self, cmd: &'a Cmd) -> RedisFuture<'a, Value> {
         Box::pin(async move {
-            let answer = match &self.server {
+            let reply = match &self.server {
                 Server::Single(node) => node.command(cmd, false, node.deadline()).await,
                 Server::Cluster(cluster) => cluster.command(cmd).await,
             };
-            answer.map_err(Failure::into_driver)
+            reply.map_err(Failure::into_driver)
         })
     }
 
@@ -94,15 +96,15 @@ impl ConnectionLike for RedisConnection {
         count: usize,
     ) -> RedisFuture<'a, Vec<Value>> {
         Box::pin(async move {
-            let answers = match &self.server {
+            let replies = match &self.server {
                 Server::Single(node) => {
-                    let answers = node.pipeline(pipeline, offset, count, node.deadline()).await;
-                    answers.and_then(|answers| settle(answers, offset))
+                    let replies = node.pipeline(pipeline, offset, count, node.deadline()).await;
+                    replies.and_then(|replies| expected_replies(replies, offset))
                 }
                 Server::Cluster(cluster) => cluster.pipeline(pipeline, offset, count).await,
             };
 
-            answers.map_err(Failure::into_driver)
+            replies.map_err(Failure::into_driver)
         })
     }
 
@@ -114,19 +116,19 @@ impl ConnectionLike for RedisConnection {
     }
 }
 
-/// Selects the answers to a pipeline that the driver expects: those after the first `offset`, which belong to
-/// a transaction. If the transaction was aborted, the reason is among them.
-pub(super) fn settle(mut answers: Vec<Value>, offset: usize) -> Result<Vec<Value>, Failure> {
-    if offset > 0 && matches!(answers.last(), Some(Value::ServerError(_))) {
-        let refused = answers.into_iter().find_map(|answer| match answer {
+/// Drops the first `offset` replies, which the driver does not expect: in a transaction, those to `MULTI` and
+/// to the queued commands. If the transaction was aborted, returns the reason, which is among them.
+pub(super) fn expected_replies(mut replies: Vec<Value>, offset: usize) -> Result<Vec<Value>, Failure> {
+    if offset > 0 && matches!(replies.last(), Some(Value::ServerError(_))) {
+        let first_error = replies.into_iter().find_map(|reply| match reply {
             Value::ServerError(error) => Some(error),
             _ => None,
         });
-        return Err(refused.map_or_else(Failure::broken, |error| Failure::answer(&error.into())));
+        return Err(first_error.map_or_else(Failure::broken, |error| Failure::from_server(&error.into())));
     }
 
-    answers.drain(..offset.min(answers.len()));
-    Ok(answers)
+    replies.drain(..offset.min(replies.len()));
+    Ok(replies)
 }
 
 impl fmt::Debug for RedisConnection {

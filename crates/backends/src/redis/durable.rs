@@ -1,4 +1,7 @@
-//! Writes that wait for replicas, or for disks.
+//! Writes that wait for replicas (`WAIT`), or for disks (`WAITAOF`).
+//!
+//! Both commands refer to the earlier writes of their connection, and block it. So the write and the wait are
+//! sent together, on a dedicated connection.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,7 +15,7 @@ use super::{
     resp::Reply,
     route::{Route, route},
 };
-use crate::{Ack, BoxFuture, Error, ErrorKind, Retry, config::LONGEST};
+use crate::{Ack, BoxFuture, Error, ErrorKind, Retry, config::MAX_TIMEOUT};
 
 /// The condition that a durable write waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +23,7 @@ pub struct Wait {
     replicas: u32,
     timeout: Duration,
     /// `None` to wait until replicas have received the write, on disk or not. Otherwise waits for disks; the
-    /// value tells whether that of the server itself is included.
+    /// value says whether that of the server itself is included.
     fsync: Option<bool>,
 }
 
@@ -28,7 +31,7 @@ pub struct Wait {
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Acknowledged<T = Value> {
-    /// The answer to the command.
+    /// The reply to the command.
     pub value: T,
     /// How many replicas have received the write; after [`Wait::fsync`], how many have it on disk. This may
     /// be fewer than requested. The caller has to decide what that means: the master has executed the write
@@ -94,13 +97,13 @@ impl Wait {
     }
 
     /// The waiting time that is used, limited to what the server accepts.
-    fn patience(self) -> Duration {
-        self.timeout.min(LONGEST)
+    fn capped_timeout(self) -> Duration {
+        self.timeout.min(MAX_TIMEOUT)
     }
 
     pub(super) fn command(self) -> Cmd {
         // The server would interpret 0 as forever.
-        let timeout = self.patience().as_nanos().div_ceil(1_000_000).max(1);
+        let timeout = self.capped_timeout().as_nanos().div_ceil(1_000_000).max(1);
         let mut wait = cmd(if self.fsync.is_some() { "WAITAOF" } else { "WAIT" });
         if let Some(local) = self.fsync {
             wait.arg(u8::from(local));
@@ -111,9 +114,9 @@ impl Wait {
         wait
     }
 
-    /// Parses the answer: whether the write is on the server's disk, and how many replicas have it.
-    pub(super) fn read(self, answer: &Value) -> Option<(bool, u32)> {
-        let (local, replicas) = match (self.fsync, answer) {
+    /// Parses the reply: whether the write is on the server's disk, and how many replicas have it.
+    pub(super) fn parse_reply(self, reply: &Value) -> Option<(bool, u32)> {
+        let (local, replicas) = match (self.fsync, reply) {
             (None, Value::Int(replicas)) => (0, *replicas),
             (Some(_), Value::Array(counts)) => match counts[..] {
                 [Value::Int(local), Value::Int(replicas)] => (local, replicas),
@@ -128,7 +131,7 @@ impl Wait {
 
 /// Converts the error of a server that refuses to wait. The write before it was executed, so these errors are
 /// never safe to repeat.
-pub(super) fn refused(backend: &'static str, op: &'static str, error: RedisError) -> Error {
+pub(super) fn wait_error(backend: &'static str, op: &'static str, error: RedisError) -> Error {
     let text = error.detail().unwrap_or_default();
     let (kind, text) = if text.contains("appendonly is disabled") {
         (
@@ -171,36 +174,36 @@ async fn write_and_wait(
     command: &Cmd,
     wait: Wait,
 ) -> Result<Acknowledged, Error> {
-    let waiting = wait.command();
+    let wait_command = wait.command();
     let exchange = |node: Arc<Node>, asking: bool| {
-        let waiting = &waiting;
-        let patience = node.settings.request_timeout + wait.patience();
+        let wait_command = &wait_command;
+        let timeout = node.settings.request_timeout + wait.capped_timeout();
 
         async move {
-            let due = 2 + usize::from(asking);
+            // The write, the wait, and `ASKING` before them if the slot is moving to this node.
+            let reply_count = 2 + usize::from(asking);
             let encode = |out: &mut Vec<u8>| {
                 if asking {
                     out.extend_from_slice(ASKING);
                 }
                 command.write_packed_command(out);
                 // `WAIT` applies to the writes of its own connection, so it follows directly.
-                waiting.write_packed_command(out);
+                wait_command.write_packed_command(out);
             };
 
-            let mut answers = node.request_alone(due, patience, encode).await?;
-            let mut last = || answers.pop().map(Reply::into_value);
-            let waited = last();
-            let value = last();
-            value.zip(waited).ok_or_else(Failure::broken)
+            let mut replies = node.request_dedicated(reply_count, timeout, encode).await?;
+            let wait_reply = replies.pop().map(Reply::into_value);
+            let value = replies.pop().map(Reply::into_value);
+            value.zip(wait_reply).ok_or_else(Failure::broken)
         }
     };
 
-    let answers = match server {
+    let replies = match server {
         Server::Single(node) => exchange(Arc::clone(node), false).await,
         Server::Cluster(cluster) => {
-            let deadline = Instant::now() + cluster.settings.request_timeout + wait.patience();
+            let deadline = Instant::now() + cluster.settings.request_timeout + wait.capped_timeout();
             match route(command) {
-                Route::Slot(slot) => cluster.follow(slot, deadline, exchange).await,
+                Route::Slot(slot) => cluster.with_redirects(slot, deadline, exchange).await,
                 Route::Masters | Route::Any => Err(Failure::new(
                     ErrorKind::Invalid,
                     Retry::Never,
@@ -210,19 +213,19 @@ async fn write_and_wait(
         }
     };
 
-    let (value, waited) = answers.map_err(|failure| failure.at(backend, op))?;
+    let (value, wait_reply) = replies.map_err(|failure| failure.into_error(backend, op))?;
     if let Value::ServerError(error) = value {
         return Err(redis_error(backend, op, RedisError::from(error)));
     }
 
     // The write was executed, whatever the result of the wait.
-    if let Value::ServerError(error) = waited {
-        return Err(refused(backend, op, RedisError::from(error)));
+    if let Value::ServerError(error) = wait_reply {
+        return Err(wait_error(backend, op, RedisError::from(error)));
     }
 
-    let Some((fsynced, replicas)) = wait.read(&waited) else {
+    let Some((fsynced, replicas)) = wait.parse_reply(&wait_reply) else {
         let text = "the reply to the wait has no counts";
-        return Err(Failure::new(ErrorKind::Corrupt, Retry::Ambiguous, text).at(backend, op));
+        return Err(Failure::new(ErrorKind::Corrupt, Retry::Ambiguous, text).into_error(backend, op));
     };
 
     Ok(Acknowledged {

@@ -1,4 +1,7 @@
-//! Opens connections to a server, and logs in.
+//! Opens a connection to a Redis server: finds its address, dials it, and sends the greeting.
+//!
+//! The greeting is the first commands on every connection: `AUTH`, `SELECT`, `PING` and `CLIENT SETNAME`, as
+//! far as the URL calls for them.
 
 use std::{
     fmt, io, mem,
@@ -21,13 +24,13 @@ use crate::{Config, ErrorKind, Result, Retry, Scheme};
 /// The settings shared by all connections of a client.
 pub(super) struct Settings {
     login: RwLock<Option<(String, String)>>,
-    /// How often the login has changed.
-    logins: AtomicU64,
+    /// Incremented whenever the login changes, so that a connection can see that its own is outdated.
+    login_version: AtomicU64,
     client_name: Option<String>,
     database: i64,
     /// The sentinels that know the master, if the URL names any.
     sentinels: Option<Sentinels>,
-    /// Whether the address always stands for a single master, even if that changes.
+    /// Whether this is not a cluster. After a failover, the same address may then lead to the new master.
     pub(super) is_single: bool,
     tls: Option<Tls>,
     pub(super) connect_timeout: Duration,
@@ -56,7 +59,7 @@ pub(super) enum Stream {
 pub(super) enum Greeting {
     Login,
     Database,
-    Presence,
+    Ping,
     Name,
 }
 
@@ -69,8 +72,8 @@ impl Settings {
 
         Ok(Self {
             login: RwLock::new(login),
-            logins: AtomicU64::new(0),
-            client_name: config.called().map(str::to_owned),
+            login_version: AtomicU64::new(0),
+            client_name: config.client_name().map(str::to_owned),
             database: config
                 .path()
                 .and_then(|database| database.parse().ok())
@@ -78,8 +81,8 @@ impl Settings {
             sentinels: Sentinels::new(config),
             is_single: config.scheme() == Scheme::Redis,
             tls: Tls::new(config)?,
-            connect_timeout: config.connect_deadline(),
-            request_timeout: config.request_deadline(),
+            connect_timeout: config.effective_connect_timeout(),
+            request_timeout: config.effective_request_timeout(),
         })
     }
 
@@ -93,35 +96,35 @@ impl Settings {
     }
 
     /// How often the login has changed.
-    pub(super) fn logins(&self) -> u64 {
-        self.logins.load(Ordering::Acquire)
+    pub(super) fn login_version(&self) -> u64 {
+        self.login_version.load(Ordering::Acquire)
     }
 
     /// Changes the login, and returns the previous one.
-    pub(super) fn log_in_as(&self, login: Option<(String, String)>) -> Option<(String, String)> {
-        let before = mem::replace(
+    pub(super) fn replace_login(&self, login: Option<(String, String)>) -> Option<(String, String)> {
+        let previous = mem::replace(
             &mut *self.login.write().unwrap_or_else(PoisonError::into_inner),
             login,
         );
-        self.logins.fetch_add(1, Ordering::Release);
-        before
+        self.login_version.fetch_add(1, Ordering::Release);
+        previous
     }
 
-    /// Opens a connection that is ready for requests, within the connect time-out.
+    /// Opens a connection that is ready for requests, within the connect timeout.
     pub(super) async fn open(&self, address: &Address) -> Result<MultiplexedConnection, Failure> {
         let deadline = Instant::now() + self.connect_timeout;
         let connection = self.connection(self.dial(address, deadline).await?);
         greet(&connection, self.greeting(), deadline)
             .await
-            .map_err(|failure| ungreeted(failure, address))?;
+            .map_err(|failure| greeting_failure(failure, address))?;
 
         if self.sentinels.is_some() {
             // The sentinels may learn about a failover later than the server.
-            let answer = ask(&connection, &cmd("ROLE"), deadline)
+            let reply = round_trip(&connection, &cmd("ROLE"), deadline)
                 .await
-                .map_err(|failure| ungreeted(failure, address))?;
+                .map_err(|failure| greeting_failure(failure, address))?;
 
-            if matches!(&answer, Value::Array(role) if role.first() != Some(&Value::BulkString(b"master".to_vec())))
+            if matches!(&reply, Value::Array(role) if role.first() != Some(&Value::BulkString(b"master".to_vec())))
             {
                 return Err(unreachable(address, "its sentinels name a replica"));
             }
@@ -161,7 +164,7 @@ impl Settings {
         }
     }
 
-    /// The same without asking the sentinels.
+    /// Opens a connection to exactly this address, without consulting the sentinels.
     pub(super) async fn dial_to(&self, address: &Address, deadline: Instant) -> Result<Stream, Failure> {
         if address.port == 0 {
             return dial_socket(address, deadline).await;
@@ -204,7 +207,7 @@ impl Settings {
             commands.push((Greeting::Database, select));
         }
 
-        commands.push((Greeting::Presence, cmd("PING")));
+        commands.push((Greeting::Ping, cmd("PING")));
 
         if let Some(name) = &self.client_name {
             let mut set = cmd("CLIENT");
@@ -244,7 +247,7 @@ pub(super) fn login(user: &str, password: &str) -> Cmd {
     auth
 }
 
-/// Sends all commands of the greeting at once. Each has a separate answer, because a server that refuses a
+/// Sends all commands of the greeting at once. Each has a separate reply, because a server that refuses a
 /// client closes the connection after the first one.
 pub(super) async fn greet(
     connection: &MultiplexedConnection,
@@ -252,19 +255,19 @@ pub(super) async fn greet(
     deadline: Instant,
 ) -> Result<(), Failure> {
     let mut pending = Vec::with_capacity(greeting.len());
-    for (what, command) in greeting {
-        pending.push((what, connection.send(1, |out| command.write_packed_command(out))?));
+    for (step, command) in greeting {
+        pending.push((step, connection.send(1, |out| command.write_packed_command(out))?));
     }
 
-    for (what, pending) in pending {
-        let answer = connection.wait(pending, deadline).await?.pop();
-        greeted(what, answer.map_or(Value::Nil, Reply::into_value))?;
+    for (step, pending) in pending {
+        let reply = connection.wait(pending, deadline).await?.pop();
+        check_greeting_reply(step, reply.map_or(Value::Nil, Reply::into_value))?;
     }
     Ok(())
 }
 
-/// Sends one command, and returns the answer.
-pub(super) async fn ask(
+/// Sends one command, and returns the reply.
+pub(super) async fn round_trip(
     connection: &MultiplexedConnection,
     command: &Cmd,
     deadline: Instant,
@@ -277,31 +280,31 @@ pub(super) async fn ask(
         .map_or(Value::Nil, Reply::into_value))
 }
 
-/// Checks an answer to the greeting.
-pub(super) fn greeted(what: Greeting, answer: Value) -> Result<(), Failure> {
-    let Value::ServerError(error) = answer else {
+/// Checks a reply to the greeting.
+pub(super) fn check_greeting_reply(step: Greeting, reply: Value) -> Result<(), Failure> {
+    let Value::ServerError(error) = reply else {
         return Ok(());
     };
 
-    let serves = match what {
+    let is_tolerated = match step {
         // A user without permission for PING may still send other commands, and a server that cannot save its
-        // data still answers reads.
-        Greeting::Presence => error.kind() == Some(ServerErrorKind::NoPerm) || error.code() == "MISCONF",
+        // data still serves reads.
+        Greeting::Ping => error.kind() == Some(ServerErrorKind::NoPerm) || error.code() == "MISCONF",
         // The name is only informative.
         Greeting::Name => true,
         // Without permission for the database, commands would apply to another one.
         Greeting::Login | Greeting::Database => false,
     };
 
-    if serves {
+    if is_tolerated {
         Ok(())
     } else {
-        Err(refused(Failure::answer(&error.into())))
+        Err(as_config_error(Failure::from_server(&error.into())))
     }
 }
 
 /// Converts the failure of a connection that did not become ready. No request was sent yet.
-pub(super) fn ungreeted(failure: Failure, address: &Address) -> Failure {
+pub(super) fn greeting_failure(failure: Failure, address: &Address) -> Failure {
     match failure.retry() {
         Retry::Ambiguous if failure.kind() == ErrorKind::Timeout => {
             unreachable(address, "no answer within the connect time-out")
@@ -311,15 +314,15 @@ pub(super) fn ungreeted(failure: Failure, address: &Address) -> Failure {
 }
 
 /// A server that refuses the configuration will do so again, unless it is only busy.
-fn refused(failure: Failure) -> Failure {
+fn as_config_error(failure: Failure) -> Failure {
     match failure.kind() {
         ErrorKind::Invalid => Failure::new(ErrorKind::Config, Retry::Never, failure.to_string()),
         _ => failure,
     }
 }
 
-pub(super) fn unreachable(address: &Address, why: &str) -> Failure {
-    Failure::down(format!("{address} cannot be reached: {why}"))
+pub(super) fn unreachable(address: &Address, reason: &str) -> Failure {
+    Failure::down(format!("{address} cannot be reached: {reason}"))
 }
 
 impl fmt::Display for Address {

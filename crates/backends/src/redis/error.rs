@@ -1,3 +1,9 @@
+//! Decides the kind of each Redis error, and whether the request may be repeated.
+//!
+//! Errors have two origins. The driver (the `redis` crate) parses error replies of the server into
+//! `RedisError`. Our connections report a [`Failure`], which travels inside a `RedisError` where the driver's
+//! traits require one.
+
 use std::{error, error::Error as _, fmt, io, sync::Arc};
 
 use redis::{ErrorKind as Driver, RedisError, ServerErrorKind as Server};
@@ -7,8 +13,8 @@ use crate::{Error, ErrorKind as Kind, Retry, Scheme};
 /// Converts a driver error of `op`: `Ambiguous` if the request may have been executed, `Safe` if the server
 /// refused it or was never reached.
 pub fn redis_error(backend: &'static str, op: &'static str, error: RedisError) -> Error {
-    if let Some(failure) = Failure::of(&error) {
-        return failure.clone().at(backend, op);
+    if let Some(failure) = Failure::find_in(&error) {
+        return failure.clone().into_error(backend, op);
     }
 
     let (kind, mut retry, text) = match error.kind() {
@@ -44,7 +50,7 @@ pub fn is_unknown_script(error: &Error) -> bool {
 
 /// Whether a cluster refused a request with several keys because their slot is moving. Nothing was executed.
 /// The cluster accepts the request again once the slot has moved; a connection waits for that for up to its
-/// request time-out.
+/// request timeout.
 pub fn is_slot_moving(error: &Error) -> bool {
     let driver = error
         .source()
@@ -52,7 +58,7 @@ pub fn is_slot_moving(error: &Error) -> bool {
     driver.is_some_and(|error| error.kind() == Driver::Server(Server::TryAgain))
 }
 
-/// Why a request got no answer. All requests on a broken connection share the text.
+/// Why a request got no reply. All requests on a broken connection share the text.
 #[derive(Clone, Debug)]
 pub(super) struct Failure {
     kind: Kind,
@@ -79,13 +85,13 @@ impl Failure {
         Self::new(Kind::Unavailable, Retry::Ambiguous, "the connection broke")
     }
 
-    /// No answer in time.
-    pub(super) fn late() -> Self {
+    /// No reply in time.
+    pub(super) fn timed_out() -> Self {
         Self::new(Kind::Timeout, Retry::Ambiguous, "no answer in time")
     }
 
     /// An error that the server returned.
-    pub(super) fn answer(error: &RedisError) -> Self {
+    pub(super) fn from_server(error: &RedisError) -> Self {
         let (kind, retry, text) = classify(error);
         Self::new(
             kind,
@@ -102,7 +108,7 @@ impl Failure {
         self.kind
     }
 
-    /// The same for a request that was not sent.
+    /// The failure for a request that was never sent, and therefore is safe to repeat.
     pub(super) fn unsent(self) -> Self {
         match self.retry {
             Retry::Ambiguous => Self {
@@ -114,7 +120,7 @@ impl Failure {
         }
     }
 
-    pub(super) fn at(self, backend: &'static str, op: &'static str) -> Error {
+    pub(super) fn into_error(self, backend: &'static str, op: &'static str) -> Error {
         Error::new(self.kind, backend, op, &*self.text).with_retry(self.retry)
     }
 
@@ -130,7 +136,8 @@ impl Failure {
         io::Error::new(kind, self).into()
     }
 
-    fn of(error: &RedisError) -> Option<&Self> {
+    /// The failure that [`into_driver`](Self::into_driver) has wrapped.
+    fn find_in(error: &RedisError) -> Option<&Self> {
         type Shared = Arc<dyn error::Error + Send + Sync>;
         let shared: &Shared = error.source()?.downcast_ref()?;
         shared.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref()
@@ -235,10 +242,10 @@ mod tests {
         assert_eq!((mapped.kind(), mapped.retry()), (kind, retry), "{error}");
         let text = mapped.to_string();
         assert!(!text.contains('\n') && text == text.to_lowercase(), "{text}");
-        assert!(mapped.source().is_some() || Failure::of(&error).is_some());
+        assert!(mapped.source().is_some() || Failure::find_in(&error).is_some());
     }
 
-    fn answer(line: &str) -> RedisError {
+    fn reply(line: &str) -> RedisError {
         let value = redis::parse_redis_value(format!("{line}\r\n").as_bytes()).unwrap();
         value.extract_error().unwrap_err()
     }
@@ -281,17 +288,17 @@ mod tests {
             "-MISCONF Errors writing to the AOF file",
             "-BUSY Redis is busy running a script.",
         ] {
-            check(answer(refusal), Kind::Unavailable, Retry::Safe);
+            check(reply(refusal), Kind::Unavailable, Retry::Safe);
         }
 
         check(
-            answer("-ERR max number of clients reached"),
+            reply("-ERR max number of clients reached"),
             Kind::Overloaded,
             Retry::Safe,
         );
 
         check(
-            answer("-OOM command not allowed when used memory > 'maxmemory'."),
+            reply("-OOM command not allowed when used memory > 'maxmemory'."),
             Kind::Overloaded,
             Retry::Safe,
         );
@@ -299,7 +306,7 @@ mod tests {
 
     #[test]
     fn a_failure_goes_through_the_driver_unchanged() {
-        for failure in [Failure::down("refused"), Failure::broken(), Failure::late()] {
+        for failure in [Failure::down("refused"), Failure::broken(), Failure::timed_out()] {
             let kind = failure.kind();
             let retry = failure.retry();
             check(failure.clone().into_driver(), kind, retry);
@@ -311,31 +318,31 @@ mod tests {
     #[test]
     fn mistakes_are_never_repeated() {
         check(
-            answer("-ERR wrong number of arguments"),
+            reply("-ERR wrong number of arguments"),
             Kind::Invalid,
             Retry::Never,
         );
 
         check(
-            answer("-CROSSSLOT Keys in request don't hash to the same slot"),
+            reply("-CROSSSLOT Keys in request don't hash to the same slot"),
             Kind::Invalid,
             Retry::Never,
         );
 
         check(
-            answer("-WRONGTYPE Operation against a key"),
+            reply("-WRONGTYPE Operation against a key"),
             Kind::Corrupt,
             Retry::Never,
         );
 
         check(
-            answer("-WRONGPASS invalid username-password pair"),
+            reply("-WRONGPASS invalid username-password pair"),
             Kind::Config,
             Retry::Never,
         );
 
         check(
-            answer("-NOPERM this user has no permissions"),
+            reply("-NOPERM this user has no permissions"),
             Kind::Config,
             Retry::Never,
         );
@@ -348,7 +355,7 @@ mod tests {
 
         check_on(
             "redis",
-            answer("-MOVED 1 127.0.0.1:7001"),
+            reply("-MOVED 1 127.0.0.1:7001"),
             Kind::Config,
             Retry::Never,
         );

@@ -1,4 +1,5 @@
-//! Properties that hold for any input. Seeded tests check them, and so do the targets in `fuzz/`.
+//! Properties of the two Redis parsers that hold for any input: RESP2 for requests, RESP3 for subscriptions.
+//! Seeded tests check them, and so do the targets in `fuzz/`.
 
 #![allow(
     clippy::missing_panics_doc,
@@ -53,7 +54,7 @@ fn read_in_pieces(bytes: &[u8], piece: usize) -> Vec<(Value, usize)> {
     replies
 }
 
-/// Each string of a frame stands between line ends. A part of a frame asks for more bytes, but never for more
+/// Each string of a frame stands between line ends. A part of a frame needs more bytes, but never for more
 /// than the frame has: the subscriber would wait for them with a complete message in its buffer.
 pub fn resp3(bytes: &[u8]) {
     let mut start = 0;

@@ -1,4 +1,5 @@
-//! Internal functions that the crates of this workspace share. They may change with any release.
+//! Helpers for the Redis stores of this workspace: scripts in batches, and parsers of replies. They may
+//! change with any release.
 
 use redis::{ToRedisArgs, Value};
 

@@ -1,4 +1,8 @@
-//! Subscriptions to channels that can change while messages arrive.
+//! Pub/sub subscriptions that can change while messages arrive.
+//!
+//! [`Channels`] is a handle that queues commands for one background task (`listen/listener.rs`). That task
+//! owns the connections, and passes messages to the user's [`ChannelSink`]. A subscription is *linked* while
+//! every message arrives, and *lost* while some may be missing.
 
 use std::{
     mem,
@@ -73,8 +77,9 @@ struct CommandQueue {
 struct CommandReceiver(Arc<CommandQueue>);
 
 enum Command {
-    Follow(Vec<(Channel, u64)>, Option<oneshot::Sender<Result<()>>>),
-    Leave(Vec<Channel>),
+    /// Channels with their numbers, and where to report that they are linked.
+    Subscribe(Vec<(Channel, u64)>, Option<oneshot::Sender<Result<()>>>),
+    Unsubscribe(Vec<Channel>),
 }
 
 impl Redis {
@@ -83,18 +88,18 @@ impl Redis {
     ///
     /// A broken connection is restored with growing pauses of up to 0.8 s, on a cluster up to 0.2 s, and all
     /// its channels are subscribed to again. This also applies to errors with `Retry::Never`, such as a
-    /// refused login. A closed connection is detected at once. A silent server is asked after a second, or
-    /// after the request time-out if that is shorter, and its connection is given up after another request
-    /// time-out of at least 250 ms.
+    /// refused login. A closed connection is detected at once. A silent server gets a health check after a
+    /// second, or after the request timeout if that is shorter, and its connection is given up after another
+    /// request timeout of at least 250 ms.
     ///
     /// Sharded channels follow their slot to another master when it moves, or when a replica is promoted. A
     /// master that has lost contact with its cluster is detected within half a second plus the request
-    /// time-out. The messages of other channels are available on all nodes of a cluster, and are read from
+    /// timeout. The messages of other channels are available on all nodes of a cluster, and are read from
     /// one master. Messages that nodes lose between each other are not reported.
     ///
     /// # Errors
     ///
-    /// `Closed` after [`close`](Self::close).
+    /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
     ///
     /// # Panics
     ///
@@ -127,22 +132,22 @@ impl Channels {
     /// have passed. Each subscription has a number, which the sink receives. If you subscribe twice to the
     /// same channel, use the same number; there is only one subscription.
     ///
-    /// Failed subscriptions are retried until they succeed or [`leave`](Self::leave) is called.
+    /// Failed subscriptions are retried until they succeed or [`unsubscribe`](Self::unsubscribe) is called.
     ///
     /// Cancel safe: a dropped call still subscribes.
     ///
     /// # Errors
     ///
     /// The reason why the first attempt failed, as for `Redis::connect` and commands: at once if no server
-    /// listens, and after the connect time-out if none answers. `Closed` after [`close`](Self::close), and
-    /// when the runtime has ended.
-    pub async fn follow(&self, channels: Vec<(Channel, u64)>) -> Result<()> {
+    /// listens, and after the connect timeout if none replies. [`Closed`](crate::ErrorKind::Closed) after
+    /// [`close`](Self::close), and when the runtime has ended.
+    pub async fn subscribe(&self, channels: Vec<(Channel, u64)>) -> Result<()> {
         if channels.is_empty() {
             return Ok(());
         }
 
-        let (sender, answer) = oneshot::channel();
-        self.command(Command::Follow(channels, Some(sender)));
+        let (sender, receiver) = oneshot::channel();
+        self.enqueue(Command::Subscribe(channels, Some(sender)));
 
         let ended = || {
             Error::new(
@@ -153,17 +158,17 @@ impl Channels {
             )
         };
 
-        answer.await.unwrap_or_else(|_| Err(ended()))
+        receiver.await.unwrap_or_else(|_| Err(ended()))
     }
 
     /// Subscribes without waiting for the result.
-    pub(super) fn follow_soon(&self, channels: Vec<(Channel, u64)>) {
-        self.command(Command::Follow(channels, None));
+    pub(super) fn subscribe_in_background(&self, channels: Vec<(Channel, u64)>) {
+        self.enqueue(Command::Subscribe(channels, None));
     }
 
     /// Ends subscriptions. Messages in transit may still arrive.
-    pub fn leave(&self, channels: Vec<Channel>) {
-        self.command(Command::Leave(channels));
+    pub fn unsubscribe(&self, channels: Vec<Channel>) {
+        self.enqueue(Command::Unsubscribe(channels));
     }
 
     /// Ends all subscriptions, closes the connections and drops the sink.
@@ -171,7 +176,7 @@ impl Channels {
         self.task.abort();
     }
 
-    fn command(&self, command: Command) {
+    fn enqueue(&self, command: Command) {
         if let Some(queue) = &mut *self.commands.queue() {
             queue.push(command);
         }
@@ -195,7 +200,7 @@ impl CommandReceiver {
     }
 }
 
-/// Callers that wait for an answer are informed that there will be none.
+/// Callers that wait for a reply are informed that there will be none.
 impl Drop for CommandReceiver {
     fn drop(&mut self) {
         *self.0.queue() = None;

@@ -1,4 +1,4 @@
-//! The memory usage of servers.
+//! Reads the memory usage of Redis servers from `INFO memory`.
 
 use redis::{RedisResult, cmd};
 
@@ -24,39 +24,44 @@ impl Redis {
     ///
     /// # Errors
     ///
-    /// The errors of a request. On a cluster, also the errors of [`connect`](Self::connect) for each server,
+    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
+    /// [`Closed`](crate::ErrorKind::Closed); [`Corrupt`](crate::ErrorKind::Corrupt) if a reply lacks the
+    /// figures. On a cluster, also [`Config`](crate::ErrorKind::Config) if a server refuses the login,
     /// because each one needs a separate connection.
     pub async fn memory(&self) -> Result<Vec<NodeMemory>> {
         if self.config.scheme() != Scheme::RedisCluster {
             let node = super::addresses(&self.config).swap_remove(0).to_string();
-            return Ok(vec![self.own_memory(node).await?]);
+            return Ok(vec![self.node_memory(node).await?]);
         }
 
         // One line per node: its id, host:port@bus, and further fields.
-        let text = self.ask(cmd("CLUSTER").arg("NODES")).await?;
+        let text = self.query_text(cmd("CLUSTER").arg("NODES")).await?;
         let address = |line: &str| Some(line.split_whitespace().nth(1)?.split('@').next()?.to_owned());
         let mut addresses: Vec<String> = text.lines().filter_map(address).collect();
         addresses.sort();
 
         let mut nodes = Vec::with_capacity(addresses.len());
         for node in addresses {
-            let alone = self.config.only(&node).ok_or_else(|| self.unlike("an address"))?;
-            let redis = Box::pin(Self::connect(&alone)).await?;
-            nodes.push(redis.own_memory(node).await?);
+            let config_of_node = self
+                .config
+                .for_node(&node)
+                .ok_or_else(|| self.missing_in_reply("an address"))?;
+            let redis = Box::pin(Self::connect(&config_of_node)).await?;
+            nodes.push(redis.node_memory(node).await?);
             redis.close().await;
         }
 
         Ok(nodes)
     }
 
-    async fn own_memory(&self, node: String) -> Result<NodeMemory> {
-        let text = self.ask(cmd("INFO").arg("memory")).await?;
+    async fn node_memory(&self, node: String) -> Result<NodeMemory> {
+        let text = self.query_text(cmd("INFO").arg("memory")).await?;
         let bytes = |name: &str| {
             let line = text
                 .lines()
                 .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
             line.and_then(|bytes| bytes.trim().parse().ok())
-                .ok_or_else(|| self.unlike(name))
+                .ok_or_else(|| self.missing_in_reply(name))
         };
 
         Ok(NodeMemory {
@@ -66,13 +71,13 @@ impl Redis {
         })
     }
 
-    async fn ask(&self, command: &redis::Cmd) -> Result<String> {
+    async fn query_text(&self, command: &redis::Cmd) -> Result<String> {
         let mut connection = self.open("memory")?;
         let text: RedisResult<String> = command.query_async(&mut connection).await;
-        text.map_err(|error| redis_error(self.backend(), "memory", error).of_read())
+        text.map_err(|error| redis_error(self.backend(), "memory", error).mark_idempotent())
     }
 
-    fn unlike(&self, what: &str) -> Error {
+    fn missing_in_reply(&self, what: &str) -> Error {
         Error::new(
             ErrorKind::Corrupt,
             self.backend(),

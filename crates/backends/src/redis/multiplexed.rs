@@ -1,14 +1,13 @@
 //! A connection to one server, shared by any number of tasks.
 //!
 //! Requests are encoded directly into a buffer, which is written as soon as the previous one was sent: on a
-//! busy connection, more requests share a system call. Answers arrive in the order of the requests. If other
-//! answers are outstanding, the writing task first lets the tasks run that the last answers have woken.
-//! Written one by one, requests of 64 tasks would take three times the processor time.
+//! busy connection, more requests share a system call. Replies arrive in the order of the requests. If other
+//! replies are outstanding, the writing task first lets the tasks run that the last replies have woken.
+//! Written one by one, requests of 64 tasks would take three times the CPU time.
 //!
-//! The multiplexed connection of the driver is not used, for these reasons. For a command of a deep pipeline,
-//! it takes half as much processor time again. It does not tell which requests were sent when it breaks. It
-//! keeps a connection to a silent server. Its cluster client drops all answers to a pipeline after a single
-//! redirect.
+//! The multiplexed connection of the driver is not used, for these reasons. It takes 1.5 times the CPU time
+//! for a command of a deep pipeline. It does not report which requests were sent when it breaks. It keeps a
+//! connection to a silent server. Its cluster client drops all replies to a pipeline after a single redirect.
 
 use std::{
     collections::VecDeque,
@@ -33,32 +32,33 @@ use super::{
 };
 use crate::{ErrorKind, Retry};
 
-/// Maximum number of outstanding answers. Further requests fail as `Overloaded`.
-pub(super) const MAX_AWAITED: usize = 1 << 17;
-/// If answers are due and the server is silent for this long, or for the request time-out if that is longer,
+/// Maximum number of outstanding replies. Further requests fail as `Overloaded`.
+pub(super) const MAX_PENDING_REPLIES: usize = 1 << 17;
+/// If replies are due and the server is silent for this long, or for the request timeout if that is longer,
 /// the connection is closed and all waiting requests fail.
-const MUTE: Duration = Duration::from_millis(250);
+const MIN_SILENCE: Duration = Duration::from_millis(250);
 /// Maximum number of unsent bytes. Further requests fail as `Overloaded`.
 const MAX_UNSENT: usize = 64 << 20;
 const READ_BYTES: usize = 64 << 10;
 /// Buffers that have grown beyond this size are dropped.
-const KEPT_BYTES: usize = 1 << 20;
+const MAX_RETAINED_BYTES: usize = 1 << 20;
 
 /// A connection that is logged in. Dropping it closes it.
 pub(super) struct MultiplexedConnection {
     shared: Arc<Inner>,
     task: AbortHandle,
-    patience: Duration,
+    request_timeout: Duration,
 }
 
-/// The outstanding answer to a request. Dropping it discards the answer, but does not cancel the request.
+/// The outstanding reply to a request. Dropping it discards the reply, but does not cancel the request.
 #[derive(Debug)]
 pub(super) struct PendingReply {
-    answers: oneshot::Receiver<Vec<Reply>>,
+    replies: oneshot::Receiver<Vec<Reply>>,
     ticket: Ticket,
 }
 
-/// The position of a request in the history of its connection.
+/// The position of a request in the history of its connection. After a failure, it shows whether the request
+/// was written at all, and whether the server has sent anything since.
 #[derive(Clone, Copy, Debug)]
 struct Ticket {
     /// Number of bytes that were queued before it.
@@ -68,6 +68,7 @@ struct Ticket {
     at: Instant,
 }
 
+/// The state that the callers share with the task that reads and writes.
 #[derive(Debug)]
 struct Inner {
     queue: Mutex<Queue>,
@@ -75,38 +76,40 @@ struct Inner {
     filled: Notify,
     /// Notified when the connection has ended.
     ended: Notify,
-    awaited: AtomicUsize,
+    /// Number of commands without a reply yet, sent or not.
+    outstanding: AtomicUsize,
+    /// Number of reads from the socket so far. While it stands still, the server is silent.
     reads: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct Queue {
+    /// Encoded requests that are not being written yet.
     out: Vec<u8>,
     /// Total number of bytes that were appended to `out`, and that were taken from it for writing.
     appended: u64,
     taken: u64,
     /// Number of commands in `out`.
     commands: usize,
+    /// The requests that wait for replies, in the order of the wire.
     waiters: VecDeque<Waiter>,
-    /// Since when an answer is due without any data, and the number of reads at that time.
-    silent: Option<(u64, Instant)>,
+    /// The value of `reads` when the server fell silent, and the time.
+    silent_since: Option<(u64, Instant)>,
     ended: Option<Failure>,
 }
 
 #[derive(Debug)]
 struct Waiter {
-    /// Number of expected answers.
-    due: usize,
-    /// The answers so far. The sending thread allocates this list, and frees it as well.
-    answers: Vec<Reply>,
+    /// Number of expected replies.
+    reply_count: usize,
+    /// The replies so far. The sending thread allocates this list, and frees it as well.
+    replies: Vec<Reply>,
     sender: oneshot::Sender<Vec<Reply>>,
 }
 
 impl MultiplexedConnection {
     /// Uses a connection that is logged in. Its tasks run on the Tokio runtime of the caller.
-    ///
-    /// `patience` is the request time-out.
-    pub(super) fn new<R, W>(reader: R, writer: W, patience: Duration) -> Self
+    pub(super) fn new<R, W>(reader: R, writer: W, request_timeout: Duration) -> Self
     where
         R: AsyncRead + Send + Unpin + 'static,
         W: AsyncWrite + Send + Unpin + 'static,
@@ -115,7 +118,7 @@ impl MultiplexedConnection {
             queue: Mutex::default(),
             filled: Notify::new(),
             ended: Notify::new(),
-            awaited: AtomicUsize::new(0),
+            outstanding: AtomicUsize::new(0),
             reads: AtomicU64::new(0),
         });
 
@@ -135,7 +138,7 @@ impl MultiplexedConnection {
         Self {
             shared,
             task: task.abort_handle(),
-            patience,
+            request_timeout,
         }
     }
 
@@ -148,26 +151,26 @@ impl MultiplexedConnection {
         self.shared.queue().ended.clone()
     }
 
-    /// Sends the bytes that `encode` appends: `due` commands with one answer each.
+    /// Sends the bytes that `encode` appends: `reply_count` commands with one reply each.
     ///
     /// Returns at once. The bytes are sent when the runtime next runs the connection's task.
     pub(super) fn send(
         &self,
-        due: usize,
+        reply_count: usize,
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> Result<PendingReply, Failure> {
-        debug_assert!(due > 0, "an answer is awaited");
-        let awaited = self.shared.awaited.fetch_add(due, Ordering::Relaxed);
+        debug_assert!(reply_count > 0, "a request has at least one command");
+        let outstanding = self.shared.outstanding.fetch_add(reply_count, Ordering::Relaxed);
 
         // A single request that exceeds the limit is accepted if it is alone.
-        if awaited > 0 && awaited + due > MAX_AWAITED {
-            self.shared.awaited.fetch_sub(due, Ordering::Relaxed);
-            let text = format!("{awaited} replies are pending already");
+        if outstanding > 0 && outstanding + reply_count > MAX_PENDING_REPLIES {
+            self.shared.outstanding.fetch_sub(reply_count, Ordering::Relaxed);
+            let text = format!("{outstanding} replies are pending already");
             return Err(Failure::new(ErrorKind::Overloaded, Retry::Safe, text));
         }
 
-        let (sender, answers) = oneshot::channel();
-        let room = Vec::with_capacity(due);
+        let (sender, replies) = oneshot::channel();
+        let buffer = Vec::with_capacity(reply_count);
         let reads = self.shared.reads.load(Ordering::Relaxed);
 
         let mut queue = self.shared.queue();
@@ -178,18 +181,18 @@ impl MultiplexedConnection {
         let start = queue.appended;
         let before = queue.out.len();
         if before > MAX_UNSENT {
-            self.shared.awaited.fetch_sub(due, Ordering::Relaxed);
+            self.shared.outstanding.fetch_sub(reply_count, Ordering::Relaxed);
             let text = format!("{before} bytes wait to be sent");
             return Err(Failure::new(ErrorKind::Overloaded, Retry::Safe, text));
         }
 
         encode(&mut queue.out);
         queue.appended += (queue.out.len() - before) as u64;
-        queue.commands += due;
+        queue.commands += reply_count;
 
         queue.waiters.push_back(Waiter {
-            due,
-            answers: room,
+            reply_count,
+            replies: buffer,
             sender,
         });
 
@@ -197,7 +200,7 @@ impl MultiplexedConnection {
         self.shared.filled.notify_one();
 
         Ok(PendingReply {
-            answers,
+            replies,
             ticket: Ticket {
                 start,
                 reads,
@@ -206,18 +209,18 @@ impl MultiplexedConnection {
         })
     }
 
-    /// Waits for the answers, one per command. After `deadline` the request fails with a time-out. If the
+    /// Waits for the replies, one per command. After `deadline` the request fails with a timeout. If the
     /// server has sent nothing since the request, the whole connection is closed.
     pub(super) async fn wait(&self, pending: PendingReply, deadline: Instant) -> Result<Vec<Reply>, Failure> {
-        let PendingReply { answers, ticket } = pending;
-        match timeout_at(deadline, answers).await {
-            Ok(Ok(answers)) => Ok(answers),
-            Ok(Err(_)) => Err(self.shared.why(ticket)),
+        let PendingReply { replies, ticket } = pending;
+        match timeout_at(deadline, replies).await {
+            Ok(Ok(replies)) => Ok(replies),
+            Ok(Err(_)) => Err(self.shared.failure_of(ticket)),
             Err(_) => {
-                if self.shared.silence(ticket) >= self.patience.max(MUTE) {
-                    self.shared.end(Failure::late());
+                if self.shared.silence(ticket) >= self.request_timeout.max(MIN_SILENCE) {
+                    self.shared.end(Failure::timed_out());
                 }
-                Err(Failure::late())
+                Err(Failure::timed_out())
             }
         }
     }
@@ -257,24 +260,24 @@ impl Inner {
         }
 
         let mut queue = self.queue();
-        // Requests may have a shorter time-out than the limit for silence.
-        match queue.silent {
+        // Requests may have a shorter timeout than the limit for silence.
+        match queue.silent_since {
             Some((reads, since)) if reads == ticket.reads => since.elapsed(),
             _ => {
-                queue.silent = Some((ticket.reads, ticket.at));
+                queue.silent_since = Some((ticket.reads, ticket.at));
                 ticket.at.elapsed()
             }
         }
     }
 
-    /// Whether more answers are outstanding than those for the requests in the buffer.
-    fn is_shared(&self) -> bool {
+    /// Whether more replies are outstanding than those for the requests in the buffer.
+    fn has_replies_in_flight(&self) -> bool {
         let commands = self.queue().commands;
-        self.awaited.load(Ordering::Relaxed) > commands
+        self.outstanding.load(Ordering::Relaxed) > commands
     }
 
-    /// The reason why a request on an ended connection has no answer.
-    fn why(&self, ticket: Ticket) -> Failure {
+    /// The reason why a request on an ended connection has no reply.
+    fn failure_of(&self, ticket: Ticket) -> Failure {
         let queue = self.queue();
         let failure = queue.ended.clone().unwrap_or_else(Failure::broken);
 
@@ -304,6 +307,7 @@ impl Drop for EndGuard {
     }
 }
 
+/// Writes queued requests until the connection fails.
 async fn write(shared: &Inner, mut writer: impl AsyncWrite + Unpin) -> Failure {
     let mut bytes = Vec::new();
     loop {
@@ -311,8 +315,8 @@ async fn write(shared: &Inner, mut writer: impl AsyncWrite + Unpin) -> Failure {
 
         if bytes.is_empty() {
             shared.filled.notified().await;
-            if shared.is_shared() {
-                // Tasks that the last answers have woken are about to send. Their requests can share the
+            if shared.has_replies_in_flight() {
+                // Tasks that the last replies have woken are about to send. Their requests can share the
                 // system call.
                 yield_now().await;
             }
@@ -326,10 +330,11 @@ async fn write(shared: &Inner, mut writer: impl AsyncWrite + Unpin) -> Failure {
         }
 
         bytes.clear();
-        bytes.shrink_to(KEPT_BYTES);
+        bytes.shrink_to(MAX_RETAINED_BYTES);
     }
 }
 
+/// Passes replies to their waiters until the connection fails.
 async fn read(shared: &Inner, mut reader: impl AsyncRead + Unpin) -> Failure {
     let mut decoder = Decoder::default();
     let mut buffer = Vec::with_capacity(READ_BYTES);
@@ -370,20 +375,20 @@ async fn read(shared: &Inner, mut reader: impl AsyncRead + Unpin) -> Failure {
                 return Failure::broken();
             };
 
-            first.answers.push(reply);
+            first.replies.push(reply);
 
-            if first.answers.len() == first.due {
-                shared.awaited.fetch_sub(first.due, Ordering::Relaxed);
+            if first.replies.len() == first.reply_count {
+                shared.outstanding.fetch_sub(first.reply_count, Ordering::Relaxed);
                 if let Some(waiter) = waiters.pop_front() {
-                    // A dropped caller needs no answer.
-                    let _ = waiter.sender.send(waiter.answers);
+                    // A dropped caller needs no reply.
+                    let _ = waiter.sender.send(waiter.replies);
                 }
             }
         }
 
         buffer.drain(..at);
         if buffer.is_empty() {
-            buffer.shrink_to(KEPT_BYTES);
+            buffer.shrink_to(MAX_RETAINED_BYTES);
         }
     }
 }
@@ -410,8 +415,10 @@ mod tests {
         (MultiplexedConnection::new(reader, writer, LONG), server)
     }
 
-    fn send(connection: &MultiplexedConnection, bytes: &[u8], due: usize) -> PendingReply {
-        connection.send(due, |out| out.extend_from_slice(bytes)).unwrap()
+    fn send(connection: &MultiplexedConnection, bytes: &[u8], reply_count: usize) -> PendingReply {
+        connection
+            .send(reply_count, |out| out.extend_from_slice(bytes))
+            .unwrap()
     }
 
     fn integer(value: i64) -> Reply {
@@ -472,7 +479,7 @@ mod tests {
             LONG,
         ));
 
-        // A single request is sent at once. From then on an answer is outstanding.
+        // A single request is sent at once. From then on a reply is outstanding.
         send(&connection, b"a", 1);
         while written() < 1 {
             yield_now().await;
@@ -520,7 +527,7 @@ mod tests {
     #[tokio::test]
     async fn no_more_than_so_many_answers_are_awaited() {
         let (connection, mut server) = pair();
-        let most = send(&connection, b"a", MAX_AWAITED);
+        let largest = send(&connection, b"a", MAX_PENDING_REPLIES);
         let refused = connection.send(1, |out| out.push(b'b')).unwrap_err();
         assert_eq!(
             (refused.kind(), refused.retry()),
@@ -528,9 +535,14 @@ mod tests {
         );
         expect(&mut server, b"a").await;
 
-        let answer = async { server.write_all(&b"+OK\r\n".repeat(MAX_AWAITED)).await.unwrap() };
-        let (answers, ()) = tokio::join!(connection.wait(most, Instant::now() + LONG), answer);
-        assert_eq!(answers.unwrap().len(), MAX_AWAITED);
+        let reply = async {
+            server
+                .write_all(&b"+OK\r\n".repeat(MAX_PENDING_REPLIES))
+                .await
+                .unwrap()
+        };
+        let (replies, ()) = tokio::join!(connection.wait(largest, Instant::now() + LONG), reply);
+        assert_eq!(replies.unwrap().len(), MAX_PENDING_REPLIES);
         send(&connection, b"b", 1);
         expect(&mut server, b"b").await;
     }

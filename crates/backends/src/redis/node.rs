@@ -1,5 +1,7 @@
-//! One server: its shared connection, which is restored when it breaks, and its dedicated connections for one
-//! request at a time.
+//! One Redis server, alone or in a cluster, and the connections to it.
+//!
+//! Most requests use the *shared* connection, which a background task restores when it breaks. A request that
+//! blocks its connection, such as `WAIT`, borrows a *dedicated* one from a small pool.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
@@ -14,7 +16,7 @@ use tokio::{
 };
 
 use super::{
-    endpoint::{Address, Greeting, Settings, ask, greeted, login},
+    endpoint::{Address, Greeting, Settings, check_greeting_reply, login, round_trip},
     error::Failure,
     multiplexed::MultiplexedConnection,
     resp::Reply,
@@ -22,11 +24,11 @@ use super::{
 use crate::{Backoff, ErrorKind, Retry};
 
 /// Pauses between failed attempts.
-pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), LONGEST_PAUSE);
+pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), MAX_RECONNECT_PAUSE);
 /// Short enough to detect a server within a second of its return.
-pub(super) const LONGEST_PAUSE: Duration = Duration::from_millis(800);
+pub(super) const MAX_RECONNECT_PAUSE: Duration = Duration::from_millis(800);
 /// Maximum number of dedicated connections to a server.
-const DEDICATED: usize = 16;
+const MAX_DEDICATED: usize = 16;
 
 /// Sent before a command for a slot that the server is still importing.
 pub(super) const ASKING: &[u8] = b"*1\r\n$6\r\nASKING\r\n";
@@ -46,6 +48,7 @@ pub(super) struct Node {
     idle: Mutex<Vec<(Option<Id>, MultiplexedConnection)>>,
 }
 
+/// The shared connection of one runtime.
 #[derive(Default)]
 struct State {
     connection: Option<Arc<MultiplexedConnection>>,
@@ -54,7 +57,7 @@ struct State {
     /// When the current attempt began.
     connecting: Option<Instant>,
     /// When a connection was last closed because its server does not accept writes.
-    renewed: Option<Instant>,
+    replaced_at: Option<Instant>,
 }
 
 impl Node {
@@ -64,7 +67,7 @@ impl Node {
             settings,
             states: Mutex::default(),
             attempts: watch::Sender::new(()),
-            permits: Semaphore::new(DEDICATED),
+            permits: Semaphore::new(MAX_DEDICATED),
             idle: Mutex::default(),
         })
     }
@@ -73,7 +76,8 @@ impl Node {
         Instant::now() + self.settings.request_timeout
     }
 
-    /// The shared connection, if it is established.
+    /// The shared connection, without waiting. If there is none, starts to connect, and returns `None` if
+    /// that is worth waiting for, or a failure if the server is known to be down.
     pub(super) fn ready(self: &Arc<Self>) -> Result<Option<Arc<MultiplexedConnection>>, Failure> {
         let runtime = runtime();
         let mut states = self.states();
@@ -85,8 +89,8 @@ impl Node {
             };
 
             // A server that closed its connection may be available again; one that fell silent is not.
-            let is_mute = failure.kind() == ErrorKind::Timeout;
-            state.down = is_mute.then(|| failure.unsent());
+            let was_silent = failure.kind() == ErrorKind::Timeout;
+            state.down = was_silent.then(|| failure.unsent());
             state.connection = None;
         }
 
@@ -132,12 +136,13 @@ impl Node {
         }
     }
 
-    /// Sends the bytes that `encode` appends, `due` commands, on the shared connection.
+    /// Sends the commands that `encode` appends on the shared connection, and waits for `reply_count`
+    /// replies.
     ///
-    /// Cancel safe: the answers are discarded.
+    /// Cancel safe: the replies are discarded.
     pub(super) async fn request(
         self: &Arc<Self>,
-        due: usize,
+        reply_count: usize,
         deadline: Instant,
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> Result<Vec<Reply>, Failure> {
@@ -146,32 +151,38 @@ impl Node {
             None => self.connection(deadline).await?,
         };
 
-        let answers = connection.wait(connection.send(due, encode)?, deadline).await?;
-        if self.settings.is_single && answers.iter().any(is_read_only) {
-            self.renew(&connection);
+        let replies = connection
+            .wait(connection.send(reply_count, encode)?, deadline)
+            .await?;
+        if self.settings.is_single && replies.iter().any(is_read_only) {
+            self.replace_connection(&connection);
         }
-        Ok(answers)
+        Ok(replies)
     }
 
     /// Makes later requests use a new connection, because the master has become a replica, and its address
     /// may lead to another server by now. Requests in flight on `connection` are completed there.
-    fn renew(&self, connection: &Arc<MultiplexedConnection>) {
+    fn replace_connection(&self, connection: &Arc<MultiplexedConnection>) {
         let mut states = self.states();
         let state = state_of(&mut states, runtime());
-        let is_own = state
+        let is_current = state
             .connection
             .as_ref()
-            .is_some_and(|own| Arc::ptr_eq(own, connection));
+            .is_some_and(|candidate| Arc::ptr_eq(candidate, connection));
 
-        if is_own && state.renewed.is_none_or(|at| at.elapsed() >= LONGEST_PAUSE) {
+        if is_current
+            && state
+                .replaced_at
+                .is_none_or(|at| at.elapsed() >= MAX_RECONNECT_PAUSE)
+        {
             state.connection = None;
-            state.renewed = Some(Instant::now());
+            state.replaced_at = Some(Instant::now());
         }
     }
 
     /// Logs in again on the shared connections, and drops the idle dedicated ones. Fails only if a server
     /// refuses the login.
-    pub(super) async fn log_in_anew(&self) -> Result<(), Failure> {
+    pub(super) async fn reauthenticate(&self) -> Result<(), Failure> {
         self.idle().clear();
 
         let connections: Vec<_> = self
@@ -186,10 +197,10 @@ impl Node {
 
         for connection in connections {
             // A connection that broke meanwhile is restored with the new login.
-            let Ok(answer) = ask(&connection, &login(&user, &password), self.deadline()).await else {
+            let Ok(reply) = round_trip(&connection, &login(&user, &password), self.deadline()).await else {
                 continue;
             };
-            greeted(Greeting::Login, answer)?;
+            check_greeting_reply(Greeting::Login, reply)?;
         }
 
         Ok(())
@@ -202,16 +213,16 @@ impl Node {
         asking: bool,
         deadline: Instant,
     ) -> Result<Value, Failure> {
-        let answers = self.request(1 + usize::from(asking), deadline, |out| {
+        let replies = self.request(1 + usize::from(asking), deadline, |out| {
             if asking {
                 out.extend_from_slice(ASKING);
             }
             command.write_packed_command(out);
         });
-        Ok(last(answers.await?))
+        Ok(last_value(replies.await?))
     }
 
-    /// Sends a pipeline, or a transaction with `MULTI` and `EXEC`, and returns all answers.
+    /// Sends a pipeline, or a transaction with `MULTI` and `EXEC`, and returns all replies.
     pub(super) async fn pipeline(
         self: &Arc<Self>,
         pipeline: &Pipeline,
@@ -223,36 +234,36 @@ impl Node {
             return Ok(Vec::new());
         }
 
-        let answers = self.request(offset + count, deadline, |out| {
+        let replies = self.request(offset + count, deadline, |out| {
             if pipeline.is_transaction() {
                 out.extend_from_slice(MULTI);
             }
 
-            pipeline
-                .cmd_iter()
-                .for_each(|command| command.write_packed_command(out));
+            for command in pipeline.cmd_iter() {
+                command.write_packed_command(out);
+            }
 
             if pipeline.is_transaction() {
                 out.extend_from_slice(EXEC);
             }
         });
 
-        Ok(answers.await?.into_iter().map(Reply::into_value).collect())
+        Ok(replies.await?.into_iter().map(Reply::into_value).collect())
     }
 
     /// Sends the bytes that `encode` appends on a connection without other requests.
     ///
-    /// Waits in turn for a dedicated connection, for up to `patience`, and then as long for the answers. If
-    /// answers are missing, the connection is closed, because they may still arrive.
+    /// Waits in turn for a dedicated connection, for up to `timeout`, and then as long for the replies. If
+    /// replies are missing, the connection is closed, because they may still arrive.
     ///
     /// Cancel safe: the connection is closed.
-    pub(super) async fn request_alone(
+    pub(super) async fn request_dedicated(
         self: &Arc<Self>,
-        due: usize,
-        patience: Duration,
+        reply_count: usize,
+        timeout: Duration,
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> Result<Vec<Reply>, Failure> {
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         // Avoids a separate attempt for each request while the server is known to be down.
         self.connection(deadline).await?;
 
@@ -261,7 +272,7 @@ impl Node {
             return Err(Failure::new(ErrorKind::Overloaded, Retry::Safe, text));
         };
 
-        let logins = self.settings.logins();
+        let login_version = self.settings.login_version();
         let connection = match self.take_idle() {
             Some(connection) => connection,
             None => match timeout_at(deadline, self.settings.open(&self.address)).await {
@@ -270,27 +281,28 @@ impl Node {
             },
         };
 
-        let answers = connection
-            .wait(connection.send(due, encode)?, Instant::now() + patience)
+        let replies = connection
+            .wait(connection.send(reply_count, encode)?, Instant::now() + timeout)
             .await?;
 
-        if self.settings.logins() == logins {
+        // A connection with an outdated login is not reused.
+        if self.settings.login_version() == login_version {
             self.idle().push((runtime(), connection));
         }
 
         drop(permit);
-        Ok(answers)
+        Ok(replies)
     }
 
     fn take_idle(&self) -> Option<MultiplexedConnection> {
         let mut idle = self.idle();
         idle.retain(|(_, connection)| !connection.is_ended());
-        let place = idle.iter().position(|(own, _)| *own == runtime())?;
-        Some(idle.swap_remove(place).1)
+        let index = idle.iter().position(|(candidate, _)| *candidate == runtime())?;
+        Some(idle.swap_remove(index).1)
     }
 
     /// Stores the result of an attempt to connect. Returns whether it succeeded.
-    fn attempted(&self, runtime: Option<Id>, opened: Result<MultiplexedConnection, Failure>) -> bool {
+    fn record_attempt(&self, runtime: Option<Id>, opened: Result<MultiplexedConnection, Failure>) -> bool {
         let mut states = self.states();
         let state = state_of(&mut states, runtime);
         (state.connection, state.down) = match opened {
@@ -315,8 +327,8 @@ impl Node {
 
 crate::impl_debug!(Node { address });
 
-fn is_read_only(answer: &Reply) -> bool {
-    let Reply::Value(Value::ServerError(error)) = answer else {
+fn is_read_only(reply: &Reply) -> bool {
+    let Reply::Value(Value::ServerError(error)) = reply else {
         return false;
     };
     error.kind() == Some(ServerErrorKind::ReadOnly)
@@ -329,9 +341,9 @@ fn runtime() -> Option<Id> {
 
 /// The state for `runtime`. States of ended runtimes are removed when a new one is added.
 fn state_of(states: &mut Vec<(Option<Id>, State)>, runtime: Option<Id>) -> &mut State {
-    let place = states
+    let index = states
         .iter()
-        .position(|(own, _)| *own == runtime)
+        .position(|(candidate, _)| *candidate == runtime)
         .unwrap_or_else(|| {
             let is_used = |state: &State| {
                 state.connecting.is_some()
@@ -346,12 +358,12 @@ fn state_of(states: &mut Vec<(Option<Id>, State)>, runtime: Option<Id>) -> &mut 
             states.len() - 1
         });
 
-    &mut states[place].1
+    &mut states[index].1
 }
 
-/// The last of some answers.
-fn last(mut answers: Vec<Reply>) -> Value {
-    answers.pop().map_or(Value::Nil, Reply::into_value)
+/// The last of some replies.
+fn last_value(mut replies: Vec<Reply>) -> Value {
+    replies.pop().map_or(Value::Nil, Reply::into_value)
 }
 
 /// Tries to connect until it succeeds or the node is dropped. There is only one such task per node.
@@ -371,20 +383,20 @@ async fn connect(node: Weak<Node>, runtime: Option<Id>) {
     let attempting = ConnectGuard(node, runtime);
     let mut backoff = BACKOFF;
     loop {
-        let Some((settings, address)) = attempting
-            .0
-            .upgrade()
-            .map(|node| (Arc::clone(&node.settings), node.address.clone()))
-        else {
+        // The node is not held during the attempt, so that it can be dropped.
+        let Some(node) = attempting.0.upgrade() else {
             return;
         };
+        let settings = Arc::clone(&node.settings);
+        let address = node.address.clone();
+        drop(node);
 
         let opened = settings.open(&address).await;
         let Some(node) = attempting.0.upgrade() else {
             return;
         };
 
-        if node.attempted(runtime, opened) {
+        if node.record_attempt(runtime, opened) {
             return;
         }
 

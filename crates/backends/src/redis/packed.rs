@@ -1,8 +1,14 @@
-//! Commands in their wire format, so that sending many costs little more than copying.
+//! Redis commands in their wire format, so that sending many costs little more than copying.
+//!
+//! A command is an array of strings, here called words. `GET k` is `*2\r\n$3\r\nGET\r\n$1\r\nk\r\n`: a header
+//! with the number of words, and then each word after a header with its length.
 
 use std::{iter, ops::Range};
 
 use redis::Cmd;
+
+/// A generous estimate of the header and the line end of one word.
+const FRAMING_BYTES: usize = 16;
 
 /// Encoded commands with one key each.
 #[derive(Clone, Debug, Default)]
@@ -25,6 +31,7 @@ pub struct Batch {
 /// ```
 #[derive(Clone, Debug)]
 pub struct KeyedCommand {
+    /// Number of words, without the key.
     words: usize,
     bytes: Vec<u8>,
     /// The position of the key in `bytes`.
@@ -54,7 +61,7 @@ impl Batch {
         let Self { bytes, ends } = self;
         if ends.is_empty() {
             // Assume that the other commands have the same length.
-            bytes.reserve((command.bytes.len() + key.len() + 16) * ends.capacity().max(1));
+            bytes.reserve((command.bytes.len() + key.len() + FRAMING_BYTES) * ends.capacity().max(1));
         }
 
         header(bytes, b'*', command.words + 1);
@@ -80,12 +87,14 @@ impl Batch {
         let Self { bytes, ends } = self;
         if ends.is_empty() {
             // Assume that the other commands have the same length.
-            let words: usize = before.iter().map(|word| word.len() + 16).sum();
-            bytes.reserve((words + len + 16) * ends.capacity().max(1));
+            let words: usize = before.iter().map(|word| word.len() + FRAMING_BYTES).sum();
+            bytes.reserve((words + len + FRAMING_BYTES) * ends.capacity().max(1));
         }
 
         header(bytes, b'*', before.len() + 1);
-        before.iter().for_each(|text| word(bytes, text));
+        for text in before {
+            word(bytes, text);
+        }
         header(bytes, b'$', len);
 
         let start = bytes.len();
@@ -108,30 +117,30 @@ impl Batch {
         self.ends.is_empty()
     }
 
-    /// A batch of the commands at these places, in that order.
+    /// A batch of the commands at these indices, in that order.
     ///
     /// # Panics
     ///
-    /// If a place is not below [`len`](Self::len).
+    /// If an index is not below [`len`](Self::len).
     #[must_use]
-    pub fn select(&self, places: &[usize]) -> Self {
-        let mut selected = Self::with_capacity(places.len());
-        for &place in places {
-            selected.bytes.extend_from_slice(self.encoded(place..place + 1));
+    pub fn select(&self, indices: &[usize]) -> Self {
+        let mut selected = Self::with_capacity(indices.len());
+        for &index in indices {
+            selected.bytes.extend_from_slice(self.encoded(index..index + 1));
             selected.ends.push(selected.bytes.len());
         }
         selected
     }
 
-    /// The encoded commands at these places.
-    pub(super) fn encoded(&self, places: Range<usize>) -> &[u8] {
-        let before = |place: usize| place.checked_sub(1).map_or(0, |last| self.ends[last]);
-        &self.bytes[before(places.start)..before(places.end)]
+    /// The encoded commands at these indices.
+    pub(super) fn encoded(&self, indices: Range<usize>) -> &[u8] {
+        let before = |index: usize| index.checked_sub(1).map_or(0, |last| self.ends[last]);
+        &self.bytes[before(indices.start)..before(indices.end)]
     }
 
-    /// The arguments of the command at this place, including its name.
-    pub(super) fn words(&self, place: usize) -> impl Iterator<Item = &[u8]> {
-        words(self.encoded(place..place + 1))
+    /// The arguments of the command at this index, including its name.
+    pub(super) fn words(&self, index: usize) -> impl Iterator<Item = &[u8]> {
+        words(self.encoded(index..index + 1))
     }
 }
 
@@ -170,7 +179,9 @@ impl KeyedCommand {
 /// Appends an encoded command.
 pub(super) fn command(bytes: &mut Vec<u8>, words: &[&[u8]]) {
     header(bytes, b'*', words.len());
-    words.iter().for_each(|text| word(bytes, text));
+    for text in words {
+        word(bytes, text);
+    }
 }
 
 fn word(bytes: &mut Vec<u8>, word: &[u8]) {
@@ -219,9 +230,9 @@ fn digits(mut number: u64) -> ([u8; 20], usize) {
 fn words(encoded: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = after_line(encoded).map_or(&[][..], |(_, rest)| rest);
     iter::from_fn(move || {
-        let (len, behind) = after_line(rest)?;
-        rest = behind.get(len + 2..)?;
-        behind.get(..len)
+        let (len, after) = after_line(rest)?;
+        rest = after.get(len + 2..)?;
+        after.get(..len)
     })
 }
 

@@ -1,4 +1,8 @@
-//! Detects servers that report a write as on disk before it is.
+//! Detects Redis servers that report a write as on disk before it is.
+//!
+//! `WAITAOF` should return only after an fsync of the append-only file (AOF). Under `appendfsync everysec`,
+//! that happens once a second. So the probe writes and waits several times in a row: replies about a second
+//! apart are honest, and many within one second cannot be.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -17,54 +21,55 @@ use super::{
 };
 use crate::{Error, ErrorKind, Result, Retry};
 
-/// A probe takes at most this time plus the request time-out.
-const LONGEST: Duration = Duration::from_secs(5);
+/// A probe takes at most this time plus the request timeout.
+const MAX_PROBE_TIME: Duration = Duration::from_secs(5);
 /// Under `everysec`, a server synchronizes its disk once per second, possibly once more for a second that has
-/// just begun, and once more at the end of a rewrite. This many answers within a second show that it does not
+/// just begun, and once more at the end of a rewrite. This many replies within a second show that it does not
 /// wait for its disk.
-const TOO_MANY: usize = 5;
+const TOO_MANY_PER_SECOND: usize = 5;
 const SECOND: Duration = Duration::from_secs(1);
 /// Consecutive waits on a correct server take one second, minus the resolution of its clock.
-const SLOW: Duration = Duration::from_millis(700);
+const MIN_HONEST_WAIT: Duration = Duration::from_millis(700);
 /// The number of such waits that prove a server correct, and the number of shorter ones that a rewrite can
 /// explain.
-const CONVINCING: usize = 2;
-const EXCUSED: usize = 1;
+const MIN_SLOW_WAITS: usize = 2;
+const MAX_FAST_WAITS: usize = 1;
 /// Number of candidate keys for distinguishing masters.
-const CANDIDATES: u16 = SLOTS;
+const CANDIDATE_KEYS: u16 = SLOTS;
 
 /// The reliability of a server that reports a write as on disk, as determined by [`Redis::probe_fsync`]. Of
 /// several servers, the greatest value applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
-pub enum FsyncHonesty {
+pub enum FsyncSupport {
     /// It waits for its disk: always, or about as long as `appendfsync everysec` requires.
     Honest,
-    /// The result is unclear: there were too few answers, or the policy is unknown.
+    /// The result is unclear: there were too few replies, or the policy is unknown.
     Unknown,
     /// It writes an append-only file, but never synchronizes it: `appendfsync no`. It does not report
     /// anything as on disk.
     NoFsync,
     /// It has no append-only file, and refuses to wait for one.
     NoAof,
-    /// It answers more often than it can have synchronized its disk, so its reports are worthless.
+    /// It replies more often than it can have synchronized its disk, so its reports are worthless.
     AnswersEarly,
 }
 
+/// The setting `appendfsync`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Policy {
     Always,
     EverySecond,
     No,
     /// The policy may not be read, or is none of these.
-    Hidden,
+    Unreadable,
 }
 
 /// A write and the following wait. Times count from the start of the probe.
 #[derive(Clone, Copy, Debug)]
 struct Exchange {
     sent: Duration,
-    answered: Duration,
+    replied: Duration,
     /// Whether the server reported the write as on disk.
     on_disk: bool,
 }
@@ -76,21 +81,21 @@ impl Redis {
     ///
     /// # Errors
     ///
-    /// `Unsupported`, for the operation `op`, with the name of the server and the problem; otherwise the
-    /// errors of the probe.
+    /// [`Unsupported`](crate::ErrorKind::Unsupported), for the operation `op`, with the name of the server
+    /// and the problem; otherwise the errors of the probe.
     ///
     /// # Cancel safety
     ///
     /// Cancel safe: the keys of the probe expire.
     pub async fn require_fsync(&self, op: &'static str, trust: &str) -> Result<()> {
-        let why = match self.probe_fsync().await? {
-            FsyncHonesty::Honest => return Ok(()),
-            FsyncHonesty::AnswersEarly => {
+        let problem = match self.probe_fsync().await? {
+            FsyncSupport::Honest => return Ok(()),
+            FsyncSupport::AnswersEarly => {
                 "says that writes are on disk before they are (WAITAOF answers more often than it asks its disk)"
             }
-            FsyncHonesty::NoAof => "keeps no append-only file (appendonly no)",
-            FsyncHonesty::NoFsync => "never asks its disk to keep its append-only file (appendfsync no)",
-            FsyncHonesty::Unknown => "could not be judged: too few answers came, or CONFIG GET is forbidden",
+            FsyncSupport::NoAof => "keeps no append-only file (appendonly no)",
+            FsyncSupport::NoFsync => "never asks its disk to keep its append-only file (appendfsync no)",
+            FsyncSupport::Unknown => "could not be judged: too few answers came, or CONFIG GET is forbidden",
         };
 
         let name = self
@@ -98,7 +103,7 @@ impl Redis {
             .await
             .unwrap_or_else(|| "the server".to_owned());
         let message = format!(
-            "Ack::Fsync is not available: {name} {why}; use Ack::Replicas, appendfsync always, or {trust} to trust the server anyway"
+            "Ack::Fsync is not available: {name} {problem}; use Ack::Replicas, appendfsync always, or {trust} to trust the server anyway"
         );
 
         Err(Error::new(ErrorKind::Unsupported, self.backend(), op, message))
@@ -113,56 +118,56 @@ impl Redis {
             .await
             .ok()?;
 
-        let of = |name: &str| {
+        let field = |name: &str| {
             info.lines()
                 .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
         };
 
-        let (kind, version) = match of("valkey_version") {
+        let (kind, version) = match field("valkey_version") {
             Some(version) => ("Valkey", version),
-            None => ("Redis", of("redis_version")?),
+            None => ("Redis", field("redis_version")?),
         };
 
-        let port = of("tcp_port")?;
+        let port = field("tcp_port")?;
         Some(if self.backend() == "redis" {
             format!("{kind} {version} at port {port}")
         } else {
             format!("a master of the cluster ({kind} {version})")
         })
     }
-}
 
-impl Redis {
     /// Checks whether the server waits for its disk before it reports a write as on disk, as `Wait::fsync`
     /// requires. On a cluster, it checks every master and returns the worst result. A service that depends on
     /// this should call it once when it starts.
     ///
     /// The probe writes a small key, which expires after a minute, and waits for the disk, several times in a
-    /// row on a dedicated connection. Under `appendfsync everysec`, a correct server can answer about once
-    /// per second; one that answers five times within a second answers early. The probe takes about 3 s for a
-    /// correct server and less than a second for others, with a maximum of 5 s plus the request time-out.
-    /// Under `appendfsync always`, one answer within that time is sufficient, because the server cannot
-    /// answer anything before its disk has the data. Disks that report too early are not detected.
+    /// row on a dedicated connection. Under `appendfsync everysec`, a correct server can reply about once per
+    /// second; one that replies five times within a second replies early. The probe takes about 3 s for a
+    /// correct server and less than a second for others, with a maximum of 5 s plus the request timeout.
+    /// Under `appendfsync always`, one reply within that time is sufficient, because the server cannot reply
+    /// at all before its disk has the data. Disks that report too early are not detected.
     ///
-    /// The policy is read by `CONFIG GET`. If that is forbidden, a server that answers at once is `Unknown`,
+    /// The policy is read by `CONFIG GET`. If that is forbidden, a server that replies at once is `Unknown`,
     /// as its policy may be `always`.
     ///
     /// Cancel safe: the keys expire.
     ///
     /// # Errors
     ///
-    /// `Unsupported` for a server older than 7.2, otherwise the errors of a write. None is ambiguous.
-    pub async fn probe_fsync(&self) -> Result<FsyncHonesty> {
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) for a server older than 7.2, otherwise the errors of a
+    /// write. None is ambiguous.
+    pub async fn probe_fsync(&self) -> Result<FsyncSupport> {
         let backend = self.backend();
         let connection = self.open(OP)?;
         let nodes = match connection.server() {
             Server::Single(node) => vec![(Arc::clone(node), key(0))],
             Server::Cluster(cluster) => {
+                // Finds one key for each master, by trying candidates.
                 let mut masters: HashMap<Address, (Arc<Node>, String)> = HashMap::new();
-                for key in (0..CANDIDATES).map(key) {
+                for key in (0..CANDIDATE_KEYS).map(key) {
                     let node = cluster
                         .owner(hash_slot(key.as_bytes()))
-                        .map_err(|failure| failure.at(backend, OP))?;
+                        .map_err(|failure| failure.into_error(backend, OP))?;
                     masters.entry(node.address.clone()).or_insert((node, key));
                 }
 
@@ -175,10 +180,10 @@ impl Redis {
             probes.spawn(async move { probe(&node, &key, backend).await });
         }
 
-        let mut worst = FsyncHonesty::Honest;
+        let mut worst = FsyncSupport::Honest;
         while let Some(probed) = probes.join_next().await {
-            let honesty = probed.unwrap_or_else(|_| Err(Failure::broken().at(backend, OP)));
-            worst = worst.max(honesty.map_err(Error::of_read)?);
+            let support = probed.unwrap_or_else(|_| Err(Failure::broken().into_error(backend, OP)));
+            worst = worst.max(support.map_err(Error::mark_idempotent)?);
         }
 
         Ok(worst)
@@ -191,9 +196,13 @@ fn key(n: u16) -> String {
     format!("patterns.backends.probe_fsync:{n}")
 }
 
-async fn probe(node: &Arc<Node>, key: &str, backend: &'static str) -> Result<FsyncHonesty> {
-    let Some(policy) = policy(node).await.map_err(|failure| failure.at(backend, OP))? else {
-        return Ok(FsyncHonesty::NoAof);
+/// Writes `key` and waits for the disk, until there is a verdict or the time is over.
+async fn probe(node: &Arc<Node>, key: &str, backend: &'static str) -> Result<FsyncSupport> {
+    let Some(policy) = policy(node)
+        .await
+        .map_err(|failure| failure.into_error(backend, OP))?
+    else {
+        return Ok(FsyncSupport::NoAof);
     };
 
     let mut set = cmd("SET");
@@ -203,42 +212,42 @@ async fn probe(node: &Arc<Node>, key: &str, backend: &'static str) -> Result<Fsy
     let mut exchanges = Vec::new();
     loop {
         let sent = start.elapsed();
-        if let Some(honesty) = verdict(policy, &exchanges) {
-            return Ok(honesty);
+        if let Some(support) = verdict(policy, &exchanges) {
+            return Ok(support);
         }
 
-        // Under this policy, a correct server never answers.
-        let longest = if policy == Policy::No {
+        // Under this policy, a correct server never replies.
+        let max_time = if policy == Policy::No {
             SECOND + SECOND / 2
         } else {
-            LONGEST
+            MAX_PROBE_TIME
         };
 
-        if sent >= longest {
-            return Ok(at_last(policy, &exchanges));
+        if sent >= max_time {
+            return Ok(verdict_after_timeout(policy, &exchanges));
         }
 
-        let wait = Wait::fsync(true, 0, longest - sent);
-        let mut answers = exchange(node, &[&set, &wait.command()], wait.timeout())
+        let wait = Wait::fsync(true, 0, max_time - sent);
+        let mut replies = exchange(node, &[&set, &wait.command()], wait.timeout())
             .await
-            .map_err(|failure| failure.at(backend, OP))?;
-        let waited = answers.pop();
+            .map_err(|failure| failure.into_error(backend, OP))?;
+        let wait_reply = replies.pop();
 
-        let written = answers.pop();
-        if let Some(Value::ServerError(error)) = written {
+        let set_reply = replies.pop();
+        if let Some(Value::ServerError(error)) = set_reply {
             return Err(redis_error(backend, OP, error.into()));
         }
 
-        let on_disk = match waited {
+        let on_disk = match wait_reply {
             Some(Value::ServerError(error)) => {
-                let error = durable::refused(backend, OP, RedisError::from(error));
+                let error = durable::wait_error(backend, OP, RedisError::from(error));
                 return match error.kind() {
-                    ErrorKind::Config => Ok(FsyncHonesty::NoAof),
+                    ErrorKind::Config => Ok(FsyncSupport::NoAof),
                     ErrorKind::Unsupported => Err(error.with_retry(Retry::Never)),
                     _ => Err(error),
                 };
             }
-            Some(answer) => wait.read(&answer).map(|(local, _)| local),
+            Some(reply) => wait.parse_reply(&reply).map(|(local, _)| local),
             None => None,
         };
 
@@ -249,7 +258,7 @@ async fn probe(node: &Arc<Node>, key: &str, backend: &'static str) -> Result<Fsy
 
         exchanges.push(Exchange {
             sent,
-            answered: start.elapsed(),
+            replied: start.elapsed(),
             on_disk,
         });
     }
@@ -260,64 +269,66 @@ async fn policy(node: &Arc<Node>) -> Result<Option<Policy>, Failure> {
     let mut get = cmd("CONFIG");
     get.arg("GET").arg("append*");
 
-    let answer = exchange(node, &[&get], Duration::ZERO).await?.pop();
-    let Some(Value::Array(words)) = answer else {
-        return Ok(Some(Policy::Hidden));
+    let reply = exchange(node, &[&get], Duration::ZERO).await?.pop();
+    let Some(Value::Array(words)) = reply else {
+        return Ok(Some(Policy::Unreadable));
     };
 
-    let of = |name: &str| {
+    let field = |name: &str| {
         words.chunks_exact(2).find_map(|pair| match pair {
             [Value::BulkString(key), Value::BulkString(value)] if key == name.as_bytes() => Some(&**value),
             _ => None,
         })
     };
 
-    if of("appendonly") == Some(b"no") {
+    if field("appendonly") == Some(b"no") {
         return Ok(None);
     }
 
-    Ok(Some(match of("appendfsync") {
+    Ok(Some(match field("appendfsync") {
         Some(b"always") => Policy::Always,
         Some(b"everysec") => Policy::EverySecond,
         Some(b"no") => Policy::No,
-        _ => Policy::Hidden,
+        _ => Policy::Unreadable,
     }))
 }
 
+/// Sends commands on a dedicated connection, which they may block for `wait`.
 async fn exchange(node: &Arc<Node>, commands: &[&Cmd], wait: Duration) -> Result<Vec<Value>, Failure> {
-    let patience = node.settings.request_timeout + wait;
+    let timeout = node.settings.request_timeout + wait;
     let encode = |out: &mut Vec<u8>| {
-        commands
-            .iter()
-            .for_each(|command| command.write_packed_command(out));
+        for command in commands {
+            command.write_packed_command(out);
+        }
     };
 
-    let replies = node.request_alone(commands.len(), patience, encode).await?;
+    let replies = node.request_dedicated(commands.len(), timeout, encode).await?;
     Ok(replies.into_iter().map(Reply::into_value).collect())
 }
 
-/// The result after some exchanges, each of which was sent after the previous answer. `None` if more are
+/// The result after some exchanges, each of which was sent after the previous reply. `None` if more are
 /// needed.
-fn verdict(policy: Policy, exchanges: &[Exchange]) -> Option<FsyncHonesty> {
-    let answered = exchanges.iter().filter(|exchange| exchange.on_disk).count();
+fn verdict(policy: Policy, exchanges: &[Exchange]) -> Option<FsyncSupport> {
+    let on_disk_count = exchanges.iter().filter(|exchange| exchange.on_disk).count();
     match policy {
-        // Such a server sends no answer before all earlier writes are on disk.
-        Policy::Always => return (answered > 0).then_some(FsyncHonesty::Honest),
-        Policy::No => return (answered > 0).then_some(FsyncHonesty::AnswersEarly),
-        Policy::EverySecond | Policy::Hidden => {}
+        // Such a server sends no reply before all earlier writes are on disk.
+        Policy::Always => return (on_disk_count > 0).then_some(FsyncSupport::Honest),
+        Policy::No => return (on_disk_count > 0).then_some(FsyncSupport::AnswersEarly),
+        Policy::EverySecond | Policy::Unreadable => {}
     }
 
     // Each exchange had to wait for a separate synchronization.
-    let is_early = exchanges.windows(TOO_MANY).any(|many| {
-        many.iter().all(|exchange| exchange.on_disk) && many[TOO_MANY - 1].answered - many[0].sent < SECOND
+    let is_early = exchanges.windows(TOO_MANY_PER_SECOND).any(|many| {
+        many.iter().all(|exchange| exchange.on_disk)
+            && many[TOO_MANY_PER_SECOND - 1].replied - many[0].sent < SECOND
     });
 
     if is_early {
         let is_known = policy == Policy::EverySecond;
         return Some(if is_known {
-            FsyncHonesty::AnswersEarly
+            FsyncSupport::AnswersEarly
         } else {
-            FsyncHonesty::Unknown
+            FsyncSupport::Unknown
         });
     }
 
@@ -325,19 +336,19 @@ fn verdict(policy: Policy, exchanges: &[Exchange]) -> Option<FsyncHonesty> {
     let rest = exchanges.get(1..).unwrap_or_default();
     let slow = rest
         .iter()
-        .filter(|exchange| exchange.answered - exchange.sent >= SLOW)
+        .filter(|exchange| exchange.replied - exchange.sent >= MIN_HONEST_WAIT)
         .count();
-    let is_honest = answered > 0 && slow >= CONVINCING && rest.len() - slow <= EXCUSED;
-    is_honest.then_some(FsyncHonesty::Honest)
+    let is_honest = on_disk_count > 0 && slow >= MIN_SLOW_WAITS && rest.len() - slow <= MAX_FAST_WAITS;
+    is_honest.then_some(FsyncSupport::Honest)
 }
 
 /// The result when the time is over.
-fn at_last(policy: Policy, exchanges: &[Exchange]) -> FsyncHonesty {
+fn verdict_after_timeout(policy: Policy, exchanges: &[Exchange]) -> FsyncSupport {
     let is_silent = exchanges.iter().all(|exchange| !exchange.on_disk);
     if policy == Policy::No && is_silent {
-        FsyncHonesty::NoFsync
+        FsyncSupport::NoFsync
     } else {
-        FsyncHonesty::Unknown
+        FsyncSupport::Unknown
     }
 }
 
@@ -354,7 +365,7 @@ mod tests {
 
             Exchange {
                 sent,
-                answered: now,
+                replied: now,
                 on_disk: true,
             }
         };
@@ -362,7 +373,7 @@ mod tests {
         milliseconds.iter().map(exchange).collect()
     }
 
-    fn check(milliseconds: &[u64], of_every_second: Option<FsyncHonesty>, of_hidden: Option<FsyncHonesty>) {
+    fn check(milliseconds: &[u64], of_every_second: Option<FsyncSupport>, of_hidden: Option<FsyncSupport>) {
         let exchanges = took(milliseconds);
         assert_eq!(
             verdict(Policy::EverySecond, &exchanges),
@@ -370,12 +381,16 @@ mod tests {
             "{milliseconds:?}"
         );
 
-        assert_eq!(verdict(Policy::Hidden, &exchanges), of_hidden, "{milliseconds:?}");
+        assert_eq!(
+            verdict(Policy::Unreadable, &exchanges),
+            of_hidden,
+            "{milliseconds:?}"
+        );
     }
 
     #[test]
     fn a_second_apart_is_honest_and_five_in_a_second_are_early() {
-        use FsyncHonesty::{AnswersEarly, Honest, Unknown};
+        use FsyncSupport::{AnswersEarly, Honest, Unknown};
 
         check(&[], None, None);
         check(&[0, 1_000], None, None);
@@ -393,9 +408,9 @@ mod tests {
 
     #[test]
     fn other_policies_need_one_answer() {
-        assert_eq!(verdict(Policy::Always, &took(&[1])), Some(FsyncHonesty::Honest));
-        assert_eq!(verdict(Policy::No, &took(&[1])), Some(FsyncHonesty::AnswersEarly));
-        assert_eq!(at_last(Policy::No, &[]), FsyncHonesty::NoFsync);
-        assert_eq!(at_last(Policy::Always, &[]), FsyncHonesty::Unknown);
+        assert_eq!(verdict(Policy::Always, &took(&[1])), Some(FsyncSupport::Honest));
+        assert_eq!(verdict(Policy::No, &took(&[1])), Some(FsyncSupport::AnswersEarly));
+        assert_eq!(verdict_after_timeout(Policy::No, &[]), FsyncSupport::NoFsync);
+        assert_eq!(verdict_after_timeout(Policy::Always, &[]), FsyncSupport::Unknown);
     }
 }

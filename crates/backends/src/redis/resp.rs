@@ -1,11 +1,15 @@
-//! Parses the answers of a server on connections for requests, which use version 2 of the protocol (RESP2).
-//! Subscriptions have connections of their own, which use version 3 (`listen/wire.rs`).
+//! Parses the replies of Redis on connections for requests, which use version 2 of the protocol (RESP2).
+//! Subscriptions use version 3 (`listen/wire.rs`).
+//!
+//! A value begins with a line that ends with CRLF. Its first byte gives the type: `+` text, `-` error, `:`
+//! integer, `$` the length of a string that follows, `*` the number of values that follow. A length of -1 is
+//! null. Parsers return `Ok(None)` while the value is incomplete.
 
 use std::{ops::Deref, str};
 
 use redis::Value;
 
-/// Maximum nesting of answers. Deeper ones never occur here, and would overflow the stack.
+/// Maximum nesting of replies. Deeper ones never occur here, and would overflow the stack.
 const MAX_DEPTH: usize = 64;
 /// The maximum length of a string: the limit of the server's `proto-max-bulk-len`.
 const MAX_LEN: i64 = 512 << 20;
@@ -27,7 +31,7 @@ pub enum Reply {
 /// A short list of integers. Dereferences to a slice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Integers {
-    numbers: [i64; Self::MOST],
+    numbers: [i64; Self::CAPACITY],
     count: usize,
 }
 
@@ -43,7 +47,7 @@ impl Reply {
 }
 
 impl Integers {
-    const MOST: usize = 8;
+    const CAPACITY: usize = 8;
 
     /// Parses the list at the start of `bytes`, and returns its length. `None` for anything else, or an
     /// unusual format.
@@ -53,21 +57,22 @@ impl Integers {
         };
 
         let mut integers = Self {
-            numbers: [0; Self::MOST],
+            numbers: [0; Self::CAPACITY],
             count: usize::from(digit - b'0'),
         };
 
-        let mut at = 4;
+        // After the header, `*N` and CRLF.
+        let mut offset = 4;
         for number in &mut integers.numbers[..integers.count] {
-            let (&b':', mut rest) = bytes.get(at..)?.split_first()? else {
+            let (&b':', mut rest) = bytes.get(offset..)?.split_first()? else {
                 return None;
             };
 
-            at += 1;
+            offset += 1;
             let negative = rest.first() == Some(&b'-');
             if negative {
                 rest = &rest[1..];
-                at += 1;
+                offset += 1;
             }
 
             // The number of digits is checked below, so an overflow has no effect.
@@ -86,7 +91,7 @@ impl Integers {
                 return None;
             }
 
-            at += digits + 2;
+            offset += digits + 2;
 
             *number = if negative {
                 0_i64.checked_sub_unsigned(sum)?
@@ -95,7 +100,7 @@ impl Integers {
             };
         }
 
-        Some((integers, at))
+        Some((integers, offset))
     }
 }
 
@@ -107,9 +112,9 @@ impl Deref for Integers {
     }
 }
 
-/// Takes answers from the front of a buffer that grows at its end.
+/// Takes replies from the front of a buffer that grows at its end.
 ///
-/// For an incomplete answer, the decoder remembers how far it was parsed. An answer that arrives in many
+/// For an incomplete reply, the decoder remembers how far it was parsed. A reply that arrives in many
 /// pieces is therefore not parsed from its start each time.
 #[derive(Debug, Default)]
 pub(super) struct Decoder {
@@ -118,14 +123,14 @@ pub(super) struct Decoder {
 
 #[derive(Debug)]
 struct Partial {
-    /// Number of parsed bytes, from the start of the answer.
-    seen: usize,
+    /// Number of parsed bytes, from the start of the reply.
+    parsed_len: usize,
     /// Number of values that are still missing.
     values: usize,
 }
 
 impl Decoder {
-    /// The first answer in `bytes` and its length; `None` if it is incomplete.
+    /// The first reply in `bytes` and its length; `None` if it is incomplete.
     pub(super) fn decode(&mut self, bytes: &[u8]) -> Result<Option<(Reply, usize)>, ProtocolError> {
         if let Some(partial) = &mut self.partial {
             if !partial.skip(bytes)? {
@@ -138,12 +143,15 @@ impl Decoder {
             return Ok(Some((Reply::Integers(integers), len)));
         }
 
-        let mut at = 0;
-        match value(bytes, &mut at, 0)? {
-            Some(value) => Ok(Some((Reply::Value(value), at))),
+        let mut offset = 0;
+        match value(bytes, &mut offset, 0)? {
+            Some(value) => Ok(Some((Reply::Value(value), offset))),
             None => {
                 if !bytes.is_empty() {
-                    self.partial = Some(Partial { seen: 0, values: 1 });
+                    self.partial = Some(Partial {
+                        parsed_len: 0,
+                        values: 1,
+                    });
                 }
                 Ok(None)
             }
@@ -152,20 +160,20 @@ impl Decoder {
 }
 
 impl Partial {
-    /// Skips further values, and returns whether the answer is complete.
+    /// Skips further values, and returns whether the reply is complete.
     fn skip(&mut self, bytes: &[u8]) -> Result<bool, ProtocolError> {
         while self.values > 0 {
-            let mut at = self.seen;
-            let Some((kind, text)) = line(bytes, &mut at) else {
+            let mut offset = self.parsed_len;
+            let Some((kind, text)) = line(bytes, &mut offset) else {
                 return Ok(false);
             };
 
             match kind {
                 b'$' => {
                     if let Some(len) = length(text)? {
-                        at += len + 2;
+                        offset += len + 2;
                     }
-                    if at > bytes.len() {
+                    if offset > bytes.len() {
                         return Ok(false);
                     }
                 }
@@ -173,7 +181,7 @@ impl Partial {
                 _ => {}
             }
 
-            self.seen = at;
+            self.parsed_len = offset;
             self.values -= 1;
         }
 
@@ -181,20 +189,21 @@ impl Partial {
     }
 }
 
-fn value(bytes: &[u8], at: &mut usize, depth: usize) -> Result<Option<Value>, ProtocolError> {
-    let start = *at;
-    let Some((kind, text)) = line(bytes, at) else {
+/// Parses the value at `offset`, and advances `offset` past it.
+fn value(bytes: &[u8], offset: &mut usize, depth: usize) -> Result<Option<Value>, ProtocolError> {
+    let start = *offset;
+    let Some((kind, text)) = line(bytes, offset) else {
         return Ok(None);
     };
 
-    let read = match kind {
+    let parsed = match kind {
         b':' => Value::Int(integer(text)?),
         b'+' if text == b"OK" => Value::Okay,
         b'+' => Value::SimpleString(str::from_utf8(text).map_err(|_| ProtocolError)?.to_owned()),
         b'$' => match length(text)? {
             None => Value::Nil,
             Some(len) => {
-                let Some(body) = bytes.get(*at..*at + len + 2) else {
+                let Some(body) = bytes.get(*offset..*offset + len + 2) else {
                     return Ok(None);
                 };
 
@@ -202,7 +211,7 @@ fn value(bytes: &[u8], at: &mut usize, depth: usize) -> Result<Option<Value>, Pr
                     return Err(ProtocolError);
                 };
 
-                *at += len + 2;
+                *offset += len + 2;
                 Value::BulkString(body.to_vec())
             }
         },
@@ -211,9 +220,9 @@ fn value(bytes: &[u8], at: &mut usize, depth: usize) -> Result<Option<Value>, Pr
             Some(_) if depth == MAX_DEPTH => return Err(ProtocolError),
             Some(len) => {
                 // Each element has at least three bytes, so a false length cannot reserve much memory.
-                let mut items = Vec::with_capacity(len.min((bytes.len() - *at) / 3));
+                let mut items = Vec::with_capacity(len.min((bytes.len() - *offset) / 3));
                 for _ in 0..len {
-                    match value(bytes, at, depth + 1)? {
+                    match value(bytes, offset, depth + 1)? {
                         Some(item) => items.push(item),
                         None => return Ok(None),
                     }
@@ -223,18 +232,18 @@ fn value(bytes: &[u8], at: &mut usize, depth: usize) -> Result<Option<Value>, Pr
             }
         },
         // Only the driver can create this value.
-        b'-' => redis::parse_redis_value(&bytes[start..*at]).map_err(|_| ProtocolError)?,
+        b'-' => redis::parse_redis_value(&bytes[start..*offset]).map_err(|_| ProtocolError)?,
         _ => return Err(ProtocolError),
     };
 
-    Ok(Some(read))
+    Ok(Some(parsed))
 }
 
-/// The line at `at`, as its first byte and the rest. Advances `at` past the line.
-fn line<'a>(bytes: &'a [u8], at: &mut usize) -> Option<(u8, &'a [u8])> {
-    let (&kind, rest) = bytes.get(*at..)?.split_first()?;
+/// The line at `offset`, as its first byte and the rest. Advances `offset` past the line.
+fn line<'a>(bytes: &'a [u8], offset: &mut usize) -> Option<(u8, &'a [u8])> {
+    let (&kind, rest) = bytes.get(*offset..)?.split_first()?;
     let end = rest.windows(2).position(|pair| pair == b"\r\n")?;
-    *at += end + 3;
+    *offset += end + 3;
     Some((kind, &rest[..end]))
 }
 
@@ -305,9 +314,9 @@ mod tests {
         let mut rest = ANSWERS;
         while !rest.is_empty() {
             expected.push(redis::parse_redis_value(rest).unwrap());
-            let mut at = 0;
-            value(rest, &mut at, 0).unwrap();
-            rest = &rest[at..];
+            let mut offset = 0;
+            value(rest, &mut offset, 0).unwrap();
+            rest = &rest[offset..];
         }
 
         assert_eq!(expected.len(), 16);

@@ -1,4 +1,7 @@
-//! Determines which node of a cluster a command goes to.
+//! Determines where a command goes in a Redis Cluster: finds its first key, and computes the hash slot of
+//! that.
+//!
+//! The key is the first argument, except for the commands in the lists below.
 
 use redis::{Arg, Cmd};
 
@@ -45,10 +48,10 @@ const KEYLESS: [&str; 26] = [
     "WAIT",
     "WAITAOF",
 ];
-/// Commands with a number of keys, followed by the first key. The number is the second argument, the first
-/// one, or follows a time-out.
-const COUNTED_SECOND: [&str; 6] = ["EVAL", "EVALSHA", "EVAL_RO", "EVALSHA_RO", "FCALL", "FCALL_RO"];
-const COUNTED_FIRST: [&str; 7] = [
+/// `EVAL script numkeys key..`
+const KEY_COUNT_AFTER_SCRIPT: [&str; 6] = ["EVAL", "EVALSHA", "EVAL_RO", "EVALSHA_RO", "FCALL", "FCALL_RO"];
+/// `ZUNION numkeys key..`
+const KEY_COUNT_FIRST: [&str; 7] = [
     "LMPOP",
     "SINTERCARD",
     "ZDIFF",
@@ -57,11 +60,12 @@ const COUNTED_FIRST: [&str; 7] = [
     "ZMPOP",
     "ZUNION",
 ];
-const COUNTED_LATE: [&str; 2] = ["BLMPOP", "BZMPOP"];
+/// `BLMPOP timeout numkeys key..`
+const KEY_COUNT_AFTER_TIMEOUT: [&str; 2] = ["BLMPOP", "BZMPOP"];
 /// Commands whose key follows a subcommand.
-const SECOND: [&str; 5] = ["BITOP", "MEMORY", "OBJECT", "XGROUP", "XINFO"];
-/// Commands whose keys follow the word `STREAMS`.
-const STREAMS: [&str; 2] = ["XREAD", "XREADGROUP"];
+const KEY_AFTER_SUBCOMMAND: [&str; 5] = ["BITOP", "MEMORY", "OBJECT", "XGROUP", "XINFO"];
+/// Commands whose keys follow the word `KEYS_AFTER_STREAMS`.
+const KEYS_AFTER_STREAMS: [&str; 2] = ["XREAD", "XREADGROUP"];
 
 pub(super) fn route(command: &Cmd) -> Route {
     route_of(command.args_iter().map(|argument| match argument {
@@ -70,33 +74,33 @@ pub(super) fn route(command: &Cmd) -> Route {
     }))
 }
 
-/// The same for the arguments of a command.
+/// The route of a command, from its name and arguments.
 pub(super) fn route_of<'a>(mut arguments: impl Iterator<Item = &'a [u8]>) -> Route {
     let Some(name) = arguments.next() else {
         return Route::Any;
     };
 
-    // Most commands are scripts, or have their key as the first argument.
-    let is = |names: &[&str]| {
+    let is_one_of = |names: &[&str]| {
         names
             .iter()
             .any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
     };
 
-    let key = if is(&COUNTED_SECOND) {
+    // Scripts come first, because they are the most frequent.
+    let key = if is_one_of(&KEY_COUNT_AFTER_SCRIPT) {
         arguments
             .nth(1)
             .filter(|&count| count != b"0")
             .and_then(|_| arguments.next())
-    } else if is(&KEYLESS) {
+    } else if is_one_of(&KEYLESS) {
         None
-    } else if is(&FOR_MASTERS) {
+    } else if is_one_of(&FOR_MASTERS) {
         return Route::Masters;
-    } else if is(&COUNTED_FIRST) || is(&SECOND) {
+    } else if is_one_of(&KEY_COUNT_FIRST) || is_one_of(&KEY_AFTER_SUBCOMMAND) {
         arguments.nth(1)
-    } else if is(&COUNTED_LATE) {
+    } else if is_one_of(&KEY_COUNT_AFTER_TIMEOUT) {
         arguments.nth(2)
-    } else if is(&STREAMS) {
+    } else if is_one_of(&KEYS_AFTER_STREAMS) {
         arguments
             .find(|word| word.eq_ignore_ascii_case(b"STREAMS"))
             .and_then(|_| arguments.next())
@@ -128,6 +132,7 @@ fn crc16(bytes: &[u8]) -> u16 {
     })
 }
 
+/// The remainder of each byte, for the polynomial 0x1021.
 const CRC16: [u16; 256] = {
     let mut table = [0; 256];
     let mut i = 0;

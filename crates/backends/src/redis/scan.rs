@@ -1,4 +1,5 @@
-//! Lists the keys of all servers.
+//! Lists the keys of all Redis masters with `SCAN`, one master after the other. A cursor of `0` begins and
+//! ends the scan of a master.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use crate::{Error, ErrorKind, Result};
 
 const OP: &str = "scan";
 /// Number of keys that a server examines before it serves other clients.
-const LOOKED_AT: usize = 1_000;
+const SCAN_COUNT: usize = 1_000;
 
 /// An iterator over the keys of all masters: see [`Redis::scan`].
 pub struct Scan {
@@ -30,7 +31,7 @@ impl Redis {
     ///
     /// # Errors
     ///
-    /// `Closed`, or the reason why the slot map of a cluster is not available.
+    /// [`Closed`](crate::ErrorKind::Closed), or the reason why the slot map of a cluster is not available.
     pub async fn scan(&self, prefix: &[u8]) -> Result<Scan> {
         let connection = self.open(OP)?;
         let nodes = match connection.server() {
@@ -38,9 +39,9 @@ impl Redis {
             Server::Cluster(cluster) => {
                 let deadline = Instant::now() + cluster.settings.request_timeout;
                 cluster
-                    .look(deadline)
+                    .ensure_slot_map(deadline)
                     .await
-                    .map_err(|failure| failure.at(self.backend(), OP).of_read())?;
+                    .map_err(|failure| failure.into_error(self.backend(), OP).mark_idempotent())?;
                 cluster.owners()
             }
         };
@@ -71,7 +72,9 @@ impl Scan {
     ///
     /// # Errors
     ///
-    /// The errors of a request. After an error, call this again to continue.
+    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout), or
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) for an unexpected reply. After an error, call this again to
+    /// continue.
     pub async fn next(&mut self) -> Result<Option<Vec<Vec<u8>>>> {
         while let Some(node) = self.nodes.last() {
             let mut scan = cmd("SCAN");
@@ -79,15 +82,15 @@ impl Scan {
                 .arg("MATCH")
                 .arg(&self.glob)
                 .arg("COUNT")
-                .arg(LOOKED_AT);
+                .arg(SCAN_COUNT);
 
-            let answer = node.command(&scan, false, node.deadline()).await;
-            let answer = answer.map_err(|failure| failure.at(self.backend, OP).of_read())?;
-            if let Value::ServerError(error) = answer {
-                return Err(redis_error(self.backend, OP, error.into()).of_read());
+            let reply = node.command(&scan, false, node.deadline()).await;
+            let reply = reply.map_err(|failure| failure.into_error(self.backend, OP).mark_idempotent())?;
+            if let Value::ServerError(error) = reply {
+                return Err(redis_error(self.backend, OP, error.into()).mark_idempotent());
             }
 
-            let Some((cursor, keys)) = page(answer) else {
+            let Some((cursor, keys)) = parse_page(reply) else {
                 let text = "the answer to SCAN is not a list of keys".to_lowercase();
                 return Err(Error::new(ErrorKind::Corrupt, self.backend, OP, text));
             };
@@ -107,14 +110,14 @@ impl Scan {
 }
 
 /// Parses the next cursor and the keys.
-fn page(answer: Value) -> Option<(Vec<u8>, Vec<Vec<u8>>)> {
+fn parse_page(reply: Value) -> Option<(Vec<u8>, Vec<Vec<u8>>)> {
     let bytes = |value| match value {
         Value::BulkString(bytes) => Some(bytes),
         _ => None,
     };
 
-    let Value::Array(answer) = answer else { return None };
-    let [cursor, Value::Array(keys)] = <[Value; 2]>::try_from(answer).ok()? else {
+    let Value::Array(reply) = reply else { return None };
+    let [cursor, Value::Array(keys)] = <[Value; 2]>::try_from(reply).ok()? else {
         return None;
     };
 

@@ -37,7 +37,8 @@ impl Script {
     ///
     /// # Errors
     ///
-    /// The errors of the connection or the script.
+    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
+    /// [`Closed`](crate::ErrorKind::Closed); [`Invalid`](crate::ErrorKind::Invalid) if the script fails.
     ///
     /// # Cancel safety
     ///

@@ -1,10 +1,11 @@
-//! Finds the master by asking its sentinels.
+//! Finds the current master through Redis Sentinel: processes that monitor a master, and know its successor
+//! after a failover.
 
 use redis::{Value, cmd};
 use tokio::time::Instant;
 
 use super::{
-    endpoint::{Address, Greeting, Settings, ask, greet, login, unreachable},
+    endpoint::{Address, Greeting, Settings, greet, login, round_trip, unreachable},
     error::Failure,
     nodes_of,
 };
@@ -31,38 +32,42 @@ impl Sentinels {
         })
     }
 
-    /// The address of the master, from the first sentinel that answers.
+    /// The address of the master, from the first sentinel that replies.
     pub(super) async fn master(&self, settings: &Settings, deadline: Instant) -> Result<Address, Failure> {
-        let mut told: Option<Failure> = None;
-        for (place, node) in self.nodes.iter().enumerate() {
+        let mut best_failure: Option<Failure> = None;
+        for (index, node) in self.nodes.iter().enumerate() {
             // The time is divided, so that a silent sentinel leaves enough for the others and for the master.
             let now = Instant::now();
-            let parts = u32::try_from(self.nodes.len() - place + 1).unwrap_or(u32::MAX);
+            let parts = u32::try_from(self.nodes.len() - index + 1).unwrap_or(u32::MAX);
 
-            match self
-                .ask(
-                    settings,
-                    node,
-                    now + deadline.saturating_duration_since(now) / parts,
-                )
-                .await
-            {
+            let share = deadline.saturating_duration_since(now) / parts;
+
+            match self.query(settings, node, now + share).await {
                 Ok(master) => return Ok(master),
                 // The error of a sentinel that does not know the master, or refuses the login, is more useful
                 // than that of one that is down.
-                Err(failure) if told.as_ref().is_none_or(|told| told.retry() != Retry::Never) => {
-                    told = Some(failure);
+                Err(failure)
+                    if best_failure
+                        .as_ref()
+                        .is_none_or(|best| best.retry() != Retry::Never) =>
+                {
+                    best_failure = Some(failure);
                 }
                 Err(_) => {}
             }
         }
 
-        Err(told.unwrap_or_else(|| Failure::down("no sentinel is known")))
+        Err(best_failure.unwrap_or_else(|| Failure::down("no sentinel is known")))
     }
 
-    async fn ask(&self, settings: &Settings, node: &Address, deadline: Instant) -> Result<Address, Failure> {
+    async fn query(
+        &self,
+        settings: &Settings,
+        node: &Address,
+        deadline: Instant,
+    ) -> Result<Address, Failure> {
         let connection = settings.connection(settings.dial_to(node, deadline).await?);
-        let late = |failure: Failure| match failure.kind() {
+        let not_reached = |failure: Failure| match failure.kind() {
             ErrorKind::Timeout => unreachable(node, "the sentinel does not answer"),
             _ => failure.unsent(),
         };
@@ -71,28 +76,32 @@ impl Sentinels {
             .login
             .iter()
             .map(|(user, password)| (Greeting::Login, login(user, password)));
-        greet(&connection, auth.collect(), deadline).await.map_err(late)?;
+        greet(&connection, auth.collect(), deadline)
+            .await
+            .map_err(not_reached)?;
 
         let mut command = cmd("SENTINEL");
         command.arg("GET-MASTER-ADDR-BY-NAME").arg(&self.master);
 
-        let answer = ask(&connection, &command, deadline).await.map_err(late)?;
-        match &answer {
+        let reply = round_trip(&connection, &command, deadline)
+            .await
+            .map_err(not_reached)?;
+        match &reply {
             Value::Array(address) => {
-                address_of(address).ok_or_else(|| unreachable(node, "no sentinel answers there"))
+                parse_address(address).ok_or_else(|| unreachable(node, "no sentinel answers there"))
             }
             Value::Nil => {
                 let text = format!("the sentinel at {node} knows no master {:?}", self.master);
                 Err(Failure::new(ErrorKind::Config, Retry::Never, text))
             }
-            Value::ServerError(error) => Err(Failure::answer(&error.clone().into())),
+            Value::ServerError(error) => Err(Failure::from_server(&error.clone().into())),
             _ => Err(unreachable(node, "no sentinel answers there")),
         }
     }
 }
 
-fn address_of(answer: &[Value]) -> Option<Address> {
-    let [Value::BulkString(host), Value::BulkString(port)] = answer else {
+fn parse_address(reply: &[Value]) -> Option<Address> {
+    let [Value::BulkString(host), Value::BulkString(port)] = reply else {
         return None;
     };
 

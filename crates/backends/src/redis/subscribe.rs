@@ -1,4 +1,4 @@
-//! Subscriptions with a queue, for a single reader.
+//! [`Subscription`]: the messages of a fixed set of Redis channels, in a bounded queue for a single reader. It is built on [`Channels`].
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -29,9 +29,9 @@ impl Redis {
     ///
     /// The connection is restored until the subscription is dropped, also after [`close`](Self::close), with
     /// growing pauses of up to 0.8 s. This also applies to errors with `Retry::Never`, such as a refused
-    /// login. A closed connection is reported as `Lost` at once. A silent server is asked after a second, or
-    /// after the request time-out if that is shorter, and reported as `Lost` after another request time-out
-    /// of at least 250 ms.
+    /// login. A closed connection is reported as `Lost` at once. A silent server gets a health check after a
+    /// second, or after the request timeout if that is shorter, and reported as `Lost` after another request
+    /// timeout of at least 250 ms.
     ///
     /// At most `capacity` messages wait to be read, with a total of 64 MiB unless a single message is larger.
     /// Further messages are dropped and counted, which is also reported as `Lost`. `Linked` follows once the
@@ -43,7 +43,8 @@ impl Redis {
     ///
     /// # Errors
     ///
-    /// `Invalid` without channels or capacity, `Closed` after [`close`](Self::close).
+    /// [`Invalid`](crate::ErrorKind::Invalid) without channels or capacity,
+    /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
     ///
     /// # Panics
     ///
@@ -61,7 +62,7 @@ impl Redis {
         let numbered = names.iter().map(named).zip(0..).collect();
         let inbox = Arc::new(Inbox::new(capacity));
         let channels = self.channels(InboxWriter::new(Arc::clone(&inbox), names, self.backend()))?;
-        channels.follow_soon(numbered);
+        channels.subscribe_in_background(numbered);
         Ok(Subscription {
             inbox,
             _channels: channels,

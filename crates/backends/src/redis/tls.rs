@@ -1,4 +1,5 @@
-//! Encrypted connections. Feature `redis-tls`.
+//! TLS for connections to Redis. Without the feature `redis-tls`, [`Tls`] has no values, and a `rediss://`
+//! URL is refused.
 
 use crate::{Config, Result};
 

@@ -1,4 +1,7 @@
-//! Reads from the nodes of a cluster which node serves which slots.
+//! Reads from the nodes of a Redis Cluster which node serves which hash slots.
+//!
+//! `CLUSTER SLOTS` returns a list of ranges, each `[first, last, master, replica..]`. A node is
+//! `[host, port, id, metadata]`.
 
 use std::sync::Arc;
 
@@ -20,44 +23,50 @@ pub(super) struct Range {
     pub(super) replicas: Vec<Address>,
 }
 
-/// The slot map of the first node that answers, or the most useful error. A node that has lost its cluster
+/// The slot map of the first node that replies, or the most useful error. A node that has lost its cluster
 /// returns an outdated map, which is used only if there is no other.
-pub(super) async fn ask(nodes: Vec<Arc<Node>>, deadline: Instant) -> Result<Vec<Range>, Failure> {
-    let mut asked = JoinSet::new();
+pub(super) async fn fetch_slot_ranges(
+    nodes: Vec<Arc<Node>>,
+    deadline: Instant,
+) -> Result<Vec<Range>, Failure> {
+    let mut requests = JoinSet::new();
     for node in nodes {
-        asked.spawn(async move { view(&node, deadline).await });
+        requests.spawn(async move { fetch_from_node(&node, deadline).await });
     }
 
     let mut outdated = None;
-    let mut told: Option<Failure> = None;
-    while let Some(result) = asked.join_next().await {
+    let mut best_failure: Option<Failure> = None;
+    while let Some(result) = requests.join_next().await {
         match result.unwrap_or_else(|_| Err(Failure::broken())) {
             Ok((ranges, true)) => return Ok(ranges),
             Ok((ranges, false)) => outdated = Some(ranges),
             Err(failure) => {
                 // A wrong password is more useful to report than a node that is down.
-                if told.as_ref().is_none_or(|told| told.retry() != Retry::Never) {
-                    told = Some(failure);
+                if best_failure
+                    .as_ref()
+                    .is_none_or(|best| best.retry() != Retry::Never)
+                {
+                    best_failure = Some(failure);
                 }
             }
         }
     }
 
-    outdated.ok_or_else(|| told.unwrap_or_else(|| Failure::down("no node of the cluster is known")))
+    outdated.ok_or_else(|| best_failure.unwrap_or_else(|| Failure::down("no node of the cluster is known")))
 }
 
 /// The slot map of one node, and whether that node is in contact with the cluster.
-async fn view(node: &Arc<Node>, deadline: Instant) -> Result<(Vec<Range>, bool), Failure> {
-    let answers = node.request(2, deadline, |out| {
+async fn fetch_from_node(node: &Arc<Node>, deadline: Instant) -> Result<(Vec<Range>, bool), Failure> {
+    let replies = node.request(2, deadline, |out| {
         command(out, &[b"CLUSTER", b"INFO"]);
         command(out, &[b"CLUSTER", b"SLOTS"]);
     });
-    let mut answers = answers.await?.into_iter().map(Reply::into_value);
-    let has_lost = |info: &[u8]| info.windows(18).any(|part| part == b"cluster_state:fail");
-    let agrees = !matches!(answers.next(), Some(Value::BulkString(info)) if has_lost(&info));
+    let mut replies = replies.await?.into_iter().map(Reply::into_value);
+    let is_cluster_down = |info: &[u8]| info.windows(18).any(|part| part == b"cluster_state:fail");
+    let is_in_contact = !matches!(replies.next(), Some(Value::BulkString(info)) if is_cluster_down(&info));
 
-    match answers.next().unwrap_or(Value::Nil) {
-        Value::ServerError(error) => Err(match Failure::answer(&error.into()) {
+    match replies.next().unwrap_or(Value::Nil) {
+        Value::ServerError(error) => Err(match Failure::from_server(&error.into()) {
             failure if failure.kind() == ErrorKind::Invalid => Failure::new(
                 ErrorKind::Config,
                 Retry::Never,
@@ -65,33 +74,33 @@ async fn view(node: &Arc<Node>, deadline: Instant) -> Result<(Vec<Range>, bool),
             ),
             failure => failure,
         }),
-        answer => Ok((parse(&answer, &node.address)?, agrees)),
+        reply => Ok((parse(&reply, &node.address)?, is_in_contact)),
     }
 }
 
-/// Parses the answer of the node at `asked`.
-fn parse(answer: &Value, asked: &Address) -> Result<Vec<Range>, Failure> {
-    let Value::Array(ranges) = answer else {
-        return Err(garbage());
+/// Parses the reply of the node at `source`.
+fn parse(reply: &Value, source: &Address) -> Result<Vec<Range>, Failure> {
+    let Value::Array(ranges) = reply else {
+        return Err(malformed_reply());
     };
 
     if ranges.is_empty() {
-        return Err(Failure::down(format!("{asked} knows of no slots")));
+        return Err(Failure::down(format!("{source} knows of no slots")));
     }
 
     ranges
         .iter()
-        .map(|range| parse_range(range, asked).ok_or_else(garbage))
+        .map(|range| parse_range(range, source).ok_or_else(malformed_reply))
         .collect()
 }
 
-fn parse_range(range: &Value, asked: &Address) -> Option<Range> {
+fn parse_range(range: &Value, source: &Address) -> Option<Range> {
     let Value::Array(fields) = range else { return None };
     let [Value::Int(first), Value::Int(last), nodes @ ..] = fields.as_slice() else {
         return None;
     };
 
-    let mut nodes = nodes.iter().map(|node| parse_node(node, asked));
+    let mut nodes = nodes.iter().map(|node| parse_node(node, source));
     let range = Range {
         first: u16::try_from(*first).ok()?,
         last: u16::try_from(*last).ok().filter(|last| *last < SLOTS)?,
@@ -101,7 +110,7 @@ fn parse_range(range: &Value, asked: &Address) -> Option<Range> {
     (range.first <= range.last).then_some(range)
 }
 
-fn parse_node(node: &Value, asked: &Address) -> Option<Address> {
+fn parse_node(node: &Value, source: &Address) -> Option<Address> {
     let Value::Array(fields) = node else { return None };
     let [host, Value::Int(port), rest @ ..] = fields.as_slice() else {
         return None;
@@ -111,11 +120,11 @@ fn parse_node(node: &Value, asked: &Address) -> Option<Address> {
         // The cluster uses host names, and this node has none: its other addresses follow after its id.
         Value::BulkString(host) if host == NAMELESS.as_bytes() => {
             let address = rest.get(1).and_then(ip_of).filter(|address| !address.is_empty());
-            address.map_or_else(|| Arc::clone(&asked.host), Arc::from)
+            address.map_or_else(|| Arc::clone(&source.host), Arc::from)
         }
         Value::BulkString(host) if !host.is_empty() => Arc::from(str::from_utf8(host).ok()?),
-        // The node does not know its own host name, so that of the node that was asked is used.
-        _ => Arc::clone(&asked.host),
+        // The node does not know its own host name, so that of the node that sent the reply is used.
+        _ => Arc::clone(&source.host),
     };
 
     Some(Address {
@@ -133,7 +142,7 @@ fn ip_of(known: &Value) -> Option<&str> {
     })
 }
 
-fn garbage() -> Failure {
+fn malformed_reply() -> Failure {
     Failure::new(
         ErrorKind::Corrupt,
         Retry::Safe,
@@ -154,12 +163,12 @@ mod tests {
 
     #[test]
     fn slots_are_read_and_a_node_without_a_name_is_the_one_asked() {
-        let answer = "*2\r\n*4\r\n:0\r\n:5460\r\n*3\r\n$4\r\nhost\r\n:7000\r\n$2\r\nid\r\n*2\r\n$0\r\n\r\n:7001\r\n\
+        let reply = "*2\r\n*4\r\n:0\r\n:5460\r\n*3\r\n$4\r\nhost\r\n:7000\r\n$2\r\nid\r\n*2\r\n$0\r\n\r\n:7001\r\n\
             *3\r\n:5461\r\n:16383\r\n*2\r\n$-1\r\n:7002\r\n";
-        let answer = redis::parse_redis_value(answer.as_bytes()).unwrap();
+        let reply = redis::parse_redis_value(reply.as_bytes()).unwrap();
 
-        let asked = at("asked", 1);
-        let [first, second] = &parse(&answer, &asked).unwrap()[..] else {
+        let source = at("asked", 1);
+        let [first, second] = &parse(&reply, &source).unwrap()[..] else {
             panic!("two ranges")
         };
 
@@ -173,33 +182,33 @@ mod tests {
 
     #[test]
     fn a_node_without_the_name_that_it_should_have_is_known_by_its_address() {
-        let answer = "*1\r\n*3\r\n:0\r\n:16383\r\n*4\r\n$1\r\n?\r\n:7000\r\n$2\r\nid\r\n\
+        let reply = "*1\r\n*3\r\n:0\r\n:16383\r\n*4\r\n$1\r\n?\r\n:7000\r\n$2\r\nid\r\n\
             *2\r\n$2\r\nip\r\n$8\r\n10.0.0.7\r\n";
-        let answer = redis::parse_redis_value(answer.as_bytes()).unwrap();
+        let reply = redis::parse_redis_value(reply.as_bytes()).unwrap();
         assert_eq!(
-            parse(&answer, &at("asked", 1)).unwrap()[0].master,
+            parse(&reply, &at("asked", 1)).unwrap()[0].master,
             at("10.0.0.7", 7000)
         );
     }
 
     #[test]
     fn what_is_no_map_of_slots_is_told() {
-        let asked = at("asked", 1);
-        for answer in [
+        let source = at("asked", 1);
+        for reply in [
             "+OK\r\n",
             "*1\r\n:1\r\n",
             "*1\r\n*3\r\n:5\r\n:4\r\n*2\r\n$1\r\nh\r\n:1\r\n",
         ] {
-            let answer = redis::parse_redis_value(answer.as_bytes()).unwrap();
+            let reply = redis::parse_redis_value(reply.as_bytes()).unwrap();
             assert_eq!(
-                parse(&answer, &asked).unwrap_err().kind(),
+                parse(&reply, &source).unwrap_err().kind(),
                 ErrorKind::Corrupt,
-                "{answer:?}"
+                "{reply:?}"
             );
         }
 
         assert_eq!(
-            parse(&Value::Array(vec![]), &asked).unwrap_err().kind(),
+            parse(&Value::Array(vec![]), &source).unwrap_err().kind(),
             ErrorKind::Unavailable
         );
     }

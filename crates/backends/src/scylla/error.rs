@@ -1,3 +1,5 @@
+//! Converts the errors of the CQL driver: decides their kind, and whether the statement may be repeated.
+
 use scylla::errors::{
     DbError, ExecutionError, NewSessionError, PrepareError, RequestAttemptError, UseKeyspaceError,
 };
@@ -100,7 +102,7 @@ fn classify_db(error: &DbError) -> (Kind, Retry, &'static str) {
             (Kind::Overloaded, Retry::Safe, "the node is overloaded")
         }
         DbError::ReadTimeout { .. } | DbError::WriteTimeout { .. } => {
-            // A lightweight transaction may also fail with a read time-out after it was applied.
+            // A lightweight transaction may also fail with a read timeout after it was applied.
             (
                 Kind::Timeout,
                 Retry::Ambiguous,
@@ -132,7 +134,7 @@ mod tests {
         assert!(error.source().is_some());
     }
 
-    fn answer(error: DbError) -> RequestAttemptError {
+    fn reply(error: DbError) -> RequestAttemptError {
         RequestAttemptError::DbError(error, String::new())
     }
 
@@ -145,7 +147,7 @@ mod tests {
             alive: 1,
         };
 
-        check(answer(unavailable), Kind::Unavailable, Retry::Safe);
+        check(reply(unavailable), Kind::Unavailable, Retry::Safe);
 
         let timeout = DbError::WriteTimeout {
             consistency,
@@ -154,10 +156,10 @@ mod tests {
             write_type: WriteType::Cas,
         };
 
-        check(answer(timeout.clone()), Kind::Timeout, Retry::Ambiguous);
-        check(answer(DbError::ServerError), Kind::Unavailable, Retry::Ambiguous);
-        check(answer(DbError::Overloaded), Kind::Overloaded, Retry::Safe);
-        check(answer(DbError::SyntaxError), Kind::Invalid, Retry::Never);
+        check(reply(timeout.clone()), Kind::Timeout, Retry::Ambiguous);
+        check(reply(DbError::ServerError), Kind::Unavailable, Retry::Ambiguous);
+        check(reply(DbError::Overloaded), Kind::Overloaded, Retry::Safe);
+        check(reply(DbError::SyntaxError), Kind::Invalid, Retry::Never);
 
         check(
             ExecutionError::RequestTimeout(Duration::ZERO),
@@ -169,7 +171,7 @@ mod tests {
         // A statement whose preparation timed out was not executed.
         check(
             PrepareError::AllAttemptsFailed {
-                first_attempt: answer(timeout),
+                first_attempt: reply(timeout),
             },
             Kind::Timeout,
             Retry::Safe,

@@ -1,4 +1,7 @@
-//! A session, and the attempts to create it.
+//! The session of the CQL driver, which is its connection to a whole cluster.
+//!
+//! The driver cannot create one while all nodes are down. [`LazySession`] retries in the background until it
+//! succeeds; from then on, the driver reconnects by itself.
 
 #[cfg(feature = "scylla-1")]
 use std::sync::atomic::AtomicBool;
@@ -27,7 +30,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from
 
 /// How long a statement that changes the schema waits until the nodes agree on it. A node of Cassandra that
 /// missed a change asks the others for it after a minute.
-const AGREEMENT: Duration = Duration::from_secs(90);
+const SCHEMA_AGREEMENT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The state shared by the clones of a connection.
 pub(super) struct LazySession {
@@ -36,14 +39,14 @@ pub(super) struct LazySession {
     attempts: watch::Sender<ConnectState>,
     /// Whether an earlier wait for schema agreement between the nodes timed out.
     #[cfg(feature = "scylla-1")]
-    pub(super) disagree: AtomicBool,
+    pub(super) schemas_disagree: AtomicBool,
 }
 
 #[derive(Default)]
 struct ConnectState {
     is_trying: bool,
     /// Why the last attempt failed.
-    why: Option<(ErrorKind, &'static str)>,
+    last_error: Option<(ErrorKind, &'static str)>,
 }
 
 impl LazySession {
@@ -53,18 +56,18 @@ impl LazySession {
             session: OnceLock::new(),
             attempts: watch::Sender::default(),
             #[cfg(feature = "scylla-1")]
-            disagree: AtomicBool::new(false),
+            schemas_disagree: AtomicBool::new(false),
         }
     }
 
-    pub(super) fn made(config: &Config, session: Session) -> Self {
+    pub(super) fn connected_to(config: &Config, session: Session) -> Self {
         Self {
             session: OnceLock::from(Arc::new(session)),
             ..Self::new(config)
         }
     }
 
-    /// The session. Waits for the first attempt, for up to the request time-out. After that has failed, calls
+    /// The session. Waits for the first attempt, for up to the request timeout. After that has failed, calls
     /// fail at once until there is a session.
     pub(super) async fn session(self: &Arc<Self>, op: &'static str) -> Result<Arc<Session>> {
         if let Some(session) = self.session.get() {
@@ -72,16 +75,19 @@ impl LazySession {
         }
 
         let mut attempts = self.attempts.subscribe();
-        self.try_soon();
+        self.connect_in_background();
 
         // The sender exists for as long as `self`, so this cannot fail.
-        let first = attempts.wait_for(|attempts| !attempts.is_trying || attempts.why.is_some());
-        if timeout(self.config.request_deadline(), first).await.is_err() {
+        let first = attempts.wait_for(|attempts| !attempts.is_trying || attempts.last_error.is_some());
+        if timeout(self.config.effective_request_timeout(), first)
+            .await
+            .is_err()
+        {
             // With a frozen node, an attempt of the driver takes a minute. Later callers do not have to wait
             // for it as well.
-            let why = (ErrorKind::Unavailable, "no node has answered yet");
+            let last_error = (ErrorKind::Unavailable, "no node has answered yet");
             self.attempts
-                .send_modify(|attempts| _ = attempts.why.get_or_insert(why));
+                .send_modify(|attempts| _ = attempts.last_error.get_or_insert(last_error));
         }
 
         self.session_now(op)
@@ -93,14 +99,14 @@ impl LazySession {
             return Ok(Arc::clone(session));
         }
 
-        self.try_soon();
-        let why = self.attempts.borrow().why;
-        let (kind, text) = why.unwrap_or((ErrorKind::Unavailable, "no node was reached yet"));
+        self.connect_in_background();
+        let last_error = self.attempts.borrow().last_error;
+        let (kind, text) = last_error.unwrap_or((ErrorKind::Unavailable, "no node was reached yet"));
         Err(Error::new(kind, BACKEND, op, text))
     }
 
     /// Tries to connect in the background until it succeeds, unless such a task is running.
-    fn try_soon(self: &Arc<Self>) {
+    fn connect_in_background(self: &Arc<Self>) {
         let Ok(runtime) = Handle::try_current() else {
             return;
         };
@@ -109,7 +115,7 @@ impl LazySession {
             .attempts
             .send_if_modified(|attempts| !mem::replace(&mut attempts.is_trying, true))
         {
-            runtime.spawn(attempt(ConnectGuard(Arc::downgrade(self))));
+            runtime.spawn(connect_until_success(ConnectGuard(Arc::downgrade(self))));
         }
     }
 }
@@ -127,20 +133,20 @@ impl Drop for ConnectGuard {
     }
 }
 
-async fn attempt(trying: ConnectGuard) {
+async fn connect_until_success(guard: ConnectGuard) {
     let mut backoff = BACKOFF;
     loop {
         // All handles of the connection were dropped.
-        let Some(config) = trying.0.upgrade().map(|lazy_session| lazy_session.config.clone()) else {
+        let Some(config) = guard.0.upgrade().map(|lazy_session| lazy_session.config.clone()) else {
             return;
         };
 
-        let made = connect(&config).await;
-        let Some(lazy_session) = trying.0.upgrade() else {
+        let result = connect(&config).await;
+        let Some(lazy_session) = guard.0.upgrade() else {
             return;
         };
 
-        match made {
+        match result {
             Ok(session) => {
                 let _ = lazy_session.session.set(Arc::new(session));
                 return;
@@ -148,7 +154,7 @@ async fn attempt(trying: ConnectGuard) {
             Err(error) => {
                 lazy_session
                     .attempts
-                    .send_modify(|attempts| attempts.why = Some(classify_session(&error)));
+                    .send_modify(|attempts| attempts.last_error = Some(classify_session(&error)));
             }
         }
 
@@ -159,7 +165,7 @@ async fn attempt(trying: ConnectGuard) {
 
 /// Makes one attempt.
 pub(super) async fn connect(config: &Config) -> Result<Session, NewSessionError> {
-    let mut profile = ExecutionProfile::builder().request_timeout(Some(config.request_deadline()));
+    let mut profile = ExecutionProfile::builder().request_timeout(Some(config.effective_request_timeout()));
     if let Some(datacenter) = config.datacenter() {
         let policy = DefaultPolicy::builder().prefer_datacenter(datacenter.to_owned());
         profile = profile.load_balancing_policy(policy.permit_dc_failover(true).build());
@@ -167,8 +173,8 @@ pub(super) async fn connect(config: &Config) -> Result<Session, NewSessionError>
 
     let mut builder = SessionBuilder::new()
         .known_nodes(config.addresses())
-        .connection_timeout(config.connect_deadline())
-        .schema_agreement_timeout(AGREEMENT)
+        .connection_timeout(config.effective_connect_timeout())
+        .schema_agreement_timeout(SCHEMA_AGREEMENT_TIMEOUT)
         .default_execution_profile_handle(profile.build().into_handle());
 
     if let Some((user, password)) = config.login() {
@@ -199,14 +205,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_frozen_node_delays_no_request_beyond_its_deadline() {
-        // The operating system accepts connections, but there is never an answer.
+        // The operating system accepts connections, but there is never a reply.
         let frozen = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!(
             "scylla://{}?timeout=250ms&connect_timeout=250ms",
             frozen.local_addr().unwrap()
         );
         let config = Config::parse(&url).unwrap();
-        let patience = Duration::from_secs(30);
+        let max_wait = Duration::from_secs(30);
         let later = Cql::connect_later(&config).unwrap();
 
         // Calls one after the other, like stores that need a table.
@@ -216,8 +222,8 @@ mod tests {
             }
         };
 
-        timeout(patience, all).await.unwrap();
-        let connected = timeout(patience, Cql::connect(&config)).await.unwrap();
+        timeout(max_wait, all).await.unwrap();
+        let connected = timeout(max_wait, Cql::connect(&config)).await.unwrap();
         assert_eq!(connected.unwrap_err().kind(), ErrorKind::Unavailable);
     }
 }

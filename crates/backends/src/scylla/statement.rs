@@ -1,4 +1,5 @@
-//! Prepares statements, and evaluates their results.
+//! Prepares CQL statements, and evaluates their results. A lightweight transaction is a write with an `IF`
+//! condition; the first column of its result says whether it was applied.
 
 use scylla::{
     client::session::Session,
@@ -17,8 +18,8 @@ use crate::{Error, ErrorKind, Result, Retry};
 /// as a lightweight transaction.
 ///
 /// # Errors
-///
-/// The errors of the driver.
+/// [`Invalid`](crate::ErrorKind::Invalid) for a statement that the node refuses;
+/// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout).
 ///
 /// # Cancel safety
 ///
@@ -44,7 +45,13 @@ impl Cql {
     ///
     /// # Errors
     ///
-    /// Those of [`session`](Self::session) and [`rows`].
+    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
+    /// [`Closed`](crate::ErrorKind::Closed); [`Corrupt`](crate::ErrorKind::Corrupt) if the columns have other
+    /// types.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
     pub async fn rows<T>(
         &self,
         op: &'static str,
@@ -57,11 +64,17 @@ impl Cql {
         rows(op, self.session()?.execute_unpaged(read, values).await)
     }
 
-    /// Returns the first of these rows, if there is one.
+    /// Returns the first row that a statement reads, if there is one.
     ///
     /// # Errors
     ///
-    /// Those of [`rows`](Self::rows).
+    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
+    /// [`Closed`](crate::ErrorKind::Closed); [`Corrupt`](crate::ErrorKind::Corrupt) if the columns have other
+    /// types.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
     pub async fn row<T>(
         &self,
         op: &'static str,
@@ -78,7 +91,13 @@ impl Cql {
     ///
     /// # Errors
     ///
-    /// Those of [`session`](Self::session) and of the driver.
+    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
+    /// [`Closed`](crate::ErrorKind::Closed); [`Invalid`](crate::ErrorKind::Invalid) if the values do not suit
+    /// the statement.
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped call may have written.
     pub async fn write(
         &self,
         op: &'static str,
@@ -93,7 +112,12 @@ impl Cql {
     ///
     /// # Errors
     ///
-    /// Those of [`session`](Self::session) and [`was_applied`].
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout), after which
+    /// it may have been applied; [`Closed`](crate::ErrorKind::Closed).
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped call may have written.
     pub async fn transact(
         &self,
         op: &'static str,
@@ -108,31 +132,35 @@ impl Cql {
 ///
 /// # Errors
 ///
-/// The errors of the driver, which are safe to repeat; `Corrupt` if the columns have other types.
-pub fn rows<T>(op: &'static str, answer: Result<QueryResult, ExecutionError>) -> Result<Vec<T>>
+/// The errors of the driver, which are safe to repeat; [`Corrupt`](crate::ErrorKind::Corrupt) if the columns
+/// have other types.
+pub fn rows<T>(op: &'static str, result: Result<QueryResult, ExecutionError>) -> Result<Vec<T>>
 where
     T: for<'frame, 'metadata> DeserializeRow<'frame, 'metadata>,
 {
-    let rows = answer.map_err(|error| cql_error(op, error).of_read())?;
-    let rows = rows.into_rows_result().map_err(|error| unlike(op, error))?;
-    let rows = rows.rows::<T>().map_err(|error| unlike(op, error))?;
-    rows.collect::<Result<_, _>>().map_err(|error| unlike(op, error))
+    let rows = result.map_err(|error| cql_error(op, error).mark_idempotent())?;
+    let rows = rows
+        .into_rows_result()
+        .map_err(|error| unexpected_reply(op, error))?;
+    let rows = rows.rows::<T>().map_err(|error| unexpected_reply(op, error))?;
+    rows.collect::<Result<_, _>>()
+        .map_err(|error| unexpected_reply(op, error))
 }
 
 #[cold]
-fn unlike(op: &'static str, error: impl std::error::Error + Send + Sync + 'static) -> Error {
-    Error::unlike(BACKEND, op).with_source(error)
+fn unexpected_reply(op: &'static str, error: impl std::error::Error + Send + Sync + 'static) -> Error {
+    Error::unexpected_reply(BACKEND, op).with_source(error)
 }
 
-/// Whether the lightweight transaction `op` was applied, from the answer to a statement or a batch with `IF`.
+/// Whether the lightweight transaction `op` was applied, from the reply to a statement or a batch with `IF`.
 ///
 /// # Errors
 ///
 /// The errors of the driver. They are ambiguous if there were too few replicas for the last phase: the
 /// remaining ones may have applied the transaction.
-pub fn was_applied(op: &'static str, answer: Result<QueryResult, ExecutionError>) -> Result<bool> {
-    let rows = answer
-        .map_err(|error| ambiguous(cql_error(op, error)))?
+pub fn was_applied(op: &'static str, result: Result<QueryResult, ExecutionError>) -> Result<bool> {
+    let rows = result
+        .map_err(|error| ambiguous_if_unavailable(cql_error(op, error)))?
         .into_rows_result();
 
     // The columns after the first one differ between servers.
@@ -141,10 +169,10 @@ pub fn was_applied(op: &'static str, answer: Result<QueryResult, ExecutionError>
     first
         .as_ref()
         .and_then(CqlValue::as_boolean)
-        .ok_or_else(|| Error::unlike(BACKEND, op))
+        .ok_or_else(|| Error::unexpected_reply(BACKEND, op))
 }
 
-fn ambiguous(error: Error) -> Error {
+fn ambiguous_if_unavailable(error: Error) -> Error {
     if error.kind() == ErrorKind::Unavailable {
         error.with_retry(Retry::Ambiguous)
     } else {
@@ -158,7 +186,7 @@ mod tests {
 
     #[test]
     fn a_transaction_that_lacked_replicas_may_be_applied() {
-        let error = |kind| ambiguous(Error::new(kind, BACKEND, "acquire", "")).retry();
+        let error = |kind| ambiguous_if_unavailable(Error::new(kind, BACKEND, "acquire", "")).retry();
         assert_eq!(error(ErrorKind::Unavailable), Retry::Ambiguous);
         assert_eq!(error(ErrorKind::Overloaded), Retry::Safe);
     }

@@ -1,4 +1,4 @@
-//! Creates tables, also if several processes do so at the same time.
+//! Creates CQL tables, also if several processes do so at the same time.
 
 use std::{
     sync::{
@@ -22,11 +22,11 @@ use super::{BACKEND, cql_error};
 use crate::{Error, ErrorKind, Result};
 
 /// How long the nodes may take to create a table, which takes longer than other requests.
-const CREATE: Duration = Duration::from_secs(30);
+const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the nodes may take to agree on a new table.
-const PATIENCE: Duration = Duration::from_secs(10);
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between two checks for that.
-const PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Whether the driver's metadata contains `table` in the keyspace of the session.
 pub(super) fn exists(session: &Session, table: &str) -> bool {
@@ -43,46 +43,47 @@ pub(super) fn exists(session: &Session, table: &str) -> bool {
 pub(super) async fn create(session: &Session, statement: String) -> Result<(), ExecutionError> {
     let mut statement = Statement::new(statement);
     statement.set_load_balancing_policy(Some(Arc::new(SameOrder)));
-    statement.set_request_timeout(Some(CREATE));
+    statement.set_request_timeout(Some(CREATE_TIMEOUT));
     session.query_unpaged(statement, ()).await.map(drop)
 }
 
 /// Waits until statements on a table can be prepared and the nodes agree on the schema. A node lists a table
 /// in its metadata before it accepts statements on it, and the other nodes learn about it later.
 ///
-/// Nodes of two releases may disagree during a whole upgrade. A time-out because of that is stored in
-/// `disagree`, and later calls do not wait again.
-pub(super) async fn ready(
+/// Nodes of two releases may disagree during a whole upgrade. A timeout because of that is stored in
+/// `schemas_disagree`, and later calls do not wait again.
+pub(super) async fn wait_until_ready(
     session: &Session,
     op: &'static str,
     quoted: &str,
-    disagree: &AtomicBool,
+    schemas_disagree: &AtomicBool,
 ) -> Result<()> {
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + AGREEMENT_TIMEOUT;
     let select = format!("SELECT * FROM {quoted}");
 
     loop {
-        let is_over = Instant::now() >= until;
+        let is_expired = Instant::now() >= deadline;
         match session.prepare(&*select).await {
-            Ok(_) if disagree.load(Ordering::Relaxed) => return Ok(()),
+            Ok(_) if schemas_disagree.load(Ordering::Relaxed) => return Ok(()),
+            // `Ok(None)` means that the nodes disagree. A check that fails is no reason to wait.
             Ok(_) if !matches!(session.check_schema_agreement().await, Ok(None)) => return Ok(()),
-            Ok(_) if is_over => {
-                disagree.store(true, Ordering::Relaxed);
+            Ok(_) if is_expired => {
+                schemas_disagree.store(true, Ordering::Relaxed);
                 return Ok(());
             }
-            Err(error) if !is_unknown(&error) => return Err(cql_error(op, error)),
-            Err(error) if is_over => {
+            Err(error) if !is_table_not_ready(&error) => return Err(cql_error(op, error)),
+            Err(error) if is_expired => {
                 let message = format!("no node accepts statements on the table {quoted} yet");
                 return Err(Error::new(ErrorKind::Unavailable, BACKEND, op, message).with_source(error));
             }
-            _ => sleep(PAUSE).await,
+            _ => sleep(POLL_INTERVAL).await,
         }
     }
 }
 
 /// Whether the error belongs to a table that Cassandra is still creating: first the table is unknown, then
 /// its store is not open.
-fn is_unknown(error: &PrepareError) -> bool {
+fn is_table_not_ready(error: &PrepareError) -> bool {
     let PrepareError::AllAttemptsFailed {
         first_attempt: RequestAttemptError::DbError(error, _),
     } = error

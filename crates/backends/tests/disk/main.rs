@@ -1,4 +1,4 @@
-//! Durable state in a folder: acknowledged writes are kept, refused ones leave nothing.
+//! Durable state in a directory: acknowledged writes are kept, refused ones leave nothing.
 
 use std::{
     env,
@@ -12,7 +12,7 @@ use testkit::Scratch;
 use tokio::sync::oneshot;
 
 const STEPS: &[&str] = &["CREATE TABLE numbers (n INTEGER PRIMARY KEY) STRICT"];
-/// Passes to a child process the folder in which it writes until it is killed.
+/// Passes to a child process the directory in which it writes until it is killed.
 const FOLDER: &str = "PATTERNS_DISK_TEST_FOLDER";
 
 async fn insert(disk: &Disk, n: i64) -> backends::Result<()> {

@@ -224,14 +224,14 @@ async fn each_command_has_a_result_of_its_own(url: &str) -> Result<(), Failed> {
         command
     };
 
-    assert!(connection.each("batch", &[]).await.is_empty());
+    assert!(connection.send_each("batch", &[]).await.is_empty());
     // Far more than the driver's buffers hold, in every slot of a cluster, with each key twice.
     let mut batch: Vec<_> = (0..20_000).map(|n| command("INCR", n / 2)).collect();
     batch[7] = command("LPOP", 2);
     batch[9] = cmd("EVALSHA");
     batch[9].arg("0".repeat(40)).arg(1).arg(format!("{prefix}:4"));
 
-    let results = connection.each("batch", &batch).await;
+    let results = connection.send_each("batch", &batch).await;
     assert_eq!(results.len(), batch.len());
 
     for (n, result) in results.iter().enumerate() {
@@ -252,7 +252,7 @@ async fn each_command_has_a_result_of_its_own(url: &str) -> Result<(), Failed> {
     let removals: Vec<_> = (0..10_000).map(|n| command("DEL", n)).collect();
     assert!(
         connection
-            .each("remove", &removals)
+            .send_each("remove", &removals)
             .await
             .iter()
             .all(|removed| matches!(removed, Ok(Value::Int(1))))

@@ -1,4 +1,5 @@
-//! The keywords of a connection string.
+//! The keywords of a PostgreSQL connection string, as libpq (its C client) defines them: those that are
+//! supported, ignored, or refused.
 
 /// Keywords that have an effect, with their environment variables.
 const SUPPORTED: &[(&str, Option<&str>)] = &[
@@ -45,8 +46,8 @@ const IGNORED: &[&str] = &[
     "sslnegotiation",
 ];
 
-/// Keywords that ask for a protection or a feature which is not implemented, with their variables and the
-/// values that ask for nothing. Other values are refused, as ignoring them would connect with less than the
+/// Keywords that request a protection or a feature which is not implemented, with their variables and the
+/// values that request nothing. Other values are refused, as ignoring them would connect with less than the
 /// user relies on.
 pub(super) const RESTRICTED: &[(&str, Option<&str>, &[&str])] = &[
     ("gssencmode", Some("PGGSSENCMODE"), &["disable", "prefer"]),

@@ -1,3 +1,5 @@
+//! Tests of the connection strings of PostgreSQL.
+
 use testkit::SplitMix64;
 
 use super::*;

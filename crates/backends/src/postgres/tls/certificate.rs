@@ -1,5 +1,8 @@
 //! The fields of an X.509 certificate (RFC 5280, section 4.1). rustls reads neither version 1 nor a common
 //! name, and the commands in the manual of PostgreSQL make certificates with both.
+//!
+//! A certificate is encoded in DER: nested elements, each a tag byte, a length and the content. The constants
+//! below are such tags, and two object identifiers.
 
 const SEQUENCE: u8 = 0x30;
 const BIT_STRING: u8 = 0x03;
@@ -137,6 +140,7 @@ impl<'a> Iterator for Elements<'a> {
     fn next(&mut self) -> Option<Element<'a>> {
         let (&[tag, first], mut rest) = self.0.split_first_chunk()?;
         let mut length = usize::from(first);
+        // The long form: the low seven bits give the number of bytes that hold the length.
         if first >= 0x80 {
             let bytes;
             (bytes, rest) = rest.split_at_checked(length & 0x7f)?;
@@ -189,6 +193,8 @@ fn unix_time(element: &Element<'_>) -> Option<i64> {
         (year, month - 3)
     };
 
+    // `(153 * month + 2) / 5` counts the days from 1 March to the month. The constant moves day 0 to
+    // 1970-01-01.
     let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 719_469;
     Some(((days * 24 + hour) * 60 + minute) * 60 + second)
 }

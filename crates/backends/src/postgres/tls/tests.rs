@@ -84,7 +84,7 @@ async fn accepts(
     ));
 
     let config = Config::parse(&format!("postgres://db.example?{options}")).unwrap();
-    let client = super::of(&config).unwrap().unwrap().0;
+    let client = super::from_config(&config).unwrap().unwrap().0;
 
     let (near, far) = tokio::io::duplex(1 << 16);
     let name = ServerName::try_from("db.example").unwrap();

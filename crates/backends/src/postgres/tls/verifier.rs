@@ -1,4 +1,8 @@
-//! Checks the certificate of a server as `sslmode` and `sslrootcert` ask.
+//! Checks the certificate of a PostgreSQL server as the options `sslmode` and `sslrootcert` require.
+//!
+//! The strict rules of the web (`webpki`) are tried first. If they fail and `sslrootcert` names a file, the
+//! rules of libpq apply, which also accept self-signed certificates, X.509 version 1, and a host name in the
+//! common name.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -25,10 +29,10 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Verifier {
     /// `None` if the connection is only encrypted, and any certificate will do.
-    web: Option<Arc<dyn ServerCertVerifier>>,
+    webpki: Option<Arc<dyn ServerCertVerifier>>,
     /// The content of `sslrootcert`.
-    own: Vec<CertificateDer<'static>>,
-    own_roots: RootCertStore,
+    trusted: Vec<CertificateDer<'static>>,
+    trusted_roots: RootCertStore,
     checks_name: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -38,16 +42,17 @@ impl Verifier {
         let mode = config.postgres().ssl_mode;
         let checks_issuer = mode >= SslMode::VerifyCa || files.ca.is_some();
 
-        let own = files.ca.as_deref().map(tls::certificates).transpose();
-        let own = own.map_err(|text| crate::Error::new(ErrorKind::Config, BACKEND, "connect", text))?;
-        let own = own.unwrap_or_default();
-        let mut own_roots = RootCertStore::empty();
-        own_roots.add_parsable_certificates(own.iter().cloned());
+        let trusted = files.ca.as_deref().map(tls::certificates).transpose();
+        let trusted =
+            trusted.map_err(|text| crate::Error::new(ErrorKind::Config, BACKEND, "connect", text))?;
+        let trusted = trusted.unwrap_or_default();
+        let mut trusted_roots = RootCertStore::empty();
+        trusted_roots.add_parsable_certificates(trusted.iter().cloned());
 
         Ok(Self {
-            web: checks_issuer.then(|| tls::verifier(config, files)).transpose()?,
-            own,
-            own_roots,
+            webpki: checks_issuer.then(|| tls::verifier(config, files)).transpose()?,
+            trusted,
+            trusted_roots,
             checks_name: mode == SslMode::VerifyFull,
             algorithms: ring::default_provider().signature_verification_algorithms,
         })
@@ -61,7 +66,7 @@ impl Verifier {
         now: UnixTime,
     ) -> Result<(), Error> {
         // A self-signed certificate is marked as an authority, which the web does not allow for a server.
-        if self.own.iter().any(|own| own[..] == der[..]) {
+        if self.trusted.iter().any(|trusted| trusted[..] == der[..]) {
             return verify_validity(certificate, now);
         }
 
@@ -71,18 +76,19 @@ impl Verifier {
 
             return verify_server_cert_signed_by_trust_anchor(
                 &parsed,
-                &self.own_roots,
+                &self.trusted_roots,
                 intermediates,
                 now,
                 algorithms,
             );
         }
 
+        // rustls cannot parse version 1, so the signature is checked here, directly against a trusted root.
         let algorithms = self.algorithms.all.iter().copied();
         let algorithms: Vec<_> = algorithms
             .filter(|algorithm| *algorithm.signature_alg_id() == *certificate.signature_algorithm)
             .collect();
-        let is_signed = (self.own_roots.roots.iter())
+        let is_signed = (self.trusted_roots.roots.iter())
             .filter(|root| *root.subject == *certificate.issuer && root.name_constraints.is_none())
             .filter_map(|root| PublicKey::parse(&root.subject_public_key_info))
             .any(|key| is_signed_by(&key, &algorithms, certificate.signed, certificate.signature));
@@ -105,7 +111,7 @@ impl Verifier {
 
         // rustls applies the constraints of an authority only to alternative names.
         let is_constrained = self
-            .own_roots
+            .trusted_roots
             .roots
             .iter()
             .any(|root| root.name_constraints.is_some());
@@ -126,12 +132,12 @@ impl ServerCertVerifier for Verifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some(web) = &self.web else {
+        let Some(webpki) = &self.webpki else {
             return Ok(ServerCertVerified::assertion());
         };
 
-        let verified = web.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        if verified.is_ok() || self.own.is_empty() {
+        let verified = webpki.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
+        if verified.is_ok() || self.trusted.is_empty() {
             return verified;
         }
 

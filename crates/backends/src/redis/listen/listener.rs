@@ -1,6 +1,21 @@
-//! The task that reads from all servers.
+//! The background task of [`Channels`](super::Channels): keeps the subscriptions alive, and passes their
+//! messages to the sink.
+//!
+//! A subscription goes through the stages `Unassigned`, `Requested`, `Confirmed` and `Live`. It starts again
+//! when its connection breaks or its slot moves to another node. A waiter is a caller of `subscribe` that
+//! waits until its channels are live. The fence is a dummy request whose reply proves that the server has
+//! processed all earlier ones.
+//!
+//! `index` is always a position in `connections`, which changes when one is closed; `id` names a connection
+//! for good.
 
-use std::{future::poll_fn, mem, sync::Arc, task::Poll, time::Duration};
+use std::{
+    future::poll_fn,
+    mem,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use redis::{RedisError, Value};
 use tokio::{
@@ -14,10 +29,12 @@ use super::{
         cluster::refusal,
         endpoint::{Address, Settings},
         error::Failure,
-        node::{BACKOFF, LONGEST_PAUSE},
+        node::{BACKOFF, MAX_RECONNECT_PAUSE},
     },
     Channel, ChannelSink, Command, CommandReceiver, OP,
-    node_connection::{FENCE, HealthCheck, NodeConnection, OWNER_CHECK, PendingReplies, is_down, is_replica},
+    node_connection::{
+        FENCE, HealthCheck, NodeConnection, OWNER_CHECK_INTERVAL, PendingReplies, is_cluster_down, is_replica,
+    },
     router::ChannelRouter,
     socket::BufferedSocket,
     subscriptions::{ActivationWaiter, Stage, Subscriptions},
@@ -26,11 +43,11 @@ use super::{
 use crate::Backoff;
 
 /// How many redirects in a row a channel follows.
-const HOPS: usize = 5;
+const MAX_REDIRECTS: usize = 5;
 /// A cluster elects a new master by itself, so the pauses can be short.
-const ON_CLUSTER: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(200));
+const CLUSTER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(200));
 /// The task wakes up after this time at the latest.
-const IDLE: Duration = Duration::from_secs(60);
+const MAX_SLEEP: Duration = Duration::from_secs(60);
 
 pub(super) struct Listener {
     sink: Box<dyn ChannelSink>,
@@ -39,16 +56,16 @@ pub(super) struct Listener {
     router: ChannelRouter,
     subscriptions: Subscriptions,
     connections: Vec<NodeConnection>,
-    /// Total number of connections so far.
-    count: u64,
+    /// The id of the newest connection.
+    last_id: u64,
     /// The next connection to read from.
-    turn: usize,
+    next_to_read: usize,
     /// A reusable buffer for messages.
     frames: Vec<Frame>,
     opening: JoinSet<(u64, Result<BufferedSocket, Failure>)>,
     /// Channels without a connection, and the time of the next attempt.
     unserved: Vec<Channel>,
-    retry: Option<Instant>,
+    retry_at: Option<Instant>,
     backoff: Backoff,
 }
 
@@ -67,12 +84,12 @@ impl Listener {
             router,
             subscriptions: Subscriptions::default(),
             connections: Vec::new(),
-            count: 0,
-            turn: 0,
+            last_id: 0,
+            next_to_read: 0,
             frames: Vec::new(),
             opening: JoinSet::new(),
             unserved: Vec::new(),
-            retry: None,
+            retry_at: None,
             backoff,
         }
     }
@@ -80,42 +97,21 @@ impl Listener {
     pub(super) async fn run(mut self, commands: CommandReceiver) {
         loop {
             for command in commands.take() {
-                match command {
-                    Command::Follow(channels, answer) => {
-                        let waiter = answer.map(|answer| ActivationWaiter::new(channels.len(), answer));
-                        channels
-                            .into_iter()
-                            .for_each(|channel| self.subscribe(channel, waiter.as_ref()));
-                    }
-                    Command::Leave(channels) => channels.iter().for_each(|channel| self.unsubscribe(channel)),
-                }
+                self.handle_command(command);
             }
 
             let wake = self.run_due(Instant::now());
-            let connections = &mut self.connections;
-            let turn = self.turn;
-
-            let read = poll_fn(|context| {
-                for n in (turn..connections.len()).chain(0..turn.min(connections.len())) {
-                    if let Some(socket) = &mut connections[n].socket
-                        && let Poll::Ready(read) = socket.poll(context)
-                    {
-                        return Poll::Ready((n, read));
-                    }
-                }
-
-                Poll::Pending
-            });
+            let read = poll_fn(|context| poll_any(&mut self.connections, self.next_to_read, context));
 
             select! {
                 biased;
                 Some(opened) = self.opening.join_next() => if let Ok((id, socket)) = opened {
                     self.handle_opened(id, socket);
                 },
-                (n, read) = read => {
-                    self.turn = n + 1;
-                    if let Err(failure) = read.and_then(|()| self.listen(n)) {
-                        self.close_connection(n, &failure);
+                (index, read) = read => {
+                    self.next_to_read = index + 1;
+                    if let Err(failure) = read.and_then(|()| self.handle_frames(index)) {
+                        self.close_connection(index, &failure);
                     }
                 }
                 () = commands.filled() => {}
@@ -125,21 +121,38 @@ impl Listener {
         }
     }
 
+    fn handle_command(&mut self, command: Command) {
+        match command {
+            Command::Subscribe(channels, sender) => {
+                let waiter = sender.map(|sender| ActivationWaiter::new(channels.len(), sender));
+                for channel in channels {
+                    self.subscribe(channel, waiter.as_ref());
+                }
+            }
+            Command::Unsubscribe(channels) => {
+                for channel in &channels {
+                    self.unsubscribe(channel);
+                }
+            }
+        }
+    }
+
     fn subscribe(&mut self, (channel, number): (Channel, u64), waiter: Option<&Arc<ActivationWaiter>>) {
         let subscription = self.subscriptions.add(channel.clone(), number);
         match (subscription.stage, waiter) {
             (Stage::Live(id), Some(waiter)) => {
-                let connection = self.connections.iter_mut().find(|connection| connection.id == id);
-                return connection.map_or_else(
-                    || waiter.arrived(),
-                    |connection| connection.late.push(Arc::clone(waiter)),
-                );
+                // Already live: the caller only waits until messages from before its call have passed.
+                match self.connections.iter_mut().find(|connection| connection.id == id) {
+                    Some(connection) => connection.fence_waiters.push(Arc::clone(waiter)),
+                    None => waiter.channel_live(),
+                }
+                return;
             }
             (_, Some(waiter)) => subscription.waiters.push(Arc::clone(waiter)),
             (_, None) => {}
         }
 
-        if subscription.stage == Stage::Nowhere {
+        if subscription.stage == Stage::Unassigned {
             self.assign(channel);
         }
     }
@@ -155,13 +168,13 @@ impl Listener {
             .iter_mut()
             .find(|known| Some(known.id) == connection)
         {
-            connection.unwanted.push(channel.clone());
+            connection.to_unsubscribe.push(channel.clone());
         }
     }
 
     /// Assigns a channel to the connection of its server.
     fn assign(&mut self, channel: Channel) {
-        match self.router.of(&channel) {
+        match self.router.server_for(&channel) {
             Some(address) => self.assign_to(channel, address),
             None => self.retry_later(
                 vec![channel],
@@ -170,93 +183,96 @@ impl Listener {
         }
     }
 
+    /// Requests a channel from the server at `address`, and connects to it if necessary.
     fn assign_to(&mut self, channel: Channel, address: Address) {
-        let Some(subscription) = self.subscriptions.get_mut(&channel) else {
+        if self.subscriptions.get(channel.kind, &channel.name).is_none() {
             return;
-        };
+        }
 
         let known = self
             .connections
             .iter()
             .position(|connection| connection.address == address);
+        let index = known.unwrap_or_else(|| self.open_connection(address));
 
-        let n = known.unwrap_or_else(|| {
-            self.count += 1;
-            let id = self.count;
-            let settings = Arc::clone(&self.settings);
-            let to = address.clone();
-            let logins = settings.logins();
+        if let Some(subscription) = self.subscriptions.get_mut(&channel) {
+            subscription.stage = Stage::Requested(self.connections[index].id);
+        }
+        self.connections[index].to_subscribe.push(channel);
+    }
 
-            self.opening
-                .spawn(async move { (id, BufferedSocket::open(&settings, &to).await) });
-            let health_check = HealthCheck::new(self.settings.request_timeout, self.router.is_cluster());
+    /// Begins to connect in the background, and returns the index of the new connection.
+    fn open_connection(&mut self, address: Address) -> usize {
+        self.last_id += 1;
+        let id = self.last_id;
+        let login_version = self.settings.login_version();
 
-            self.connections.push(NodeConnection::new(
-                id,
-                address,
-                health_check,
-                logins,
-                Instant::now(),
-            ));
+        let settings = Arc::clone(&self.settings);
+        let target = address.clone();
+        self.opening
+            .spawn(async move { (id, BufferedSocket::open(&settings, &target).await) });
 
-            self.connections.len() - 1
-        });
-
-        subscription.stage = Stage::Asked(self.connections[n].id);
-        self.connections[n].wanted.push(channel);
+        let health_check = HealthCheck::new(self.settings.request_timeout, self.router.is_cluster());
+        self.connections.push(NodeConnection::new(
+            id,
+            address,
+            health_check,
+            login_version,
+            Instant::now(),
+        ));
+        self.connections.len() - 1
     }
 
     fn handle_opened(&mut self, id: u64, socket: Result<BufferedSocket, Failure>) {
-        let Some(n) = self.connections.iter().position(|connection| connection.id == id) else {
+        let Some(index) = self.connections.iter().position(|connection| connection.id == id) else {
             return;
         };
 
         match socket {
-            Ok(socket) => self.connections[n].connected(socket, Instant::now()),
-            Err(failure) => self.close_connection(n, &failure),
+            Ok(socket) => self.connections[index].connected(socket, Instant::now()),
+            Err(failure) => self.close_connection(index, &failure),
         }
     }
 
     /// Runs the actions that are due, and returns the time of the next one.
     fn run_due(&mut self, now: Instant) -> Instant {
-        if self.retry.is_some_and(|retry| now >= retry) {
-            self.retry = None;
-            let unserved = mem::take(&mut self.unserved);
-            unserved.into_iter().for_each(|channel| {
-                match self.subscriptions.get(channel.kind, &channel.name) {
-                    Some(subscription) if subscription.stage == Stage::Nowhere => self.assign(channel),
-                    _ => {}
+        if self.retry_at.is_some_and(|retry_at| now >= retry_at) {
+            self.retry_at = None;
+            for channel in mem::take(&mut self.unserved) {
+                let subscription = self.subscriptions.get(channel.kind, &channel.name);
+                if subscription.is_some_and(|subscription| subscription.stage == Stage::Unassigned) {
+                    self.assign(channel);
                 }
-            });
+            }
         }
 
         // A connection without channels is closed when its next health check is due.
         self.connections
-            .retain(|connection| now < connection.beat || self.subscriptions.are_on(connection.id));
-        self.connections
-            .iter_mut()
-            .for_each(|connection| connection.run_due(&self.subscriptions, &self.settings, now));
+            .retain(|connection| now < connection.next_check || self.subscriptions.has_any_on(connection.id));
+        for connection in &mut self.connections {
+            connection.run_due(&self.subscriptions, &self.settings, now);
+        }
 
         let wakes = self
             .connections
             .iter()
-            .map(NodeConnection::wake)
-            .chain(self.retry);
-        wakes.min().unwrap_or(now + IDLE)
+            .map(NodeConnection::next_deadline)
+            .chain(self.retry_at);
+        wakes.min().unwrap_or(now + MAX_SLEEP)
     }
 
     /// Closes connections to silent servers, and ends attempts to connect that have become pointless.
     fn expire(&mut self, now: Instant) {
-        for n in (0..self.connections.len()).rev() {
-            let connection = &mut self.connections[n];
+        for index in (0..self.connections.len()).rev() {
+            let connection = &mut self.connections[index];
             if connection.socket.is_some() {
-                if connection.is_late(now) {
-                    self.close_connection(n, &Failure::late());
+                if connection.is_overdue(now) {
+                    self.close_connection(index, &Failure::timed_out());
                 }
-            } else if now >= connection.beat {
-                // A replica may have been promoted while its master does not answer.
-                if let Err(failure) = self.check_owner(n) {
-                    self.close_connection(n, &failure);
+            } else if now >= connection.next_check {
+                // A replica may have been promoted while its master does not reply.
+                if let Err(failure) = self.check_owner(index) {
+                    self.close_connection(index, &failure);
                 }
             }
         }
@@ -264,13 +280,13 @@ impl Listener {
 
     /// Fails if another master is known to serve the slots of a connection, and refreshes the slot map.
     /// Without a cluster, or if only some slots have no master, the connection is kept.
-    fn check_owner(&mut self, n: usize) -> Result<(), Failure> {
-        let connection = &mut self.connections[n];
-        connection.beat = Instant::now() + OWNER_CHECK;
+    fn check_owner(&mut self, index: usize) -> Result<(), Failure> {
+        let connection = &mut self.connections[index];
+        connection.next_check = Instant::now() + OWNER_CHECK_INTERVAL;
         let owner = self
             .subscriptions
             .sharded_on(connection.id)
-            .and_then(|channel| self.router.of(&channel));
+            .and_then(|channel| self.router.server_for(&channel));
 
         if owner.is_some_and(|owner| owner != connection.address) {
             return Err(Failure::down("the slot has another master"));
@@ -281,29 +297,30 @@ impl Listener {
             return Err(Failure::down("the node disagrees with its cluster"));
         }
 
-        self.router.look_again();
+        self.router.refresh_slot_map();
         Ok(())
     }
 
     /// Processes the data of a connection.
-    fn listen(&mut self, n: usize) -> Result<(), Failure> {
-        let connection = &mut self.connections[n];
+    fn handle_frames(&mut self, index: usize) -> Result<(), Failure> {
+        let connection = &mut self.connections[index];
         let id = connection.id;
         let mut frames = mem::take(&mut self.frames);
-        let mut gone = Vec::new();
-        connection.frames(Instant::now());
+        // Channels that the server has unsubscribed by itself. Consecutive ones are handled together.
+        let mut moved = Vec::new();
+        connection.record_activity(Instant::now());
 
         let Some(socket) = &mut connection.socket else {
             return Ok(());
         };
 
         let bytes = socket.take(&mut frames)?;
-        for parse in frames.drain(..) {
-            if !matches!(parse, Frame::Unsubscribed(..)) && !gone.is_empty() {
-                self.handle_moved(n, mem::take(&mut gone));
+        for frame in frames.drain(..) {
+            if !matches!(frame, Frame::Unsubscribed(..)) && !moved.is_empty() {
+                self.handle_moved(index, mem::take(&mut moved));
             }
 
-            match parse {
+            match frame {
                 Frame::Message {
                     kind,
                     name,
@@ -317,7 +334,7 @@ impl Listener {
                             .message(subscription.number, &bytes[channel], bytes.slice(payload));
                     }
                 }
-                Frame::Subscribed(..) => self.handle_answer(n, None),
+                Frame::Subscribed(..) => self.handle_confirmation(index, None),
                 Frame::Unsubscribed(kind, name) => {
                     let channel = Channel {
                         kind,
@@ -325,104 +342,120 @@ impl Listener {
                     };
 
                     if channel == FENCE {
-                        self.handle_fence(n);
+                        self.handle_fence(index);
                     } else if let Some(subscription) = self.subscriptions.get(kind, &channel.name)
                         && [Stage::Live(id), Stage::Confirmed(id)].contains(&subscription.stage)
                     {
-                        gone.push(channel);
+                        moved.push(channel);
                     }
                 }
-                Frame::Reply(reply) => match &mut self.connections[n].pending {
-                    PendingReplies::Beat(left) => {
-                        *left -= 1;
-                        if *left == 0 {
-                            self.connections[n].pending = PendingReplies::Nothing;
-                        }
-
-                        if is_replica(&bytes[reply.clone()]) {
-                            return Err(Failure::down("the node is a replica"));
-                        }
-
-                        if is_down(&bytes[reply]) {
-                            self.check_owner(n)?;
-                        }
-                    }
-                    PendingReplies::Change { is_fenced: false, .. } => {
-                        self.handle_answer(n, Some(&bytes[reply]));
-                    }
-                    PendingReplies::Change { .. } | PendingReplies::Nothing => {}
-                },
+                Frame::Reply(reply) => self.handle_reply(index, &bytes[reply])?,
             }
         }
 
         self.frames = frames;
-        self.handle_moved(n, gone);
+        self.handle_moved(index, moved);
+        Ok(())
+    }
+
+    /// Handles an ordinary reply: one to a health check, or the refusal of a subscription.
+    fn handle_reply(&mut self, index: usize, reply: &[u8]) -> Result<(), Failure> {
+        match &mut self.connections[index].pending {
+            PendingReplies::HealthCheck(remaining) => {
+                *remaining -= 1;
+                if *remaining == 0 {
+                    self.connections[index].pending = PendingReplies::Nothing;
+                }
+
+                if is_replica(reply) {
+                    return Err(Failure::down("the node is a replica"));
+                }
+                if is_cluster_down(reply) {
+                    self.check_owner(index)?;
+                }
+            }
+            PendingReplies::Change { is_fenced: false, .. } => self.handle_confirmation(index, Some(reply)),
+            // Before the fence, it is the refusal of an unsubscription, which does no harm.
+            PendingReplies::Change { .. } | PendingReplies::Nothing => {}
+        }
         Ok(())
     }
 
     /// Handles the confirmation or refusal of the next requested subscription.
-    fn handle_answer(&mut self, n: usize, refused: Option<&[u8]>) {
-        let connection = &mut self.connections[n];
-        let PendingReplies::Change { asked, answered, .. } = &mut connection.pending else {
-            return;
-        };
-
-        let Some(channel) = asked.get(*answered).cloned() else {
-            return;
-        };
-
-        *answered += 1;
-        let id = connection.id;
-
-        if let Some(subscription) = self.subscriptions.get_mut(&channel)
-            && subscription.stage == Stage::Asked(id)
-        {
-            match refused {
-                None => subscription.stage = Stage::Confirmed(id),
-                Some(reply) => self.handle_refusal(n, channel, reply),
-            }
-        }
-
-        self.settle(n);
-    }
-
-    fn handle_fence(&mut self, n: usize) {
-        if let PendingReplies::Change { is_fenced, late, .. } = &mut self.connections[n].pending {
-            *is_fenced = false;
-            late.drain(..).for_each(|waiter| waiter.arrived());
-        }
-        self.settle(n);
-    }
-
-    /// Activates the requested channels once all of them are answered.
-    fn settle(&mut self, n: usize) {
-        let connection = &mut self.connections[n];
+    fn handle_confirmation(&mut self, index: usize, refused: Option<&[u8]>) {
+        let connection = &mut self.connections[index];
         let PendingReplies::Change {
-            is_fenced: false,
-            asked,
-            answered,
+            requested,
+            reply_count,
             ..
         } = &mut connection.pending
         else {
             return;
         };
 
-        if *answered < asked.len() {
+        let Some(channel) = requested.get(*reply_count).cloned() else {
+            return;
+        };
+
+        *reply_count += 1;
+        let id = connection.id;
+
+        if let Some(subscription) = self.subscriptions.get_mut(&channel)
+            && subscription.stage == Stage::Requested(id)
+        {
+            match refused {
+                None => subscription.stage = Stage::Confirmed(id),
+                Some(reply) => self.handle_refusal(index, channel, reply),
+            }
+        }
+
+        self.activate_if_complete(index);
+    }
+
+    fn handle_fence(&mut self, index: usize) {
+        if let PendingReplies::Change {
+            is_fenced,
+            fence_waiters,
+            ..
+        } = &mut self.connections[index].pending
+        {
+            *is_fenced = false;
+            for waiter in fence_waiters.drain(..) {
+                waiter.channel_live();
+            }
+        }
+        self.activate_if_complete(index);
+    }
+
+    /// Activates the requested channels once the server has replied to all of them.
+    fn activate_if_complete(&mut self, index: usize) {
+        let connection = &mut self.connections[index];
+        let PendingReplies::Change {
+            is_fenced: false,
+            requested,
+            reply_count,
+            ..
+        } = &mut connection.pending
+        else {
+            return;
+        };
+
+        if *reply_count < requested.len() {
             return;
         }
 
-        let asked = mem::take(asked);
+        let requested = mem::take(requested);
         let id = connection.id;
         connection.pending = PendingReplies::Nothing;
 
-        let mut numbers = Vec::with_capacity(asked.len());
+        let mut numbers = Vec::with_capacity(requested.len());
         let mut waiters = Vec::new();
-        for channel in &asked {
+        for channel in &requested {
             if let Some(subscription) = self.subscriptions.get_mut(channel)
                 && subscription.stage == Stage::Confirmed(id)
             {
                 subscription.stage = Stage::Live(id);
-                subscription.hops = 0;
+                subscription.redirects = 0;
                 numbers.push(subscription.number);
                 waiters.append(&mut subscription.waiters);
             }
@@ -431,65 +464,69 @@ impl Listener {
         if !numbers.is_empty() {
             self.sink.linked(&numbers);
         }
-        waiters.iter().for_each(|waiter| waiter.arrived());
+        for waiter in &waiters {
+            waiter.channel_live();
+        }
     }
 
-    fn handle_refusal(&mut self, n: usize, channel: Channel, reply: &[u8]) {
-        let Ok(answer @ Value::ServerError(_)) = redis::parse_redis_value(reply) else {
+    /// Follows the redirect in `reply`, or else retries the channel after a pause.
+    fn handle_refusal(&mut self, index: usize, channel: Channel, reply: &[u8]) {
+        let Ok(reply @ Value::ServerError(_)) = redis::parse_redis_value(reply) else {
             return;
         };
 
-        let refusal = refusal(&answer);
-        let next =
-            refusal.and_then(|refusal| self.router.after(refusal, &channel, &self.connections[n].address));
+        let refusal = refusal(&reply);
+        let next = refusal.and_then(|refusal| {
+            self.router
+                .redirect_target(refusal, &channel, &self.connections[index].address)
+        });
 
         if let Some(subscription) = self.subscriptions.get_mut(&channel)
             && let Some(next) = next
-            && subscription.hops < HOPS
+            && subscription.redirects < MAX_REDIRECTS
         {
-            subscription.hops += 1;
+            subscription.redirects += 1;
             return self.assign_to(channel, next);
         }
 
-        if let Value::ServerError(error) = answer {
-            self.retry_later(vec![channel], &Failure::answer(&RedisError::from(error)));
+        if let Value::ServerError(error) = reply {
+            self.retry_later(vec![channel], &Failure::from_server(&RedisError::from(error)));
         }
     }
 
     /// Handles channels that the server has unsubscribed because their slots moved.
-    fn handle_moved(&mut self, n: usize, channels: Vec<Channel>) {
+    fn handle_moved(&mut self, index: usize, channels: Vec<Channel>) {
         if channels.is_empty() {
             return;
         }
 
         // The server may no longer be a master. Check that first.
-        self.connections[n].beat = Instant::now();
-        self.router.look_again();
+        self.connections[index].next_check = Instant::now();
+        self.router.refresh_slot_map();
         self.report_lost(&channels, None);
 
         // Subscribe at the same server: its redirect names the new one.
-        let address = self.connections[n].address.clone();
-        channels
-            .into_iter()
-            .for_each(|channel| self.assign_to(channel, address.clone()));
+        let address = self.connections[index].address.clone();
+        for channel in channels {
+            self.assign_to(channel, address.clone());
+        }
     }
 
     /// Handles the end of a connection.
-    fn close_connection(&mut self, n: usize, failure: &Failure) {
-        let mut connection = self.connections.swap_remove(n);
-        let error = || failure.clone().at(self.backend, OP).of_read();
-        connection
-            .take_late()
-            .iter()
-            .for_each(|waiter| waiter.end(Err(error())));
-        self.router.left(&connection.address);
-
-        // Avoids a tight loop with a server that closes every connection soon.
-        if connection.socket.is_some() && connection.since.elapsed() > LONGEST_PAUSE {
-            self.backoff = backoff(&self.router);
-            self.retry = Some(Instant::now());
+    fn close_connection(&mut self, index: usize, failure: &Failure) {
+        let mut connection = self.connections.swap_remove(index);
+        let error = || failure.clone().into_error(self.backend, OP).mark_idempotent();
+        for waiter in connection.take_fence_waiters() {
+            waiter.end(Err(error()));
         }
-        self.retry_later(self.subscriptions.on(connection.id), failure);
+        self.router.connection_closed(&connection.address);
+
+        // Only a connection that has lasted is restored at once: a server may close every new one.
+        if connection.socket.is_some() && connection.connected_at.elapsed() > MAX_RECONNECT_PAUSE {
+            self.backoff = backoff(&self.router);
+            self.retry_at = Some(Instant::now());
+        }
+        self.retry_later(self.subscriptions.channels_on(connection.id), failure);
     }
 
     /// Marks channels as having no server, and retries them after a pause.
@@ -501,8 +538,8 @@ impl Listener {
         self.report_lost(&channels, Some(failure));
         self.unserved.append(&mut channels);
 
-        if self.retry.is_none() {
-            self.retry = Some(Instant::now() + self.backoff.pause());
+        if self.retry_at.is_none() {
+            self.retry_at = Some(Instant::now() + self.backoff.pause());
         }
     }
 
@@ -510,19 +547,18 @@ impl Listener {
     /// continue to wait for them.
     fn report_lost(&mut self, channels: &[Channel], failure: Option<&Failure>) {
         let backend = self.backend;
-        let error = || failure.map(|failure| failure.clone().at(backend, OP).of_read());
+        let error = || failure.map(|failure| failure.clone().into_error(backend, OP).mark_idempotent());
 
         let mut numbers = Vec::with_capacity(channels.len());
         for channel in channels {
             if let Some(subscription) = self.subscriptions.get_mut(channel) {
-                subscription.stage = Stage::Nowhere;
+                subscription.stage = Stage::Unassigned;
                 numbers.push(subscription.number);
 
                 if failure.is_some() {
-                    subscription
-                        .waiters
-                        .drain(..)
-                        .for_each(|waiter| waiter.end(error().map_or(Ok(()), Err)));
+                    for waiter in subscription.waiters.drain(..) {
+                        waiter.end(error().map_or(Ok(()), Err));
+                    }
                 }
             }
         }
@@ -531,6 +567,28 @@ impl Listener {
     }
 }
 
+/// Polls the connections, beginning at `first` so that a busy one cannot starve the others. Returns the index
+/// of one that has data or has failed.
+fn poll_any(
+    connections: &mut [NodeConnection],
+    first: usize,
+    context: &mut Context<'_>,
+) -> Poll<(usize, Result<(), Failure>)> {
+    let len = connections.len();
+    for index in (first..len).chain(0..first.min(len)) {
+        if let Some(socket) = &mut connections[index].socket
+            && let Poll::Ready(read) = socket.poll(context)
+        {
+            return Poll::Ready((index, read));
+        }
+    }
+    Poll::Pending
+}
+
 fn backoff(router: &ChannelRouter) -> Backoff {
-    if router.is_cluster() { ON_CLUSTER } else { BACKOFF }
+    if router.is_cluster() {
+        CLUSTER_BACKOFF
+    } else {
+        BACKOFF
+    }
 }

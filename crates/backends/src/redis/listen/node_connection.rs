@@ -1,4 +1,8 @@
-//! The protocol on one connection: one exchange at a time, so that each answer can be matched.
+//! The requests on one pub/sub connection to a Redis server.
+//!
+//! Only one exchange is in flight at a time, so that each reply can be matched: a health check, or a change
+//! of subscriptions. A change may contain the [`FENCE`], a dummy request whose reply proves that the server
+//! has processed all earlier ones.
 
 use std::{mem, sync::Arc, time::Duration};
 
@@ -14,62 +18,64 @@ use super::{
     subscriptions::{ActivationWaiter, Stage, Subscriptions},
 };
 
-/// A health check is sent after this time of silence, or after the request time-out if that is shorter.
-const QUIET: Duration = Duration::from_secs(1);
-/// How often a node of a cluster is asked for its role and the state of the cluster.
-const ROUND: Duration = Duration::from_millis(500);
-/// The same while the cluster is down.
-pub(super) const OWNER_CHECK: Duration = Duration::from_millis(200);
+/// A health check is sent after this time of silence, or after the request timeout if that is shorter.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a node of a cluster is checked for its role and the state of the cluster.
+const CLUSTER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How often the owner of the slots is checked while the cluster is down.
+pub(super) const OWNER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The shortest silence after which a connection is closed, as on all other connections.
-const MUTE: Duration = Duration::from_millis(250);
+const MIN_SILENCE: Duration = Duration::from_millis(250);
 
 /// The connection to one server, or an attempt to connect.
 pub(super) struct NodeConnection {
     pub(super) id: u64,
     pub(super) address: Address,
+    /// `None` while it connects.
     pub(super) socket: Option<BufferedSocket>,
     /// When the connection was established.
-    pub(super) since: Instant,
+    pub(super) connected_at: Instant,
     /// Whether there was no subscription on it yet.
     pub(super) is_new: bool,
     /// Channels to subscribe to, and to unsubscribe from.
-    pub(super) wanted: Vec<Channel>,
-    pub(super) unwanted: Vec<Channel>,
+    pub(super) to_subscribe: Vec<Channel>,
+    pub(super) to_unsubscribe: Vec<Channel>,
     /// Callers that wait for channels which are subscribed already, until earlier messages have passed.
-    pub(super) late: Vec<Arc<ActivationWaiter>>,
+    pub(super) fence_waiters: Vec<Arc<ActivationWaiter>>,
     pub(super) pending: PendingReplies,
     pub(super) health_check: HealthCheck,
     /// How often the login had changed when the connection logged in.
-    logins: u64,
+    login_version: u64,
     /// The time of the next health check.
-    pub(super) beat: Instant,
-    /// When the connection is closed for silence, if answers are outstanding.
-    due: Instant,
+    pub(super) next_check: Instant,
+    /// When the connection is closed for silence, if replies are outstanding.
+    reply_deadline: Instant,
 }
 
-/// The outstanding answers.
+/// The outstanding replies.
 pub(super) enum PendingReplies {
     Nothing,
-    /// Answers to a health check, and their number.
-    Beat(usize),
+    /// A health check, with the number of replies that are still missing.
+    HealthCheck(usize),
+    /// A change of subscriptions.
     Change {
-        /// Whether answers to the unsubscriptions are outstanding. A node may refuse some of them without
-        /// telling which, so they are only awaited as a whole.
+        /// Whether replies to the unsubscriptions are outstanding. A node may refuse some of them without
+        /// saying which, so they are only awaited as a whole.
         is_fenced: bool,
-        /// Requested channels, with one answer each, in this order.
-        asked: Vec<Channel>,
-        answered: usize,
+        /// Requested channels, with one reply each, in this order.
+        requested: Vec<Channel>,
+        reply_count: usize,
         /// Callers that wait for the fence.
-        late: Vec<Arc<ActivationWaiter>>,
+        fence_waiters: Vec<Arc<ActivationWaiter>>,
     },
 }
 
-/// How often health checks are sent, and how long an answer may take.
+/// How often health checks are sent, and how long a reply may take.
 #[derive(Clone, Copy)]
 pub(super) struct HealthCheck {
     is_cluster: bool,
-    quiet: Duration,
-    patience: Duration,
+    interval: Duration,
+    reply_timeout: Duration,
 }
 
 impl NodeConnection {
@@ -77,175 +83,193 @@ impl NodeConnection {
         id: u64,
         address: Address,
         health_check: HealthCheck,
-        logins: u64,
+        login_version: u64,
         now: Instant,
     ) -> Self {
         Self {
             id,
             address,
             socket: None,
-            since: now,
+            connected_at: now,
             is_new: true,
-            wanted: Vec::new(),
-            unwanted: Vec::new(),
-            late: Vec::new(),
+            to_subscribe: Vec::new(),
+            to_unsubscribe: Vec::new(),
+            fence_waiters: Vec::new(),
             pending: PendingReplies::Nothing,
             health_check,
-            logins,
-            beat: now + health_check.quiet,
-            due: now,
+            login_version,
+            next_check: now + health_check.interval,
+            reply_deadline: now,
         }
     }
 
     pub(super) fn connected(&mut self, socket: BufferedSocket, now: Instant) {
         self.socket = Some(socket);
-        self.since = now;
+        self.connected_at = now;
 
         // A node of a cluster is checked first.
-        self.beat = if self.health_check.is_cluster {
+        self.next_check = if self.health_check.is_cluster {
             now
         } else {
-            now + self.health_check.quiet
+            now + self.health_check.interval
         };
     }
 
     /// Takes all callers that wait for the fence, whether it was sent or not.
-    pub(super) fn take_late(&mut self) -> Vec<Arc<ActivationWaiter>> {
-        let mut late = mem::take(&mut self.late);
-        if let PendingReplies::Change { late: asked, .. } = &mut self.pending {
-            late.append(asked);
+    pub(super) fn take_fence_waiters(&mut self) -> Vec<Arc<ActivationWaiter>> {
+        let mut fence_waiters = mem::take(&mut self.fence_waiters);
+        if let PendingReplies::Change {
+            fence_waiters: sent, ..
+        } = &mut self.pending
+        {
+            fence_waiters.append(sent);
         }
-        late
+        fence_waiters
     }
 
-    /// Sends the next requests, if no answers are outstanding.
+    /// Sends the next requests, if no replies are outstanding.
     pub(super) fn run_due(&mut self, subscriptions: &Subscriptions, settings: &Settings, now: Instant) {
-        let (Some(socket), PendingReplies::Nothing) = (&mut self.socket, &self.pending) else {
+        if self.socket.is_none() || self.awaits_replies() {
             return;
-        };
-
-        let logins = settings.logins();
-        if now >= self.beat || logins != self.logins {
-            self.beat = now + self.health_check.quiet;
-            // The call that changed the login checks whether it was refused.
-            let auth = settings.login().filter(|_| logins != self.logins);
-            self.logins = logins;
-
-            let questions = if self.health_check.is_cluster { 2 } else { 1 };
-            self.pending = PendingReplies::Beat(questions + usize::from(auth.is_some()));
-
-            socket.send(|out| {
-                if let Some((user, password)) = &auth {
-                    endpoint::login(user, password).write_packed_command(out);
-                }
-
-                if self.health_check.is_cluster {
-                    command(out, &[b"CLUSTER", b"INFO"]);
-                    command(out, &[b"INFO", b"replication"]);
-                } else {
-                    command(out, &[b"PING"]);
-                }
-            });
-        } else if !self.wanted.is_empty() || !self.unwanted.is_empty() || !self.late.is_empty() {
-            let stage = |channel: &Channel| {
-                subscriptions
-                    .get(channel.kind, &channel.name)
-                    .map(|subscription| subscription.stage)
-            };
-
-            // Keep channels that were subscribed to again meanwhile.
-            self.unwanted
-                .retain(|channel| stage(channel).and_then(Stage::connection) != Some(self.id));
-            self.wanted
-                .retain(|channel| stage(channel) == Some(Stage::Asked(self.id)));
-
-            let is_fenced = !self.unwanted.is_empty() || !self.late.is_empty();
-            socket.send(|out| {
-                self.unwanted
-                    .iter()
-                    .for_each(|channel| command(out, &[leave(channel.kind), &channel.name]));
-
-                if is_fenced {
-                    command(out, &[leave(FENCE.kind), &FENCE.name]);
-                }
-
-                self.wanted
-                    .iter()
-                    .for_each(|channel| command(out, &[follow(channel.kind), &channel.name]));
-            });
-
-            self.unwanted.clear();
-            let asked = mem::take(&mut self.wanted);
-            let late = mem::take(&mut self.late);
-
-            if is_fenced || !asked.is_empty() {
-                self.pending = PendingReplies::Change {
-                    is_fenced,
-                    asked,
-                    answered: 0,
-                    late,
-                };
-
-                self.is_new = false;
-            }
         }
 
-        self.due = now + self.health_check.patience;
+        let login_version = settings.login_version();
+        if now >= self.next_check || login_version != self.login_version {
+            self.next_check = now + self.health_check.interval;
+            // The call that changed the login checks whether it was refused.
+            let new_login = settings.login().filter(|_| login_version != self.login_version);
+            self.login_version = login_version;
+            self.send_health_check(new_login.as_ref());
+        } else if !self.to_subscribe.is_empty()
+            || !self.to_unsubscribe.is_empty()
+            || !self.fence_waiters.is_empty()
+        {
+            self.drop_outdated_changes(subscriptions);
+            self.send_changes();
+        }
+
+        self.reply_deadline = now + self.health_check.reply_timeout;
+    }
+
+    /// Sends a health check, after `AUTH` if there is a new login.
+    fn send_health_check(&mut self, new_login: Option<&(String, String)>) {
+        let Some(socket) = &mut self.socket else { return };
+
+        let checks = if self.health_check.is_cluster { 2 } else { 1 };
+        self.pending = PendingReplies::HealthCheck(checks + usize::from(new_login.is_some()));
+
+        socket.send(|out| {
+            if let Some((user, password)) = new_login {
+                endpoint::login(user, password).write_packed_command(out);
+            }
+            if self.health_check.is_cluster {
+                command(out, &[b"CLUSTER", b"INFO"]);
+                command(out, &[b"INFO", b"replication"]);
+            } else {
+                command(out, &[b"PING"]);
+            }
+        });
+    }
+
+    /// Forgets queued changes that the user has reversed meanwhile.
+    fn drop_outdated_changes(&mut self, subscriptions: &Subscriptions) {
+        self.to_unsubscribe
+            .retain(|channel| subscriptions.stage(channel).and_then(Stage::connection) != Some(self.id));
+        self.to_subscribe
+            .retain(|channel| subscriptions.stage(channel) == Some(Stage::Requested(self.id)));
+    }
+
+    /// Sends the unsubscriptions, then the fence if anything waits for it, then the subscriptions.
+    fn send_changes(&mut self) {
+        let Some(socket) = &mut self.socket else { return };
+
+        let is_fenced = !self.to_unsubscribe.is_empty() || !self.fence_waiters.is_empty();
+        socket.send(|out| {
+            for channel in &self.to_unsubscribe {
+                command(out, &[unsubscribe_command(channel.kind), &channel.name]);
+            }
+            if is_fenced {
+                command(out, &[unsubscribe_command(FENCE.kind), &FENCE.name]);
+            }
+            for channel in &self.to_subscribe {
+                command(out, &[subscribe_command(channel.kind), &channel.name]);
+            }
+        });
+        self.to_unsubscribe.clear();
+
+        if is_fenced || !self.to_subscribe.is_empty() {
+            self.pending = PendingReplies::Change {
+                is_fenced,
+                requested: mem::take(&mut self.to_subscribe),
+                reply_count: 0,
+                fence_waiters: mem::take(&mut self.fence_waiters),
+            };
+            self.is_new = false;
+        }
     }
 
     /// Notes that data has arrived.
-    pub(super) fn frames(&mut self, now: Instant) {
-        self.due = now + self.health_check.patience;
+    pub(super) fn record_activity(&mut self, now: Instant) {
+        self.reply_deadline = now + self.health_check.reply_timeout;
         if !self.health_check.is_cluster {
-            self.beat = now + self.health_check.quiet;
+            self.next_check = now + self.health_check.interval;
         }
     }
 
     /// The time of the next action if no data arrives.
-    pub(super) fn wake(&self) -> Instant {
-        if self.is_asked() { self.due } else { self.beat }
+    pub(super) fn next_deadline(&self) -> Instant {
+        if self.awaits_replies() {
+            self.reply_deadline
+        } else {
+            self.next_check
+        }
     }
 
-    /// Whether the server has exceeded its time for an answer.
-    pub(super) fn is_late(&self, now: Instant) -> bool {
-        self.is_asked() && now >= self.due
+    /// Whether the server has exceeded its time for a reply.
+    pub(super) fn is_overdue(&self, now: Instant) -> bool {
+        self.awaits_replies() && now >= self.reply_deadline
     }
 
-    fn is_asked(&self) -> bool {
+    fn awaits_replies(&self) -> bool {
         !matches!(self.pending, PendingReplies::Nothing)
     }
 }
 
 impl HealthCheck {
-    /// The intervals for a request time-out.
+    /// The intervals for a request timeout.
     pub(super) fn new(timeout: Duration, is_cluster: bool) -> Self {
-        let patience = timeout.max(MUTE);
+        let reply_timeout = timeout.max(MIN_SILENCE);
         Self {
             is_cluster,
-            quiet: if is_cluster { ROUND } else { QUIET }.min(patience),
-            patience,
+            interval: if is_cluster {
+                CLUSTER_CHECK_INTERVAL
+            } else {
+                IDLE_CHECK_INTERVAL
+            }
+            .min(reply_timeout),
+            reply_timeout,
         }
     }
 }
 
-/// A pattern that is never subscribed to. The answer to its unsubscription shows that all earlier requests
-/// are answered.
+/// A pattern that is never subscribed to. The reply to its unsubscription shows that the server has replied
+/// to all earlier requests.
 pub(super) const FENCE: Channel = Channel {
     kind: ChannelKind::Pattern,
     name: bytes::Bytes::new(),
 };
 
 /// Whether the node reports that it is a replica.
-pub(super) fn is_replica(answer: &[u8]) -> bool {
-    answer.windows(10).any(|part| part == b"role:slave")
+pub(super) fn is_replica(reply: &[u8]) -> bool {
+    reply.windows(10).any(|part| part == b"role:slave")
 }
 
 /// Whether the node reports that the cluster is down: slots have no master, or the node has lost the others.
-pub(super) fn is_down(answer: &[u8]) -> bool {
-    answer.windows(18).any(|part| part == b"cluster_state:fail")
+pub(super) fn is_cluster_down(reply: &[u8]) -> bool {
+    reply.windows(18).any(|part| part == b"cluster_state:fail")
 }
 
-fn follow(kind: ChannelKind) -> &'static [u8] {
+fn subscribe_command(kind: ChannelKind) -> &'static [u8] {
     match kind {
         ChannelKind::Named => b"SUBSCRIBE",
         ChannelKind::Pattern => b"PSUBSCRIBE",
@@ -253,7 +277,7 @@ fn follow(kind: ChannelKind) -> &'static [u8] {
     }
 }
 
-fn leave(kind: ChannelKind) -> &'static [u8] {
+fn unsubscribe_command(kind: ChannelKind) -> &'static [u8] {
     match kind {
         ChannelKind::Named => b"UNSUBSCRIBE",
         ChannelKind::Pattern => b"PUNSUBSCRIBE",

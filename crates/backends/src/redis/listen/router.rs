@@ -1,4 +1,7 @@
-//! Finds the server for a channel.
+//! Finds the server on which to subscribe to a pub/sub channel.
+//!
+//! On a cluster, a sharded channel belongs to the master of its hash slot. All other channels are available
+//! on every node, and are read from one of them, the *home* node.
 
 use std::sync::{
     Weak,
@@ -15,24 +18,25 @@ use super::{
 };
 
 pub(super) struct ChannelRouter {
-    named: Vec<Address>,
+    /// The nodes in the URL.
+    seeds: Vec<Address>,
     /// The cluster, while other handles keep it.
     cluster: Option<Weak<Cluster>>,
     /// The node for channels that are available on all nodes.
     home: Option<Address>,
-    turn: usize,
+    rotation: usize,
 }
 
 impl ChannelRouter {
-    pub(super) fn new(named: Vec<Address>, cluster: Option<Weak<Cluster>>) -> Self {
+    pub(super) fn new(seeds: Vec<Address>, cluster: Option<Weak<Cluster>>) -> Self {
         /// Makes the subscribers of a process start with different nodes.
-        static TURN: AtomicUsize = AtomicUsize::new(0);
+        static NEXT_ROTATION: AtomicUsize = AtomicUsize::new(0);
 
         Self {
-            named,
+            seeds,
             cluster,
             home: None,
-            turn: TURN.fetch_add(1, Ordering::Relaxed),
+            rotation: NEXT_ROTATION.fetch_add(1, Ordering::Relaxed),
         }
     }
 
@@ -41,7 +45,7 @@ impl ChannelRouter {
     }
 
     /// The server for a channel, if it is known.
-    pub(super) fn of(&mut self, channel: &Channel) -> Option<Address> {
+    pub(super) fn server_for(&mut self, channel: &Channel) -> Option<Address> {
         if channel.kind == ChannelKind::Sharded
             && let Some(cluster) = &self.cluster
         {
@@ -50,7 +54,7 @@ impl ChannelRouter {
         }
 
         if self.home.is_none() {
-            self.home = Some(self.next());
+            self.home = Some(self.next_home());
         }
         self.home.clone()
     }
@@ -60,30 +64,35 @@ impl ChannelRouter {
         self.home.as_ref() == Some(address)
     }
 
-    /// The next server for a channel that the node at `asked` refused, if it is known.
-    pub(super) fn after(&self, refusal: Refusal, channel: &Channel, asked: &Address) -> Option<Address> {
+    /// The next server for a channel that the node at `source` refused, if it is known.
+    pub(super) fn redirect_target(
+        &self,
+        refusal: Refusal,
+        channel: &Channel,
+        source: &Address,
+    ) -> Option<Address> {
         let cluster = self.cluster.as_ref()?.upgrade()?;
-        let node = cluster.node(asked.clone());
+        let node = cluster.node(source.clone());
         let (next, _) = cluster.target(refusal, hash_slot(&channel.name), &node, false)?;
         Some(next.address.clone())
     }
 
     /// Notes that the connection to this server ended, or that it no longer has its channels.
-    pub(super) fn left(&mut self, address: &Address) {
+    pub(super) fn connection_closed(&mut self, address: &Address) {
         if self.is_home(address) {
             self.home = None;
         }
-        self.look_again();
+        self.refresh_slot_map();
     }
 
-    pub(super) fn look_again(&self) {
+    pub(super) fn refresh_slot_map(&self) {
         if let Some(cluster) = self.cluster.as_ref().and_then(Weak::upgrade) {
             cluster.refresh_soon();
         }
     }
 
     /// Selects in turn the masters of the cluster, and then the nodes of the configuration.
-    fn next(&mut self) -> Address {
+    fn next_home(&mut self) -> Address {
         let mut known: Vec<Address> = Vec::new();
         if let Some(cluster) = self.cluster.as_ref().and_then(Weak::upgrade) {
             for slot in 0..SLOTS {
@@ -95,13 +104,13 @@ impl ChannelRouter {
             }
         }
 
-        for named in &self.named {
-            if !known.contains(named) {
-                known.push(named.clone());
+        for seed in &self.seeds {
+            if !known.contains(seed) {
+                known.push(seed.clone());
             }
         }
 
-        self.turn = self.turn.wrapping_add(1);
-        known.swap_remove(self.turn % known.len())
+        self.rotation = self.rotation.wrapping_add(1);
+        known.swap_remove(self.rotation % known.len())
     }
 }

@@ -1,4 +1,5 @@
-//! A connection for subscriptions.
+//! The socket of a pub/sub connection to Redis, with its buffers. One task polls all such sockets, so after
+//! the greeting (the login and other first commands) no method waits.
 
 use std::{
     pin::pin,
@@ -14,7 +15,7 @@ use tokio::{
 
 use super::{
     super::{
-        endpoint::{Address, Settings, Stream, greeted, ungreeted},
+        endpoint::{Address, Settings, Stream, check_greeting_reply, greeting_failure},
         error::Failure,
         resp::Decoder,
     },
@@ -25,7 +26,7 @@ use crate::{ErrorKind, Retry};
 /// Size of a read buffer. Messages are slices of it, and keep all of it allocated.
 const READ_BYTES: usize = 32 << 10;
 /// A new buffer is started when less space than this is left.
-const LEAST_ROOM: usize = 4 << 10;
+const MIN_SPARE_BYTES: usize = 4 << 10;
 
 pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
@@ -41,7 +42,7 @@ pub(super) struct BufferedSocket {
 }
 
 impl BufferedSocket {
-    /// Connects and logs in, within the connect time-out.
+    /// Connects and logs in, within the connect timeout.
     pub(super) async fn open(settings: &Settings, address: &Address) -> Result<Self, Failure> {
         let deadline = Instant::now() + settings.connect_timeout;
         let socket: Box<dyn Socket> = match settings.dial(address, deadline).await? {
@@ -60,46 +61,47 @@ impl BufferedSocket {
             is_flushed: true,
         };
 
-        let greeted = timeout_at(deadline, socket.greet(settings)).await;
-        greeted
-            .unwrap_or_else(|_| Err(Failure::late()))
-            .map_err(|failure| ungreeted(failure, address))?;
+        let result = timeout_at(deadline, socket.greet(settings)).await;
+        result
+            .unwrap_or_else(|_| Err(Failure::timed_out()))
+            .map_err(|failure| greeting_failure(failure, address))?;
         Ok(socket)
     }
 
-    /// Switches to version 3 of the protocol, which distinguishes messages from answers.
+    /// Switches to version 3 of the protocol, which distinguishes messages from replies.
     async fn greet(&mut self, settings: &Settings) -> Result<(), Failure> {
         let greeting = settings.greeting();
         let mut out = Vec::new();
-        greeting
-            .iter()
-            .for_each(|(_, command)| command.write_packed_command(&mut out));
+        for (_, command) in &greeting {
+            command.write_packed_command(&mut out);
+        }
         cmd("HELLO").arg(3).write_packed_command(&mut out);
         self.socket.write_all(&out).await.map_err(|_| Failure::broken())?;
         self.socket.flush().await.map_err(|_| Failure::broken())?;
 
         let mut decoder = Decoder::default();
-        for (what, _) in greeting {
-            let answer = loop {
+        for (step, _) in greeting {
+            let reply = loop {
                 match decoder.decode(&self.input) {
-                    Ok(Some((answer, len))) => {
+                    Ok(Some((reply, len))) => {
                         self.input.advance(len);
-                        break answer.into_value();
+                        break reply.into_value();
                     }
-                    Ok(None) => self.more().await?,
+                    Ok(None) => self.read_more().await?,
                     Err(_) => return Err(protocol_error()),
                 }
             };
 
-            greeted(what, answer)?;
+            check_greeting_reply(step, reply)?;
         }
 
         loop {
-            // This is the last answer, so a parse error means that it is incomplete.
+            // The reply to `HELLO` is in RESP3, which only the driver parses. Nothing follows it, so a parse
+            // error means that it is incomplete.
             match redis::parse_redis_value(&self.input) {
-                Ok(Value::ServerError(error)) => return Err(Failure::answer(&RedisError::from(error))),
+                Ok(Value::ServerError(error)) => return Err(Failure::from_server(&RedisError::from(error))),
                 Ok(_) => break,
-                Err(_) => self.more().await?,
+                Err(_) => self.read_more().await?,
             }
         }
 
@@ -107,7 +109,7 @@ impl BufferedSocket {
         Ok(())
     }
 
-    async fn more(&mut self) -> Result<(), Failure> {
+    async fn read_more(&mut self) -> Result<(), Failure> {
         match self.socket.read_buf(&mut self.input).await {
             Ok(1..) => Ok(()),
             Ok(0) | Err(_) => Err(Failure::broken()),
@@ -145,28 +147,28 @@ impl BufferedSocket {
 
         // A false length cannot reserve much memory: the buffer at most doubles.
         let missing = self.needed.saturating_sub(self.input.len()).min(self.input.len());
-        if self.input.capacity() - self.input.len() < missing.max(LEAST_ROOM) {
+        if self.input.capacity() - self.input.len() < missing.max(MIN_SPARE_BYTES) {
             self.input.reserve(missing.max(READ_BYTES));
         }
-        Poll::Ready(ready!(pin!(self.more()).poll(context)))
+        Poll::Ready(ready!(pin!(self.read_more()).poll(context)))
     }
 
     /// Parses all complete messages, and returns the buffer that they refer to.
     pub(super) fn take(&mut self, frames: &mut Vec<Frame>) -> Result<Bytes, Failure> {
-        let mut at = 0;
-        while self.needed <= self.input.len() - at {
-            match parse(&self.input, at) {
-                Ok((parse, end)) => {
-                    frames.push(parse);
-                    at = end;
+        let mut offset = 0;
+        while self.needed <= self.input.len() - offset {
+            match parse(&self.input, offset) {
+                Ok((frame, end)) => {
+                    frames.push(frame);
+                    offset = end;
                     self.needed = 1;
                 }
-                Err(ParseError::Incomplete(end)) => self.needed = end - at,
+                Err(ParseError::Incomplete(end)) => self.needed = end - offset,
                 Err(ParseError::Invalid) => return Err(protocol_error()),
             }
         }
 
-        Ok(self.input.split_to(at).freeze())
+        Ok(self.input.split_to(offset).freeze())
     }
 }
 

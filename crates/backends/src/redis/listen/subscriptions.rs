@@ -1,4 +1,5 @@
-//! The subscribed channels and their states.
+//! The table of subscribed pub/sub channels: the stage of each, its connection, and the callers that wait for
+//! it.
 
 use std::{
     collections::HashMap,
@@ -16,7 +17,7 @@ use crate::Result;
 
 const KINDS: [ChannelKind; 3] = [ChannelKind::Named, ChannelKind::Pattern, ChannelKind::Sharded];
 
-/// Items by kind and name.
+/// One map for each kind of channel, from its name to its state.
 #[derive(Default)]
 pub(super) struct Subscriptions([HashMap<Bytes, ChannelState>; KINDS.len()]);
 
@@ -25,16 +26,17 @@ pub(super) struct ChannelState {
     pub(super) number: u64,
     pub(super) stage: Stage,
     /// Number of redirects in a row.
-    pub(super) hops: usize,
+    pub(super) redirects: usize,
     pub(super) waiters: Vec<Arc<ActivationWaiter>>,
 }
 
 /// The state of a subscription, with the id of its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    Nowhere,
+    /// It has no connection.
+    Unassigned,
     /// Requested from the server, and not confirmed yet.
-    Asked(u64),
+    Requested(u64),
     /// Confirmed, while other subscriptions of the same request are not.
     Confirmed(u64),
     /// Active: messages are passed on.
@@ -43,13 +45,18 @@ pub(super) enum Stage {
 
 /// A caller that waits until its channels are active.
 pub(super) struct ActivationWaiter {
-    left: AtomicUsize,
-    answer: Mutex<Option<oneshot::Sender<Result<()>>>>,
+    remaining: AtomicUsize,
+    sender: Mutex<Option<oneshot::Sender<Result<()>>>>,
 }
 
 impl Subscriptions {
     pub(super) fn get(&self, kind: ChannelKind, name: &[u8]) -> Option<&ChannelState> {
         self.0[kind as usize].get(name)
+    }
+
+    pub(super) fn stage(&self, channel: &Channel) -> Option<Stage> {
+        self.get(channel.kind, &channel.name)
+            .map(|subscription| subscription.stage)
     }
 
     pub(super) fn get_mut(&mut self, channel: &Channel) -> Option<&mut ChannelState> {
@@ -59,8 +66,8 @@ impl Subscriptions {
     pub(super) fn add(&mut self, channel: Channel, number: u64) -> &mut ChannelState {
         let new = || ChannelState {
             number,
-            stage: Stage::Nowhere,
-            hops: 0,
+            stage: Stage::Unassigned,
+            redirects: 0,
             waiters: Vec::new(),
         };
 
@@ -86,7 +93,7 @@ impl Subscriptions {
     }
 
     /// Whether the connection has any channels.
-    pub(super) fn are_on(&self, connection: u64) -> bool {
+    pub(super) fn has_any_on(&self, connection: u64) -> bool {
         self.0.iter().any(|subscriptions| {
             subscriptions
                 .values()
@@ -95,13 +102,13 @@ impl Subscriptions {
     }
 
     /// All channels of the connection.
-    pub(super) fn on(&self, connection: u64) -> Vec<Channel> {
+    pub(super) fn channels_on(&self, connection: u64) -> Vec<Channel> {
         let mut channels = Vec::new();
         for kind in KINDS {
-            let on_line = self.0[kind as usize]
+            let on_connection = self.0[kind as usize]
                 .iter()
                 .filter(|(_, subscription)| subscription.stage.connection() == Some(connection));
-            channels.extend(on_line.map(|(name, _)| Channel {
+            channels.extend(on_connection.map(|(name, _)| Channel {
                 kind,
                 name: name.clone(),
             }));
@@ -114,8 +121,8 @@ impl Subscriptions {
 impl Stage {
     pub(super) fn connection(self) -> Option<u64> {
         match self {
-            Self::Nowhere => None,
-            Self::Asked(connection) | Self::Confirmed(connection) | Self::Live(connection) => {
+            Self::Unassigned => None,
+            Self::Requested(connection) | Self::Confirmed(connection) | Self::Live(connection) => {
                 Some(connection)
             }
         }
@@ -123,25 +130,26 @@ impl Stage {
 }
 
 impl ActivationWaiter {
-    pub(super) fn new(count: usize, answer: oneshot::Sender<Result<()>>) -> Arc<Self> {
+    pub(super) fn new(count: usize, sender: oneshot::Sender<Result<()>>) -> Arc<Self> {
         Arc::new(Self {
-            left: AtomicUsize::new(count),
-            answer: Mutex::new(Some(answer)),
+            remaining: AtomicUsize::new(count),
+            sender: Mutex::new(Some(sender)),
         })
     }
 
     /// Notes that another channel of the caller is active.
-    pub(super) fn arrived(&self) {
-        if self.left.fetch_sub(1, Ordering::Relaxed) == 1 {
+    pub(super) fn channel_live(&self) {
+        if self.remaining.fetch_sub(1, Ordering::Relaxed) == 1 {
             self.end(Ok(()));
         }
     }
 
+    /// Sends the result to the caller. Only the first call has an effect.
     pub(super) fn end(&self, result: Result<()>) {
-        let answer = self.answer.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(answer) = answer {
+        let sender = self.sender.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(sender) = sender {
             // The caller may no longer wait.
-            let _ = answer.send(result);
+            let _ = sender.send(result);
         }
     }
 }

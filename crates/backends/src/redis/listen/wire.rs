@@ -1,4 +1,14 @@
-//! Parses what a server sends to a subscriber in version 3 of its protocol (RESP3), without copying.
+//! Parses what Redis sends to a subscriber in version 3 of its protocol (RESP3), without copying.
+//!
+//! Messages and confirmations are *pushes*: `>` and the number of items, then the items. A string is `$`, its
+//! length and its bytes; an integer begins with `:`. Every part ends with CRLF, shown here as a space:
+//!
+//! ```text
+//! >3 $7 message $4 news $5 hello
+//! >3 $9 subscribe $4 news :1
+//! ```
+//!
+//! Anything that does not begin with `>` is an ordinary reply.
 
 use std::ops::Range;
 
@@ -16,19 +26,20 @@ pub enum ChannelKind {
     Sharded,
 }
 
-/// A message or answer from a server. Ranges refer to the buffer that it was parsed from.
+/// A message or reply from a server. Ranges refer to the buffer that it was parsed from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Frame {
     /// A message: its subscription, its channel and its payload.
     Message {
         kind: ChannelKind,
+        /// The channel or pattern that was subscribed to.
         name: Range<usize>,
         channel: Range<usize>,
         payload: Range<usize>,
     },
     Subscribed(ChannelKind, Range<usize>),
     Unsubscribed(ChannelKind, Range<usize>),
-    /// The answer to another command, or a refusal.
+    /// The reply to another command, or a refusal.
     Reply(Range<usize>),
 }
 
@@ -49,7 +60,7 @@ pub(crate) fn parse(bytes: &[u8], start: usize) -> Result<(Frame, usize), ParseE
     }
 
     reader.number(b'>')?;
-    let what = reader.string()?;
+    let push_type = reader.string()?;
 
     let name = reader.string()?;
     let message = |kind, name: &Range<usize>, payload| {
@@ -62,7 +73,7 @@ pub(crate) fn parse(bytes: &[u8], start: usize) -> Result<(Frame, usize), ParseE
         }
     };
 
-    let parse = match &bytes[what] {
+    let frame = match &bytes[push_type] {
         b"message" => message(ChannelKind::Named, &name, reader.string()?),
         b"smessage" => message(ChannelKind::Sharded, &name, reader.string()?),
         b"pmessage" => {
@@ -92,11 +103,12 @@ pub(crate) fn parse(bytes: &[u8], start: usize) -> Result<(Frame, usize), ParseE
         }
     };
 
-    Ok((parse, reader.at))
+    Ok((frame, reader.at))
 }
 
 struct Reader<'a> {
     bytes: &'a [u8],
+    /// The offset of the next byte to read.
     at: usize,
 }
 
@@ -137,6 +149,7 @@ impl Reader<'_> {
         self.body(len)
     }
 
+    /// Takes `len` bytes and the CRLF after them.
     fn body(&mut self, len: usize) -> Result<Range<usize>, ParseError> {
         if len > MAX_LEN {
             return Err(ParseError::Invalid);
@@ -152,7 +165,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Skips a line or a string. Other answers are never requested.
+    /// Skips a line or a string. Other replies are never requested.
     fn reply(&mut self) -> Result<(), ParseError> {
         match self.bytes.get(self.at) {
             None => Err(ParseError::Incomplete(self.at + 1)),

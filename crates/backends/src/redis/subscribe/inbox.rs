@@ -1,4 +1,8 @@
-//! The queue between a connection, which must be read continuously, and a reader that may be slow.
+//! The queue between a Redis pub/sub connection, which must be read continuously, and a reader that may be
+//! slow.
+//!
+//! When it is full, messages are dropped. The reader sees each gap as `Lost`, followed by `Linked` once
+//! messages are complete again.
 
 use std::{
     collections::VecDeque,
@@ -83,7 +87,7 @@ impl InboxWriter {
         }
     }
 
-    fn set(&mut self, numbers: &[u64], is_linked: bool) {
+    fn set_linked(&mut self, numbers: &[u64], is_linked: bool) {
         for (number, channel) in (0..).zip(&mut self.channels) {
             if numbers.contains(&number) {
                 channel.1 = is_linked;
@@ -104,8 +108,8 @@ impl ChannelSink for InboxWriter {
         }
     }
 
-    fn lost(&mut self, numbers: &[u64], why: Option<Error>) {
-        self.set(numbers, false);
+    fn lost(&mut self, numbers: &[u64], cause: Option<Error>) {
+        self.set_linked(numbers, false);
 
         let moved = || {
             Error::new(
@@ -116,11 +120,11 @@ impl ChannelSink for InboxWriter {
             )
         };
 
-        self.inbox.lost(|| why.unwrap_or_else(moved));
+        self.inbox.lost(|| cause.unwrap_or_else(moved));
     }
 
     fn linked(&mut self, numbers: &[u64]) {
-        self.set(numbers, true);
+        self.set_linked(numbers, true);
         if self.channels.iter().all(|(_, is_linked)| *is_linked) {
             self.inbox.linked();
         }
@@ -158,10 +162,10 @@ impl Inbox {
     }
 
     /// Notes that the connection was lost, or could not be established.
-    pub(super) fn lost(&self, why: impl FnOnce() -> Error) {
+    pub(super) fn lost(&self, cause: impl FnOnce() -> Error) {
         let mut queue = self.queue();
         queue.is_linked = false;
-        queue.lose(why);
+        queue.push_lost(cause);
         drop(queue);
         self.filled.notify_one();
     }
@@ -175,8 +179,8 @@ impl Inbox {
 
         let bytes = queue.bytes + payload.len();
         // A single message that exceeds the limit is accepted if it is alone.
-        let has_room = queue.messages == 0 || queue.messages < self.capacity && bytes <= MAX_BYTES;
-        if has_room && !queue.is_full {
+        let has_capacity = queue.messages == 0 || queue.messages < self.capacity && bytes <= MAX_BYTES;
+        if has_capacity && !queue.is_full {
             queue.messages += 1;
             queue.bytes = bytes;
             let channel = Arc::clone(channel);
@@ -186,7 +190,7 @@ impl Inbox {
         } else {
             queue.dropped += 1;
             queue.is_full = true;
-            queue.lose(|| {
+            queue.push_lost(|| {
                 let text = "messages come faster than they are read";
                 Error::new(ErrorKind::Overloaded, backend, super::OP, text)
             });
@@ -221,14 +225,15 @@ impl Inbox {
 }
 
 impl Queue {
-    fn lose(&mut self, why: impl FnOnce() -> Error) {
+    /// Queues `Lost`, unless that is already the last thing that the reader will have seen.
+    fn push_lost(&mut self, cause: impl FnOnce() -> Error) {
         if matches!(self.events.back(), Some(SubscriptionEvent::Linked)) {
             // The reader has not seen this `Linked` yet, so it is withdrawn.
             self.events.pop_back();
         }
 
         if self.events.back().map_or(self.reported, reported) != Reported::Lost {
-            self.events.push_back(SubscriptionEvent::Lost(why()));
+            self.events.push_back(SubscriptionEvent::Lost(cause()));
         }
     }
 
@@ -272,7 +277,7 @@ mod tests {
     }
 
     /// The waiting events: `+` for a link, `-` for a loss, `!` for a loss by a slow reader, and messages.
-    fn read(inbox: &Inbox, most: usize) -> String {
+    fn read(inbox: &Inbox, max: usize) -> String {
         let event = |event| match event {
             SubscriptionEvent::Linked => "+".to_owned(),
             SubscriptionEvent::Lost(error) if error.kind() == ErrorKind::Overloaded => "!".to_owned(),
@@ -280,7 +285,7 @@ mod tests {
             SubscriptionEvent::Message { payload, .. } => String::from_utf8(payload).unwrap(),
         };
 
-        (0..most).map_while(|_| inbox.queue().pop()).map(event).collect()
+        (0..max).map_while(|_| inbox.queue().pop()).map(event).collect()
     }
 
     #[test]
@@ -308,7 +313,7 @@ mod tests {
             .for_each(|text| message(&inbox, text));
         assert_eq!(read(&inbox, 2), "+a");
 
-        // There is room, but this message would come after a loss.
+        // There is capacity, but this message would come after a loss.
         message(&inbox, "e");
         assert_eq!(read(&inbox, 9), "b!+");
         assert_eq!(inbox.dropped(), 3);

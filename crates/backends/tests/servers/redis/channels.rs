@@ -60,7 +60,7 @@ async fn publish(redis: &Redis, command: &str, channel: &str, payload: &str) -> 
 }
 
 async fn follow(channels: &Channels, channel: &Channel, number: u64) -> Result<(), Error> {
-    channels.follow(vec![(channel.clone(), number)]).await
+    channels.subscribe(vec![(channel.clone(), number)]).await
 }
 
 pub(super) async fn channels_change_while_messages_come(url: &str) -> Result<(), Failed> {
@@ -91,10 +91,10 @@ pub(super) async fn channels_change_while_messages_come(url: &str) -> Result<(),
 
     // Unsubscribing and subscribing again at once loses no messages.
     follow(&channels, &one, 1).await?;
-    channels.leave(vec![one.clone()]);
+    channels.unsubscribe(vec![one.clone()]);
     follow(&channels, &one, 4).await?;
     assert_eq!(log.next(1).await, ["linked [4]"]);
-    channels.leave(vec![glob, sharded]);
+    channels.unsubscribe(vec![glob, sharded]);
 
     let deadline = Instant::now() + LONG;
     while publish(&redis, "SPUBLISH", &name("one"), "d").await? > 0 {

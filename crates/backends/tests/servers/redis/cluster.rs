@@ -15,7 +15,7 @@ use testkit::{Failed, RedisCluster};
 
 use super::{LONG, increment, look_again, until};
 
-/// A connection with a time-out that tolerates a slow machine.
+/// A connection with a timeout that tolerates a slow machine.
 async fn patient(url: &str) -> Result<Redis, Error> {
     Redis::connect(&Config::parse(url)?.request_timeout(LONG)).await
 }
@@ -82,7 +82,7 @@ let other = format!("{{moving}}:newer:{turn}");
                             })
                             .collect();
 
-                        for result in connection.each("batch", &batch).await {
+                        for result in connection.send_each("batch", &batch).await {
                             result?;
                         }
                         25
@@ -176,7 +176,7 @@ pub(super) async fn a_promoted_replica_is_found(program: &str) -> Result<(), Fai
     }
 
     let batch: Vec<_> = keys.iter().map(|key| cmd("INCR").arg(key).take()).collect();
-    for result in connection.each("batch", &batch).await {
+    for result in connection.send_each("batch", &batch).await {
         result?;
     }
 

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use backends::{
-    Error, ErrorKind, FsyncHonesty, Redis, Retry,
+    Error, ErrorKind, FsyncSupport, Redis, Retry,
     redis_1::{Acknowledged, Wait},
 };
 use redis::{Value, cmd};
@@ -97,8 +97,8 @@ pub(super) async fn a_disk_that_cannot_be_waited_for_is_told(program: &str) -> R
     Ok(())
 }
 
-/// The correct result for this server: Valkey 9 answers early.
-async fn expected(redis: &Redis) -> Result<FsyncHonesty, Failed> {
+/// The correct result for this server: Valkey 9 replies early.
+async fn expected(redis: &Redis) -> Result<FsyncSupport, Failed> {
     let info: String = cmd("INFO")
         .arg("server")
         .query_async(&mut redis.connection()?)
@@ -106,9 +106,9 @@ async fn expected(redis: &Redis) -> Result<FsyncHonesty, Failed> {
 
     let answers_early = info.contains("valkey_version:9.");
     Ok(if answers_early {
-        FsyncHonesty::AnswersEarly
+        FsyncSupport::AnswersEarly
     } else {
-        FsyncHonesty::Honest
+        FsyncSupport::Honest
     })
 }
 
@@ -128,11 +128,11 @@ pub(super) async fn an_early_answer_is_found(program: &str) -> Result<(), Failed
 
     assert!((1..=60_000).contains(&ttl), "{ttl}");
     set(connection, "appendfsync", "no").await?;
-    assert_eq!(redis.probe_fsync().await?, FsyncHonesty::NoFsync);
+    assert_eq!(redis.probe_fsync().await?, FsyncSupport::NoFsync);
     set(connection, "appendfsync", "always").await?;
-    assert_eq!(redis.probe_fsync().await?, FsyncHonesty::Honest);
+    assert_eq!(redis.probe_fsync().await?, FsyncSupport::Honest);
     set(connection, "appendonly", "no").await?;
-    assert_eq!(redis.probe_fsync().await?, FsyncHonesty::NoAof);
+    assert_eq!(redis.probe_fsync().await?, FsyncSupport::NoAof);
     Ok(())
 }
 

@@ -212,7 +212,7 @@ pub(super) async fn a_login_is_renewed_while_connected(program: &str) -> Result<
     };
 
     let logins = || -> Result<u64, Failed> {
-        let stats = server.ask(&["INFO", "commandstats"])?.text();
+        let stats = server.command(&["INFO", "commandstats"])?.text();
         let calls = stats
             .lines()
             .find_map(|line| line.strip_prefix("cmdstat_auth:calls=")?.split(',').next());
@@ -305,7 +305,7 @@ pub(super) async fn sentinels_name_the_master(program: &str) -> Result<(), Faile
         "{error}"
     );
 
-    while replica.ask(&["GET", "n"])?.text() != "1" {
+    while replica.command(&["GET", "n"])?.text() != "1" {
         look_again().await;
     }
 
@@ -338,6 +338,6 @@ pub(super) async fn sentinels_name_the_master(program: &str) -> Result<(), Faile
         until(|| async { increment(&mut redis.connection()?, "n").await }).await?,
         2
     );
-    assert_eq!(replica.ask(&["GET", "n"])?.text(), "2", "on the new master");
+    assert_eq!(replica.command(&["GET", "n"])?.text(), "2", "on the new master");
     Ok(())
 }

@@ -37,7 +37,7 @@ async fn storm(redis: &Redis, requests: usize) -> Result<(i64, i64, Duration), F
             let result = match n % 2 {
                 0 => increment(&mut connection, "n").await.map(drop),
                 _ => connection
-                    .each("each", &[cmd("INCR").arg("n").take()])
+                    .send_each("each", &[cmd("INCR").arg("n").take()])
                     .await
                     .remove(0)
                     .map(drop),
@@ -76,7 +76,8 @@ async fn fails_at_once(redis: &Redis) -> Result<(), Failed> {
     let mut connection = redis.connection()?;
     let single = poll_once(increment(&mut connection, "n")).ok_or("a command waits")?;
 
-    let batch = poll_once(connection.each("each", &[cmd("INCR").arg("n").take()])).ok_or("a batch waits")?;
+    let batch =
+        poll_once(connection.send_each("each", &[cmd("INCR").arg("n").take()])).ok_or("a batch waits")?;
     for error in [single.as_ref().unwrap_err(), batch[0].as_ref().unwrap_err()] {
         assert_eq!(
             (error.kind(), error.retry()),
@@ -132,7 +133,7 @@ pub(super) async fn a_frozen_server_fails_and_is_found_again_in_time(program: &s
     let mut maybe = 0;
     server.freeze()?;
 
-    // The connection is closed after some time-outs, each of which ends on schedule.
+    // The connection is closed after some timeouts, each of which ends on schedule.
     let deadline = Instant::now() + 2 * TIMEOUT + RECOVERY;
     loop {
         let (more, unknown, slowest) = storm(&redis, 500).await?;
@@ -175,7 +176,7 @@ pub(super) async fn a_server_that_only_accepts_is_tried_one_at_a_time(program: &
         fails_at_once(&redis).await?;
     }
 
-    // Each attempt lasts for the connect time-out of 5 s.
+    // Each attempt lasts for the connect timeout of 5 s.
     let attempts = proxy.traffic().connections - before;
     assert!(attempts <= 2, "{attempts} attempts");
     proxy.heal();

@@ -160,7 +160,7 @@ pub(super) async fn a_mute_server_is_lost_to_its_subscribers(program: &str) -> R
     let frozen = Instant::now();
     assert_eq!(fast_forward(lost(&mut subscription)).await?, ErrorKind::Timeout);
 
-    // The time until a health check, and the time for its answer.
+    // The time until a health check, and the time for its reply.
     assert!(
         frozen.elapsed() < TIMEOUT + Duration::from_millis(1_100),
         "told after {:?}",

@@ -1,0 +1,275 @@
+//! Parses the URLs of Redis, Kafka and CQL: `scheme://[user:password@]host[:port],..[/path][?options]`.
+//!
+//! [`Config`] lists the schemes and options. No message repeats a part that may belong to a password.
+
+use std::time::Duration;
+
+use super::{Config, Sasl, Scheme, Sentinel, TlsFiles, UNIX_SOCKET_PORT};
+use crate::{Error, ErrorKind, text::parse_duration};
+
+/// The default port of a Redis Sentinel.
+const SENTINEL_PORT: u16 = 26_379;
+
+/// Parses the URL of any server but PostgreSQL.
+pub(super) fn parse(url: &str) -> crate::Result<Config> {
+    let (scheme, rest) = url.split_once("://").unwrap_or((url, ""));
+    let Some((scheme, addressing, tls)) = parse_scheme(scheme) else {
+        let known = Scheme::ALL
+            .map(|scheme| format!("{}://", scheme.as_str()))
+            .join(", ");
+        let text = format!("the url does not begin with one of {known}, redis-sentinel://, unix://");
+        return Err(Error::new(ErrorKind::Config, "backends", "parse", text));
+    };
+
+    let mut config = Config::empty(scheme);
+    config.tls = tls;
+    config.sentinel = (addressing == Addressing::Sentinels).then(Sentinel::default);
+
+    match parse_after_scheme(&mut config, addressing, rest) {
+        Ok(()) => Ok(config),
+        Err(text) => Err(Error::new(ErrorKind::Config, scheme.as_str(), "parse", text)),
+    }
+}
+
+/// Fills `config` from what follows `://`.
+fn parse_after_scheme(config: &mut Config, addressing: Addressing, text: &str) -> Result<(), String> {
+    if text.contains('#') {
+        return Err("the url has a fragment".into());
+    }
+
+    let (text, options) = text.split_once('?').unwrap_or((text, ""));
+    // The question mark was part of a password, so the options would show the rest of it.
+    if options.contains('@') {
+        return Err("user or password is not percent-encoded".into());
+    }
+    for option in options.split('&').filter(|option| !option.is_empty()) {
+        set_option(config, option)?;
+    }
+    if let Some(tls) = &config.tls
+        && tls.cert.is_some() != tls.key.is_some()
+    {
+        return Err("the options cert and key go together".into());
+    }
+
+    let location = match text.rsplit_once('@') {
+        Some((login, location)) => {
+            config.login = Some(parse_login(config.scheme, login)?);
+            location
+        }
+        None => text,
+    };
+
+    if addressing == Addressing::Socket {
+        set_socket(config, location)?;
+    } else {
+        set_nodes_and_path(config, location)?;
+    }
+
+    if config.scheme == Scheme::Redis && addressing == Addressing::Direct && config.nodes.len() > 1 {
+        return Err("several hosts: a cluster is redis-cluster://, sentinels are redis-sentinel://".into());
+    }
+    if let Some(path) = &config.path
+        && !is_valid_path(config.scheme, path)
+    {
+        return Err("the path after the hosts is not a valid database number or keyspace".into());
+    }
+    if config.sasl.is_some() && config.login.is_none() {
+        return Err("the option sasl needs a user and a password".into());
+    }
+    Ok(())
+}
+
+/// Applies one `name=value`.
+fn set_option(config: &mut Config, option: &str) -> Result<(), String> {
+    let (name, value) = option.split_once('=').unwrap_or((option, ""));
+    let value = decode(value).filter(|value| !value.is_empty());
+    let value = value.ok_or_else(|| format!("the option {name} has no value"))?;
+
+    let scheme = config.scheme;
+    match (name, &mut config.tls, &mut config.sentinel) {
+        ("timeout", ..) => config.request_timeout = Some(parse_timeout(name, &value)?),
+        ("connect_timeout", ..) => config.connect_timeout = parse_timeout(name, &value)?,
+        ("client_name", ..) if is_redis(scheme) => {
+            // Servers refuse other characters.
+            if !value.bytes().all(|byte| byte.is_ascii_graphic()) {
+                return Err("the option client_name must be printable ASCII".into());
+            }
+            config.client_name = Some(value);
+        }
+        ("db", ..) if scheme == Scheme::Redis => config.path = Some(value),
+        ("datacenter", ..) if scheme == Scheme::Scylla => config.datacenter = Some(value),
+        ("sasl", ..) if scheme == Scheme::Kafka => config.sasl = Some(parse_sasl(&value)?),
+        ("sentinel_user", _, Some(sentinel)) => sentinel.user = value,
+        ("sentinel_password", _, Some(sentinel)) => sentinel.password = value,
+        ("server_name", Some(tls), _) if is_redis(scheme) => tls.server_name = Some(value),
+        ("ca", Some(tls), _) => tls.ca = Some(value.into()),
+        ("cert", Some(tls), _) => tls.cert = Some(value.into()),
+        ("key", Some(tls), _) => tls.key = Some(value.into()),
+        ("ca" | "cert" | "key" | "server_name", None, _) => {
+            let schemes = "rediss://, rediss-cluster:// or kafka+ssl://";
+            return Err(format!("the option {name} is for tls: {schemes}"));
+        }
+        _ => {
+            let known = option_names(scheme);
+            return Err(format!(
+                "unknown option {name:?} for this kind of url: the options are {known}"
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn option_names(scheme: Scheme) -> &'static str {
+    match scheme {
+        Scheme::Redis | Scheme::RedisCluster => {
+            "timeout, connect_timeout, ca, cert, key, server_name, client_name, db, sentinel_user, \
+             sentinel_password"
+        }
+        Scheme::Kafka => "timeout, connect_timeout, ca, cert, key, sasl",
+        _ => "timeout, connect_timeout, datacenter",
+    }
+}
+
+fn parse_timeout(option: &str, value: &str) -> Result<Duration, String> {
+    let timeout = parse_duration(value).ok().filter(|timeout| !timeout.is_zero());
+    timeout.ok_or_else(|| format!("the option {option} is not a duration such as 50ms or 2s"))
+}
+
+fn parse_sasl(value: &str) -> Result<Sasl, String> {
+    let sasl = Sasl::ALL
+        .into_iter()
+        .find(|sasl| sasl.as_str().eq_ignore_ascii_case(value));
+    sasl.ok_or_else(|| "sasl is plain, scram-sha-256 or scram-sha-512".into())
+}
+
+/// Parses `user:password`.
+fn parse_login(scheme: Scheme, login: &str) -> Result<(String, String), String> {
+    // For Redis, a single word is a password, as in its own tools: a secret must not be treated as a user
+    // name.
+    let single_word = if is_redis(scheme) {
+        ("", login)
+    } else {
+        (login, "")
+    };
+    let (user, password) = login.split_once(':').unwrap_or(single_word);
+
+    decode(user)
+        .zip(decode(password))
+        .ok_or_else(|| "user or password is not percent-encoded utf-8".into())
+}
+
+/// Applies `/run/redis.sock`.
+fn set_socket(config: &mut Config, location: &str) -> Result<(), String> {
+    let path = decode(location).filter(|path| path.starts_with('/') && path.len() > 1);
+    let path = path.ok_or("a socket needs an absolute path: unix:///run/redis.sock")?;
+    config.nodes = vec![(path, UNIX_SOCKET_PORT)];
+    Ok(())
+}
+
+/// Applies `host:port,../path`, or with sentinels `host:port,../master/path`.
+fn set_nodes_and_path(config: &mut Config, location: &str) -> Result<(), String> {
+    let (nodes, mut path) = location.split_once('/').unwrap_or((location, ""));
+    let mut default_port = config.scheme.default_port();
+
+    if let Some(sentinel) = &mut config.sentinel {
+        let (master, database) = path.split_once('/').unwrap_or((path, ""));
+        let master = decode(master).filter(|master| !master.is_empty());
+        sentinel.master = master.ok_or("no master is named: redis-sentinel://host/master")?;
+        path = database;
+        default_port = SENTINEL_PORT;
+    }
+
+    for node in nodes.split(',') {
+        let parsed = parse_node(node, default_port).ok_or_else(|| format!("no host and port: {node:?}"))?;
+        config.nodes.push(parsed);
+    }
+
+    // The path takes precedence over the option `db`.
+    if !path.is_empty() {
+        config.path = Some(path.to_owned());
+    }
+    Ok(())
+}
+
+/// Whether `path` is a database number of Redis, or a keyspace of CQL. Other servers take no path.
+fn is_valid_path(scheme: Scheme, path: &str) -> bool {
+    match scheme {
+        Scheme::Redis => path.parse::<u16>().is_ok(),
+        Scheme::Scylla => path
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_'),
+        _ => false,
+    }
+}
+
+fn is_redis(scheme: Scheme) -> bool {
+    matches!(scheme, Scheme::Redis | Scheme::RedisCluster)
+}
+
+/// How the URL names the server.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Addressing {
+    Direct,
+    Sentinels,
+    Socket,
+}
+
+/// Parses what precedes `://`. The TLS settings are empty, and present only if the scheme is encrypted.
+fn parse_scheme(text: &str) -> Option<(Scheme, Addressing, Option<TlsFiles>)> {
+    let text = text.to_ascii_lowercase().replacen("valkey", "redis", 1);
+    if matches!(&*text, "unix" | "redis+unix") {
+        return Some((Scheme::Redis, Addressing::Socket, None));
+    }
+
+    let (text, tls) = match text.strip_prefix("rediss") {
+        Some(rest) => (format!("redis{rest}"), Some(TlsFiles::default())),
+        None => (text, None),
+    };
+
+    if text == "kafka+ssl" {
+        return Some((Scheme::Kafka, Addressing::Direct, Some(TlsFiles::default())));
+    }
+
+    if text == "redis-sentinel" {
+        return Some((Scheme::Redis, Addressing::Sentinels, tls));
+    }
+
+    let scheme = Scheme::ALL
+        .into_iter()
+        .find(|known| known.as_str() == text && *known != Scheme::Postgres)?;
+    Some((scheme, Addressing::Direct, tls))
+}
+
+/// Parses `host`, `host:port` or `[ipv6]:port`. An IPv6 address keeps its brackets.
+fn parse_node(node: &str, default_port: u16) -> Option<(String, u16)> {
+    let ipv6_end = node.rfind(']').map_or(0, |end| end + 1);
+    let (host, port) = match node[ipv6_end..].find(':') {
+        Some(colon) => (
+            &node[..ipv6_end + colon],
+            node[ipv6_end + colon + 1..].parse().ok()?,
+        ),
+        None => (node, default_port),
+    };
+
+    let is_valid = !host.is_empty()
+        && port != 0
+        && !host.contains(['/', ' '])
+        && host.starts_with('[') == host.ends_with(']');
+    is_valid.then(|| (host.to_owned(), port))
+}
+
+/// Decodes percent-encoding.
+pub(crate) fn decode(text: &str) -> Option<String> {
+    let mut bytes = text.bytes();
+    let mut decoded = Vec::with_capacity(text.len());
+    while let Some(byte) = bytes.next() {
+        if byte != b'%' {
+            decoded.push(byte);
+            continue;
+        }
+        let mut digit = || char::from(bytes.next()?).to_digit(16);
+        decoded.push(u8::try_from(digit()? * 16 + digit()?).ok()?);
+    }
+
+    String::from_utf8(decoded).ok()
+}
