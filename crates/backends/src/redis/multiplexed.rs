@@ -539,7 +539,7 @@ mod tests {
             server
                 .write_all(&b"+OK\r\n".repeat(MAX_PENDING_REPLIES))
                 .await
-                .unwrap()
+                .unwrap();
         };
         let (replies, ()) = tokio::join!(connection.wait(largest, Instant::now() + LONG), reply);
         assert_eq!(replies.unwrap().len(), MAX_PENDING_REPLIES);
