@@ -1,8 +1,9 @@
 //! A store on Redis and Valkey, on a single server or a cluster. Feature `redis`.
 //!
-//! A hit takes one `GET`. Every other operation is one script on one key, which takes one round trip and uses
-//! the clock of the server. The scripts are in `src/redis/lua`, and implement the same rule as
-//! [`slot`](crate::slot).
+//! A hit takes one `GET`. While more than eight reads are in progress, further ones share an `MGET`, or a
+//! pipeline on a cluster or without the right to run `MGET`. Every other operation is one script on one key,
+//! which takes one round trip and uses the clock of the server. The scripts are in `src/redis/lua`, and
+//! implement the same rule as [`slot`](crate::slot).
 //!
 //! | | |
 //! |---|---|
@@ -38,8 +39,9 @@ use backends::{
     redis_1::{Batch, KeyedCommand, Reply, Wait, redis_error},
 };
 use bytes::Bytes;
+use tokio::runtime::Handle;
 
-use self::{call::driver_error, script::Script};
+use self::{call::driver_error, coalesce::Coalescer, script::Script};
 use crate::{
     Ack, Acks, Capability, Codec, Entry, Fill, FillResponse, Floor, Key, LeaseRequest, LeaseResponse,
     LeaseToken, Raw, Refusal, Store, Version,
@@ -50,6 +52,7 @@ use crate::{
 mod builder;
 mod call;
 mod clear;
+mod coalesce;
 mod message;
 mod script;
 mod subscription;
@@ -107,6 +110,7 @@ pub struct RedisStore<K, V, C = Raw> {
     /// Whether `clock` also replaces the clock of the server.
     overrides_server_clock: bool,
     script_hashes: [String; Script::ALL.len()],
+    coalescer: Coalescer,
     undecodable: AtomicU64,
     types: PhantomData<fn(&K) -> V>,
 }
@@ -115,7 +119,8 @@ pub struct RedisStore<K, V, C = Raw> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RedisStats {
-    /// Entries that were read but could not be decoded, and so were misses.
+    /// Entries that were read but could not be decoded, and so were misses. A key that is not a string is not
+    /// counted if an `MGET` reads it.
     pub undecodable: u64,
 }
 
@@ -298,8 +303,21 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
 
     async fn get(&self, key: &K) -> Result<Option<Entry<V>>> {
         let mut connection = self.redis.connection()?;
+        let name = self.key_name(key);
+
+        let read = self.coalescer.begin_read();
+        if read.should_share(&name)
+            && let Ok(runtime) = Handle::try_current()
+        {
+            let reply = self.coalescer.join(&runtime, &connection, name).await;
+            return match reply {
+                Ok(reply) => self.decode_get_reply(reply),
+                Err(_) => Err(runtime_ended(self.redis.backend())),
+            };
+        }
+
         let mut get = Cmd::new();
-        get.arg("GET").arg(self.key_name(key));
+        get.arg("GET").arg(name);
         let reply = get.query_async::<Value>(&mut connection).await;
         self.decode_get_reply(reply.map_err(|error| redis_error(self.redis.backend(), "get", error)))
     }
@@ -341,7 +359,7 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
         };
         let leased = self.lease_once(&name, request).await?;
 
-        // Another process has replaced it by content that also cannot be read. The caller asks again.
+        // Another process has replaced it by content that also cannot be read. The caller tries again.
         Ok(leased.unwrap_or(LeaseResponse::Held { for_ms: 0 }))
     }
 
@@ -478,6 +496,18 @@ fn entry<V>(content: Content<V>, now: u64) -> Entry<V> {
         fresh_until,
         load_ms,
     }
+}
+
+/// Not `Closed`, which would close the cache for its callers on other runtimes as well.
+#[cold]
+fn runtime_ended(backend: &'static str) -> Error {
+    Error::new(
+        ErrorKind::Unavailable,
+        backend,
+        "get",
+        crate::cache::RUNTIME_ENDED,
+    )
+    .of_read()
 }
 
 fn closed_error(error: &Error) -> Error {

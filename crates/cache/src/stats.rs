@@ -1,4 +1,7 @@
-//! Counters of a cache.
+//! The counters of a cache, and [`Stats`], a snapshot of them.
+//!
+//! A *load* reads a row from the database, and a *fill* stores it in the cache. A fill needs the key's
+//! *lease*, which an invalidation revokes.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 

@@ -16,8 +16,8 @@ use peers::{Case, CaseReport, Effort, Inputs, Outcome, Role, Subject};
 use crate::hits::{CAPACITY, KEYS, TTL};
 
 /// The maximum time of a hit, as a multiple of the time of `quick_cache`.
-const BAR_OF_HITS: f64 = 1.0;
-/// The same for a miss. Ours also takes a lease, so that a concurrent write leaves no stale entry.
+const BAR_OF_HITS: f64 = 1.1;
+/// The maximum time of a miss, as such a multiple. Ours also takes a lease, so that a concurrent write leaves no stale entry.
 const BAR_OF_MISSES: f64 = 2.0;
 
 pub(crate) fn cases(

@@ -35,9 +35,12 @@ struct Args {
 
 const KEYS: u64 = 100_000;
 const PREFIX: &str = "peers-cache";
-/// The targets for the throughput: of single hits relative to the plain loop, and of batches relative to redis-benchmark.
+/// The target for single hits, relative to the plain loop.
 const BARE: f64 = 0.9;
-const BENCHMARK: f64 = 0.7;
+/// The target for single hits, relative to redis-benchmark.
+const SINGLE_TO_BENCHMARK: f64 = 0.8;
+/// The target for batches, relative to redis-benchmark.
+const BATCH_TO_BENCHMARK: f64 = 0.7;
 
 /// A source whose rows all have the same payload.
 #[derive(Debug)]
@@ -104,9 +107,22 @@ async fn run(args: &Args) -> Result<bool, BoxError> {
         return Err(format!("not all were hits: {stats:?}").into());
     }
     let [single, bare, many, benchmark] = rounds;
-    let single = row("get, to a bare loop", &single, &bare, BARE)?;
-    let many = row("get_many, to redis-benchmark", &many, &benchmark, BENCHMARK)?;
-    Ok(single && many)
+    let met = [
+        row("get, to a bare loop", &single, &bare, BARE)?,
+        row(
+            "get, to redis-benchmark",
+            &single,
+            &benchmark,
+            SINGLE_TO_BENCHMARK,
+        )?,
+        row(
+            "get_many, to redis-benchmark",
+            &many,
+            &benchmark,
+            BATCH_TO_BENCHMARK,
+        )?,
+    ];
+    Ok(!met.contains(&false))
 }
 
 /// Formats a key in the same way as redis-benchmark.

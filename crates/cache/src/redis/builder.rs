@@ -8,7 +8,7 @@ use std::{
 
 use backends::{Error, ErrorKind, Redis, Result};
 
-use super::{RedisStore, script::Script};
+use super::{RedisStore, coalesce::Coalescer, script::Script};
 use crate::{Codec, Raw};
 
 /// Builds a [`RedisStore`].
@@ -167,6 +167,7 @@ impl<C> RedisBuilder<C> {
         C: Codec<V>,
     {
         RedisStore {
+            coalescer: Coalescer::new(&redis),
             redis,
             codec: self.codec,
             channel: [&*self.prefix, b":invalidated"].concat().into(),

@@ -6,6 +6,8 @@ use testkit::{Backend, Setup, Suite, Trials};
 #[cfg(feature = "redis")]
 mod acks;
 #[cfg(feature = "redis")]
+mod concurrent;
+#[cfg(feature = "redis")]
 mod entries;
 #[cfg(feature = "redis")]
 mod faults;
@@ -13,7 +15,9 @@ mod faults;
 pub(crate) mod processes;
 
 /// Tests that start their own servers.
-const OWN: [&str; 12] = [
+const OWN: [&str; 14] = [
+    "concurrent_reads_share_commands",
+    "concurrent_reads_need_no_right_to_mget",
     "a_flushed_script_is_not_noticed",
     "a_fill_after_a_restart_that_forgot_is_refused",
     "a_fill_after_a_restart_that_remembered_is_stored",
@@ -29,7 +33,9 @@ const OWN: [&str; 12] = [
 ];
 
 /// Tests that use shared servers.
-const SHARED: [&str; 11] = [
+const SHARED: [&str; 13] = [
+    "concurrent_reads_get_their_own_entries",
+    "concurrent_reads_see_earlier_writes",
     "what_cannot_be_decoded_is_a_miss",
     "two_codecs_side_by_side",
     "a_newer_format_is_left_alone_by_a_get",
@@ -67,6 +73,8 @@ fn own() -> Setup<&'static str> {
         "a_server_that_answers_before_its_disk_is_refused" => acks::dishonest(program).await,
         "without_a_link_no_copy_is_used" => processes::unlinked(program).await,
         "an_acknowledgement_survives_a_flushed_script" => acks::flushed(program).await,
+        "concurrent_reads_share_commands" => concurrent::share_commands(program).await,
+        "concurrent_reads_need_no_right_to_mget" => concurrent::without_rights(program).await,
         unknown => Err(format!("no case {unknown}").into()),
     })
 }

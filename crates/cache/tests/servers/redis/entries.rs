@@ -21,7 +21,7 @@ use redis::Value;
 use testkit::Failed;
 
 use super::faults::{LONG, Redis, connect, fill, lease_request, token};
-use super::processes;
+use super::{concurrent, processes};
 
 pub(crate) async fn run(case: &str, url: &str) -> Result<(), Failed> {
     let prefix = testkit::unique("entries");
@@ -46,6 +46,8 @@ pub(crate) async fn run(case: &str, url: &str) -> Result<(), Failed> {
         "copies_in_other_processes_are_dropped" => processes::told(url).await,
         "caches_that_would_read_each_others_rows_are_refused" => mixed(url).await,
         "after_close_everything_is_closed" => test.closed().await,
+        "concurrent_reads_get_their_own_entries" => concurrent::own_entries(url).await,
+        "concurrent_reads_see_earlier_writes" => concurrent::earlier_writes(url).await,
         unknown => Err(format!("no case {unknown}").into()),
     }
 }
