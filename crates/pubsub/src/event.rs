@@ -1,8 +1,10 @@
+//! What a subscription yields: messages, and reports of lost ones.
+
 use std::fmt;
 
 use crate::Message;
 
-/// What a subscription yields. Losses are events too, at their place among the messages.
+/// What a subscription yields. Losses are events too, and stand where they occurred among the messages.
 #[derive(Clone, Debug)]
 pub enum Event {
     /// A message whose topic matches the pattern.

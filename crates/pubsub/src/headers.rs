@@ -1,3 +1,5 @@
+//! The headers of a message, and their encoding.
+
 use std::fmt;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -23,8 +25,8 @@ impl Headers {
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let mut rest = &self.0[..];
         std::iter::from_fn(move || {
-            let (header, behind) = split(rest)?;
-            rest = behind;
+            let (header, remaining) = split(rest)?;
+            rest = remaining;
             Some(header)
         })
     }
@@ -46,9 +48,11 @@ impl Headers {
     pub(crate) fn remove(&mut self, name: &str) {
         if self.get(name).is_some() {
             let mut bytes = BytesMut::with_capacity(self.0.len());
-            self.iter()
-                .filter(|(found, _)| *found != name.as_bytes())
-                .for_each(|(found, value)| write(&mut bytes, found, value));
+            for (found, value) in self.iter() {
+                if found != name.as_bytes() {
+                    write(&mut bytes, found, value);
+                }
+            }
             self.0 = bytes.freeze();
         }
     }
@@ -58,7 +62,8 @@ impl Headers {
     pub fn decode(bytes: Bytes) -> Option<Self> {
         let mut rest = &bytes[..];
         while !rest.is_empty() {
-            rest = split(rest)?.1;
+            let (_header, remaining) = split(rest)?;
+            rest = remaining;
         }
         Some(Self(bytes))
     }
@@ -83,10 +88,10 @@ pub(crate) fn write(bytes: &mut BytesMut, name: &[u8], value: &[u8]) {
     bytes.extend_from_slice(value);
 }
 
-type Split<'a> = ((&'a [u8], &'a [u8]), &'a [u8]);
+type HeaderAndRest<'a> = ((&'a [u8], &'a [u8]), &'a [u8]);
 
 /// Splits off the first header; returns it and the rest.
-fn split(bytes: &[u8]) -> Option<Split<'_>> {
+fn split(bytes: &[u8]) -> Option<HeaderAndRest<'_>> {
     let (name_len, rest) = bytes.split_first_chunk::<2>()?;
     let (value_len, rest) = rest.split_first_chunk::<4>()?;
     let (name, rest) = rest.split_at_checked(usize::from(u16::from_be_bytes(*name_len)))?;

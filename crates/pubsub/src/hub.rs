@@ -1,8 +1,13 @@
-//! For implementors of a backend: delivers messages to the subscriptions of this process.
+//! Delivers messages to the subscriptions of this process.
 //!
-//! A backend asks its server for a superset of what the subscriptions want, and passes everything it receives
-//! to a [`Hub`]. The hub matches each message against all patterns, and applies the overflow policy of each
-//! subscription that has no room. Wildcards and overflow therefore behave the same on every backend.
+//! A backend passes everything it receives to a [`Hub`]. The hub matches each message against all patterns,
+//! and pushes it into the *channel* of each match. A channel buffers messages until subscriptions read them:
+//!
+//! - A *ring* is shared by subscriptions with the same pattern and capacity that drop their oldest messages.
+//!   Each reads every message.
+//! - A *queue* serves any other subscription, or a group. Each message is read once.
+//!
+//! This module is public only for the paths of 0.1.0. [`crate::backend`] shows its types.
 
 use std::{
     collections::HashMap,
@@ -16,10 +21,12 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::{Cause, Event, Message, Options, Overflow, Pattern, Stats, Subscription, routes::Routes};
-pub use crate::{
-    message::{Acknowledge, Publisher, Receipt, Received},
-    subscription::Link,
+#[expect(deprecated, reason = "the paths of 0.1.0 keep working")]
+pub use crate::deprecated::{Link, Lot, Received};
+pub use crate::message::{Acknowledge, Publisher, Receipt};
+use crate::{
+    Cause, Event, Message, Options, Overflow, Pattern, Stats, Subscription, routes::Routes,
+    subscription::SubscriptionHook,
 };
 
 mod matches;
@@ -30,13 +37,25 @@ use matches::Match;
 use queue::Queue;
 use ring::Ring;
 
-/// The most messages that a reader takes at once.
-const TAKE: usize = 32;
-/// Subscriptions with less capacity than this are woken at once, not at the end of a [`Lot`].
-const SMALL: usize = 1024;
+/// The maximum number of messages that a reader takes at once.
+const MAX_READ_BATCH: usize = 32;
+/// Subscriptions with less capacity than this are woken at once, not at the end of a [`DeliveryBatch`].
+const SMALL_CAPACITY: usize = 1024;
 
 /// Routes messages to subscriptions. Dropping the hub ends them, after they have received the queued
 /// messages.
+///
+/// ```
+/// use pubsub::{Message, Options, backend::{DeliveryBatch, Hub}};
+///
+/// let hub = Hub::new("my-backend");
+/// let mut orders = hub.subscribe(&"orders.*".parse()?, &Options::new(), None).expect("the hub is open");
+///
+/// let message = Message::new(&"orders.created".parse()?, "7");
+/// hub.try_deliver(message, &mut DeliveryBatch::default()).expect("no subscription blocks");
+/// assert!(orders.try_next().is_some());
+/// # Ok::<(), pubsub::Error>(())
+/// ```
 #[derive(Debug)]
 pub struct Hub(Arc<Inner>);
 
@@ -47,7 +66,8 @@ struct Inner {
     routes: Routes<Arc<Channel>>,
     /// The channels that new subscriptions may join.
     channels: Mutex<Channels>,
-    last: AtomicU64,
+    /// The number of the next channel.
+    next_number: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -64,12 +84,12 @@ enum ChannelKey {
     /// One subscription of the group gets each message.
     Group(Pattern, Arc<str>),
     /// The channel is not shared.
-    Own(Pattern, u64),
+    Exclusive(Pattern, u64),
 }
 
 impl ChannelKey {
     const fn pattern(&self) -> &Pattern {
-        let (Self::Ring(pattern, _) | Self::Group(pattern, _) | Self::Own(pattern, _)) = self;
+        let (Self::Ring(pattern, _) | Self::Group(pattern, _) | Self::Exclusive(pattern, _)) = self;
         pattern
     }
 }
@@ -77,6 +97,7 @@ impl ChannelKey {
 /// Holds messages until subscriptions read them.
 #[derive(Debug)]
 struct Channel {
+    /// Identifies the channel, and orders the reservations of publishers.
     number: u64,
     /// Whether readers are woken for each message.
     is_small: bool,
@@ -105,11 +126,11 @@ pub(crate) enum Read {
 /// Dropping the batch wakes each waiting subscriber once. Subscribers with a capacity below 1,024 are woken
 /// for each message instead, because the rest of the batch might exceed their capacity.
 #[derive(Debug, Default)]
-pub struct Lot {
+pub struct DeliveryBatch {
     wakers: Vec<Waker>,
 }
 
-/// A subscription under [`Overflow::Block`] has no room. No subscription got the message, which is returned
+/// A subscription under [`Overflow::Block`] is full. No subscription got the message, which is returned
 /// here.
 #[derive(Clone, Debug)]
 pub struct Full(pub Message);
@@ -126,11 +147,11 @@ impl Hub {
             backend,
             routes: Routes::default(),
             channels: Mutex::default(),
-            last: AtomicU64::new(0),
+            next_number: AtomicU64::new(0),
         }))
     }
 
-    /// Subscribes to all messages delivered from now on. The subscription owns `link`, and drops it when it
+    /// Subscribes to all messages delivered from now on. The subscription owns `hook`, and drops it when it
     /// ends.
     ///
     /// # Errors
@@ -140,52 +161,57 @@ impl Hub {
         &self,
         pattern: &Pattern,
         options: &Options,
-        link: Option<Box<dyn Link>>,
+        hook: Option<Box<dyn SubscriptionHook>>,
     ) -> Result<Subscription, Closed> {
-        Ok(Subscription::new(self.enter(pattern, options)?, options, link))
+        Ok(Subscription::new(
+            self.add_reader(pattern, options)?,
+            options,
+            hook,
+        ))
     }
 
-    fn enter(&self, pattern: &Pattern, options: &Options) -> Result<ChannelReader, Closed> {
+    /// Joins the channel for this pattern and these options, and creates it if there is none.
+    fn add_reader(&self, pattern: &Pattern, options: &Options) -> Result<ChannelReader, Closed> {
         let hub = &self.0;
         let mut channels = hub.channels.lock();
         if channels.is_closed {
             return Err(Closed);
         }
 
-        let number = hub.last.fetch_add(1, Ordering::Relaxed);
+        let number = hub.next_number.fetch_add(1, Ordering::Relaxed);
         let key = match (&options.group, options.overflow.unwrap_or_default()) {
             (Some(group), _) => ChannelKey::Group(pattern.clone(), Arc::clone(group)),
             (None, Overflow::DropOldest) => ChannelKey::Ring(pattern.clone(), options.capacity),
-            (None, _) => ChannelKey::Own(pattern.clone(), number),
+            (None, _) => ChannelKey::Exclusive(pattern.clone(), number),
         };
 
-        let known = channels
+        let existing = channels
             .open
             .get(&key)
             .filter(|channel| !channel.is_over())
             .cloned();
 
-        let channel = known.clone().unwrap_or_else(|| {
+        let channel = existing.clone().unwrap_or_else(|| {
             let kind = match key {
                 ChannelKey::Ring(..) => Kind::Ring(Ring::new(options.capacity)),
-                ChannelKey::Group(..) | ChannelKey::Own(..) => {
+                ChannelKey::Group(..) | ChannelKey::Exclusive(..) => {
                     Kind::Queue(Queue::new(options.capacity, options.overflow.unwrap_or_default()))
                 }
             };
 
             Arc::new(Channel {
                 number,
-                is_small: options.capacity < SMALL,
+                is_small: options.capacity < SMALL_CAPACITY,
                 kind,
             })
         });
 
-        let place = match &channel.kind {
-            Kind::Ring(ring) => ring.enter(),
-            Kind::Queue(queue) => queue.enter(),
+        let index = match &channel.kind {
+            Kind::Ring(ring) => ring.add_reader(),
+            Kind::Queue(queue) => queue.add_reader(),
         };
 
-        if known.is_none() {
+        if existing.is_none() {
             channels.open.insert(key.clone(), Arc::clone(&channel));
             hub.routes.insert(pattern, Arc::clone(&channel));
         }
@@ -196,7 +222,7 @@ impl Hub {
             hub: Arc::clone(hub),
             key,
             channel,
-            index: place,
+            index,
         })
     }
 
@@ -204,73 +230,80 @@ impl Hub {
     ///
     /// # Errors
     ///
-    /// [`Full`] when a subscription under [`Overflow::Block`] has no room.
-    pub fn try_deliver(&self, message: Message, batch: &mut Lot) -> Result<(), Full> {
+    /// [`Full`] when a subscription under [`Overflow::Block`] has no capacity left.
+    pub fn try_deliver(&self, message: Message, batch: &mut DeliveryBatch) -> Result<(), Full> {
         let found = Match::of(message.topic(), &self.0.routes);
-        let blocking = found.channels.iter().filter_map(|channel| channel.blocking());
-        let result = if found.blocks && !queue::try_take_room(blocking) {
+        let blocking_queues = found
+            .channels
+            .iter()
+            .filter_map(|channel| channel.blocking_queue());
+        let result = if found.blocks && !queue::try_reserve(blocking_queues) {
             Err(Full(message))
         } else {
             // The last channel gets the message itself, which saves a clone.
             if let Some((last, others)) = found.channels.split_last() {
-                others
-                    .iter()
-                    .for_each(|channel| channel.push(message.clone(), &mut batch.wakers));
+                for channel in others {
+                    channel.push(message.clone(), &mut batch.wakers);
+                }
                 last.push(message, &mut batch.wakers);
             }
 
             Ok(())
         };
 
-        found.keep();
+        found.cache();
         result
     }
 
-    /// Delivers a message once all matching subscriptions have room for it.
+    /// Delivers a message once all matching subscriptions have capacity for it.
     ///
     /// Cancel-safe: a dropped call has delivered the message to no subscription.
     ///
     /// # Errors
     ///
     /// [`Closed`] when the hub is closed during the wait.
-    pub async fn deliver(&self, message: Message, batch: &mut Lot) -> Result<(), Closed> {
+    pub async fn deliver(&self, message: Message, batch: &mut DeliveryBatch) -> Result<(), Closed> {
         let Err(Full(message)) = self.try_deliver(message, batch) else {
             return Ok(());
         };
 
+        // The subscribers must run now, or they would never free capacity.
         batch.wake();
+
         let mut channels = Vec::new();
         self.0
             .routes
             .for_each(message.topic(), |channel| channels.push(Arc::clone(channel)));
 
-        // All publishers reserve room in the same order, so they cannot deadlock.
+        // All publishers reserve capacity in the same order, so they cannot deadlock.
         channels.sort_unstable_by_key(|channel| channel.number);
-        let mut rooms = Vec::new();
-        for queue in channels.iter().filter_map(|channel| channel.blocking()) {
-            rooms.push(queue.reserve().await);
+        let mut reservations = Vec::new();
+        for queue in channels.iter().filter_map(|channel| channel.blocking_queue()) {
+            reservations.push(queue.reserve().await);
         }
 
         if self.0.channels.lock().is_closed {
             return Err(Closed);
         }
 
-        rooms.into_iter().for_each(queue::ReservedRoom::fill);
-        channels
-            .iter()
-            .for_each(|channel| channel.push(message.clone(), &mut batch.wakers));
+        for reservation in reservations {
+            reservation.commit();
+        }
+        for channel in &channels {
+            channel.push(message.clone(), &mut batch.wakers);
+        }
         Ok(())
     }
 
     /// Reports to every subscription that messages may be missing at this point.
     pub fn gap(&self, cause: Cause) {
-        self.gap_of(cause, |_| true);
+        self.gap_where(cause, |_| true);
     }
 
-    /// Reports a gap to the subscriptions whose pattern `concerns` selects.
-    pub fn gap_of(&self, cause: Cause, concerns: impl Fn(&Pattern) -> bool) {
+    /// Reports a gap to the subscriptions whose pattern `is_affected` selects.
+    pub fn gap_where(&self, cause: Cause, is_affected: impl Fn(&Pattern) -> bool) {
         for (key, channel) in &self.0.channels.lock().open {
-            if !concerns(key.pattern()) {
+            if !is_affected(key.pattern()) {
                 continue;
             }
 
@@ -295,7 +328,7 @@ impl Hub {
     }
 }
 
-impl Lot {
+impl DeliveryBatch {
     /// Wakes the subscribers that wait for the messages delivered so far.
     pub fn wake(&mut self) {
         if !self.wakers.is_empty() {
@@ -307,10 +340,12 @@ impl Lot {
 /// This is a function of its own, so that a delivery that wakes no subscriber stays short.
 #[cold]
 fn wake_all(wakers: Vec<Waker>) {
-    wakers.into_iter().for_each(Waker::wake);
+    for waker in wakers {
+        waker.wake();
+    }
 }
 
-impl Drop for Lot {
+impl Drop for DeliveryBatch {
     #[inline]
     fn drop(&mut self) {
         self.wake();
@@ -345,12 +380,13 @@ impl Channel {
         }
     }
 
+    /// Returns whether the channel accepts no more messages, so that no subscription may join it.
     fn is_over(&self) -> bool {
         matches!(&self.kind, Kind::Queue(queue) if queue.is_over())
     }
 
     /// Returns the queue if publishers wait for it.
-    fn blocking(&self) -> Option<&Queue> {
+    fn blocking_queue(&self) -> Option<&Queue> {
         match &self.kind {
             Kind::Queue(queue) if queue.blocks() => Some(queue),
             Kind::Queue(_) | Kind::Ring(_) => None,
@@ -398,12 +434,12 @@ impl Drop for ChannelReader {
     fn drop(&mut self) {
         // Hold the lock, so that no subscription joins in the meantime.
         let mut channels = self.hub.channels.lock();
-        let left = match &self.channel.kind {
-            Kind::Ring(ring) => ring.leave(self.index),
-            Kind::Queue(queue) => queue.leave(self.index),
+        let remaining = match &self.channel.kind {
+            Kind::Ring(ring) => ring.remove_reader(self.index),
+            Kind::Queue(queue) => queue.remove_reader(self.index),
         };
 
-        if left == 0 {
+        if remaining == 0 {
             // A new channel may have replaced this one.
             if channels.open.get(&self.key) == Some(&self.channel) {
                 channels.open.remove(&self.key);

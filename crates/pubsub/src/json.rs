@@ -25,7 +25,8 @@ impl Message {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the value has no JSON form, such as a map whose keys are tuples.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the value has no JSON form, such as a map whose keys are
+    /// tuples.
     pub fn from_json<T: Serialize + ?Sized>(topic: &Topic, value: &T) -> Result<Self> {
         let payload = serde_json::to_vec(value).map_err(|error| {
             let text = format!("{} has no JSON form: {error}", type_name::<T>());
@@ -39,7 +40,8 @@ impl Message {
     ///
     /// # Errors
     ///
-    /// `Corrupt` if the payload is not the JSON of a `T`. The subscription is not affected.
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) if the payload is not the JSON of a `T`. The subscription is
+    /// not affected.
     pub fn json<'a, T: Deserialize<'a>>(&'a self) -> Result<T> {
         serde_json::from_slice(self.payload()).map_err(|error| {
             let text = format!(

@@ -13,7 +13,7 @@
 //! | messages that together exceed the limit of a Kafka topic | are sent in parts |
 //! | closing | takes at most [`KafkaBuilder::drain`] plus the time that the brokers need. Groups receive messages only during the first half of `drain`; other members get the rest |
 //! | first member of a new group | waits in `subscribe` until the brokers have formed the group, which takes 3 s by default |
-//! | [`Overflow::Block`](crate::Overflow::Block) | leaves messages on the brokers until there is room |
+//! | [`Overflow::Block`](crate::Overflow::Block) | leaves messages on the brokers until the subscriber has capacity |
 //! | Kafka topic for a new first token | is found within [`KafkaBuilder::discovery`], and read from its beginning |
 //! | new partition of a Kafka topic | is found within the same time, but by groups within 5 minutes |
 //! | start of a group | is when its first member subscribes, or when its Kafka topic is created while it has a member |
@@ -40,9 +40,9 @@ use self::{
     names::Discovery,
     producer::Producer,
     subscribe::Readers,
-    topics::{PublishTarget, Topics, share},
+    topics::{PublishTarget, Topics, take_and_copy},
 };
-use crate::{Bus, Capability, Message, Options, Pattern, Subscription, hub::Publisher, telemetry};
+use crate::{Bus, Capability, Message, Options, Pattern, Subscription, backend::Publisher, telemetry};
 
 mod builder;
 mod decoder;
@@ -51,6 +51,7 @@ mod group;
 mod in_flight;
 mod names;
 mod offsets;
+mod partition_offset;
 mod partitions;
 mod poller;
 mod producer;
@@ -58,18 +59,20 @@ mod reader;
 mod record;
 mod removal;
 mod source;
+mod stats;
 mod subscribe;
 mod topics;
 
 pub use builder::{Compression, KafkaBuilder};
+pub use stats::KafkaStats;
 
 const BACKEND: &str = KafkaBus::CAPABILITY.backend;
 
-/// The first pause before a new subscription looks for its Kafka topic again.
-const SOON: Duration = Duration::from_millis(20);
+/// The first delay before a new subscription looks for its Kafka topic again.
+const FIRST_DISCOVERY_DELAY: Duration = Duration::from_millis(20);
 /// A pattern that begins with a wildcard lists all Kafka topics at every discovery. Patterns with a later
 /// wildcard do so this many times less often.
-const SELDOM: u32 = 10;
+const DOTTED_LISTING_FACTOR: u32 = 10;
 
 /// A bus on Apache Kafka.
 ///
@@ -93,20 +96,12 @@ pub struct KafkaBus {
     publisher: Publisher,
 }
 
-/// Counters of a [`KafkaBus`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct KafkaStats {
-    /// The number of records received from the brokers, whether or not a pattern matched them.
-    pub records: u64,
-    /// The total size of their keys and payloads, in bytes.
-    pub bytes: u64,
-}
-
+/// What the clones of a bus share.
 struct Inner {
     kafka: Kafka,
     producer: Arc<Producer>,
     topics: Topics,
+    /// The threads that poll consumers for the subscriptions.
     readers: Readers,
     drain: Duration,
     /// Notified of new subscriptions.
@@ -128,7 +123,7 @@ impl KafkaBus {
     ///
     /// # Errors
     ///
-    /// Those of [`KafkaBuilder::build`].
+    /// [`ErrorKind::Config`] if the driver refuses the settings of the connection.
     pub fn new(kafka: Kafka) -> Result<Self> {
         Self::builder().build(kafka)
     }
@@ -148,7 +143,7 @@ impl KafkaBus {
         }
     }
 
-    fn open(&self, op: &'static str) -> Result<()> {
+    fn ensure_open(&self, op: &'static str) -> Result<()> {
         if self.shared.is_closed.load(Ordering::Acquire) {
             Err(closed(op))
         } else {
@@ -157,25 +152,25 @@ impl KafkaBus {
     }
 
     async fn send(&self, message: Message) -> Result<()> {
-        self.open("publish")?;
-        check(&message)?;
+        self.ensure_open("publish")?;
+        validate(&message)?;
         let message = self.publisher.stamp(message);
 
         let token = message.topic().first_token();
-        let target = match self.shared.topics.known(token) {
+        let target = match self.shared.topics.cached_target(token) {
             Some(target) => target,
             None => self.shared.targets(slice::from_ref(&message)).await.remove(0)?,
         };
 
         let sent = self.shared.producer.send(&target, &message).await;
-        self.shared.note(&sent, token);
+        self.shared.forget_if_unavailable(&sent, token);
         sent
     }
 
     async fn send_all(&self, messages: Vec<Message>) -> Vec<Result<()>> {
         let mut results: Vec<_> = messages
             .iter()
-            .map(|message| self.open("publish").and_then(|()| check(message)))
+            .map(|message| self.ensure_open("publish").and_then(|()| validate(message)))
             .collect();
         let valid = messages
             .into_iter()
@@ -184,40 +179,43 @@ impl KafkaBus {
 
         let valid: Vec<_> = valid.map(|(message, _)| self.publisher.stamp(message)).collect();
         let found = self.shared.targets(&valid).await;
-        let mut places = Vec::new();
+
+        // Each message with a target is sent, and its outcome goes into its slot of `results`.
+        let mut result_slots = Vec::new();
         let mut sendable = Vec::new();
         let mut targets = Vec::new();
 
-        let valid_places = results.iter_mut().filter(|result| result.is_ok());
-        for ((place, message), target) in valid_places.zip(valid).zip(found) {
+        let valid_slots = results.iter_mut().filter(|result| result.is_ok());
+        for ((slot, message), target) in valid_slots.zip(valid).zip(found) {
             match target {
                 Ok(target) => {
-                    places.push(place);
+                    result_slots.push(slot);
                     sendable.push(message);
                     targets.push(target);
                 }
-                Err(error) => *place = Err(error),
+                Err(error) => *slot = Err(error),
             }
         }
 
         let sent = self.shared.producer.send_all(&sendable, &targets).await;
-        for ((place, sent), message) in places.into_iter().zip(sent).zip(&sendable) {
-            self.shared.note(&sent, message.topic().first_token());
-            *place = sent;
+        for ((slot, sent), message) in result_slots.into_iter().zip(sent).zip(&sendable) {
+            self.shared
+                .forget_if_unavailable(&sent, message.topic().first_token());
+            *slot = sent;
         }
 
         results
     }
 
-    async fn read(&self, pattern: &Pattern, mut options: Options) -> Result<Subscription> {
+    async fn start_subscription(&self, pattern: &Pattern, mut options: Options) -> Result<Subscription> {
         options.check(&Self::CAPABILITY)?;
-        self.open("subscribe")?;
+        self.ensure_open("subscribe")?;
         let topics = self.shared.topics.find(pattern).await?;
         let subscription = self.shared.readers.subscribe(pattern, &options, topics).await?;
         self.shared.new_subscription.notify_one();
 
         // A subscription that started while the bus was closing would never end, so check again.
-        self.open("subscribe").map(|()| subscription)
+        self.ensure_open("subscribe").map(|()| subscription)
     }
 }
 
@@ -231,50 +229,54 @@ impl Clone for KafkaBus {
 }
 
 impl Inner {
-    /// Returns the target of each message, or the error for that message.
+    /// Returns the Kafka topic to which each message is sent, or the error for that message.
     async fn targets(&self, messages: &[Message]) -> Vec<Result<Arc<PublishTarget>>> {
-        let mut targets = Vec::with_capacity(messages.len());
+        let mut cached = Vec::with_capacity(messages.len());
         let mut missing = Vec::new();
+        let mut previous_token = "";
 
-        let mut last = "";
         for token in messages.iter().map(|message| message.topic().first_token()) {
-            let same = targets.last().filter(|_| token == last).cloned();
-            let target = same.unwrap_or_else(|| self.topics.known(token));
+            // Neighbours in a batch usually share their first token, which saves the lookup.
+            let previous = cached.last().filter(|_| token == previous_token).cloned();
+            let target = previous.unwrap_or_else(|| self.topics.cached_target(token));
             if target.is_none() {
                 missing.push(token);
             }
 
-            targets.push(target);
-            last = token;
+            cached.push(target);
+            previous_token = token;
         }
 
-        let mut made = HashMap::new();
+        let mut created = HashMap::new();
         if !missing.is_empty() {
             missing.sort_unstable();
             missing.dedup();
-            let (results, topics) = self.topics.make(&missing).await;
+            let (results, topics) = self.topics.find_or_create(&missing).await;
 
+            // The subscriptions of this bus learn of the new topics now, not at the next discovery.
             if !self.readers.is_empty() {
                 self.topics.wait_for_brokers(&topics).await;
                 self.readers.update(&topics.into());
             }
-            made.extend(missing.into_iter().zip(results));
+            created.extend(missing.into_iter().zip(results));
         }
 
-        let result = |(target, message): (Option<_>, &Message)| match target {
-            Some(target) => Ok(target),
-            None => match made.get_mut(message.topic().first_token()) {
-                Some(Ok(target)) => Ok(Arc::clone(target)),
-                Some(Err(error)) => Err(share(error)),
-                None => Err(closed("publish")),
-            },
-        };
-
-        targets.into_iter().zip(messages).map(result).collect()
+        cached
+            .into_iter()
+            .zip(messages)
+            .map(|(target, message)| match target {
+                Some(target) => Ok(target),
+                None => match created.get_mut(message.topic().first_token()) {
+                    Some(Ok(target)) => Ok(Arc::clone(target)),
+                    Some(Err(error)) => Err(take_and_copy(error)),
+                    None => Err(closed("publish")),
+                },
+            })
+            .collect()
     }
 
     /// Forgets a Kafka topic that no longer exists, so that the next message finds or creates it.
-    fn note(&self, sent: &Result<()>, token: &str) {
+    fn forget_if_unavailable(&self, sent: &Result<()>, token: &str) {
         if let Err(error) = sent
             && error.kind() == ErrorKind::Unavailable
         {
@@ -283,40 +285,40 @@ impl Inner {
     }
 
     /// Looks for new and re-created Kafka topics, as long as the bus exists.
-    async fn discover(shared: Weak<Self>, every: Duration, new_subscription: Arc<Notify>) {
-        let mut pause = every;
-        let mut listed = Instant::now();
+    async fn discover(shared: Weak<Self>, interval: Duration, new_subscription: Arc<Notify>) {
+        let mut delay = interval;
+        let mut listed_at = Instant::now();
+        let mut next = listed_at + delay;
 
-        let mut next = listed + pause;
         loop {
             if timeout_at(next, new_subscription.notified()).await.is_ok() {
-                // The topic may be about to be created.
-                pause = SOON.min(every);
-                next = next.min(Instant::now() + pause);
+                // The topic of a new subscription may be about to be created: check soon, then back off.
+                delay = FIRST_DISCOVERY_DELAY.min(interval);
+                next = next.min(Instant::now() + delay);
                 continue;
             }
 
             let Some(shared) = shared.upgrade() else { return };
             let wanted = shared.readers.wanted();
-            let lists = match wanted.others {
+            let list_all = match wanted.others {
                 Discovery::None => false,
-                Discovery::Dotted => listed.elapsed() >= every.saturating_mul(SELDOM),
-                Discovery::Any => listed.elapsed() >= every,
+                Discovery::Dotted => listed_at.elapsed() >= interval.saturating_mul(DOTTED_LISTING_FACTOR),
+                Discovery::Any => listed_at.elapsed() >= interval,
             };
 
-            if lists {
-                listed = Instant::now();
+            if list_all {
+                listed_at = Instant::now();
             }
 
             // The next round repeats a request that failed.
-            if let Ok(topics) = shared.topics.look(wanted, lists).await
+            if let Ok(topics) = shared.topics.query_selection(wanted, list_all).await
                 && !topics.is_empty()
             {
                 shared.readers.update(&topics.into());
             }
 
-            pause = pause.saturating_mul(2).min(every);
-            next = Instant::now() + pause;
+            delay = delay.saturating_mul(2).min(interval);
+            next = Instant::now() + delay;
         }
     }
 }
@@ -335,11 +337,11 @@ impl Bus for KafkaBus {
     }
 
     async fn subscribe(&self, pattern: &Pattern, options: Options) -> Result<Subscription> {
-        telemetry::subscribe(BACKEND, self.read(pattern, options)).await
+        telemetry::subscribe(BACKEND, self.start_subscription(pattern, options)).await
     }
 
     async fn health(&self) -> Result<()> {
-        self.open("health")?;
+        self.ensure_open("health")?;
 
         if let Some(error) = self
             .shared
@@ -356,23 +358,26 @@ impl Bus for KafkaBus {
     async fn close(&self) -> Result<()> {
         let shared = &self.shared;
         shared.is_closed.store(true, Ordering::Release);
-        let until = Instant::now() + shared.drain;
-        let readers = shared.readers.stop(until);
+        let drain_deadline = Instant::now() + shared.drain;
+        let readers = shared.readers.stop(drain_deadline);
         let producer = Arc::clone(&shared.producer);
         let drain = shared.drain;
         let flushed = blocking("close", move || producer.close(drain)).await;
 
         // The readers commit the acknowledged messages, and leave their groups.
-        let latest = until + shared.kafka.request_deadline();
-        let mut left = Ok(());
+        let commit_deadline = drain_deadline + shared.kafka.request_deadline();
+        let mut committed = Ok(());
         for reader in readers {
-            if timeout_at(latest, reader.end()).await.is_err() {
+            if timeout_at(commit_deadline, reader.wait_until_ended())
+                .await
+                .is_err()
+            {
                 let text = "the brokers did not confirm the offsets in time";
-                left = Err(Error::new(ErrorKind::Timeout, BACKEND, "close", text));
+                committed = Err(Error::new(ErrorKind::Timeout, BACKEND, "close", text));
             }
         }
 
-        flushed.and(left).and(shared.kafka.close().await)
+        flushed.and(committed).and(shared.kafka.close().await)
     }
 }
 
@@ -384,25 +389,24 @@ impl Drop for Inner {
 
 backends::impl_debug!(Inner { kafka, readers });
 
-fn check(message: &Message) -> Result<()> {
-    let key = message.key().map_or(0, Bytes::len);
-    let bytes = message.payload().len() + key + message.headers().encoded().len();
-    let text = if bytes > KafkaBus::CAPABILITY.max_bytes {
-        format!(
-            "a message of {bytes} bytes; the maximum is {}",
-            KafkaBus::CAPABILITY.max_bytes
-        )
-    } else if message
-        .headers()
-        .iter()
-        .any(|(name, _)| name.contains(&0) || str::from_utf8(name).is_err())
-    {
-        "the name of a header is not UTF-8, or has a zero in it".to_owned()
-    } else {
-        return Ok(());
-    };
+/// Refuses a message that is too large, or has a header name that the driver cannot send.
+fn validate(message: &Message) -> Result<()> {
+    let max_bytes = KafkaBus::CAPABILITY.max_bytes;
+    let key_len = message.key().map_or(0, Bytes::len);
+    let bytes = message.payload().len() + key_len + message.headers().encoded().len();
+    if bytes > max_bytes {
+        let text = format!("a message of {bytes} bytes; the maximum is {max_bytes}");
+        return Err(Error::new(ErrorKind::Invalid, BACKEND, "publish", text));
+    }
 
-    Err(Error::new(ErrorKind::Invalid, BACKEND, "publish", text))
+    for (name, _) in message.headers().iter() {
+        if name.contains(&0) || str::from_utf8(name).is_err() {
+            let text = "the name of a header is not UTF-8, or has a zero in it";
+            return Err(Error::new(ErrorKind::Invalid, BACKEND, "publish", text));
+        }
+    }
+
+    Ok(())
 }
 
 fn closed(op: &'static str) -> Error {

@@ -1,22 +1,39 @@
-// How a message travels: `Bus::publish` passes it to the backend. Every backend delivers the messages that it
-// receives to a `Hub`, which looks up the matching subscriptions in `Routes` and queues the message for each.
-// `Subscription::next` returns the queued messages; if there was no room for some, it reports the loss at
-// their place.
-
+//! Publish/subscribe in memory, on Redis and on Kafka.
+//!
+//! [`Bus`]: crate::Bus
+//! [`Options::capacity`]: crate::Options::capacity
+//! [`Overflow`]: crate::Overflow
+//! [`Origin`]: crate::Origin
+//! [`Capability`]: crate::Capability
+//! [`Requester`]: crate::Requester
+//! [`SharedBus`]: crate::SharedBus
+//! [`backend::Hub`]: crate::backend::Hub
+//!
 // The examples in the README need these features.
 #![cfg_attr(any(not(doctest), all(feature = "json", feature = "kafka", feature = "redis")), doc = include_str!("../README.md"))]
+//!
+//! ## How a message travels
+//!
+//! 1. [`Bus::publish`] numbers the message, and passes it to the backend.
+//! 2. In each subscribing process, the backend delivers it to a [`backend::Hub`].
+//! 3. The hub finds the matching subscriptions in its [`Routes`], and queues the message for each. If a queue
+//!    is full, its [`Overflow`] policy applies.
+//! 4. [`Subscription::next`] returns the queued messages, and an [`Event`] for each loss where it occurred.
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 // Some tests run both inside and outside of this crate, and refer to it by name.
 #[cfg(test)]
 extern crate self as pubsub;
 
+pub mod backend;
 #[cfg(feature = "conformance")]
 pub mod conformance;
+mod deprecated;
 mod event;
-pub mod frame;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod headers;
+#[doc(hidden)]
 pub mod hub;
 #[cfg(feature = "json")]
 mod json;
@@ -43,6 +60,8 @@ mod trie;
 pub use crate::kafka::{Compression, KafkaBuilder, KafkaBus, KafkaStats};
 #[cfg(feature = "redis")]
 pub use crate::redis::RedisBus;
+#[doc(hidden)]
+pub use backend::frame;
 pub use event::{Cause, Event};
 pub use headers::Headers;
 pub use memory::Memory;

@@ -1,3 +1,6 @@
+//! The bus within one process. Publishing delivers straight to the [`Hub`], which queues the message for each
+//! matching subscription.
+
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering},
@@ -7,7 +10,7 @@ use backends::{Error, ErrorKind, Result, Retry};
 
 use crate::{
     Bus, Capability, Message, Options, Pattern, Subscription,
-    hub::{Closed, Hub, Lot, Publisher},
+    backend::{Closed, DeliveryBatch, Hub, Publisher},
     telemetry::{self, Results as _},
 };
 
@@ -57,32 +60,35 @@ impl Memory {
     ///
     /// # Errors
     ///
-    /// `Closed` after [`close`](Bus::close). `Overloaded` when a subscription under
-    /// [`Overflow::Block`](crate::Overflow::Block) has no room; no subscription has received the message
-    /// then.
+    /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Bus::close).
+    /// [`Overloaded`](crate::ErrorKind::Overloaded) when a subscription under
+    /// [`Overflow::Block`](crate::Overflow::Block) is full; no subscription has received the message then.
     pub fn try_publish(&self, message: Message) -> Result<()> {
-        let result = self.open("publish").and_then(|()| {
-            let message = self.publisher.stamp(message);
-            self.shared
-                .hub
-                .try_deliver(message, &mut Lot::default())
-                .map_err(|_| {
-                    error(
-                        ErrorKind::Overloaded,
-                        "publish",
-                        "a subscription that blocks publishers has no room",
-                    )
-                })?;
-
-            self.still_open()
-        });
-
-        telemetry::published(CAPABILITY.backend, result.each());
+        let result = self.try_deliver(message);
+        telemetry::published(CAPABILITY.backend, result.per_message());
         result
     }
 
-    async fn deliver(&self, message: Message, batch: &mut Lot) -> Result<()> {
-        self.open("publish")?;
+    #[inline]
+    fn try_deliver(&self, message: Message) -> Result<()> {
+        self.ensure_open("publish")?;
+        let message = self.publisher.stamp(message);
+
+        if self
+            .shared
+            .hub
+            .try_deliver(message, &mut DeliveryBatch::default())
+            .is_err()
+        {
+            let text = "a subscription that blocks publishers is full";
+            return Err(error(ErrorKind::Overloaded, "publish", text));
+        }
+
+        self.ensure_still_open()
+    }
+
+    async fn deliver(&self, message: Message, batch: &mut DeliveryBatch) -> Result<()> {
+        self.ensure_open("publish")?;
         let message = self.publisher.stamp(message);
 
         self.shared
@@ -91,16 +97,16 @@ impl Memory {
             .await
             .map_err(|Closed| closed("publish"))?;
 
-        self.still_open()
+        self.ensure_still_open()
     }
 
     /// If the bus was closed during the call, some subscriptions may not have received the message.
-    fn still_open(&self) -> Result<()> {
-        self.open("publish")
+    fn ensure_still_open(&self) -> Result<()> {
+        self.ensure_open("publish")
             .map_err(|error| error.with_retry(Retry::Ambiguous))
     }
 
-    fn open(&self, op: &'static str) -> Result<()> {
+    fn ensure_open(&self, op: &'static str) -> Result<()> {
         if self.shared.is_closed.load(Ordering::Acquire) {
             Err(closed(op))
         } else {
@@ -130,13 +136,17 @@ impl Bus for Memory {
     }
 
     async fn publish(&self, message: Message) -> Result<()> {
-        telemetry::publish(CAPABILITY.backend, self.deliver(message, &mut Lot::default())).await
+        telemetry::publish(
+            CAPABILITY.backend,
+            self.deliver(message, &mut DeliveryBatch::default()),
+        )
+        .await
     }
 
     async fn publish_batch(&self, messages: Vec<Message>) -> Vec<Result<()>> {
         let call = async {
             let mut results = Vec::with_capacity(messages.len());
-            let mut batch = Lot::default();
+            let mut batch = DeliveryBatch::default();
             for message in messages {
                 results.push(self.deliver(message, &mut batch).await);
                 if results.len() % WAKE_EVERY == 0 {
@@ -163,7 +173,7 @@ impl Bus for Memory {
     }
 
     async fn health(&self) -> Result<()> {
-        self.open("health")
+        self.ensure_open("health")
     }
 
     async fn close(&self) -> Result<()> {

@@ -1,3 +1,6 @@
+//! Messages, and what a backend attaches to them: the origin that numbers them, and the receipt through which
+//! they are acknowledged.
+
 use std::{
     fmt,
     hash::{BuildHasher, RandomState},
@@ -53,7 +56,7 @@ static NONE: Attributes = Attributes {
 ///
 /// Each handle of a bus is a publisher, and numbers its messages from 1. A subscription that receives all
 /// messages of a publisher can therefore detect each loss as a missing number. A
-/// [`Lagged`](crate::Event::Lagged) or [`Gap`](crate::Event::Gap) event reports the loss at that place. A
+/// [`Lagged`](crate::Event::Lagged) or [`Gap`](crate::Event::Gap) event reports the loss where it occurred. A
 /// number is also missing if the call that published the message failed or was dropped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Origin {
@@ -65,23 +68,25 @@ pub struct Origin {
 
 /// Receives acknowledgements for messages. A backend that stores messages implements this.
 pub trait Acknowledge: fmt::Debug + Send + Sync {
-    /// Called before a subscriber receives the message at this place. Returns `false` if the message no
+    /// Called before a subscriber receives the message at this position. Returns `false` if the message no
     /// longer belongs to this process; no subscriber receives it then.
+    #[doc(alias = "claim")]
     fn take(&self, position: u64) -> bool {
         let _ = position;
         true
     }
 
-    /// Called when the message at this place is acknowledged, possibly more than once and in any order.
+    /// Called when the message at this position is acknowledged, possibly more than once and in any order.
     fn acknowledge(&self, position: u64);
 }
 
-/// The place of a message in a backend that stores messages.
+/// The position of a message in a backend that stores messages.
 #[derive(Clone, Debug)]
 pub struct Receipt {
     /// Receives the acknowledgement, if the backend needs one.
     pub log: Option<Arc<dyn Acknowledge>>,
-    /// The place of the message, numbered by the backend.
+    /// The position of the message, such as an offset, numbered by the backend.
+    #[doc(alias = "position", alias = "offset")]
     pub place: u64,
 }
 
@@ -92,14 +97,16 @@ impl Receipt {
     }
 
     pub(crate) fn acknowledge(&self) {
-        self.log.iter().for_each(|log| log.acknowledge(self.place));
+        if let Some(log) = &self.log {
+            log.acknowledge(self.place);
+        }
     }
 }
 
 impl Message {
     /// Creates a message without a key or headers.
     pub fn new(topic: &Topic, payload: impl Into<Bytes>) -> Self {
-        Received::new(topic.clone(), payload.into(), Origin::default()).build()
+        MessageBuilder::new(topic.clone(), payload.into(), Origin::default()).build()
     }
 
     /// Sets the key, which names the subject of the message. Messages with the same key keep their order on
@@ -183,7 +190,9 @@ impl Message {
     /// Acknowledges the message. This has an effect only under [`Acks::Manual`](crate::Acks::Manual), and
     /// only the first time.
     pub fn ack(&self) {
-        self.0.receipt.iter().for_each(Receipt::acknowledge);
+        if let Some(receipt) = &self.0.receipt {
+            receipt.acknowledge();
+        }
     }
 
     pub(crate) fn receipt(&self) -> Option<&Receipt> {
@@ -242,9 +251,9 @@ impl Body {
 
 /// Builds a message from the data that a backend received.
 #[derive(Debug)]
-pub struct Received(Body);
+pub struct MessageBuilder(Body);
 
-impl Received {
+impl MessageBuilder {
     /// Starts a message without a key, headers or an id.
     #[must_use]
     pub fn new(topic: Topic, payload: Bytes, origin: Origin) -> Self {
@@ -320,7 +329,7 @@ impl fmt::Debug for Message {
 #[derive(Debug)]
 pub struct Publisher {
     id: u64,
-    last: AtomicU64,
+    last_sequence: AtomicU64,
 }
 
 impl Publisher {
@@ -330,7 +339,7 @@ impl Publisher {
     pub fn stamp(&self, message: Message) -> Message {
         message.stamped(|| Origin {
             publisher: self.id,
-            sequence: self.last.fetch_add(1, Ordering::Relaxed) + 1,
+            sequence: self.last_sequence.fetch_add(1, Ordering::Relaxed) + 1,
         })
     }
 }
@@ -340,7 +349,7 @@ impl Default for Publisher {
     fn default() -> Self {
         Self {
             id: RandomState::new().hash_one(0).max(1),
-            last: AtomicU64::new(0),
+            last_sequence: AtomicU64::new(0),
         }
     }
 }

@@ -1,3 +1,5 @@
+//! Opens a bus on a backend that the configuration chooses.
+
 use std::sync::Arc;
 
 use backends::{Backend, Name, Result, Storage};
@@ -13,8 +15,8 @@ use crate::{DynBus, Memory};
 /// Import [`Bus`](crate::Bus) for its methods. With [`DynBus`] in scope as well, calls are ambiguous.
 pub type SharedBus = Arc<dyn DynBus>;
 
-/// Opens the bus `name` where `backend` says: on Redis, on Kafka, or in the memory of this process. A folder
-/// cannot carry messages, so memory stands for it.
+/// Opens the bus `name` where `backend` says: on Redis, on Kafka, or in the memory of this process. A
+/// directory cannot carry messages, so a backend on disk gets a bus in memory.
 ///
 /// Buses with different names on one server get none of each other's messages. On Redis, it is the bus of
 /// `RedisBus::with_prefix(redis, "name:")`; on Kafka, that of `KafkaBus::builder().prefix("name.")`. A name
@@ -39,8 +41,9 @@ pub type SharedBus = Arc<dyn DynBus>;
 ///
 /// # Errors
 ///
-/// `Unsupported` if no storage can carry messages, or its feature of this crate is not enabled; `Invalid` for
-/// a name that is no valid [`Name`]; `Config` for a Redis database above 30, whose messages cannot be told
+/// [`Unsupported`](crate::ErrorKind::Unsupported) if no storage can carry messages, or its feature of this
+/// crate is not enabled; [`Invalid`](crate::ErrorKind::Invalid) for a name that is no valid [`Name`];
+/// [`Config`](crate::ErrorKind::Config) for a Redis database above 30, whose messages cannot be distinguished
 /// from those of other databases.
 ///
 /// # Cancel safety
@@ -49,30 +52,30 @@ pub type SharedBus = Arc<dyn DynBus>;
 pub async fn open(backend: &Backend, name: &str) -> Result<SharedBus> {
     let name = Name::new(name)?;
 
-    Ok(
-        match backend.choose_volatile("messages", &["memory", "redis", "kafka"])? {
-            Storage::Memory => {
-                let health = async |bus: Arc<dyn DynBus>| bus.as_ref().health().await;
-                backend
-                    .in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new())))
-                    .await?
-            }
-            #[cfg(feature = "redis")]
-            Storage::Redis(redis) => {
-                crate::redis::check_database(redis)?;
-                let name = name.or_substitute(|name| !name.contains('{'));
-                Arc::new(RedisBus::with_prefix(redis.clone(), &format!("{name}:"))?)
-            }
-            #[cfg(feature = "kafka")]
-            Storage::Kafka(kafka) => {
-                let name = name.or_substitute(crate::kafka::is_prefix);
-                Arc::new(
-                    KafkaBus::builder()
-                        .prefix(format!("{name}."))
-                        .build(kafka.clone())?,
-                )
-            }
-            other => return Err(other.not_compiled("pubsub")),
-        },
-    )
+    let bus: SharedBus = match backend.choose_volatile("messages", &["memory", "redis", "kafka"])? {
+        Storage::Memory => {
+            let health = async |bus: Arc<dyn DynBus>| bus.as_ref().health().await;
+            backend
+                .in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new())))
+                .await?
+        }
+        #[cfg(feature = "redis")]
+        Storage::Redis(redis) => {
+            crate::redis::check_database(redis)?;
+            let name = name.or_substitute(|name| !name.contains('{'));
+            Arc::new(RedisBus::with_prefix(redis.clone(), &format!("{name}:"))?)
+        }
+        #[cfg(feature = "kafka")]
+        Storage::Kafka(kafka) => {
+            let name = name.or_substitute(crate::kafka::is_prefix);
+            Arc::new(
+                KafkaBus::builder()
+                    .prefix(format!("{name}."))
+                    .build(kafka.clone())?,
+            )
+        }
+        other => return Err(other.not_compiled("pubsub")),
+    };
+
+    Ok(bus)
 }

@@ -1,3 +1,5 @@
+//! The options of a subscription: its capacity, overflow policy, group, start and acknowledgements.
+
 use std::{fmt, str::FromStr, sync::Arc, time::SystemTime};
 
 use backends::{Error, ErrorKind, Result, text::is_name};
@@ -20,11 +22,11 @@ pub struct Options {
     pub(crate) acks: Acks,
 }
 
-/// What happens to a new message when the subscription has no room for it.
+/// What happens to a new message when the subscription is full.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Overflow {
-    /// The publisher waits for room.
+    /// The publisher waits for capacity.
     Block,
     /// The oldest queued message is dropped.
     #[default]
@@ -32,7 +34,7 @@ pub enum Overflow {
     /// The new message is dropped.
     DropNewest,
     /// The new message replaces the queued one with the same key. Messages without a key use their topic as
-    /// the key. Each key takes one place in the queue; a new key displaces the oldest message.
+    /// the key. Each key takes one slot in the queue; a new key displaces the oldest message.
     Conflate,
     /// The subscription ends after the queued messages.
     Disconnect,
@@ -86,7 +88,7 @@ impl Options {
     }
 
     /// Sets what happens when the queue is full. By default the oldest message is dropped; backends that
-    /// store messages keep them until there is room instead.
+    /// store messages keep them until the queue has capacity.
     #[must_use]
     pub fn overflow(self, overflow: Overflow) -> Self {
         Self {
@@ -122,8 +124,9 @@ impl Options {
     ///
     /// # Errors
     ///
-    /// `Invalid` for contradictory options, and `Unsupported` for those that the backend does not have. The
-    /// message names the option.
+    /// [`Invalid`](crate::ErrorKind::Invalid) for contradictory options, and
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) for those that the backend does not have. The message
+    /// names the option.
     pub fn check(&mut self, capability: &Capability) -> Result<()> {
         let error = |kind, text: &str| Err(Error::new(kind, capability.backend, "subscribe", text));
         if self.capacity == 0 {
@@ -134,37 +137,35 @@ impl Options {
             return error(ErrorKind::Invalid, "the name of the group is empty");
         }
 
-        let lacks = [
-            (!capability.groups && self.group.is_some(), "groups"),
-            (
-                !capability.replay && self.start != Start::New,
-                "a start other than new: it keeps no messages",
-            ),
-            (
-                !capability.acks && self.acks == Acks::Manual,
-                "acknowledging: it keeps no messages",
-            ),
-            (
-                !capability.back_pressure && self.overflow == Some(Overflow::Block),
-                "blocking: it does not wait",
-            ),
-        ];
-
-        match lacks.iter().find(|(lacks, _)| *lacks) {
-            Some((_, what)) => error(
+        if let Some(option) = self.unsupported_option(capability) {
+            return error(
                 ErrorKind::Unsupported,
-                &format!("this backend does not have {what}"),
-            ),
-            None => {
-                let kept = if capability.replay {
-                    Overflow::Block
-                } else {
-                    Overflow::DropOldest
-                };
+                &format!("this backend does not have {option}"),
+            );
+        }
 
-                self.overflow.get_or_insert(kept);
-                Ok(())
-            }
+        // A backend that stores messages can keep them until the subscriber has capacity.
+        let default_overflow = if capability.replay {
+            Overflow::Block
+        } else {
+            Overflow::DropOldest
+        };
+        self.overflow.get_or_insert(default_overflow);
+        Ok(())
+    }
+
+    /// Describes the first option that the backend does not have.
+    fn unsupported_option(&self, capability: &Capability) -> Option<&'static str> {
+        if !capability.groups && self.group.is_some() {
+            Some("groups")
+        } else if !capability.replay && self.start != Start::New {
+            Some("a start other than new: it keeps no messages")
+        } else if !capability.acks && self.acks == Acks::Manual {
+            Some("acknowledging: it keeps no messages")
+        } else if !capability.back_pressure && self.overflow == Some(Overflow::Block) {
+            Some("blocking: it does not wait")
+        } else {
+            None
         }
     }
 }

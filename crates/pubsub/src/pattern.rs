@@ -56,23 +56,23 @@ impl Pattern {
     /// Returns whether the pattern matches `topic`.
     #[must_use]
     pub fn matches(&self, topic: &Topic) -> bool {
-        let own = self.0.tokens();
-        let other = topic.name().tokens();
+        let pattern_tokens = self.0.tokens();
+        let topic_tokens = topic.name().tokens();
 
-        for (place, token) in own.iter().enumerate() {
-            let Some(theirs) = other.get(place) else {
+        for (index, token) in pattern_tokens.iter().enumerate() {
+            let Some(topic_token) = topic_tokens.get(index) else {
                 return false;
             };
 
             match self.0.text_of(*token) {
                 ">" => return true,
                 "*" => {}
-                text if text == topic.name().text_of(*theirs) => {}
+                text if text == topic.name().text_of(*topic_token) => {}
                 _ => return false,
             }
         }
 
-        own.len() == other.len()
+        pattern_tokens.len() == topic_tokens.len()
     }
 
     pub(crate) const fn name(&self) -> &Arc<Name> {

@@ -1,36 +1,38 @@
+//! The position of a subscription, from which another one can continue.
+
 use std::{collections::BTreeMap, fmt, str::FromStr, sync::Arc};
 
 use backends::{Error, ErrorKind, Result};
 
-/// How far a subscription has acknowledged the logs of a backend that stores messages. `Display` and
-/// `FromStr` convert it to and from text for storage.
+/// How far a subscription has acknowledged the logs of a backend that stores messages. On Kafka, a log is a
+/// partition, such as `orders/0`. `Display` and `FromStr` convert it to and from text for storage.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Position(BTreeMap<Arc<str>, u64>);
 
 impl Position {
-    /// Iterates over the logs, each with the place of its first unacknowledged message.
+    /// Iterates over the logs, each with the offset of its first unacknowledged message.
     pub fn iter(&self) -> impl Iterator<Item = (&str, u64)> {
-        self.0.iter().map(|(log, &place)| (&**log, place))
+        self.0.iter().map(|(log, &offset)| (&**log, offset))
     }
 }
 
 impl<S: Into<Arc<str>>> FromIterator<(S, u64)> for Position {
-    fn from_iter<I: IntoIterator<Item = (S, u64)>>(places: I) -> Self {
+    fn from_iter<I: IntoIterator<Item = (S, u64)>>(offsets: I) -> Self {
         Self(
-            places
+            offsets
                 .into_iter()
-                .map(|(log, place)| (log.into(), place))
+                .map(|(log, offset)| (log.into(), offset))
                 .collect(),
         )
     }
 }
 
-/// The format is `log=place,log=place`.
+/// The format is `log=offset,log=offset`.
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.iter().enumerate().try_for_each(|(i, (log, place))| {
+        self.iter().enumerate().try_for_each(|(i, (log, offset))| {
             let comma = if i == 0 { "" } else { "," };
-            write!(f, "{comma}{log}={place}")
+            write!(f, "{comma}{log}={offset}")
         })
     }
 }
@@ -39,21 +41,22 @@ impl FromStr for Position {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let place = |part: &str| {
-            let (log, place) = part.rsplit_once('=')?;
-            Some((Arc::from(log), place.parse().ok()?))
-        };
-
-        let places = text.split(',').filter(|part| !part.is_empty()).map(place);
-        places.collect::<Option<_>>().map(Self).ok_or_else(|| {
+        let offsets = text.split(',').filter(|part| !part.is_empty()).map(parse_entry);
+        offsets.collect::<Option<_>>().map(Self).ok_or_else(|| {
             Error::new(
                 ErrorKind::Invalid,
                 "pubsub",
                 "parse",
-                "a position is a list of log=place",
+                "a position is a list of log=offset",
             )
         })
     }
+}
+
+/// Parses one `log=offset`.
+fn parse_entry(text: &str) -> Option<(Arc<str>, u64)> {
+    let (log, offset) = text.rsplit_once('=')?;
+    Some((Arc::from(log), offset.parse().ok()?))
 }
 
 #[cfg(test)]

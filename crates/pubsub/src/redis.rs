@@ -2,8 +2,8 @@
 //!
 //! | | |
 //! |---|---|
-//! | delivery | at most once. A server stores no messages, and drops those it sends while the connection is down. A [`Gap`](crate::Event::Gap) marks the place |
-//! | order | is kept for each publisher and topic; on a cluster, for each publisher and first token. During a failover, messages that the old master received may arrive late, after the [`Gap`](crate::Event::Gap). If later ones of their publisher may be missing, another gap marks that place |
+//! | delivery | at most once. A server stores no messages, and drops those it sends while the connection is down. A [`Gap`](crate::Event::Gap) reports the loss |
+//! | order | is kept for each publisher and topic; on a cluster, for each publisher and first token. During a failover, messages that the old master received may arrive late, after the [`Gap`](crate::Event::Gap). If later ones of their publisher may be missing, another gap is reported there |
 //! | single server | a topic is a channel and a pattern is a glob. Wildcards in a glob also match dots; the bus drops the excess messages |
 //! | cluster | one sharded channel for each slot, chosen by the first token of the topic. `orders.*` needs one channel; `>` and `*.x` need all of them, on connections to all masters |
 //! | databases | Buses on the databases 0 to 30 are separate; higher ones count as 30. A bus of release 0.1.0 hears all databases, and is heard by all |
@@ -22,14 +22,14 @@ use backends::{
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-use crate::{Bus, Capability, Message, Options, Pattern, Subscription, frame, hub::Publisher, telemetry};
+use crate::{Bus, Capability, Message, Options, Pattern, Subscription, backend::Publisher, frame, telemetry};
 
 mod channel_hubs;
 mod names;
 mod reroutes;
 
 use channel_hubs::{ChannelHubs, HubSink};
-use names::Names;
+use names::ChannelNames;
 pub(crate) use names::check_database;
 
 /// Servers disconnect a subscriber with more than 8 MiB of unsent data for a minute, or with more than 32 MiB
@@ -63,7 +63,7 @@ pub struct RedisBus {
 
 struct Inner {
     redis: Redis,
-    names: Arc<Names>,
+    names: Arc<ChannelNames>,
     /// `None` once the bus is closed.
     subscriber: Mutex<Option<Subscriber>>,
 }
@@ -76,7 +76,7 @@ struct Subscriber {
 }
 
 impl Subscriber {
-    fn open(redis: &Redis, names: &Arc<Names>) -> Result<Self> {
+    fn open(redis: &Redis, names: &Arc<ChannelNames>) -> Result<Self> {
         let hubs = Arc::new(ChannelHubs::new(Arc::clone(names), redis.backend()));
         let channels = Arc::new(redis.channels(HubSink::new(Arc::clone(&hubs)))?);
         Ok(Self { hubs, channels })
@@ -88,7 +88,7 @@ impl RedisBus {
     ///
     /// # Errors
     ///
-    /// `Closed` if `redis` is closed.
+    /// [`Closed`](crate::ErrorKind::Closed) if `redis` is closed.
     ///
     /// # Panics
     ///
@@ -102,14 +102,16 @@ impl RedisBus {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a prefix that contains `{`, and those of [`new`](Self::new).
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a prefix that contains `{`, and
+    /// [`Closed`](crate::ErrorKind::Closed) if `redis` is closed.
     ///
     /// # Panics
     ///
-    /// As [`new`](Self::new).
+    /// Panics outside of a Tokio runtime with I/O and time enabled.
     pub fn with_prefix(redis: Redis, prefix: &str) -> Result<Self> {
         let is_cluster = redis.backend() == "redis-cluster";
-        let names = Arc::new(Names::new(prefix, redis.backend(), is_cluster)?.on_database(redis.database()));
+        let names =
+            Arc::new(ChannelNames::new(prefix, redis.backend(), is_cluster)?.on_database(redis.database()));
         let subscriber = Mutex::new(Some(Subscriber::open(&redis, &names)?));
 
         let shared = Arc::new(Inner {
@@ -144,7 +146,8 @@ impl RedisBus {
         Ok(subscriber.clone())
     }
 
-    /// Adds the command that publishes the message. `epoch` is that of the slot map.
+    /// Adds the command that publishes the message. `epoch` counts the changes of the cluster's slot map;
+    /// subscribers use it to detect losses after a failover.
     fn encode(&self, message: Message, epoch: u64, batch: &mut Batch) -> Result<()> {
         let len = frame::len(&message);
         if len > MAX_BYTES {
@@ -169,7 +172,7 @@ impl RedisBus {
             b"PUBLISH"
         };
 
-        let channel = names.of_topic(message.topic());
+        let channel = names.channel_of(message.topic());
         batch.push_filled(&[command, &channel], len, |out| {
             names.encode(&message, epoch, out);
         });
@@ -226,6 +229,7 @@ impl Bus for RedisBus {
             let mut results: Vec<_> = messages.into_iter().map(encode).collect();
 
             let sent = connection.send("publish", &batch).await;
+            // Only the messages that could be encoded were sent, and have a response.
             for (result, sent) in results.iter_mut().filter(|result| result.is_ok()).zip(sent) {
                 *result = sent.map(drop);
             }

@@ -1,3 +1,8 @@
+//! Request and reply on top of any bus.
+//!
+//! A requester subscribes to `<inbox>.*`, and names `<inbox>.<number>` in the `reply-to` header of each
+//! request. A background task passes each reply to the caller that waits for that number.
+
 use std::{
     collections::HashMap,
     fmt,
@@ -31,15 +36,15 @@ const REPLY_TO: &str = "reply-to";
 /// use pubsub::{Bus, Memory, Message, Options, Requester};
 ///
 /// let bus = Memory::new();
-/// let mut questions = bus.subscribe(&"double".parse()?, Options::new()).await?;
-/// let answering = bus.clone();
+/// let mut requests = bus.subscribe(&"double".parse()?, Options::new()).await?;
+/// let responder = bus.clone();
 /// tokio::spawn(async move {
-///     while let Some(event) = questions.next().await {
-///         // After a loss, the requester times out and asks again.
-///         let pubsub::Event::Message(question) = event else { continue };
-///         let answer = [question.payload().as_ref(), question.payload().as_ref()].concat();
-///         if let Some(reply) = pubsub::reply(&question, answer) {
-///             let _ = answering.publish(reply).await;
+///     while let Some(event) = requests.next().await {
+///         // After a loss, the requester times out and retries.
+///         let pubsub::Event::Message(request) = event else { continue };
+///         let doubled = [request.payload().as_ref(), request.payload().as_ref()].concat();
+///         if let Some(reply) = pubsub::reply(&request, doubled) {
+///             let _ = responder.publish(reply).await;
 ///         }
 ///     }
 /// });
@@ -54,8 +59,8 @@ const REPLY_TO: &str = "reply-to";
 pub struct Requester<B> {
     bus: B,
     inbox: String,
-    last: AtomicU64,
-    waiting: Arc<PendingRequests>,
+    next_number: AtomicU64,
+    pending: Arc<PendingRequests>,
     task: AbortHandle,
 }
 
@@ -76,7 +81,11 @@ impl<B: Bus> Requester<B> {
     ///
     /// # Errors
     ///
-    /// Those of [`Bus::subscribe`].
+    /// [`Closed`](crate::ErrorKind::Closed) if the bus is closed, otherwise the error of the connection.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel-safe: a dropped call leaves no subscription.
     pub async fn new(bus: B) -> Result<Self> {
         let inbox = format!("reply-{:016x}", RandomState::new().hash_one(0));
         Self::with_inbox(bus, &Topic::parse(&inbox)?).await
@@ -86,20 +95,24 @@ impl<B: Bus> Requester<B> {
     ///
     /// # Errors
     ///
-    /// Those of [`Bus::subscribe`].
+    /// [`Closed`](crate::ErrorKind::Closed) if the bus is closed, otherwise the error of the connection.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel-safe: a dropped call leaves no subscription.
     pub async fn with_inbox(bus: B, inbox: &Topic) -> Result<Self> {
         let inbox = format!("{inbox}.{:016x}", RandomState::new().hash_one(0));
         let mut replies = bus
             .subscribe(&Pattern::parse(&format!("{inbox}.*"))?, Options::new())
             .await?;
-        let waiting = Arc::new(PendingRequests::default());
-        let end = FailOnEnd(Arc::downgrade(&waiting));
+        let pending = Arc::new(PendingRequests::default());
+        let fail_on_end = FailOnEnd(Arc::downgrade(&pending));
 
         let task = tokio::spawn(async move {
             // A lost reply makes its request time out.
             while let Some(event) = replies.next().await {
                 if let Event::Message(reply) = event {
-                    hand_over(&end.0, reply);
+                    dispatch_reply(&fail_on_end.0, reply);
                 }
             }
         });
@@ -107,8 +120,8 @@ impl<B: Bus> Requester<B> {
         Ok(Self {
             bus,
             inbox,
-            last: AtomicU64::new(0),
-            waiting,
+            next_number: AtomicU64::new(0),
+            pending,
             task: task.abort_handle(),
         })
     }
@@ -119,14 +132,15 @@ impl<B: Bus> Requester<B> {
     ///
     /// # Errors
     ///
-    /// `Timeout` if no reply arrives in time; the request may have been handled. Otherwise those of
-    /// [`Bus::publish`].
+    /// [`Timeout`](crate::ErrorKind::Timeout) if no reply arrives in time; the request may have been handled.
+    /// [`Closed`](crate::ErrorKind::Closed) if the bus is closed. Otherwise the error with which
+    /// [`Bus::publish`] failed.
     pub async fn request(&self, message: Message, within: Duration) -> Result<Message> {
-        let number = self.last.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let (sender, reply) = oneshot::channel();
-        self.waiting.lock().insert(number, sender);
+        self.pending.lock().insert(number, sender);
 
-        let _forget = RequestGuard(&self.waiting, number);
+        let _guard = RequestGuard(&self.pending, number);
         if self.task.is_finished() {
             return Err(self
                 .error(ErrorKind::Closed, "the bus was closed")
@@ -137,14 +151,14 @@ impl<B: Bus> Requester<B> {
             .without_header(REPLY_TO)
             .with_header(REPLY_TO, format!("{}.{number}", self.inbox));
 
-        let answered = timeout(within, async {
+        let response = timeout(within, async {
             self.bus.publish(message).await?;
             reply
                 .await
                 .map_err(|_| self.error(ErrorKind::Closed, "the bus was closed"))
         });
 
-        answered
+        response
             .await
             .unwrap_or_else(|_| Err(self.error(ErrorKind::Timeout, "no reply in time")))
     }
@@ -154,7 +168,7 @@ impl<B: Bus> Requester<B> {
     }
 }
 
-fn hand_over(waiting: &Weak<PendingRequests>, reply: Message) {
+fn dispatch_reply(pending: &Weak<PendingRequests>, reply: Message) {
     let number = reply
         .topic()
         .as_str()
@@ -162,11 +176,11 @@ fn hand_over(waiting: &Weak<PendingRequests>, reply: Message) {
         .next()
         .and_then(|number| number.parse().ok());
 
-    let (Some(waiting), Some(number)) = (waiting.upgrade(), number) else {
+    let (Some(pending), Some(number)) = (pending.upgrade(), number) else {
         return;
     };
 
-    let sender = waiting.lock().remove(&number);
+    let sender = pending.lock().remove(&number);
     if let Some(sender) = sender {
         // The send fails only if the caller has given up.
         let _ = sender.send(reply);
@@ -178,8 +192,8 @@ struct FailOnEnd(Weak<PendingRequests>);
 
 impl Drop for FailOnEnd {
     fn drop(&mut self) {
-        if let Some(waiting) = self.0.upgrade() {
-            waiting.lock().clear();
+        if let Some(pending) = self.0.upgrade() {
+            pending.lock().clear();
         }
     }
 }

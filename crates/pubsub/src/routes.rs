@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use crate::{Pattern, Topic, Trie};
 
 /// The approximate time to copy a pattern with its value.
-const COPY: Duration = Duration::from_nanos(100);
+const COPY_TIME_PER_PATTERN: Duration = Duration::from_nanos(100);
 
 /// The last version of any routes. Versions of different routes differ, too.
 static LAST_VERSION: AtomicU64 = AtomicU64::new(0);
@@ -30,39 +30,46 @@ static LAST_VERSION: AtomicU64 = AtomicU64::new(0);
 ///
 /// When a call has returned, every match that begins afterwards sees its change. A match sees all patterns as
 /// they were when it began. Its callback may change them.
+///
+/// ```
+/// let routes = pubsub::Routes::new();
+/// routes.insert(&"orders.>".parse()?, "audit");
+/// routes.for_each(&"orders.eu.created".parse()?, |name| assert_eq!(*name, "audit"));
+/// # Ok::<(), pubsub::Error>(())
+/// ```
 pub struct Routes<T> {
     /// The copy that is read.
     current: ArcSwap<Trie<T>>,
     version: AtomicU64,
-    other: Mutex<StandbyTrie<T>>,
+    standby: Mutex<StandbyTrie<T>>,
 }
 
 /// The copy that is changed. Only matches that began before the last swap still read it.
 struct StandbyTrie<T> {
     trie: Arc<Trie<T>>,
     /// The last change, if this copy does not have it yet.
-    missing: Option<Change<T>>,
+    pending: Option<Change<T>>,
 }
 
 struct Change<T> {
     pattern: Pattern,
     value: T,
-    is_new: bool,
+    is_insert: bool,
 }
 
 impl<T> Routes<T> {
     /// Creates an empty set.
     #[must_use]
     pub fn new() -> Self {
-        let other = StandbyTrie {
+        let standby = StandbyTrie {
             trie: Arc::default(),
-            missing: None,
+            pending: None,
         };
 
         Self {
             current: ArcSwap::default(),
             version: AtomicU64::new(next_version()),
-            other: Mutex::new(other),
+            standby: Mutex::new(standby),
         }
     }
 
@@ -96,7 +103,7 @@ impl<T: Clone + PartialEq> Routes<T> {
         self.change(Change {
             pattern: pattern.clone(),
             value,
-            is_new: true,
+            is_insert: true,
         });
     }
 
@@ -107,31 +114,34 @@ impl<T: Clone + PartialEq> Routes<T> {
         self.change(Change {
             pattern: pattern.clone(),
             value: value.clone(),
-            is_new: false,
+            is_insert: false,
         })
     }
 
     fn change(&self, change: Change<T>) -> bool {
-        let mut other = self.other.lock();
-        other.wait();
-        let held_up = other.replace_if_read(&self.current);
-        let before = other.catch_up();
-        let removed = change.apply(Arc::make_mut(&mut other.trie));
-        let is_done = change.is_new || removed.is_some();
+        let mut standby = self.standby.lock();
+        // Get exclusive access to the standby copy, bring it up to date, and change it.
+        standby.wait_for_readers();
+        let replaced_copy = standby.replace_if_read(&self.current);
+        let earlier_change = standby.catch_up();
+        let removed = change.apply(Arc::make_mut(&mut standby.trie));
+        let has_changed = change.is_insert || removed.is_some();
 
-        let mut after = None;
-        if is_done {
-            let last = self.current.swap(Arc::clone(&other.trie));
+        // Swap the copies. The one that was read gets the change now, or with the next change if it is still
+        // read.
+        let mut this_change = None;
+        if has_changed {
+            let previous = self.current.swap(Arc::clone(&standby.trie));
             self.version.store(next_version(), Ordering::Release);
-            other.trie = last;
-            other.missing = Some(change);
-            after = other.catch_up();
+            standby.trie = previous;
+            standby.pending = Some(change);
+            this_change = standby.catch_up();
         }
 
-        drop(other);
+        drop(standby);
         // Drop these without the lock: dropping the last reference to a value may call this type again.
-        drop((held_up, before, removed, after));
-        is_done
+        drop((replaced_copy, earlier_change, removed, this_change));
+        has_changed
     }
 }
 
@@ -141,10 +151,10 @@ impl<T: Clone + PartialEq> StandbyTrie<T> {
         clippy::disallowed_methods,
         reason = "the time affects only how long it waits"
     )]
-    fn wait(&mut self) {
+    fn wait_for_readers(&mut self) {
         let began = Instant::now();
-        let patience = COPY * self.trie.len() as u32;
-        while Arc::get_mut(&mut self.trie).is_none() && began.elapsed() < patience {
+        let timeout = COPY_TIME_PER_PATTERN * self.trie.len() as u32;
+        while Arc::get_mut(&mut self.trie).is_none() && began.elapsed() < timeout {
             thread::yield_now();
         }
     }
@@ -155,14 +165,14 @@ impl<T: Clone + PartialEq> StandbyTrie<T> {
             return None;
         }
         let trie = Arc::new(Trie::clone(&current.load()));
-        Some(mem::replace(self, Self { trie, missing: None }))
+        Some(mem::replace(self, Self { trie, pending: None }))
     }
 
     /// Applies the missing change, unless a thread reads this copy. Returns the change and the value that it
     /// removed.
     fn catch_up(&mut self) -> Option<(Change<T>, Option<T>)> {
         let trie = Arc::get_mut(&mut self.trie)?;
-        let change = self.missing.take()?;
+        let change = self.pending.take()?;
         let removed = change.apply(trie);
         Some((change, removed))
     }
@@ -171,7 +181,7 @@ impl<T: Clone + PartialEq> StandbyTrie<T> {
 impl<T: Clone + PartialEq> Change<T> {
     /// Applies the change, and returns the removed value.
     fn apply(&self, trie: &mut Trie<T>) -> Option<T> {
-        if self.is_new {
+        if self.is_insert {
             trie.insert(&self.pattern, self.value.clone());
             None
         } else {

@@ -15,9 +15,8 @@ backends::contract! {
     /// # Contract
     ///
     /// A subscription receives each message whose topic matches its pattern once, starting when
-    /// [`subscribe`](Self::subscribe) returns. Messages with the same publisher and key arrive in order. If
-    /// messages are lost, this is reported at their place, as [`Lagged`](crate::Event::Lagged) or
-    /// [`Gap`](crate::Event::Gap).
+    /// [`subscribe`](Self::subscribe) returns. Messages with the same publisher and key arrive in order. A
+    /// loss is reported where it occurred, as [`Lagged`](crate::Event::Lagged) or [`Gap`](crate::Event::Gap).
     ///
     /// Implementors run the cases of `pubsub::conformance` (feature `conformance`).
     pub trait Bus: fmt::Debug + Send + Sync {
@@ -28,9 +27,10 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// `Closed` after [`close`](Self::close), `Invalid` for a message that is too large, otherwise the
-        /// error of the connection. After an [`Ambiguous`](crate::Retry::Ambiguous) error the message may
-        /// have been published.
+        /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close),
+        /// [`Invalid`](crate::ErrorKind::Invalid) for a message that is too large, otherwise the error of the
+        /// connection. After an [`Ambiguous`](crate::Retry::Ambiguous) error the message may have been
+        /// published.
         ///
         /// # Cancel safety
         ///
@@ -52,8 +52,10 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// `Unsupported` for options that the backend does not have, `Invalid` for contradictory options,
-        /// `Closed` after [`close`](Self::close), otherwise the error of the connection.
+        /// [`Unsupported`](crate::ErrorKind::Unsupported) for options that the backend does not have,
+        /// [`Invalid`](crate::ErrorKind::Invalid) for contradictory options,
+        /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close), otherwise the error of the
+        /// connection.
         ///
         /// # Cancel safety
         ///
@@ -71,8 +73,9 @@ backends::contract! {
         /// Returns an error if the backend cannot serve requests now.
         fn health(&self) -> impl Future<Output = Result<()>> + Send;
 
-        /// Closes the bus. Later calls fail with `Closed`. Subscribers receive their queued messages, and
-        /// then [`Closed`](crate::Event::Closed). Closing twice is not an error. Cancel-safe.
+        /// Closes the bus. Later calls fail with [`Closed`](crate::ErrorKind::Closed). Subscribers receive
+        /// their queued messages, and then [`Closed`](crate::Event::Closed). Closing twice is not an error.
+        /// Cancel-safe.
         ///
         /// # Errors
         ///
@@ -84,6 +87,7 @@ backends::contract! {
 /// An object-safe version of [`Bus`], for a backend that is chosen at run time. Every `Bus` implements it,
 /// and an `Arc<dyn DynBus>` implements `Bus`.
 pub trait DynBus: fmt::Debug + Send + Sync {
+    // `contract!` also defines the macro `Bus!`, which repeats the methods of the trait in the given form.
     Bus!(declared);
 }
 
@@ -115,7 +119,7 @@ backends::capability! {
         /// another member: [`Options::acks`].
         pub acks: bool = false,
         /// [`Overflow::Block`](crate::Overflow::Block) is supported: publishers wait for subscribers, or
-        /// messages are stored until there is room.
+        /// messages are stored until the subscriber has capacity.
         pub back_pressure: bool = false,
         /// The maximum size of a message in bytes, including its key, its headers and about a hundred bytes
         /// that the backend adds.

@@ -1,3 +1,9 @@
+//! The receiving end of a bus.
+//!
+//! A subscription takes several events at once from the hub, which queues the messages of this process, and
+//! returns them one by one. On a backend that stores messages, it also acknowledges each message when the
+//! next one is requested.
+
 use std::{
     fmt,
     future::poll_fn,
@@ -14,7 +20,8 @@ use crate::{
     telemetry,
 };
 
-/// Receives the messages of a pattern. Losses are reported at their place. Dropping the subscription ends it.
+/// Receives the messages of a pattern. Losses are reported where they occurred. Dropping the subscription
+/// ends it.
 ///
 /// ```
 /// # let runtime = tokio::runtime::Builder::new_current_thread().build()?;
@@ -42,12 +49,12 @@ pub struct Subscription {
     /// Events that were taken from the hub but not returned yet, in reverse order.
     events: Vec<Event>,
     /// The receipt of the last message, which the next call acknowledges.
-    last: Option<Receipt>,
+    last_receipt: Option<Receipt>,
     acks: Acks,
     /// The counters, including the events in `events`.
     taken: Stats,
     has_ended: bool,
-    link: Option<Box<dyn Link>>,
+    hook: Option<Box<dyn SubscriptionHook>>,
 }
 
 /// Counters of a subscription.
@@ -63,28 +70,33 @@ pub struct Stats {
 }
 
 /// The backend's part of a subscription. Dropping it ends that part.
-pub trait Link: fmt::Debug + Send + Sync {
+pub trait SubscriptionHook: fmt::Debug + Send + Sync {
     /// Returns how far the subscription has acknowledged, if the backend stores messages.
     fn position(&self) -> Option<Position> {
         None
     }
 
-    /// Called when the subscriber asks for the event after the message at this place.
+    /// Called when the subscriber requests the event after the message at this position.
+    #[doc(alias = "advance")]
     fn pass(&mut self, position: u64) {
         let _ = position;
     }
 }
 
 impl Subscription {
-    pub(crate) fn new(reader: ChannelReader, options: &Options, link: Option<Box<dyn Link>>) -> Self {
+    pub(crate) fn new(
+        reader: ChannelReader,
+        options: &Options,
+        hook: Option<Box<dyn SubscriptionHook>>,
+    ) -> Self {
         Self {
             reader,
             events: Vec::new(),
-            last: None,
+            last_receipt: None,
             acks: options.acks,
             taken: Stats::default(),
             has_ended: false,
-            link,
+            hook,
         }
     }
 
@@ -107,11 +119,11 @@ impl Subscription {
     /// Returns the counters of the events received so far.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        let waiting = Stats::of(&self.events);
+        let buffered = Stats::of(&self.events);
         Stats {
-            delivered: self.taken.delivered - waiting.delivered,
-            lost: self.taken.lost - waiting.lost,
-            gaps: self.taken.gaps - waiting.gaps,
+            delivered: self.taken.delivered - buffered.delivered,
+            lost: self.taken.lost - buffered.lost,
+            gaps: self.taken.gaps - buffered.gaps,
         }
     }
 
@@ -119,7 +131,7 @@ impl Subscription {
     /// `None` if the backend does not store messages.
     #[must_use]
     pub fn position(&self) -> Option<Position> {
-        self.link.as_ref()?.position()
+        self.hook.as_ref()?.position()
     }
 
     /// Yields to other tasks from time to time, even if events are always ready.
@@ -132,12 +144,12 @@ impl Subscription {
 
     #[inline]
     fn poll(&mut self, waker: Option<&Waker>) -> Poll<Option<Event>> {
-        if self.link.is_some() {
-            return self.poll_kept(waker);
+        if self.hook.is_some() {
+            return self.poll_with_acks(waker);
         }
 
         if self.events.is_empty()
-            && let Some(end) = self.take(waker)
+            && let Some(end) = self.refill(waker)
         {
             return end;
         }
@@ -145,18 +157,20 @@ impl Subscription {
         Poll::Ready(self.events.pop())
     }
 
-    /// Polls a subscription whose messages may need acknowledgement. Like [`take`](Self::take), this stays
-    /// out of [`poll`](Self::poll), which most calls leave with an event that is there already.
+    /// Polls a subscription whose messages may need acknowledgement. It is kept out of [`poll`](Self::poll),
+    /// which most calls leave with an event that is there already.
     #[inline(never)]
-    fn poll_kept(&mut self, waker: Option<&Waker>) -> Poll<Option<Event>> {
-        if let Some(last) = self.last.take() {
-            last.acknowledge();
-            self.link.iter_mut().for_each(|link| link.pass(last.place));
+    fn poll_with_acks(&mut self, waker: Option<&Waker>) -> Poll<Option<Event>> {
+        if let Some(last_receipt) = self.last_receipt.take() {
+            last_receipt.acknowledge();
+            if let Some(hook) = &mut self.hook {
+                hook.pass(last_receipt.place);
+            }
         }
 
         loop {
             if self.events.is_empty()
-                && let Some(end) = self.take(waker)
+                && let Some(end) = self.refill(waker)
             {
                 return end;
             }
@@ -165,27 +179,29 @@ impl Subscription {
             if let Some(Event::Message(message)) = &event
                 && let Some(receipt) = message.receipt()
             {
+                // Skip a message that now belongs to another member of the group.
                 if !receipt.take() {
                     self.taken.delivered -= 1;
                     continue;
                 }
-                self.last = (self.acks == Acks::OnNext).then(|| receipt.clone());
+                self.last_receipt = (self.acks == Acks::OnNext).then(|| receipt.clone());
             }
 
             return Poll::Ready(event);
         }
     }
 
-    /// Takes the queued events. If there are none, returns the result of the poll.
+    /// Moves queued events from the hub into `events`, and returns `None`. If there are none, returns what
+    /// the poll has to return instead.
     #[inline(never)]
-    fn take(&mut self, waker: Option<&Waker>) -> Option<Poll<Option<Event>>> {
+    fn refill(&mut self, waker: Option<&Waker>) -> Option<Poll<Option<Event>>> {
         if self.has_ended {
             return Some(Poll::Ready(None));
         }
 
         match self.reader.read(&mut self.events, waker) {
             Read::Events(taken) => {
-                self.taken = self.taken.and(taken);
+                self.taken = self.taken.plus(taken);
                 telemetry::received(self.reader.backend(), taken);
                 None
             }
@@ -213,7 +229,7 @@ impl Stats {
         stats
     }
 
-    fn and(self, more: Self) -> Self {
+    fn plus(self, more: Self) -> Self {
         Self {
             delivered: self.delivered + more.delivered,
             lost: self.lost + more.lost,
@@ -225,6 +241,7 @@ impl Stats {
 impl Drop for Subscription {
     fn drop(&mut self) {
         if !self.events.is_empty() {
+            // Other members of a group get the events that were taken but not returned.
             self.reader.put_back(std::mem::take(&mut self.events));
         }
     }

@@ -19,23 +19,23 @@ pub(crate) async fn publish<R: Results>(backend: &'static str, call: impl Future
     };
 
     let results = call.await;
-    published(backend, results.each());
+    published(backend, results.per_message());
     results
 }
 
 /// The outcome for each message.
 pub(crate) trait Results {
-    fn each(&self) -> &[Result<()>];
+    fn per_message(&self) -> &[Result<()>];
 }
 
 impl Results for Result<()> {
-    fn each(&self) -> &[Result<()>] {
+    fn per_message(&self) -> &[Result<()>] {
         std::slice::from_ref(self)
     }
 }
 
 impl Results for Vec<Result<()>> {
-    fn each(&self) -> &[Result<()>] {
+    fn per_message(&self) -> &[Result<()>] {
         self
     }
 }
@@ -48,6 +48,7 @@ pub(crate) async fn subscribe<T>(backend: &'static str, call: impl Future<Output
         call.instrument(tracing::debug_span!("patterns.pubsub.subscribe", backend))
     };
 
+    // Unused without the feature.
     let _ = backend;
     call.await
 }
@@ -68,12 +69,12 @@ pub(crate) fn published(backend: &'static str, results: &[Result<()>]) {
 }
 
 /// Counts the events that a subscription received.
-pub(crate) fn received(backend: &'static str, taken: Stats) {
+pub(crate) fn received(backend: &'static str, stats: Stats) {
     #[cfg(feature = "metrics")]
     for (outcome, count) in [
-        ("delivered", taken.delivered),
-        ("lost", taken.lost),
-        ("gaps", taken.gaps),
+        ("delivered", stats.delivered),
+        ("lost", stats.lost),
+        ("gaps", stats.gaps),
     ] {
         use backends::telemetry::{BACKEND, OP, OUTCOME};
         if count > 0 {
@@ -82,5 +83,5 @@ pub(crate) fn received(backend: &'static str, taken: Stats) {
         }
     }
 
-    let _ = (backend, taken);
+    let _ = (backend, stats);
 }

@@ -2,16 +2,20 @@
 //!
 //! The hash of a pattern is computed token by token. The patterns that can match a topic are the topic
 //! itself, and the topic with some tokens replaced by `*` or its end replaced by `>`. Their hashes follow
-//! from the topic's tokens, so no look-up waits for the previous one. [`Nodes`] record how patterns with
+//! from the topic's tokens, so no lookup waits for the previous one. [`Nodes`] record how patterns with
 //! wildcards continue after each prefix, so that a match does not have to try every combination.
+//!
+//! A topic consists of tokens separated by dots. In a pattern, `*` (a *star*) matches one token, and a final
+//! `>` (the *tail*) matches one or more. For `a.b`, the candidates are `a.b`, `a.*`, `*.b`, `*.*`, `a.>`,
+//! `*.>` and `>`. A [`Derivation`] describes one candidate.
 
 use std::fmt;
 
-use hashbrown::{HashTable, hash_table::Entry as Place};
+use hashbrown::{HashTable, hash_table::Entry as Slot};
 
 use crate::{
     Pattern, Topic,
-    topic::name::{Name, ONE, REST, ROOT, extend},
+    topic::name::{EMPTY_HASH, Name, STAR_HASH, TAIL_HASH, extend_hash},
 };
 
 mod nodes;
@@ -27,6 +31,16 @@ use values::Values;
 ///
 /// A match allocates nothing. Its time depends on the number of tokens in the topic and of wildcards in the
 /// patterns, not on the number of patterns.
+///
+/// ```
+/// let mut trie = pubsub::Trie::new();
+/// trie.insert(&"orders.*".parse()?, "billing");
+///
+/// let mut found = Vec::new();
+/// trie.for_each(&"orders.created".parse()?, |name| found.push(*name));
+/// assert_eq!(found, ["billing"]);
+/// # Ok::<(), pubsub::Error>(())
+/// ```
 #[derive(Clone)]
 pub struct Trie<T> {
     entries: HashTable<Entry<T>>,
@@ -35,7 +49,7 @@ pub struct Trie<T> {
 }
 
 /// A pattern and its values, in one cache line. With many patterns, loading that line dominates the time of a
-/// look-up.
+/// lookup.
 #[repr(align(64))]
 #[derive(Clone)]
 struct Entry<T> {
@@ -76,10 +90,10 @@ impl<T> Trie<T> {
             .entries
             .entry(name.hash, |entry| entry.is(name), |entry| entry.hash)
         {
-            Place::Occupied(entry) => entry.into_mut().values.push(value),
-            Place::Vacant(place) => {
+            Slot::Occupied(entry) => entry.into_mut().values.push(value),
+            Slot::Vacant(slot) => {
                 let pattern = PatternText::new(name.as_str());
-                place.insert(Entry {
+                slot.insert(Entry {
                     hash: name.hash,
                     pattern,
                     values: Values::One(value),
@@ -100,14 +114,14 @@ impl<T> Trie<T> {
         self.take(pattern, value).is_some()
     }
 
-    /// Like [`remove`](Self::remove), but returns the removed value.
+    /// Removes one value that equals `value` from `pattern`, and returns it.
     pub(crate) fn take(&mut self, pattern: &Pattern, value: &T) -> Option<T>
     where
         T: PartialEq,
     {
         let name = pattern.name();
         let mut entry = self.entries.find_entry(name.hash, |entry| entry.is(name)).ok()?;
-        let place = entry
+        let index = entry
             .get()
             .values
             .as_slice()
@@ -119,7 +133,7 @@ impl<T> Trie<T> {
         if let Values::Many(values) = &mut entry.get_mut().values
             && values.len() > 1
         {
-            let value = values.swap_remove(place);
+            let value = values.swap_remove(index);
             if values.len() < values.capacity() / 4 {
                 values.shrink_to(values.len() * 2);
             }
@@ -142,26 +156,14 @@ impl<T> Trie<T> {
             visit: &mut visit,
         };
 
+        // The topic itself, if any pattern has no wildcard.
         if self.entries.len() > self.nodes.patterns() {
-            search.visit(
-                topic.hash,
-                Derivation {
-                    stars: 0,
-                    depth: topic.tokens().len(),
-                    is_open: false,
-                },
-            );
+            search.visit(topic.hash, Derivation::exact(0, topic.tokens().len()));
         }
 
-        if self.nodes.is_open {
-            search.visit(
-                extend(ROOT, REST),
-                Derivation {
-                    stars: 0,
-                    depth: 0,
-                    is_open: true,
-                },
-            );
+        // The pattern `>`.
+        if self.nodes.has_tail {
+            search.visit(extend_hash(EMPTY_HASH, TAIL_HASH), Derivation::with_tail(0, 0));
         }
 
         if let Some(root) = self.nodes.root() {
@@ -178,70 +180,46 @@ struct Search<'a, 't, T, F> {
 }
 
 impl<'a, T, F: FnMut(&'a T)> Search<'a, '_, T, F> {
-    /// Visits the patterns that begin like `node`: with the first `depth` tokens of the topic, and `*` in the
-    /// places of `stars`.
+    /// Visits the patterns that begin like `node`: with the first `depth` tokens of the topic, and `*` for
+    /// each token whose bit is set in `stars`.
     fn descend(&mut self, node: &Node, depth: usize, stars: u32) {
         let token = self.topic.tokens()[depth].hash;
         let star = stars | 1 << depth;
         let depth = depth + 1;
-        let left = self.topic.tokens().len() - depth;
+        let remaining = self.topic.tokens().len() - depth;
 
-        for (step, token, stars) in [(&node.literal, token, stars), (&node.star, ONE, star)] {
-            let hash = extend(node.hash, token);
-            if left == 0 {
+        // A pattern continues either with the token of the topic, or with `*`.
+        for (step, token, stars) in [(&node.literal, token, stars), (&node.star, STAR_HASH, star)] {
+            let hash = extend_hash(node.hash, token);
+            if remaining == 0 {
                 if step.ends > 0 {
-                    self.visit(
-                        hash,
-                        Derivation {
-                            stars,
-                            depth,
-                            is_open: false,
-                        },
-                    );
+                    self.visit(hash, Derivation::exact(stars, depth));
                 }
 
                 continue;
             }
 
-            if step.opens > 0 {
+            if step.ends_with_tail > 0 {
+                self.visit(extend_hash(hash, TAIL_HASH), Derivation::with_tail(stars, depth));
+            }
+
+            if step.ends_with_star > 0 && remaining == 1 {
                 self.visit(
-                    extend(hash, REST),
-                    Derivation {
-                        stars,
-                        depth,
-                        is_open: true,
-                    },
+                    extend_hash(hash, STAR_HASH),
+                    Derivation::exact(stars | 1 << depth, depth + 1),
                 );
             }
 
-            if step.ends_with_star > 0 && left == 1 {
-                self.visit(
-                    extend(hash, ONE),
-                    Derivation {
-                        stars: stars | 1 << depth,
-                        depth: depth + 1,
-                        is_open: false,
-                    },
-                );
-            }
-
-            if step.goes_on == 0 {
+            if step.continues == 0 {
                 continue;
             }
 
-            if left == 1 {
+            if remaining == 1 {
                 // Only the last token is left. Without a wildcard, the pattern is the topic itself, which was
                 // visited first.
                 if stars != 0 {
                     let last = self.topic.tokens()[depth].hash;
-                    self.visit(
-                        extend(hash, last),
-                        Derivation {
-                            stars,
-                            depth: depth + 1,
-                            is_open: false,
-                        },
-                    );
+                    self.visit(extend_hash(hash, last), Derivation::exact(stars, depth + 1));
                 }
             } else if let Some(node) = self.trie.nodes.get(hash) {
                 self.descend(node, depth, stars);
@@ -251,8 +229,8 @@ impl<'a, T, F: FnMut(&'a T)> Search<'a, '_, T, F> {
 
     /// Visits the values of the pattern that `derivation` derives from the topic, if it exists.
     fn visit(&mut self, hash: u64, derivation: Derivation) {
-        let is_it = |entry: &Entry<T>| entry.hash == hash && entry.pattern.is(self.topic, derivation);
-        if let Some(entry) = self.trie.entries.find(hash, is_it) {
+        let is_candidate = |entry: &Entry<T>| entry.hash == hash && entry.pattern.is(self.topic, derivation);
+        if let Some(entry) = self.trie.entries.find(hash, is_candidate) {
             entry.values.as_slice().iter().for_each(&mut *self.visit);
         }
     }

@@ -1,4 +1,8 @@
-//! Groups: one member gets each message.
+//! Conformance cases. Groups: one member gets each message.
+//!
+//! Each case gets a [`Fixture`] with two handles of a fresh bus, and panics if the bus breaks its contract.
+//! `publish_numbers` publishes the payloads "0", "1" and so on. `needs` skips a case on backends without a
+//! capability.
 
 use std::collections::BTreeSet;
 
@@ -18,13 +22,14 @@ pub(super) fn cases() -> Vec<Case> {
     cases.into_iter().map(|case| case.needs(needs)).collect()
 }
 
-async fn join(f: &Fixture, pattern: &str, group: &str) -> Subscription {
-    f.subscribe_with(pattern, Options::new().capacity(10_000).group(group))
+async fn join(fixture: &Fixture, pattern: &str, group: &str) -> Subscription {
+    fixture
+        .subscribe_with(pattern, Options::new().capacity(10_000).group(group))
         .await
 }
 
 /// Collects the numbers that the members receive, until there are `count` different ones.
-async fn gather(members: &mut [Subscription], count: usize) -> BTreeSet<u64> {
+async fn collect_numbers(members: &mut [Subscription], count: usize) -> BTreeSet<u64> {
     let mut numbers = BTreeSet::new();
     let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(30);
 
@@ -55,48 +60,53 @@ async fn gather(members: &mut [Subscription], count: usize) -> BTreeSet<u64> {
     numbers
 }
 
-async fn one_of_a_group_gets_each_message(f: Fixture) {
+async fn one_of_a_group_gets_each_message(fixture: Fixture) {
     let mut members = [
-        join(&f, "a.*", "g").await,
-        join(&f, "a.*", "g").await,
-        join(&f, "a.*", "g").await,
+        join(&fixture, "a.*", "g").await,
+        join(&fixture, "a.*", "g").await,
+        join(&fixture, "a.*", "g").await,
     ];
 
-    f.publish_numbers("a.b", 300).await;
-    assert_eq!(gather(&mut members, 300).await, (0..300).collect());
+    fixture.publish_numbers("a.b", 300).await;
+    assert_eq!(collect_numbers(&mut members, 300).await, (0..300).collect());
 }
 
-async fn a_subscription_without_a_group_gets_every_message(f: Fixture) {
-    let mut members = [join(&f, "a.*", "g").await, join(&f, "a.*", "g").await];
-    let mut other = f.subscribe("a.*").await;
-    f.publish_numbers("a.b", 50).await;
-    gather(&mut members, 50).await;
+async fn a_subscription_without_a_group_gets_every_message(fixture: Fixture) {
+    let mut members = [join(&fixture, "a.*", "g").await, join(&fixture, "a.*", "g").await];
+    let mut other = fixture.subscribe("a.*").await;
+    fixture.publish_numbers("a.b", 50).await;
+    collect_numbers(&mut members, 50).await;
     super::expect_numbers(&mut other, 50).await;
 }
 
-async fn each_group_gets_every_message(f: Fixture) {
-    let mut groups = [[join(&f, "a.*", "g").await], [join(&f, "a.*", "h").await]];
-    f.publish_numbers("a.b", 50).await;
+async fn each_group_gets_every_message(fixture: Fixture) {
+    let mut groups = [
+        [join(&fixture, "a.*", "g").await],
+        [join(&fixture, "a.*", "h").await],
+    ];
+    fixture.publish_numbers("a.b", 50).await;
     for group in &mut groups {
-        gather(group, 50).await;
+        collect_numbers(group, 50).await;
     }
 }
 
-async fn a_group_is_of_one_pattern(f: Fixture) {
-    let mut one = join(&f, "a.b", "g").await;
-    let mut other = join(&f, "a.*", "g").await;
-    f.publish("a.b", "1").await;
+/// Groups with the same name but different patterns are separate.
+async fn a_group_is_of_one_pattern(fixture: Fixture) {
+    let mut one = join(&fixture, "a.b", "g").await;
+    let mut other = join(&fixture, "a.*", "g").await;
+    fixture.publish("a.b", "1").await;
     assert_eq!(
         (payload(&mut one).await, payload(&mut other).await),
         ("1".into(), "1".into())
     );
 }
 
-async fn a_member_that_leaves_is_done_without(f: Fixture) {
-    let mut stays = join(&f, "a", "g").await;
-    let leaves = join(&f, "a", "g").await;
+/// After a member has left, the remaining one gets all messages.
+async fn a_member_that_leaves_is_done_without(fixture: Fixture) {
+    let mut stays = join(&fixture, "a", "g").await;
+    let leaves = join(&fixture, "a", "g").await;
     drop(leaves);
-    f.publish_numbers("a", 20).await;
+    fixture.publish_numbers("a", 20).await;
 
     for _ in 0..20 {
         assert!(matches!(next(&mut stays).await, Event::Message(_)));

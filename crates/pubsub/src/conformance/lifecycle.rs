@@ -1,4 +1,8 @@
-//! Invalid options, and closing.
+//! Conformance cases. Invalid options, and closing.
+//!
+//! Each case gets a [`Fixture`] with two handles of a fresh bus, and panics if the bus breaks its contract.
+//! `done` unwraps a result that must be `Ok`. `kind_of` returns the kind of an expected error.
+//! `publish_numbers` publishes the payloads "0", "1" and so on.
 
 use super::{Case, Fixture, done, expect_numbers, kind_of, message, next, pattern};
 use crate::{Acks, ErrorKind, Event, Options, Overflow, Start};
@@ -14,8 +18,8 @@ pub(super) fn cases() -> Vec<Case> {
     ]
 }
 
-async fn what_a_backend_cannot_do_is_refused(f: Fixture) {
-    let capability = f.bus.capability();
+async fn what_a_backend_cannot_do_is_refused(fixture: Fixture) {
+    let capability = fixture.bus.capability();
     let all = [
         (capability.groups, Options::new().group("g")),
         (capability.replay, Options::new().start(Start::Beginning)),
@@ -23,9 +27,9 @@ async fn what_a_backend_cannot_do_is_refused(f: Fixture) {
         (capability.back_pressure, Options::new().overflow(Overflow::Block)),
     ];
 
-    for (is_there, options) in all {
-        let subscribed = f.bus.subscribe(&pattern("a"), options).await;
-        if is_there {
+    for (is_supported, options) in all {
+        let subscribed = fixture.bus.subscribe(&pattern("a"), options).await;
+        if is_supported {
             done(subscribed);
         } else {
             assert_eq!(kind_of(subscribed), ErrorKind::Unsupported);
@@ -33,24 +37,35 @@ async fn what_a_backend_cannot_do_is_refused(f: Fixture) {
     }
 }
 
-async fn options_that_make_no_sense_are_refused(f: Fixture) {
-    let subscribed = f.bus.subscribe(&pattern("a"), Options::new().capacity(0)).await;
+async fn options_that_make_no_sense_are_refused(fixture: Fixture) {
+    let subscribed = fixture
+        .bus
+        .subscribe(&pattern("a"), Options::new().capacity(0))
+        .await;
     assert_eq!(kind_of(subscribed), ErrorKind::Invalid);
-    if f.bus.capability().groups {
-        let subscribed = f.bus.subscribe(&pattern("a"), Options::new().group("")).await;
+    if fixture.bus.capability().groups {
+        let subscribed = fixture
+            .bus
+            .subscribe(&pattern("a"), Options::new().group(""))
+            .await;
         assert_eq!(kind_of(subscribed), ErrorKind::Invalid);
     }
 }
 
-async fn a_bus_is_well(f: Fixture) {
-    done(f.bus.health().await);
+/// An open bus passes its health check.
+async fn a_bus_is_well(fixture: Fixture) {
+    done(fixture.bus.health().await);
 }
 
-async fn after_the_end_nothing_is_taken(f: Fixture) {
-    done(f.bus.close().await);
-    assert_eq!(kind_of(f.bus.publish(message("a", "")).await), ErrorKind::Closed);
+/// After `close`, every call fails with `Closed`, except another `close`.
+async fn after_the_end_nothing_is_taken(fixture: Fixture) {
+    done(fixture.bus.close().await);
+    assert_eq!(
+        kind_of(fixture.bus.publish(message("a", "")).await),
+        ErrorKind::Closed
+    );
 
-    let results = f
+    let results = fixture
         .bus
         .publish_batch(vec![message("a", ""), message("b", "")])
         .await;
@@ -59,39 +74,40 @@ async fn after_the_end_nothing_is_taken(f: Fixture) {
         [ErrorKind::Closed; 2]
     );
     assert_eq!(
-        kind_of(f.bus.subscribe(&pattern("a"), Options::new()).await),
+        kind_of(fixture.bus.subscribe(&pattern("a"), Options::new()).await),
         ErrorKind::Closed
     );
-    assert_eq!(kind_of(f.bus.health().await), ErrorKind::Closed);
-    done(f.bus.close().await);
+    assert_eq!(kind_of(fixture.bus.health().await), ErrorKind::Closed);
+    done(fixture.bus.close().await);
 }
 
 /// Messages that have reached the process are delivered; messages still on a server may not be.
-async fn what_waits_comes_before_the_end(f: Fixture) {
-    let mut subscription = f.subscribe("a").await;
-    f.publish_numbers("a", 100).await;
+async fn what_waits_comes_before_the_end(fixture: Fixture) {
+    let mut subscription = fixture.subscribe("a").await;
+    fixture.publish_numbers("a", 100).await;
     expect_numbers(&mut subscription, 50).await;
-    done(f.bus.close().await);
+    done(fixture.bus.close().await);
 
-    let mut at = 50;
+    let mut expected = 50;
     loop {
         match next(&mut subscription).await {
-            Event::Message(message) => assert_eq!(message.payload(), &at.to_string()),
+            Event::Message(message) => assert_eq!(message.payload(), &expected.to_string()),
             Event::Closed => break,
             other => panic!("expected messages, got {other:?}"),
         }
-        at += 1;
+        expected += 1;
     }
 
     assert!(
-        at <= 100 && (f.bus.capability().shared || at == 100),
-        "the end came after {at}"
+        expected <= 100 && (fixture.bus.capability().shared || expected == 100),
+        "the end came after {expected}"
     );
 }
 
-async fn the_end_comes_once(f: Fixture) {
-    let mut subscription = f.subscribe("a").await;
-    done(f.bus.close().await);
+/// A subscription yields `Closed` once, and then nothing.
+async fn the_end_comes_once(fixture: Fixture) {
+    let mut subscription = fixture.subscribe("a").await;
+    done(fixture.bus.close().await);
     assert!(matches!(next(&mut subscription).await, Event::Closed));
     assert!(subscription.next().await.is_none() && subscription.try_next().is_none());
 }

@@ -1,4 +1,9 @@
-//! Messages arrive as they were published.
+//! Conformance cases. Messages arrive as they were published.
+//!
+//! Each case gets a [`Fixture`] with two handles of a fresh bus, and panics if the bus breaks its contract.
+//! `done` unwraps a result that must be `Ok`. `kind_of` returns the kind of an expected error.
+//! `publish_numbers` publishes the payloads "0", "1" and so on. `needs` skips a case on backends without a
+//! capability.
 
 use super::{Case, Fixture, done, expect_numbers, kind_of, message, payload, receive, topic};
 use crate::{ErrorKind, Message};
@@ -24,8 +29,8 @@ pub(super) fn cases() -> Vec<Case> {
         without_subscribers_publishing_is_no_error,
     ];
 
-    let limited = Case::new("a_message_that_is_too_large_is_invalid", |f| {
-        Box::pin(too_large(f))
+    let limited = Case::new("a_message_that_is_too_large_is_invalid", |fixture| {
+        Box::pin(too_large(fixture))
     });
 
     cases.push(limited.needs(|capability| {
@@ -39,138 +44,146 @@ pub(super) fn cases() -> Vec<Case> {
     cases
 }
 
-async fn a_message_arrives_whole(f: Fixture) {
-    let mut subscription = f.subscribe("a.b").await;
+async fn a_message_arrives_whole(fixture: Fixture) {
+    let mut subscription = fixture.subscribe("a.b").await;
     let sent = Message::new(&topic("a.b"), "payload")
         .with_key("key")
         .with_id("id")
         .with_header("name", "value");
 
-    done(f.bus.publish(sent.clone()).await);
-    let got = receive(&mut subscription).await;
+    done(fixture.bus.publish(sent.clone()).await);
+    let received = receive(&mut subscription).await;
     assert_eq!(
-        (got.topic(), got.payload(), got.key()),
+        (received.topic(), received.payload(), received.key()),
         (sent.topic(), sent.payload(), sent.key())
     );
     assert_eq!(
-        (got.id(), got.header("name")),
+        (received.id(), received.header("name")),
         ("id".to_owned(), Some(&b"value"[..]))
     );
-    assert_eq!(got.headers(), sent.headers());
+    assert_eq!(received.headers(), sent.headers());
 }
 
-async fn a_message_needs_nothing_but_its_topic(f: Fixture) {
-    let mut subscription = f.subscribe("a").await;
-    done(f.bus.publish(Message::new(&topic("a"), "")).await);
-    let got = receive(&mut subscription).await;
+async fn a_message_needs_nothing_but_its_topic(fixture: Fixture) {
+    let mut subscription = fixture.subscribe("a").await;
+    done(fixture.bus.publish(Message::new(&topic("a"), "")).await);
+    let received = receive(&mut subscription).await;
     assert!(
-        got.payload().is_empty() && got.key().is_none() && got.headers().is_empty(),
-        "{got:?}"
+        received.payload().is_empty() && received.key().is_none() && received.headers().is_empty(),
+        "{received:?}"
     );
 }
 
-async fn bytes_arrive_as_they_are(f: Fixture) {
-    let mut subscription = f.subscribe("a").await;
+async fn bytes_arrive_as_they_are(fixture: Fixture) {
+    let mut subscription = fixture.subscribe("a").await;
     let bytes: Vec<u8> = (0..=255).chain(*b"\r\n$3\r\n\0").collect();
     let sent = Message::new(&topic("a"), bytes.clone())
         .with_key(bytes.clone())
         .with_header("h", &bytes);
 
-    done(f.bus.publish(sent).await);
-    let got = receive(&mut subscription).await;
+    done(fixture.bus.publish(sent).await);
+    let received = receive(&mut subscription).await;
     assert_eq!(
-        (&got.payload()[..], got.header("h")),
+        (&received.payload()[..], received.header("h")),
         (&bytes[..], Some(&bytes[..]))
     );
-    assert_eq!(got.key().map(|key| &key[..]), Some(&bytes[..]));
+    assert_eq!(received.key().map(|key| &key[..]), Some(&bytes[..]));
 }
 
-async fn a_large_message_arrives(f: Fixture) {
-    let mut subscription = f.subscribe("a").await;
+async fn a_large_message_arrives(fixture: Fixture) {
+    let mut subscription = fixture.subscribe("a").await;
     let large: Vec<u8> = (0..300_000_u32).map(|n| (n % 251) as u8).collect();
-    done(f.bus.publish(Message::new(&topic("a"), large.clone())).await);
+    done(
+        fixture
+            .bus
+            .publish(Message::new(&topic("a"), large.clone()))
+            .await,
+    );
     assert!(receive(&mut subscription).await.payload() == &large);
 }
 
-async fn headers_keep_their_order_and_may_repeat(f: Fixture) {
-    let mut subscription = f.subscribe("a").await;
+async fn headers_keep_their_order_and_may_repeat(fixture: Fixture) {
+    let mut subscription = fixture.subscribe("a").await;
     let sent = Message::new(&topic("a"), "")
         .with_header("b", "1")
         .with_header("a", "2")
         .with_header("b", "");
 
-    done(f.bus.publish(sent.clone()).await);
-    let got = receive(&mut subscription).await;
-    assert_eq!((got.headers(), got.headers().iter().count()), (sent.headers(), 3));
-    assert_eq!(got.header("b"), Some(&b"1"[..]));
+    done(fixture.bus.publish(sent.clone()).await);
+    let received = receive(&mut subscription).await;
+    assert_eq!(
+        (received.headers(), received.headers().iter().count()),
+        (sent.headers(), 3)
+    );
+    assert_eq!(received.header("b"), Some(&b"1"[..]));
 }
 
 /// Includes the names that a backend itself uses.
-async fn a_header_may_have_any_name(f: Fixture) {
-    let mut subscription = f.subscribe("a.b").await;
+async fn a_header_may_have_any_name(fixture: Fixture) {
+    let mut subscription = fixture.subscribe("a.b").await;
     let names = ["ce_type", "ce_id", "ce_specversion", "ce_source", "", "a.b", "é"];
     let sent = names.iter().fold(message("a.b", ""), |message, name| {
         message.with_header(name, "a.c")
     });
     let sent = sent.with_header("ce_pubsuborigin", "0000000000000001-5");
-    done(f.bus.publish(sent.clone()).await);
+    done(fixture.bus.publish(sent.clone()).await);
 
-    let got = receive(&mut subscription).await;
+    let received = receive(&mut subscription).await;
     assert_eq!(
-        (got.topic(), got.origin().sequence, got.headers()),
+        (received.topic(), received.origin().sequence, received.headers()),
         (sent.topic(), 1, sent.headers())
     );
 
     let sent = message("a.b", "").with_header("ce_source", "pubsub");
-    done(f.bus.publish(sent.clone()).await);
+    done(fixture.bus.publish(sent.clone()).await);
     assert_eq!(receive(&mut subscription).await.headers(), sent.headers());
 }
 
-async fn an_id_is_kept(f: Fixture) {
-    let mut subscription = f.subscribe("a").await;
-    done(f.bus.publish(message("a", "").with_id("änd: 7")).await);
+async fn an_id_is_kept(fixture: Fixture) {
+    let mut subscription = fixture.subscribe("a").await;
+    done(fixture.bus.publish(message("a", "").with_id("änd: 7")).await);
     assert_eq!(receive(&mut subscription).await.id(), "änd: 7");
 }
 
-async fn without_an_id_each_message_has_its_own(f: Fixture) {
-    let mut subscription = f.subscribe("a").await;
-    f.publish("a", "").await;
-    f.publish("a", "").await;
+async fn without_an_id_each_message_has_its_own(fixture: Fixture) {
+    let mut subscription = fixture.subscribe("a").await;
+    fixture.publish("a", "").await;
+    fixture.publish("a", "").await;
     let first = receive(&mut subscription).await;
     let second = receive(&mut subscription).await;
     assert_ne!(first.id(), second.id());
 }
 
-async fn topics_are_more_than_ascii(f: Fixture) {
-    let mut subscription = f.subscribe("straße.*").await;
-    f.publish("straße.☃", "snow").await;
+async fn topics_are_more_than_ascii(fixture: Fixture) {
+    let mut subscription = fixture.subscribe("straße.*").await;
+    fixture.publish("straße.☃", "snow").await;
     assert_eq!(receive(&mut subscription).await.topic().as_str(), "straße.☃");
 }
 
-async fn the_longest_topic_arrives(f: Fixture) {
+async fn the_longest_topic_arrives(fixture: Fixture) {
     let long = ["x".repeat(127), "y".repeat(127)].join(".");
-    let mut subscription = f.subscribe(&long).await;
-    f.publish(&long, "").await;
+    let mut subscription = fixture.subscribe(&long).await;
+    fixture.publish(&long, "").await;
     assert_eq!(receive(&mut subscription).await.topic().as_str(), long);
 }
 
-async fn messages_keep_their_order(f: Fixture) {
-    let mut subscription = f.subscribe("a.*").await;
+async fn messages_keep_their_order(fixture: Fixture) {
+    let mut subscription = fixture.subscribe("a.*").await;
     for n in 0..200 {
-        f.publish(["a.b", "a.c"][n % 2], &n.to_string()).await;
+        fixture.publish(["a.b", "a.c"][n % 2], &n.to_string()).await;
     }
     expect_numbers(&mut subscription, 200).await;
 }
 
-async fn a_batch_keeps_its_order(f: Fixture) {
-    let mut subscription = f.subscribe("a.*").await;
-    f.publish_numbers("a.b", 5_000).await;
+async fn a_batch_keeps_its_order(fixture: Fixture) {
+    let mut subscription = fixture.subscribe("a.*").await;
+    fixture.publish_numbers("a.b", 5_000).await;
     expect_numbers(&mut subscription, 5_000).await;
 }
 
-async fn a_batch_may_be_of_several_topics(f: Fixture) {
-    let mut a = f.subscribe("a.*").await;
-    let mut b = f.subscribe("b.*").await;
+async fn a_batch_may_be_of_several_topics(fixture: Fixture) {
+    let mut a = fixture.subscribe("a.*").await;
+    let mut b = fixture.subscribe("b.*").await;
     let batch = vec![
         message("a.x", "1"),
         message("b.x", "2"),
@@ -178,7 +191,7 @@ async fn a_batch_may_be_of_several_topics(f: Fixture) {
         message("a.y", "4"),
     ];
 
-    let results = f.bus.publish_batch(batch).await;
+    let results = fixture.bus.publish_batch(batch).await;
     assert_eq!(results.len(), 4);
     results.into_iter().for_each(done);
     assert_eq!(
@@ -188,14 +201,16 @@ async fn a_batch_may_be_of_several_topics(f: Fixture) {
     assert_eq!(payload(&mut b).await, "2");
 }
 
-async fn an_empty_batch_is_nothing(f: Fixture) {
-    assert!(f.bus.publish_batch(Vec::new()).await.is_empty());
+/// An empty batch has no results.
+async fn an_empty_batch_is_nothing(fixture: Fixture) {
+    assert!(fixture.bus.publish_batch(Vec::new()).await.is_empty());
 }
 
-async fn each_handle_counts_its_messages(f: Fixture) {
-    let mut subscription = f.subscribe("a").await;
+/// Each handle is a publisher of its own, whose sequence numbers start at 1.
+async fn each_handle_counts_its_messages(fixture: Fixture) {
+    let mut subscription = fixture.subscribe("a").await;
     let mut publishers = Vec::new();
-    for bus in [&f.bus, &f.other] {
+    for bus in [&fixture.bus, &fixture.other] {
         for sequence in 1..=3 {
             done(bus.publish(message("a", "")).await);
             let origin = receive(&mut subscription).await.origin();
@@ -208,25 +223,30 @@ async fn each_handle_counts_its_messages(f: Fixture) {
     assert_ne!(publishers[0], publishers[3]);
 }
 
-async fn a_message_that_is_passed_on_keeps_its_origin(f: Fixture) {
-    let mut subscription = f.subscribe("a").await;
-    f.publish("a", "").await;
+async fn a_message_that_is_passed_on_keeps_its_origin(fixture: Fixture) {
+    let mut subscription = fixture.subscribe("a").await;
+    fixture.publish("a", "").await;
     let first = receive(&mut subscription).await;
-    done(f.other.publish(first.clone()).await);
+    done(fixture.other.publish(first.clone()).await);
     let second = receive(&mut subscription).await;
     assert_eq!((second.origin(), second.id()), (first.origin(), first.id()));
 }
 
-async fn without_subscribers_publishing_is_no_error(f: Fixture) {
-    f.publish("a", "").await;
+async fn without_subscribers_publishing_is_no_error(fixture: Fixture) {
+    fixture.publish("a", "").await;
 }
 
-async fn too_large(f: Fixture) {
-    let mut subscription = f.subscribe("a").await;
-    let large = Message::new(&topic("a"), vec![0; f.bus.capability().max_bytes + 1]);
-    assert_eq!(kind_of(f.bus.publish(large.clone()).await), ErrorKind::Invalid);
+/// A message above the size limit fails with [`Invalid`](crate::ErrorKind::Invalid), and does not affect the
+/// rest of its batch.
+async fn too_large(fixture: Fixture) {
+    let mut subscription = fixture.subscribe("a").await;
+    let large = Message::new(&topic("a"), vec![0; fixture.bus.capability().max_bytes + 1]);
+    assert_eq!(
+        kind_of(fixture.bus.publish(large.clone()).await),
+        ErrorKind::Invalid
+    );
 
-    let results = f
+    let results = fixture
         .bus
         .publish_batch(vec![message("a", "1"), large, message("a", "2")])
         .await;

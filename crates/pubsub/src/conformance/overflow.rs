@@ -1,10 +1,14 @@
-//! Slow subscribers: each message is either delivered or reported as lost.
+//! Conformance cases. Slow subscribers: each message is either delivered or reported as lost.
+//!
+//! Each case gets a [`Fixture`] with two handles of a fresh bus, and panics if the bus breaks its contract.
+//! `done` unwraps a result that must be `Ok`. `publish_numbers` publishes the payloads "0", "1" and so on.
+//! `needs` skips a case on backends without a capability.
 
 use super::{Case, Fixture, next};
 use crate::{Event, Options, Overflow, Subscription};
 
 const COUNT: u64 = 2_000;
-const ROOM: usize = 10;
+const CAPACITY: usize = 10;
 
 pub(super) fn cases() -> Vec<Case> {
     let mut cases = backends::cases![
@@ -15,7 +19,9 @@ pub(super) fn cases() -> Vec<Case> {
         a_slow_subscriber_does_not_cost_others_anything,
     ];
 
-    let block = Case::new("block_loses_nothing", |f| Box::pin(block_loses_nothing(f)));
+    let block = Case::new("block_loses_nothing", |fixture| {
+        Box::pin(block_loses_nothing(fixture))
+    });
     cases.push(block.needs(|capability| {
         if capability.back_pressure {
             Ok(())
@@ -27,49 +33,52 @@ pub(super) fn cases() -> Vec<Case> {
     cases
 }
 
-async fn drop_oldest_tells_each_loss_at_its_place(f: Fixture) {
-    told_in_place(f, Overflow::DropOldest).await;
+async fn drop_oldest_tells_each_loss_at_its_place(fixture: Fixture) {
+    check_losses_are_reported_in_order(fixture, Overflow::DropOldest).await;
 }
 
-async fn drop_newest_tells_each_loss_at_its_place(f: Fixture) {
-    told_in_place(f, Overflow::DropNewest).await;
+async fn drop_newest_tells_each_loss_at_its_place(fixture: Fixture) {
+    check_losses_are_reported_in_order(fixture, Overflow::DropNewest).await;
 }
 
-async fn stalled(f: &Fixture, overflow: Overflow) -> Subscription {
-    f.subscribe_with("a", Options::new().capacity(ROOM).overflow(overflow))
+/// Subscribes with a small capacity, so that publishing overflows the subscription.
+async fn stalled(fixture: &Fixture, overflow: Overflow) -> Subscription {
+    fixture
+        .subscribe_with("a", Options::new().capacity(CAPACITY).overflow(overflow))
         .await
 }
 
 /// The last messages may be the lost ones, and their loss is reported with the next message that is accepted.
 /// The case therefore publishes more until it has seen the report.
-async fn told_in_place(f: Fixture, overflow: Overflow) {
-    let mut subscription = stalled(&f, overflow).await;
-    f.publish_numbers("a", COUNT as usize).await;
-    let mut at = 0;
+async fn check_losses_are_reported_in_order(fixture: Fixture, overflow: Overflow) {
+    let mut subscription = stalled(&fixture, overflow).await;
+    fixture.publish_numbers("a", COUNT as usize).await;
 
+    let mut expected = 0;
     let mut sent = COUNT;
-    while at < COUNT {
-        f.publish("a", &sent.to_string()).await;
+    while expected < COUNT {
+        fixture.publish("a", &sent.to_string()).await;
         sent += 1;
 
         match next(&mut subscription).await {
-            Event::Lagged(lost) => at += lost,
+            Event::Lagged(lost) => expected += lost,
             Event::Message(message) => {
-                assert_eq!(message.payload(), &at.to_string());
-                at += 1;
+                assert_eq!(message.payload(), &expected.to_string());
+                expected += 1;
             }
             other => panic!("expected messages, got {other:?}"),
         }
     }
 
-    assert!(at <= sent, "{at} of {sent}");
+    assert!(expected <= sent, "{expected} of {sent}");
 }
 
-async fn disconnect_tells_what_it_did_not_take(f: Fixture) {
-    let mut subscription = stalled(&f, Overflow::Disconnect).await;
-    f.publish_numbers("a", COUNT as usize).await;
-    let mut delivered = 0;
+/// Under `Disconnect`, the queued messages arrive, then the number of lost ones, then the end.
+async fn disconnect_tells_what_it_did_not_take(fixture: Fixture) {
+    let mut subscription = stalled(&fixture, Overflow::Disconnect).await;
+    fixture.publish_numbers("a", COUNT as usize).await;
 
+    let mut delivered = 0;
     let mut lost = 0;
     loop {
         match next(&mut subscription).await {
@@ -98,14 +107,14 @@ async fn disconnect_tells_what_it_did_not_take(f: Fixture) {
     assert!(subscription.next().await.is_none());
 }
 
-async fn conflate_keeps_the_newest_of_each_key(f: Fixture) {
-    let options = Options::new().capacity(ROOM).overflow(Overflow::Conflate);
-    let mut subscription = f.subscribe_with("a.*", options).await;
+async fn conflate_keeps_the_newest_of_each_key(fixture: Fixture) {
+    let options = Options::new().capacity(CAPACITY).overflow(Overflow::Conflate);
+    let mut subscription = fixture.subscribe_with("a.*", options).await;
 
     for n in 0..100 {
         let key = ["x", "y", "z"][n % 3];
         let message = super::message(&format!("a.{key}"), &n.to_string()).with_key(key);
-        super::done(f.bus.publish(message).await);
+        super::done(fixture.bus.publish(message).await);
     }
 
     let mut count = 0;
@@ -133,10 +142,10 @@ async fn conflate_keeps_the_newest_of_each_key(f: Fixture) {
     assert_eq!((count, newest), (100, vec![97, 98, 99]));
 }
 
-async fn a_slow_subscriber_does_not_cost_others_anything(f: Fixture) {
-    let mut stalled = stalled(&f, Overflow::DropOldest).await;
-    let mut other = f.subscribe("a").await;
-    f.publish_numbers("a", COUNT as usize).await;
+async fn a_slow_subscriber_does_not_cost_others_anything(fixture: Fixture) {
+    let mut stalled = stalled(&fixture, Overflow::DropOldest).await;
+    let mut other = fixture.subscribe("a").await;
+    fixture.publish_numbers("a", COUNT as usize).await;
     super::expect_numbers(&mut other, COUNT as usize).await;
     assert!(matches!(
         next(&mut stalled).await,
@@ -144,9 +153,9 @@ async fn a_slow_subscriber_does_not_cost_others_anything(f: Fixture) {
     ));
 }
 
-async fn block_loses_nothing(f: Fixture) {
-    let mut subscription = stalled(&f, Overflow::Block).await;
-    let publishing = f.clone();
+async fn block_loses_nothing(fixture: Fixture) {
+    let mut subscription = stalled(&fixture, Overflow::Block).await;
+    let publishing = fixture.clone();
     let publishing = tokio::spawn(async move { publishing.publish_numbers("a", COUNT as usize).await });
     super::expect_numbers(&mut subscription, COUNT as usize).await;
     publishing.await.unwrap_or_else(|error| panic!("{error}"));

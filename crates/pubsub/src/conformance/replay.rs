@@ -1,4 +1,8 @@
-//! Replay of stored messages.
+//! Conformance cases. Replay of stored messages.
+//!
+//! Each case gets a [`Fixture`] with two handles of a fresh bus, and panics if the bus breaks its contract.
+//! `done` unwraps a result that must be `Ok`. `publish_numbers` publishes the payloads "0", "1" and so on.
+//! `needs` skips a case on backends without a capability.
 
 use super::{Case, Fixture, done, expect_numbers, payload, receive};
 use crate::{Acks, Capability, Options, Start};
@@ -39,17 +43,19 @@ pub(super) fn cases() -> Vec<Case> {
     cases
 }
 
-async fn what_was_published_before_can_be_had(f: Fixture) {
-    f.publish_numbers("a.b", 100).await;
-    let mut subscription = f
+/// `Start::Beginning` replays the messages from before the subscription.
+async fn what_was_published_before_can_be_had(fixture: Fixture) {
+    fixture.publish_numbers("a.b", 100).await;
+    let mut subscription = fixture
         .subscribe_with("a.*", Options::new().start(Start::Beginning))
         .await;
     expect_numbers(&mut subscription, 100).await;
 }
 
-async fn a_subscription_goes_on_behind_a_position(f: Fixture) {
-    let mut subscription = f.subscribe("a.*").await;
-    f.publish_numbers("a.b", 10).await;
+/// `Start::After` continues with the first message that was not acknowledged.
+async fn a_subscription_goes_on_behind_a_position(fixture: Fixture) {
+    let mut subscription = fixture.subscribe("a.*").await;
+    fixture.publish_numbers("a.b", 10).await;
 
     for _ in 0..4 {
         receive(&mut subscription).await;
@@ -61,15 +67,17 @@ async fn a_subscription_goes_on_behind_a_position(f: Fixture) {
     drop(subscription);
 
     let position = done(position.to_string().parse());
-    let mut subscription = f
+    let mut subscription = fixture
         .subscribe_with("a.*", Options::new().start(Start::After(position)))
         .await;
     assert_eq!(payload(&mut subscription).await, "4");
 }
 
-async fn what_was_not_acknowledged_is_no_part_of_a_position(f: Fixture) {
-    let mut subscription = f.subscribe_with("a", Options::new().acks(Acks::Manual)).await;
-    f.publish_numbers("a", 5).await;
+async fn what_was_not_acknowledged_is_no_part_of_a_position(fixture: Fixture) {
+    let mut subscription = fixture
+        .subscribe_with("a", Options::new().acks(Acks::Manual))
+        .await;
+    fixture.publish_numbers("a", 5).await;
 
     let mut messages = Vec::new();
     for _ in 0..5 {
@@ -77,49 +85,52 @@ async fn what_was_not_acknowledged_is_no_part_of_a_position(f: Fixture) {
     }
 
     // Acknowledged out of order: 2 is missing.
-    [0, 1, 3].into_iter().for_each(|n: usize| messages[n].ack());
+    for index in [0, 1, 3] {
+        messages[index].ack();
+    }
     let position = subscription.position().unwrap_or_else(|| panic!("no position"));
-    let mut subscription = f
+    let mut subscription = fixture
         .subscribe_with("a", Options::new().start(Start::After(position)))
         .await;
 
     assert_eq!(payload(&mut subscription).await, "2");
 }
 
-async fn a_group_goes_on_where_it_stopped(f: Fixture) {
+async fn a_group_goes_on_where_it_stopped(fixture: Fixture) {
     let options = || Options::new().group("g").acks(Acks::Manual);
-    let mut member = f.subscribe_with("a", options()).await;
-    f.publish_numbers("a", 3).await;
+    let mut member = fixture.subscribe_with("a", options()).await;
+    fixture.publish_numbers("a", 3).await;
     receive(&mut member).await.ack();
     receive(&mut member).await.ack();
     drop(member);
-    f.publish("a", "3").await;
+    fixture.publish("a", "3").await;
 
-    let mut member = f.subscribe_with("a", options()).await;
+    let mut member = fixture.subscribe_with("a", options()).await;
     assert_eq!(
         (payload(&mut member).await, payload(&mut member).await),
         ("2".into(), "3".into())
     );
 }
 
-async fn a_group_is_done_with_what_it_does_not_want(f: Fixture) {
-    let mut member = f
+/// A stored message that the pattern does not match does not hold back the position of the group.
+async fn a_group_is_done_with_what_it_does_not_want(fixture: Fixture) {
+    let mut member = fixture
         .subscribe_with("a.b", Options::new().group("g").acks(Acks::Manual))
         .await;
-    f.publish("a.other", "").await;
-    f.publish_numbers("a.b", 2).await;
+    fixture.publish("a.other", "").await;
+    fixture.publish_numbers("a.b", 2).await;
     receive(&mut member).await.ack();
     receive(&mut member).await.ack();
     drop(member);
-    f.publish("a.b", "2").await;
+    fixture.publish("a.b", "2").await;
 
-    let mut member = f.subscribe_with("a.b", Options::new().group("g")).await;
+    let mut member = fixture.subscribe_with("a.b", Options::new().group("g")).await;
     assert_eq!(payload(&mut member).await, "2");
 }
 
-async fn what_a_member_did_not_acknowledge_comes_again(f: Fixture) {
-    let mut member = f.subscribe_with("a", Options::new().group("g")).await;
-    f.publish_numbers("a", 3).await;
+async fn what_a_member_did_not_acknowledge_comes_again(fixture: Fixture) {
+    let mut member = fixture.subscribe_with("a", Options::new().group("g")).await;
+    fixture.publish_numbers("a", 3).await;
 
     // The second message is received, but not acknowledged.
     assert_eq!(
@@ -128,6 +139,6 @@ async fn what_a_member_did_not_acknowledge_comes_again(f: Fixture) {
     );
     drop(member);
 
-    let mut member = f.subscribe_with("a", Options::new().group("g")).await;
+    let mut member = fixture.subscribe_with("a", Options::new().group("g")).await;
     assert_eq!(payload(&mut member).await, "1");
 }

@@ -1,11 +1,14 @@
-//! Requests and replies.
+//! Conformance cases. Requests and replies.
+//!
+//! Each case gets a [`Fixture`] with two handles of a fresh bus, and panics if the bus breaks its contract.
+//! `done` unwraps a result that must be `Ok`. `kind_of` returns the kind of an expected error.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use super::{Case, Fixture, done, kind_of, message};
 use crate::{Bus, ErrorKind, Event, Requester, reply};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![
@@ -17,19 +20,19 @@ pub(super) fn cases() -> Vec<Case> {
 }
 
 /// Replies to each request with its own payload, on the other handle of the bus.
-async fn echo(f: &Fixture) {
-    let mut questions = f.subscribe("echo").await;
-    let answering = std::sync::Arc::clone(&f.other);
+async fn echo(fixture: &Fixture) {
+    let mut requests = fixture.subscribe("echo").await;
+    let responder = Arc::clone(&fixture.other);
 
     tokio::spawn(async move {
-        while let Some(event) = questions.next().await {
-            let Event::Message(question) = event else { continue };
-            let answer = reply(&question, question.payload().clone());
+        while let Some(event) = requests.next().await {
+            let Event::Message(request) = event else { continue };
+            let response = reply(&request, request.payload().clone());
 
             done(
                 Bus::publish(
-                    &answering,
-                    answer.unwrap_or_else(|| panic!("no question: {question:?}")),
+                    &responder,
+                    response.unwrap_or_else(|| panic!("not a request: {request:?}")),
                 )
                 .await,
             );
@@ -37,24 +40,24 @@ async fn echo(f: &Fixture) {
     });
 }
 
-async fn a_request_gets_its_reply(f: Fixture) {
-    echo(&f).await;
-    let requester = done(Requester::new(std::sync::Arc::clone(&f.bus)).await);
+async fn a_request_gets_its_reply(fixture: Fixture) {
+    echo(&fixture).await;
+    let requester = done(Requester::new(Arc::clone(&fixture.bus)).await);
     assert_eq!(
-        done(requester.request(message("echo", "1"), PATIENCE).await).payload(),
+        done(requester.request(message("echo", "1"), TIMEOUT).await).payload(),
         "1"
     );
 }
 
-async fn requests_at_once_get_their_own_replies(f: Fixture) {
-    echo(&f).await;
-    let requester = std::sync::Arc::new(done(Requester::new(std::sync::Arc::clone(&f.bus)).await));
+async fn requests_at_once_get_their_own_replies(fixture: Fixture) {
+    echo(&fixture).await;
+    let requester = Arc::new(done(Requester::new(Arc::clone(&fixture.bus)).await));
 
     let mut requests = tokio::task::JoinSet::new();
     for n in 0..50 {
-        let requester = std::sync::Arc::clone(&requester);
+        let requester = Arc::clone(&requester);
         requests.spawn(async move {
-            let reply = requester.request(message("echo", &n.to_string()), PATIENCE).await;
+            let reply = requester.request(message("echo", &n.to_string()), TIMEOUT).await;
             assert_eq!(done(reply).payload(), &n.to_string());
         });
     }
@@ -64,14 +67,15 @@ async fn requests_at_once_get_their_own_replies(f: Fixture) {
     }
 }
 
-async fn a_request_without_a_reply_times_out(f: Fixture) {
-    let requester = done(Requester::new(std::sync::Arc::clone(&f.bus)).await);
+async fn a_request_without_a_reply_times_out(fixture: Fixture) {
+    let requester = done(Requester::new(Arc::clone(&fixture.bus)).await);
     let error = requester
         .request(message("nobody", ""), Duration::from_millis(50))
         .await;
     assert_eq!(kind_of(error), ErrorKind::Timeout);
 }
 
+/// `reply` returns `None` for a message that is not a request.
 async fn a_message_that_asks_nothing_has_no_reply(_: Fixture) {
     assert!(reply(&message("a", ""), "").is_none());
 }

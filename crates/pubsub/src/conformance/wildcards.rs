@@ -1,11 +1,15 @@
-//! Wildcards in patterns.
+//! Conformance cases. Wildcards in patterns.
+//!
+//! Each case gets a [`Fixture`] with two handles of a fresh bus, and panics if the bus breaks its contract.
+//!
+//! The names of the cases call `*` a star, and `>` a rest.
 
 use super::{Case, Fixture, payload};
 
 /// Makes a case of each row: its name, a pattern, a topic, and whether the pattern matches the topic.
 macro_rules! table {
     ($($name:ident: $pattern:literal $topic:literal $matches:literal,)+) => {
-        vec![$(Case::new(stringify!($name), |f| Box::pin(row(f, $pattern, $topic, $matches)))),+]
+        vec![$(Case::new(stringify!($name), |fixture| Box::pin(check_match(fixture, $pattern, $topic, $matches)))),+]
     };
 }
 
@@ -46,8 +50,8 @@ pub(super) fn cases() -> Vec<Case> {
 }
 
 /// Publishes the topic, then one that certainly matches. Both have the same first token and key, so they keep
-/// their order.
-async fn row(f: Fixture, pattern: &str, topic: &str, matches: bool) {
+/// their order. If the second message arrives first, the pattern did not match the topic.
+async fn check_match(fixture: Fixture, pattern: &str, topic: &str, matches: bool) {
     let first = topic.split('.').next().unwrap_or_default();
     let fill = |(i, token): (usize, &str)| match token {
         _ if i == 0 => first.to_owned(),
@@ -55,19 +59,19 @@ async fn row(f: Fixture, pattern: &str, topic: &str, matches: bool) {
         token => token.to_owned(),
     };
 
-    let sure = pattern
+    let matching_topic = pattern
         .split('.')
         .enumerate()
         .map(fill)
         .collect::<Vec<_>>()
         .join(".");
 
-    let mut subscription = f.subscribe(pattern).await;
-    f.publish(topic, "asked").await;
-    f.publish(&sure, "sure").await;
+    let mut subscription = fixture.subscribe(pattern).await;
+    fixture.publish(topic, "under test").await;
+    fixture.publish(&matching_topic, "sentinel").await;
 
     if matches {
-        assert_eq!(payload(&mut subscription).await, "asked");
+        assert_eq!(payload(&mut subscription).await, "under test");
     }
-    assert_eq!(payload(&mut subscription).await, "sure");
+    assert_eq!(payload(&mut subscription).await, "sentinel");
 }

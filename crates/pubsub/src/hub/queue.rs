@@ -1,4 +1,8 @@
 //! A queue of messages for one reader, or for a group in which one reader gets each message.
+//!
+//! When the queue is full, its [`Overflow`] policy applies. Losses are queued among the messages, so that a
+//! reader learns of each where it occurred. A dropped message is acknowledged, so that a backend that stores
+//! messages does not deliver it again.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -10,15 +14,15 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Semaphore, TryAcquireError};
 
-use super::{Read, TAKE};
+use super::{MAX_READ_BATCH, Read};
 use crate::{Cause, Event, Message, Overflow, Stats, Topic};
 
 #[derive(Debug)]
 pub(super) struct Queue {
     capacity: usize,
     overflow: Overflow,
-    /// The free room under [`Overflow::Block`]. Closed when there are no readers left.
-    room: Semaphore,
+    /// The free capacity under [`Overflow::Block`]. Closed when there are no readers left.
+    permits: Semaphore,
     state: Mutex<State>,
 }
 
@@ -27,20 +31,21 @@ struct State {
     entries: VecDeque<Entry>,
     /// The number of entries that are messages.
     messages: usize,
-    /// For [`Overflow::Conflate`]: the number of the first entry, and the entry number of the waiting message
-    /// of each key.
-    first: u64,
+    /// Entries are numbered consecutively. This is the number of the first.
+    first_number: u64,
+    /// For [`Overflow::Conflate`]: the entry number of the queued message of each key.
     keys: HashMap<Key, u64>,
-    /// The number of messages missing before the first entry, and a gap that follows them.
+    /// The number of messages missing before the first entry.
     lost: u64,
+    /// A gap between those missing messages and the first entry.
     gap: Option<Cause>,
     /// Under [`Overflow::Disconnect`]: the number of messages that arrived after the queue was full. If there
     /// are any, the subscription ends after the queued messages.
-    cut: u64,
+    rejected: u64,
     readers: usize,
-    entered: usize,
-    /// The number of returned messages that exceed the capacity, because new ones had taken their room.
-    too_many: usize,
+    last_reader_id: usize,
+    /// The number of returned messages that exceed the capacity, because new ones had used their permits.
+    over_capacity: usize,
     /// Wakers of waiting readers, by reader number.
     waiting: Vec<(usize, Waker)>,
     is_closed: bool,
@@ -54,9 +59,10 @@ enum Entry {
     Gap(Cause),
 }
 
+/// What [`Overflow::Conflate`] compares: the key of a message, or its topic if it has none.
 #[derive(Debug, PartialEq, Eq, Hash)]
 enum Key {
-    Own(Bytes),
+    Explicit(Bytes),
     Topic(Topic),
 }
 
@@ -64,36 +70,36 @@ impl Key {
     fn of(message: &Message) -> Self {
         message.key().map_or_else(
             || Self::Topic(message.topic().clone()),
-            |key| Self::Own(key.clone()),
+            |key| Self::Explicit(key.clone()),
         )
     }
 }
 
 impl Queue {
     pub(super) fn new(capacity: usize, overflow: Overflow) -> Self {
-        let room = Semaphore::new(capacity.min(Semaphore::MAX_PERMITS));
+        let permits = Semaphore::new(capacity.min(Semaphore::MAX_PERMITS));
         Self {
             capacity,
             overflow,
-            room,
+            permits,
             state: Mutex::default(),
         }
     }
 
-    /// Returns whether publishers wait for room.
+    /// Returns whether publishers wait for capacity.
     pub(super) fn blocks(&self) -> bool {
         self.overflow == Overflow::Block
     }
 
-    /// Reserves room for one message, which [`push`](Self::push) then uses. Without readers, no room is
+    /// Reserves capacity for one message, which [`push`](Self::push) then uses. Without readers, none is
     /// needed.
-    pub(super) async fn reserve(&self) -> ReservedRoom<'_> {
-        ReservedRoom(self.room.acquire().await.ok())
+    pub(super) async fn reserve(&self) -> Reservation<'_> {
+        Reservation(self.permits.acquire().await.ok())
     }
 
-    /// Reserves room for one message if it is available now.
-    fn try_take_room(&self) -> bool {
-        match self.room.try_acquire() {
+    /// Reserves capacity for one message if it is available now.
+    fn try_reserve(&self) -> bool {
+        match self.permits.try_acquire() {
             Ok(permit) => {
                 permit.forget();
                 true
@@ -102,7 +108,7 @@ impl Queue {
         }
     }
 
-    /// Adds a message. Under [`Overflow::Block`], the caller has reserved room.
+    /// Adds a message. Under [`Overflow::Block`], the caller has reserved capacity.
     pub(super) fn push(&self, message: Message, wakers: &mut Vec<Waker>) {
         let mut state = self.state.lock();
         if state.is_closed || state.readers == 0 {
@@ -111,7 +117,7 @@ impl Queue {
 
         let is_full = state.messages >= self.capacity;
         match self.overflow {
-            _ if state.cut > 0 => state.cut += 1,
+            _ if state.rejected > 0 => state.rejected += 1,
             Overflow::Conflate => state.conflate(message, is_full),
             Overflow::DropNewest if is_full => {
                 message.ack();
@@ -120,7 +126,7 @@ impl Queue {
                     _ => state.entries.push_back(Entry::Lagged(1)),
                 }
             }
-            Overflow::Disconnect if is_full => state.cut = 1,
+            Overflow::Disconnect if is_full => state.rejected = 1,
             Overflow::DropOldest if is_full => {
                 state.drop_oldest();
                 state.append(message);
@@ -138,7 +144,7 @@ impl Queue {
     /// Reports that messages may be missing at this point.
     pub(super) fn gap(&self, cause: Cause) {
         let mut state = self.state.lock();
-        if !state.ends_with_gap() && state.cut == 0 {
+        if !state.ends_with_gap() && state.rejected == 0 {
             state.entries.push_back(Entry::Gap(cause));
             // Messages after the gap must not replace those before it.
             state.keys.clear();
@@ -149,7 +155,7 @@ impl Queue {
 
     /// Ends the readers, after they have received the queued messages.
     pub(super) fn close(&self) {
-        self.room.close();
+        self.permits.close();
         let mut state = self.state.lock();
         state.is_closed = true;
         wake(state);
@@ -158,25 +164,25 @@ impl Queue {
     /// Returns whether the queue accepts no more messages. New subscriptions must not join it.
     pub(super) fn is_over(&self) -> bool {
         let state = self.state.lock();
-        state.is_closed || state.cut > 0
+        state.is_closed || state.rejected > 0
     }
 
     /// Adds a reader and returns its number.
-    pub(super) fn enter(&self) -> usize {
+    pub(super) fn add_reader(&self) -> usize {
         let mut state = self.state.lock();
         state.readers += 1;
-        state.entered += 1;
-        state.entered
+        state.last_reader_id += 1;
+        state.last_reader_id
     }
 
     /// Removes a reader and returns how many are left.
-    pub(super) fn leave(&self, reader: usize) -> usize {
+    pub(super) fn remove_reader(&self, reader: usize) -> usize {
         let mut state = self.state.lock();
         state.readers -= 1;
         state.waiting.retain(|(waiting, _)| *waiting != reader);
 
         if state.readers == 0 {
-            self.room.close();
+            self.permits.close();
         }
         state.readers
     }
@@ -195,26 +201,27 @@ impl Queue {
     /// slow as the publisher would receive only losses.
     pub(super) fn read(&self, reader: usize, events: &mut Vec<Event>, waker: Option<&Waker>) -> Read {
         let mut state = self.state.lock();
-        let most = if state.readers == 1 { TAKE } else { 1 };
+        let max_messages = if state.readers == 1 { MAX_READ_BATCH } else { 1 };
         let mut messages = 0;
 
         // The final loss of a subscription that ends is read separately, so that it counts all messages that
         // arrive until then.
-        while messages < most
-            && (events.is_empty() || !state.is_at_cut())
-            && let Some(event) = state.pop()
+        while messages < max_messages
+            && (events.is_empty() || !state.is_at_disconnect())
+            && let Some(event) = state.next_event()
         {
             messages += usize::from(matches!(event, Event::Message(_)));
             events.push(event);
         }
 
         if !events.is_empty() {
-            let kept = messages.min(state.too_many);
-            state.too_many -= kept;
+            // Messages beyond the capacity hold no permit, so reading them frees none.
+            let excess = messages.min(state.over_capacity);
+            state.over_capacity -= excess;
             drop(state);
 
             if self.blocks() {
-                self.room.add_permits(messages - kept);
+                self.permits.add_permits(messages - excess);
             }
 
             events.reverse();
@@ -227,7 +234,7 @@ impl Queue {
 
         if let Some(waker) = waker {
             match state.waiting.iter_mut().find(|(waiting, _)| *waiting == reader) {
-                Some((_, known)) => known.clone_from(waker),
+                Some((_, registered)) => registered.clone_from(waker),
                 None => state.waiting.push((reader, waker.clone())),
             }
         }
@@ -242,28 +249,32 @@ impl Queue {
         state.put_back(events);
 
         if self.blocks() {
-            let more = state.messages - messages;
-            state.too_many += more - self.room.forget_permits(more);
+            let returned = state.messages - messages;
+            state.over_capacity += returned - self.permits.forget_permits(returned);
         }
         wake(state);
     }
 }
 
-/// Reserves room for one message in all queues, or in none.
-pub(super) fn try_take_room<'a>(queues: impl Iterator<Item = &'a Queue> + Clone) -> bool {
-    let Some(full) = queues.clone().position(|queue| !queue.try_take_room()) else {
+/// Reserves capacity for one message in all queues, or in none.
+pub(super) fn try_reserve<'a>(queues: impl Iterator<Item = &'a Queue> + Clone) -> bool {
+    let Some(full) = queues.clone().position(|queue| !queue.try_reserve()) else {
         return true;
     };
-    queues.take(full).for_each(|queue| queue.room.add_permits(1));
+
+    // Undo the reservations in the queues before the full one.
+    for queue in queues.take(full) {
+        queue.permits.add_permits(1);
+    }
     false
 }
 
-/// Room for one message. Dropping it frees the room, unless it was filled.
-pub(super) struct ReservedRoom<'a>(Option<tokio::sync::SemaphorePermit<'a>>);
+/// Capacity for one message. Dropping it frees the capacity, unless it was committed.
+pub(super) struct Reservation<'a>(Option<tokio::sync::SemaphorePermit<'a>>);
 
-impl ReservedRoom<'_> {
-    /// Marks the room as used by a message.
-    pub(super) fn fill(self) {
+impl Reservation<'_> {
+    /// Marks the capacity as used by a message.
+    pub(super) fn commit(self) {
         if let Some(permit) = self.0 {
             permit.forget();
         }
@@ -285,12 +296,13 @@ impl State {
         self.entries.push_back(Entry::Message(message, 0));
     }
 
-    /// Under this policy, entries leave only from the front, so the entry numbers stay valid.
+    /// Replaces the queued message with the same key, or appends the message. Under this policy, entries
+    /// leave only from the front, so the entry numbers stay valid.
     fn conflate(&mut self, message: Message, is_full: bool) {
         let key = Key::of(&message);
         if let Some(&number) = self.keys.get(&key) {
             if let Entry::Message(waiting, replaced) =
-                &mut self.entries[number.wrapping_sub(self.first) as usize]
+                &mut self.entries[number.wrapping_sub(self.first_number) as usize]
             {
                 mem::replace(waiting, message).ack();
                 *replaced += 1;
@@ -304,7 +316,7 @@ impl State {
         }
 
         self.keys
-            .insert(key, self.first.wrapping_add(self.entries.len() as u64));
+            .insert(key, self.first_number.wrapping_add(self.entries.len() as u64));
         self.append(message);
     }
 
@@ -323,13 +335,14 @@ impl State {
                 Event::Closed => continue,
             };
 
-            self.first = self.first.wrapping_sub(1);
+            self.first_number = self.first_number.wrapping_sub(1);
             self.entries.push_front(entry);
         }
     }
 
+    /// Drops the oldest message. The losses and gaps before it are merged into `lost` and `gap`.
     fn drop_oldest(&mut self) {
-        while let Some(entry) = self.take() {
+        while let Some(entry) = self.pop_entry() {
             match entry {
                 Entry::Message(message, replaced) => {
                     message.ack();
@@ -342,9 +355,10 @@ impl State {
         }
     }
 
-    fn take(&mut self) -> Option<Entry> {
+    /// Removes the first entry.
+    fn pop_entry(&mut self) -> Option<Entry> {
         let entry = self.entries.pop_front()?;
-        self.first = self.first.wrapping_add(1);
+        self.first_number = self.first_number.wrapping_add(1);
 
         if let Entry::Message(message, _) = &entry {
             self.messages -= 1;
@@ -352,7 +366,7 @@ impl State {
             if !self.keys.is_empty() {
                 // A newer message with this key may follow a gap.
                 let key = Key::of(message);
-                let number = self.first.wrapping_sub(1);
+                let number = self.first_number.wrapping_sub(1);
                 if self.keys.get(&key) == Some(&number) {
                     self.keys.remove(&key);
                 }
@@ -362,11 +376,13 @@ impl State {
         Some(entry)
     }
 
-    fn is_at_cut(&self) -> bool {
-        self.cut > 0 && self.entries.is_empty() && self.lost == 0 && self.gap.is_none()
+    /// Returns whether only the final loss under [`Overflow::Disconnect`] is left to report.
+    fn is_at_disconnect(&self) -> bool {
+        self.rejected > 0 && self.entries.is_empty() && self.lost == 0 && self.gap.is_none()
     }
 
-    fn pop(&mut self) -> Option<Event> {
+    /// Removes the next event. Losses before the first entry come first.
+    fn next_event(&mut self) -> Option<Event> {
         if self.lost > 0 {
             return Some(Event::Lagged(mem::take(&mut self.lost)));
         }
@@ -381,14 +397,14 @@ impl State {
                 return Some(Event::Lagged(mem::take(replaced)));
             }
             Some(_) => {}
-            None if self.cut > 0 => {
+            None if self.rejected > 0 => {
                 self.is_closed = true;
-                return Some(Event::Lagged(mem::take(&mut self.cut)));
+                return Some(Event::Lagged(mem::take(&mut self.rejected)));
             }
             None => return None,
         }
 
-        self.take().map(|entry| match entry {
+        self.pop_entry().map(|entry| match entry {
             Entry::Message(message, _) => Event::Message(message),
             Entry::Lagged(lost) => Event::Lagged(lost),
             Entry::Gap(cause) => Event::Gap(cause),
@@ -400,5 +416,7 @@ impl State {
 fn wake(mut state: MutexGuard<'_, State>) {
     let waiting = mem::take(&mut state.waiting);
     drop(state);
-    waiting.into_iter().for_each(|(_, waker)| waker.wake());
+    for (_, waker) in waiting {
+        waker.wake();
+    }
 }

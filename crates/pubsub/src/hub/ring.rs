@@ -1,17 +1,25 @@
 //! A ring of messages shared by many readers. Each reader has its own position; new messages replace the
 //! oldest.
+//!
+//! Messages are numbered in order of arrival. A reader whose position is before the oldest message has
+//! lagged, and the difference is the number of messages that it lost. A *gap* is a loss of unknown size that
+//! the backend reports.
+//!
+//! Messages that all readers have read are released early. To avoid a scan of all readers after each read,
+//! the ring sets a *release mark* some messages ahead, and counts the readers that are behind it. When the
+//! last one passes the mark, the messages before it are released and the mark moves on.
 
 use std::{collections::VecDeque, mem, task::Waker};
 
 use parking_lot::{Mutex, MutexGuard};
 
-use super::{Read, TAKE};
+use super::{MAX_READ_BATCH, Read};
 use crate::{Cause, Event, Message, Stats};
 
 /// The number of messages that are released at once.
-const SWEEP: u64 = 64;
-/// The most replaced messages that may wait to be freed.
-const DROPPED: usize = 256;
+const RELEASE_STEP: u64 = 64;
+/// The maximum number of replaced messages that may wait to be freed.
+const MAX_DROPPED: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct Ring {
@@ -29,18 +37,21 @@ struct State {
     readers: Vec<Option<ReaderPosition>>,
     /// Unused indices of `readers`.
     free: Vec<usize>,
-    count: usize,
-    /// The ring releases read messages in steps, up to this number. `behind` counts the readers that have not
-    /// reached it; at 0, all readers have read everything.
-    mark: u64,
-    behind: usize,
+    reader_count: usize,
+    /// The messages before this number are released next.
+    release_mark: u64,
+    /// The number of readers that have not reached the mark. Between calls, 0 means that all have read
+    /// everything.
+    readers_behind: usize,
     /// Gaps, at most one before each message number.
     gaps: VecDeque<Gap>,
+    /// The id of the newest gap.
     last_gap: u64,
     /// Replaced messages that are not freed yet.
     dropped: Vec<Message>,
     /// Whether the backend keeps messages until they are acknowledged.
-    is_kept: bool,
+    needs_acks: bool,
+    /// The wakers of waiting readers, by index in `readers`.
     waiting: Vec<(usize, Waker)>,
     is_closed: bool,
 }
@@ -56,9 +67,10 @@ struct ReaderPosition {
 
 #[derive(Debug)]
 struct Gap {
+    /// The number of the message that follows the gap.
     before: u64,
     /// Gaps are numbered, because a second gap may follow at a position where one was already reported.
-    count: u64,
+    id: u64,
     cause: Cause,
 }
 
@@ -72,22 +84,23 @@ impl Ring {
 
     pub(super) fn push(&self, message: Message, wakers: &mut Vec<Waker>) {
         let mut state = self.state.lock();
-        if state.is_closed || state.count == 0 {
+        if state.is_closed || state.reader_count == 0 {
             return;
         }
 
         let dropped = if state.messages.len() == self.capacity {
-            state.make_room()
+            state.evict()
         } else {
             None
         };
 
-        state.is_kept |= message.receipt().is_some();
+        state.needs_acks |= message.receipt().is_some();
         state.messages.push_back(message);
 
-        if state.behind == 0 {
-            state.mark = state.end();
-            state.behind = state.count;
+        // All readers had caught up, so all are behind this message.
+        if state.readers_behind == 0 {
+            state.release_mark = state.end();
+            state.readers_behind = state.reader_count;
         }
 
         if !state.waiting.is_empty() {
@@ -105,7 +118,7 @@ impl Ring {
 
         let gap = Gap {
             before: state.end(),
-            count: state.last_gap,
+            id: state.last_gap,
             cause,
         };
 
@@ -125,7 +138,7 @@ impl Ring {
     }
 
     /// Adds a reader, which starts with the next message, and returns its number.
-    pub(super) fn enter(&self) -> usize {
+    pub(super) fn add_reader(&self) -> usize {
         let mut state = self.state.lock();
         let position = Some(ReaderPosition {
             next: state.end(),
@@ -133,7 +146,7 @@ impl Ring {
             is_waiting: false,
         });
 
-        state.count += 1;
+        state.reader_count += 1;
         if let Some(free) = state.free.pop() {
             state.readers[free] = position;
             return free;
@@ -144,10 +157,10 @@ impl Ring {
     }
 
     /// Removes a reader and returns how many are left.
-    pub(super) fn leave(&self, reader: usize) -> usize {
+    pub(super) fn remove_reader(&self, reader: usize) -> usize {
         let mut state = self.state.lock();
         let Some(position) = state.readers[reader].take() else {
-            return state.count;
+            return state.reader_count;
         };
 
         state.free.push(reader);
@@ -155,13 +168,13 @@ impl Ring {
             state.waiting.retain(|(waiting, _)| *waiting != reader);
         }
 
-        state.count -= 1;
-        if position.next < state.mark {
-            state.behind -= 1;
-            state.sweep();
+        state.reader_count -= 1;
+        if position.next < state.release_mark {
+            state.readers_behind -= 1;
+            state.release_read();
         }
 
-        state.count
+        state.reader_count
     }
 
     /// Frees all messages. There must be no readers left.
@@ -179,7 +192,7 @@ impl Ring {
             first,
             readers,
             gaps,
-            mark,
+            release_mark,
             ..
         } = &mut *state;
 
@@ -187,28 +200,36 @@ impl Ring {
             return Read::End;
         };
 
-        let before = position.next;
+        let previous = position.next;
         let mut gap = None;
         let mut end = *first + messages.len() as u64;
         position.next = position.next.max(*first);
 
+        // Report the newest unreported gap up to this position, and read no further than the next gap.
         if !gaps.is_empty() {
             gap = gaps
                 .iter()
-                .rfind(|gap| gap.before <= position.next && gap.count > position.last_gap);
-            position.last_gap = gap.map_or(position.last_gap, |gap| gap.count);
+                .rfind(|gap| gap.before <= position.next && gap.id > position.last_gap);
+            position.last_gap = gap.map_or(position.last_gap, |gap| gap.id);
             end = gaps
                 .iter()
                 .find(|gap| gap.before > position.next)
                 .map_or(end, |gap| gap.before);
         }
 
-        let at = (position.next - *first) as usize;
-        let until = ((end - *first) as usize).min(at + TAKE);
-        events.extend(messages.range(at..until).rev().cloned().map(Event::Message));
+        // The caller pops events from the end, so it sees the lag, then the gap, then the messages.
+        let start_index = (position.next - *first) as usize;
+        let end_index = ((end - *first) as usize).min(start_index + MAX_READ_BATCH);
+        events.extend(
+            messages
+                .range(start_index..end_index)
+                .rev()
+                .cloned()
+                .map(Event::Message),
+        );
 
         let mut taken = Stats {
-            delivered: (until - at) as u64,
+            delivered: (end_index - start_index) as u64,
             ..Stats::default()
         };
 
@@ -217,18 +238,19 @@ impl Ring {
             events.push(Event::Gap(gap.cause));
         }
 
-        if before < *first {
-            taken.lost = *first - before;
+        if previous < *first {
+            taken.lost = *first - previous;
             events.push(Event::Lagged(taken.lost));
         }
 
-        position.next = *first + until as u64;
-        if before < *mark && position.next >= *mark {
-            state.behind -= 1;
-            state.sweep();
+        position.next = *first + end_index as u64;
+        if previous < *release_mark && position.next >= *release_mark {
+            state.readers_behind -= 1;
+            state.release_read();
         }
 
         if !events.is_empty() {
+            // Free replaced messages without the lock.
             let dropped = state.take_dropped();
             drop(state);
             drop(dropped);
@@ -257,8 +279,8 @@ impl State {
     /// The next reader frees replaced messages, or the publisher frees many at once. A stalled reader
     /// therefore does not slow down publishers.
     #[inline(never)]
-    fn make_room(&mut self) -> Option<Vec<Message>> {
-        let dropped = (self.dropped.len() == DROPPED).then(|| self.take_dropped());
+    fn evict(&mut self) -> Option<Vec<Message>> {
+        let dropped = (self.dropped.len() == MAX_DROPPED).then(|| self.take_dropped());
         self.drop_oldest();
         dropped
     }
@@ -268,13 +290,13 @@ impl State {
         let oldest = self.first;
         self.first += 1;
 
-        // Readers that lag behind several gaps are told only of the last one.
+        // Readers that lag behind several gaps learn only of the last one.
         while self.gaps.get(1).is_some_and(|gap| gap.before <= self.first) {
             self.gaps.pop_front();
         }
 
         if let Some(message) = self.messages.pop_front() {
-            if self.is_kept
+            if self.needs_acks
                 && !self
                     .readers
                     .iter()
@@ -293,34 +315,35 @@ impl State {
     fn take_dropped(&mut self) -> Vec<Message> {
         match self.dropped.len() {
             0 => Vec::new(),
-            room => mem::replace(&mut self.dropped, Vec::with_capacity(room)),
+            len => mem::replace(&mut self.dropped, Vec::with_capacity(len)),
         }
     }
 
     /// Releases the messages that all readers have read.
-    fn sweep(&mut self) {
-        while self.behind == 0 && self.first < self.end() {
-            if self.mark > self.first {
-                let read = (self.mark - self.first) as usize;
+    fn release_read(&mut self) {
+        while self.readers_behind == 0 && self.first < self.end() {
+            if self.release_mark > self.first {
+                let read = (self.release_mark - self.first) as usize;
                 self.messages.drain(..read.min(self.messages.len()));
-                self.first = self.mark;
+                self.first = self.release_mark;
                 while self.gaps.front().is_some_and(|gap| gap.before < self.first) {
                     self.gaps.pop_front();
                 }
             }
 
-            self.mark = self.end().min(self.first + SWEEP);
-            let mark = self.mark;
+            self.release_mark = self.end().min(self.first + RELEASE_STEP);
+            let release_mark = self.release_mark;
 
-            self.behind = self
+            self.readers_behind = self
                 .readers
                 .iter()
                 .flatten()
-                .filter(|position| position.next < mark)
+                .filter(|position| position.next < release_mark)
                 .count();
         }
     }
 
+    /// Registers the waker of a reader, or replaces its earlier one.
     fn wait(&mut self, reader: usize, waker: &Waker) {
         let Some(position) = self.readers[reader].as_mut() else {
             return;
@@ -328,8 +351,9 @@ impl State {
 
         if !mem::replace(&mut position.is_waiting, true) {
             self.waiting.push((reader, waker.clone()));
-        } else if let Some((_, known)) = self.waiting.iter_mut().find(|(waiting, _)| *waiting == reader) {
-            known.clone_from(waker);
+        } else if let Some((_, registered)) = self.waiting.iter_mut().find(|(waiting, _)| *waiting == reader)
+        {
+            registered.clone_from(waker);
         }
     }
 
@@ -347,5 +371,7 @@ fn wake(mut state: MutexGuard<'_, State>) {
     let mut wakers = Vec::new();
     state.take_waiting(&mut wakers);
     drop(state);
-    wakers.into_iter().for_each(Waker::wake);
+    for waker in wakers {
+        waker.wake();
+    }
 }

@@ -1,3 +1,5 @@
+//! The settings of a Kafka bus. "The driver" is librdkafka, the Kafka client that the bus uses.
+
 use std::{sync::Arc, time::Duration};
 
 use backends::{Kafka, Result};
@@ -11,7 +13,10 @@ use super::{
     subscribe::Readers,
     topics::{TopicSettings, Topics},
 };
-use crate::hub::Publisher;
+use crate::backend::Publisher;
+
+/// Lets the brokers choose a setting of a new topic.
+const BROKER_DEFAULT: i32 = -1;
 
 /// How messages are compressed. The brokers store them in the same form, unless the Kafka topic has its own
 /// setting. Subscribers read all of these, whatever their own setting.
@@ -46,11 +51,19 @@ impl Compression {
 }
 
 /// Settings of a [`KafkaBus`].
+///
+/// ```
+/// use pubsub::{Compression, Kafka, KafkaBus, Result};
+///
+/// fn bus(kafka: Kafka) -> Result<KafkaBus> {
+///     KafkaBus::builder().prefix("shop.").compression(Compression::Lz4).build(kafka)
+/// }
+/// ```
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct KafkaBuilder {
     prefix: String,
-    shape: TopicSettings,
+    topic_settings: TopicSettings,
     in_flight: u32,
     linger: Duration,
     compression: Compression,
@@ -64,9 +77,9 @@ impl Default for KafkaBuilder {
     fn default() -> Self {
         Self {
             prefix: String::new(),
-            shape: TopicSettings {
-                partitions: -1,
-                replication: -1,
+            topic_settings: TopicSettings {
+                partitions: BROKER_DEFAULT,
+                replication: BROKER_DEFAULT,
             },
             in_flight: 100_000,
             linger: Duration::from_millis(1),
@@ -91,18 +104,18 @@ impl KafkaBuilder {
 
     /// Sets the number of partitions of new topics. By default the brokers choose it.
     pub fn partitions(mut self, partitions: u16) -> Self {
-        self.shape.partitions = partitions.into();
+        self.topic_settings.partitions = partitions.into();
         self
     }
 
     /// Sets the number of replicas of new topics. By default the brokers choose it.
     pub fn replication(mut self, replicas: u16) -> Self {
-        self.shape.replication = replicas.into();
+        self.topic_settings.replication = replicas.into();
         self
     }
 
     /// Sets how many messages may be in flight to the brokers; 100,000 by default. Further calls that publish
-    /// wait, and fail with `Overloaded` after the request time-out.
+    /// wait, and fail with [`Overloaded`](crate::ErrorKind::Overloaded) after the request timeout.
     pub fn in_flight(self, messages: u32) -> Self {
         Self {
             in_flight: messages.max(1),
@@ -151,7 +164,7 @@ impl KafkaBuilder {
         Self { drain, ..self }
     }
 
-    /// Sets the session time-out: a group removes a member that has been silent for this long; 10 s by
+    /// Sets the session timeout: a group removes a member that has been silent for this long; 10 s by
     /// default. Brokers accept 6 s to 30 min, unless they are configured otherwise.
     pub fn session(self, session: Duration) -> Self {
         Self { session, ..self }
@@ -161,17 +174,18 @@ impl KafkaBuilder {
     ///
     /// # Errors
     ///
-    /// `Config` when the driver refuses the settings; `Invalid` for a prefix that begins with `__`, as the
-    /// names of Kafka's internal topics do.
+    /// [`Config`](crate::ErrorKind::Config) when the driver refuses the settings;
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a prefix that begins with `__`, as the names of Kafka's
+    /// internal topics do.
     pub fn build(self, kafka: Kafka) -> Result<KafkaBus> {
         let mut config = kafka.client_config();
-        let deadline = kafka.request_deadline();
+        let request_timeout = kafka.request_deadline();
         let names = Arc::new(Names::new(self.prefix)?);
 
         let readers = Readers::new(
             config.clone(),
             Arc::clone(&names),
-            deadline,
+            request_timeout,
             self.drain,
             self.session,
         );
@@ -182,11 +196,11 @@ impl KafkaBuilder {
             config,
             self.in_flight,
             self.linger,
-            deadline,
+            request_timeout,
             self.tombstones,
         )?);
 
-        let topics = Topics::new(names, self.shape, kafka.clone());
+        let topics = Topics::new(names, self.topic_settings, kafka.clone());
         let new_subscription = Arc::<Notify>::default();
 
         let shared = Arc::new(Inner {

@@ -1,4 +1,11 @@
-//! Decodes records into messages with few allocations.
+//! Decodes Kafka records into messages with few allocations.
+//!
+//! The parts of many records are copied into one buffer, and each message then holds slices of it. A record
+//! lies in the buffer as `payload | key | headers | id`.
+//!
+//! A bus writes the topic, id and origin of a message as `CloudEvents` headers (`ce_*`). The decoder takes
+//! these out, and leaves the user's headers. A record without an origin comes from another producer than a
+//! bus.
 
 use std::{fmt::Write as _, mem};
 
@@ -12,13 +19,13 @@ use super::{
 };
 use crate::{
     Headers, Message, Origin, Topic,
-    headers::write,
-    hub::{Receipt, Received},
+    backend::{MessageBuilder, Receipt},
+    headers::write as write_header,
 };
 
 /// The approximate size of the buffers that messages share. A message that is kept also keeps its whole
 /// buffer in memory.
-const BUFFER: usize = 16 * 1024;
+const BUFFER_SIZE: usize = 16 * 1024;
 
 const ID: &[u8] = record::ID.as_bytes();
 const TYPE: &[u8] = record::TYPE.as_bytes();
@@ -45,10 +52,17 @@ struct MessageParts {
     receipt: Receipt,
 }
 
+/// What the headers of a record say about its message.
+struct BusHeaders<'a> {
+    topic: Option<Topic>,
+    id: Option<&'a [u8]>,
+    origin: Option<Origin>,
+}
+
 impl Decoder {
     pub(super) fn new() -> Self {
         Self {
-            buffer: BytesMut::with_capacity(BUFFER),
+            buffer: BytesMut::with_capacity(BUFFER_SIZE),
             parts: Vec::new(),
         }
     }
@@ -61,43 +75,21 @@ impl Decoder {
         buffer.extend_from_slice(record.key().unwrap_or_default());
 
         let before_headers = buffer.len();
-        let mut topic = None;
-        let mut id = None;
-        let mut origin = None;
-        let mut has_version = false;
-
-        let mut has_source = false;
-        for (name, value) in record.fields() {
-            // The bus writes its own headers first. A later header with the same name belongs to the user.
-            let is_skipped = match name {
-                ID if id.is_none() => {
-                    id = Some(value);
-                    true
-                }
-                TYPE if topic.is_none() => {
-                    topic = source.topic(value);
-                    topic.is_some()
-                }
-                ORIGIN if origin.is_none() => {
-                    origin = parse_origin(value);
-                    origin.is_some()
-                }
-                SOURCE => !mem::replace(&mut has_source, true) && value == record::OWN_SOURCE.as_bytes(),
-                SPEC_VERSION => !mem::replace(&mut has_version, true),
-                _ => name.len() > u16::MAX.into(),
-            };
-
-            if !is_skipped {
-                write(buffer, name, value);
-            }
-        }
+        let BusHeaders {
+            topic,
+            mut id,
+            mut origin,
+        } = split_headers(source, record, buffer);
 
         let headers = buffer.len() - before_headers;
+
+        // A message without an id of its own carries its origin in the id header.
         if origin.is_none() {
             origin = id.and_then(parse_origin);
             id = id.filter(|_| origin.is_none());
         }
 
+        // Skip a message of a bus with a longer prefix, but let the committed offset move past it.
         if origin.is_some() && is_of_another_bus(record.topic(), &source.stem) {
             buffer.truncate(start);
             receipt.acknowledge();
@@ -130,24 +122,65 @@ impl Decoder {
             receipt,
         });
 
-        buffer.len() >= BUFFER
+        buffer.len() >= BUFFER_SIZE
     }
 
     /// Returns the messages of all records added since the last call.
     pub(super) fn take(&mut self) -> impl Iterator<Item = Message> {
         let mut bytes = self.buffer.split().freeze();
-        self.buffer.reserve(BUFFER);
+        self.buffer.reserve(BUFFER_SIZE);
 
         self.parts.drain(..).map(move |parts| {
             let payload = bytes.split_to(parts.payload);
             let key = parts.key.map(|len| bytes.split_to(len));
             let headers = bytes.split_to(parts.headers);
             let id = parts.id.map(|len| bytes.split_to(len));
-            let message = Received::new(parts.topic, payload, parts.origin).key(key).id(id);
+            let message = MessageBuilder::new(parts.topic, payload, parts.origin)
+                .key(key)
+                .id(id);
             message
                 .headers(Headers::decode(headers).unwrap_or_default())
                 .receipt(parts.receipt)
                 .build()
         })
     }
+}
+
+/// Returns the headers that a bus wrote, and appends the user's headers to `buffer`.
+///
+/// A bus writes its own headers first. A later header with the same name belongs to the user.
+#[inline]
+fn split_headers<'a>(source: &mut SourceTopic, record: &'a Record, buffer: &mut BytesMut) -> BusHeaders<'a> {
+    let mut topic = None;
+    let mut id = None;
+    let mut origin = None;
+    let mut has_version = false;
+    let mut has_source = false;
+
+    for (name, value) in record.fields() {
+        let is_skipped = match name {
+            ID if id.is_none() => {
+                id = Some(value);
+                true
+            }
+            TYPE if topic.is_none() => {
+                topic = source.topic(value);
+                topic.is_some()
+            }
+            ORIGIN if origin.is_none() => {
+                origin = parse_origin(value);
+                origin.is_some()
+            }
+            SOURCE => !mem::replace(&mut has_source, true) && value == record::OWN_SOURCE.as_bytes(),
+            SPEC_VERSION => !mem::replace(&mut has_version, true),
+            // The length of a name must fit in two bytes.
+            _ => name.len() > u16::MAX.into(),
+        };
+
+        if !is_skipped {
+            write_header(buffer, name, value);
+        }
+    }
+
+    BusHeaders { topic, id, origin }
 }

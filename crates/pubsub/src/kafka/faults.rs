@@ -2,6 +2,9 @@
 //!
 //! The driver retries forever, and recovers without help. It reports some errors only once, however. The
 //! poller therefore makes it report them again, and treats a fault that is not repeated as over.
+//!
+//! "The driver" is librdkafka. The [`Poller`] is the thread that polls it for records. A fault reaches
+//! subscribers once, as a gap, and fails `health` while it lasts.
 
 use std::time::Duration;
 
@@ -19,9 +22,9 @@ use super::{
 use crate::{Cause, Pattern};
 
 /// How often the driver is made to report its errors again. It retries every 5 s itself.
-const AGAIN: Duration = Duration::from_secs(5);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// A fault that was not reported for this long is over.
-const OVER: Duration = Duration::from_secs(20);
+const FAULT_EXPIRY: Duration = Duration::from_secs(20);
 
 /// An error that the driver reported for a topic.
 #[derive(Debug)]
@@ -36,15 +39,15 @@ impl Fault {
     /// Returns the fault as the error of `health`.
     pub(super) fn error(&self) -> Error {
         let error = kafka_error("health", KafkaError::MessageConsumption(self.code));
-        let which = if self.topic.is_empty() {
+        let topic = if self.topic.is_empty() {
             "a Kafka topic"
         } else {
             &*self.topic
         };
 
         let text = match self.cause() {
-            Cause::Forbidden => format!("this process may not read {which}"),
-            _ => format!("{which} can't be read"),
+            Cause::Forbidden => format!("this process may not read {topic}"),
+            _ => format!("{topic} can't be read"),
         };
         Error::new(error.kind(), BACKEND, "health", text).with_source(error)
     }
@@ -61,14 +64,17 @@ impl Fault {
 
 impl Poller {
     /// Records an error. The driver recovers from most of them by itself.
-    pub(super) fn note(&mut self, topic: &str, partition: i32, code: Code) {
+    pub(super) fn on_error(&mut self, topic: &str, partition: i32, code: Code) {
         let source = self.sources.get_mut(topic);
         let failed = source.and_then(|source| source.partitions.get_mut(&partition));
-        failed.into_iter().for_each(|partition| partition.reader.fail());
+        if let Some(failed) = failed {
+            failed.reader.fail();
+        }
 
         match code {
             Code::Fatal => return self.hub.close(),
-            Code::AutoOffsetReset => return self.lose(topic, partition),
+            Code::AutoOffsetReset => return self.mark_out_of_range(topic, partition),
+            // A transient error is no fault.
             _ if kafka_error("health", KafkaError::MessageConsumption(code)).retry() != Retry::Never => {
                 return;
             }
@@ -76,8 +82,8 @@ impl Poller {
         }
 
         // For members of a group, the driver does not name the topic. Most members have only one.
-        let mut only = self.sources.keys();
-        let topic = match (only.next(), only.next()) {
+        let mut names = self.sources.keys();
+        let topic = match (names.next(), names.next()) {
             (Some(only), None) if topic.is_empty() => only.clone(),
             _ => topic.into(),
         };
@@ -91,7 +97,7 @@ impl Poller {
         }
 
         if faults.is_empty() {
-            self.asked = reported_at;
+            self.faults_checked_at = reported_at;
         }
 
         let fault = Fault {
@@ -106,75 +112,77 @@ impl Poller {
     }
 
     /// Reports the current faults to a new subscription with this pattern.
-    pub(super) fn report_faults(&self, to: &Pattern) {
-        self.state
-            .faults
-            .lock()
-            .iter()
-            .for_each(|fault| self.report_fault(fault, |pattern| pattern == to));
+    pub(super) fn report_faults(&self, new_pattern: &Pattern) {
+        for fault in self.state.faults.lock().iter() {
+            self.report_fault(fault, |pattern| pattern == new_pattern);
+        }
     }
 
-    fn report_fault(&self, fault: &Fault, to: impl Fn(&Pattern) -> bool) {
+    /// Reports a gap to the selected subscriptions, if they may match messages of the faulty topic.
+    fn report_fault(&self, fault: &Fault, is_selected: impl Fn(&Pattern) -> bool) {
         let stem = self.names.stem(&fault.topic);
         let concerns = |pattern: &Pattern| stem.as_ref().is_none_or(|stem| may_match(pattern, stem));
         self.hub
-            .gap_of(fault.cause(), |pattern| to(pattern) && concerns(pattern));
+            .gap_where(fault.cause(), |pattern| is_selected(pattern) && concerns(pattern));
     }
 
     /// Clears the fault of a topic, after a record of it arrived.
-    pub(super) fn end_faults(&mut self, topic: &str) {
+    pub(super) fn clear_fault(&mut self, topic: &str) {
         let mut faults = self.state.faults.lock();
         faults.retain(|fault| *fault.topic != *topic);
         self.has_faults = !faults.is_empty();
     }
 
     /// Makes the driver report its errors again, and drops faults that are over.
-    pub(super) fn watch_faults(&mut self) {
-        if !self.has_faults || self.asked.elapsed() < AGAIN {
+    pub(super) fn recheck_faults(&mut self) {
+        if !self.has_faults || self.faults_checked_at.elapsed() < RECHECK_INTERVAL {
             return;
         }
 
-        self.asked = Instant::now();
+        self.faults_checked_at = Instant::now();
 
         if self.is_paused {
             // The driver fetches nothing during a pause, and so reports no errors.
-            self.state
-                .faults
-                .lock()
-                .iter_mut()
-                .for_each(|fault| fault.reported_at = self.asked);
+            for fault in self.state.faults.lock().iter_mut() {
+                fault.reported_at = self.faults_checked_at;
+            }
 
             return;
         }
 
         if self.is_member() {
-            let mut still = TopicPartitionList::new();
-            for (name, source) in &mut self.sources {
-                for (&number, partition) in &mut source.partitions {
-                    if partition.seen == partition.reader.next_offset() {
-                        still.add_partition(name, number);
-                    }
-                    partition.seen = partition.reader.next_offset();
-                }
-            }
-
-            // This makes the driver forget which errors it has reported. The calls fail only for partitions
-            // that are no longer assigned, which report nothing.
-            let _ = self
-                .consumer
-                .pause(&still)
-                .and_then(|()| self.consumer.resume(&still));
+            self.restart_idle_partitions();
         } else {
-            self.go_back();
+            self.rewind_failed();
         }
 
         let mut faults = self.state.faults.lock();
-        faults.retain(|fault| fault.reported_at.elapsed() < OVER);
+        faults.retain(|fault| fault.reported_at.elapsed() < FAULT_EXPIRY);
         self.has_faults = !faults.is_empty();
     }
 
+    /// Pauses and resumes the partitions without progress since the last check. This makes the driver forget
+    /// which errors it has reported for them.
+    fn restart_idle_partitions(&mut self) {
+        let mut idle = TopicPartitionList::new();
+        for (name, source) in &mut self.sources {
+            for (&number, partition) in &mut source.partitions {
+                if partition.last_checked_offset == partition.reader.next_offset() {
+                    idle.add_partition(name, number);
+                }
+                partition.last_checked_offset = partition.reader.next_offset();
+            }
+        }
+
+        // The calls fail only for partitions that are no longer assigned, which report nothing.
+        let _ = self
+            .consumer
+            .pause(&idle)
+            .and_then(|()| self.consumer.resume(&idle));
+    }
+
     /// Rewinds failed partitions to their next record. The driver reports errors that persist again.
-    pub(super) fn go_back(&mut self) {
+    pub(super) fn rewind_failed(&mut self) {
         let mut failed = TopicPartitionList::new();
         for (name, source) in &mut self.sources {
             for (&number, partition) in &mut source.partitions {
@@ -186,7 +194,7 @@ impl Poller {
 
         if failed.count() > 0 {
             // The call fails only for partitions that are no longer assigned, which deliver nothing anyway.
-            let _ = self.assign_again(&failed);
+            let _ = self.reassign(&failed);
         }
     }
 

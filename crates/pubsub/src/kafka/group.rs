@@ -1,8 +1,13 @@
 //! The part of a reader that acts as a member of a consumer group.
 //!
-//! The driver's rebalance callback only records the rebalance, and the reader's thread answers it. The member
-//! keeps revoked partitions until subscribers have acknowledged their messages and the offsets are committed.
-//! Polling continues meanwhile.
+//! A reader is a thread, the [`Poller`], that polls one consumer of librdkafka ("the driver"). The driver's
+//! rebalance callback only records the rebalance, and that thread handles it. The member keeps revoked
+//! partitions until subscribers have acknowledged their messages and the offsets are committed. Polling
+//! continues meanwhile.
+//!
+//! Each partition has an [`AckLog`], which knows the offset to commit. The metadata of a commit is the id of
+//! the topic in hexadecimal, so that offsets of a deleted topic are not applied to a new one of the same
+//! name. The id 0 means that it is unknown.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -21,23 +26,25 @@ use hashbrown::HashSet;
 use rdkafka::{
     Offset, TopicPartitionList,
     consumer::{CommitMode, Consumer as _},
+    error::KafkaResult,
 };
 use tokio::time::Instant;
 
 use super::{
     names::may_match,
-    poller::{PATIENCE, Poller, Role},
-    reader::{Consumer, PartitionOffset},
+    partition_offset::PartitionOffset,
+    poller::{BROKER_TIMEOUT, Poller, Role},
+    reader::Consumer,
     source::{AckLog, Partition, SourceTopic},
     topics::KafkaTopic,
 };
-use crate::hub::Lot;
+use crate::backend::DeliveryBatch;
 
 /// How often acknowledged offsets are committed.
-const COMMIT: Duration = Duration::from_millis(100);
+const COMMIT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The start of a partition is unknown until its first record arrives.
-const UNKNOWN: i64 = -1;
+const UNKNOWN_OFFSET: i64 = -1;
 
 /// The state of a group member.
 #[derive(Debug)]
@@ -49,10 +56,11 @@ pub(super) struct GroupState {
     /// Where a new group starts. Partitions that are not listed here start with their first record.
     pub(super) starts: Vec<PartitionOffset>,
     revoked: Option<RevokedPartitions>,
-    committed: Instant,
-    /// How many messages may be delivered between two commits, which limits how many are repeated after a
-    /// crash; and how many were delivered since the last commit.
-    window: usize,
+    committed_at: Instant,
+    /// How many messages may be delivered between two commits. This limits how many are repeated after a
+    /// crash.
+    max_uncommitted: usize,
+    /// How many messages were delivered since the last commit.
     delivered: usize,
 }
 
@@ -61,20 +69,29 @@ pub(super) struct GroupState {
 struct RevokedPartitions {
     partitions: TopicPartitionList,
     logs: Vec<Arc<AckLog>>,
-    until: Instant,
+    deadline: Instant,
+}
+
+/// Where a member starts in the partitions that were assigned to it.
+#[derive(Default)]
+struct StartOffsets {
+    /// The offsets that the group has committed, with their leader epochs.
+    resumed: TopicPartitionList,
+    /// The starts of the partitions for which the group has committed nothing.
+    initial: TopicPartitionList,
 }
 
 impl GroupState {
     /// Creates the state of a member that shares these topics.
-    pub(super) fn new(topics: HashSet<Box<str>>, drain: Duration, window: usize) -> Self {
+    pub(super) fn new(topics: HashSet<Box<str>>, drain: Duration, max_uncommitted: usize) -> Self {
         let starts = Vec::new();
         Self {
             drain,
             topics,
             starts,
             revoked: None,
-            committed: Instant::now(),
-            window,
+            committed_at: Instant::now(),
+            max_uncommitted,
             delivered: 0,
         }
     }
@@ -82,7 +99,7 @@ impl GroupState {
 
 impl Poller {
     /// Subscribes the consumer to the topics that the pattern may match.
-    pub(super) fn enter_group(&mut self) -> Result<()> {
+    pub(super) fn subscribe_consumer(&mut self) -> Result<()> {
         let Role::Member(group) = &self.role else {
             return Ok(());
         };
@@ -98,7 +115,7 @@ impl Poller {
     }
 
     /// Adds new topics to those that the group shares.
-    pub(super) fn follow(&mut self, topics: &[KafkaTopic]) {
+    pub(super) fn add_group_topics(&mut self, topics: &[KafkaTopic]) {
         let Self {
             wanted,
             names,
@@ -121,145 +138,138 @@ impl Poller {
 
         if group.topics.len() > before {
             // If this fails, the next list of topics triggers it again.
-            let _ = self.enter_group();
-            self.note_topics();
+            let _ = self.subscribe_consumer();
+            self.publish_selection();
         }
     }
 
-    /// Answers rebalances, and commits offsets.
+    /// Handles rebalances, and commits offsets.
     pub(super) fn serve_group(&mut self) {
         let Role::Member(group) = &mut self.role else {
             return;
         };
 
-        let noted = self.consumer.context().take();
-        let has_left = group.revoked.as_ref().is_some_and(RevokedPartitions::is_over);
-        let is_time = group.committed.elapsed() >= COMMIT;
+        let rebalance = self.consumer.context().take();
+        let is_drained = group.revoked.as_ref().is_some_and(RevokedPartitions::is_drained);
+        let is_commit_due = group.committed_at.elapsed() >= COMMIT_INTERVAL;
 
-        match noted {
-            Some(Rebalance::Assigned(partitions)) => self.take_over(partitions),
-            Some(Rebalance::Revoked(partitions)) => self.begin_leaving(partitions),
-            None if has_left => self.end_leaving(),
-            None if is_time => self.commit(CommitMode::Async),
+        match rebalance {
+            Some(Rebalance::Assigned(partitions)) => self.on_assigned(partitions),
+            Some(Rebalance::Revoked(partitions)) => self.begin_revocation(partitions),
+            None if is_drained => self.finish_revocation(),
+            None if is_commit_due => self.commit(CommitMode::Async),
             None => {}
         }
     }
 
-    fn take_over(&mut self, mut partitions: TopicPartitionList) {
-        let (positions, new) = match self.find_group(&mut partitions) {
+    /// Starts to read partitions that the group has assigned to this member.
+    fn on_assigned(&mut self, mut partitions: TopicPartitionList) {
+        let loaded = self
+            .load_committed_offsets(&mut partitions)
+            .map_err(|error| kafka_error("subscribe", error));
+        let StartOffsets { resumed, initial } = match loaded {
             Ok(found) => found,
             // Without the offsets of the group, a member would repeat messages or leave some out.
             Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Timeout) => {
                 self.consumer.context().put_back(Rebalance::Assigned(partitions));
-                return thread::park_timeout(COMMIT);
+                return thread::park_timeout(COMMIT_INTERVAL);
             }
-            Err(_) => Default::default(),
+            Err(_) => StartOffsets::default(),
         };
 
         for element in partitions.elements() {
-            let position = PartitionOffset {
-                topic: element.topic().into(),
-                partition: element.partition(),
-                offset: UNKNOWN,
-            };
-
-            let Some(new) = SourceTopic::new(&self.names, &position.topic) else {
-                continue;
-            };
-
-            let source = self.sources.entry(position.topic.clone()).or_insert(new);
-            let number = self.state.numbers.lock().of(position.log());
-            let id = self.ids.get(&position.topic).copied().unwrap_or_default();
-
-            let mut partition = Partition::new(&position, id, number, true);
-            if let Some(Offset::Offset(next)) = positions
-                .find_partition(&position.topic, position.partition)
-                .map(|position| position.offset())
-            {
-                partition.resume(next);
-            }
-
-            source.partitions.insert(position.partition, partition);
+            self.add_partition(element.topic(), element.partition(), &resumed);
         }
 
-        self.list_logs();
+        self.publish_logs();
         Rebalance::Assigned(partitions.clone()).accept(&self.consumer);
 
-        if positions.count() > 0 {
+        if resumed.count() > 0 {
             // After a broker has lost records, new ones may have the same offsets. A seek with a leader epoch
             // makes the driver check that, and continue with the first of them.
-            let _ = self.consumer.seek_partitions(positions, PATIENCE);
+            let _ = self.consumer.seek_partitions(resumed, BROKER_TIMEOUT);
         }
 
-        if new.count() > 0 {
+        if initial.count() > 0 {
             // From now on, the group is not new for members that join later, even if this one leaves at once.
-            let _ = commit_offsets(&self.consumer, &new, CommitMode::Sync);
+            let _ = commit_offsets(&self.consumer, &initial, CommitMode::Sync);
         }
 
-        self.pause_new(&partitions);
+        self.pause_if_stalled(&partitions);
+        // Closing the semaphore wakes the call that waits in `subscribe`.
         self.state.joined.close();
     }
 
-    /// Looks up the committed offsets of the group and starts there; returns them with their leader epochs,
-    /// and the starts of partitions for which the group has committed none. Discards offsets that the group
-    /// committed for a deleted topic: they do not apply to the new topic of the same name.
-    fn find_group(
-        &mut self,
-        partitions: &mut TopicPartitionList,
-    ) -> Result<(TopicPartitionList, TopicPartitionList)> {
-        let mut positions = TopicPartitionList::new();
-        let mut epochs = Vec::new();
+    /// Creates the state of an assigned partition. It continues at its offset in `resumed`, if it has one.
+    fn add_partition(&mut self, topic: &str, partition: i32, resumed: &TopicPartitionList) {
+        let Some(new_source) = SourceTopic::new(&self.names, topic) else {
+            return;
+        };
 
-        let mut new = TopicPartitionList::new();
-        if partitions.count() == 0 {
-            return Ok((positions, new));
+        let start = PartitionOffset {
+            topic: topic.into(),
+            partition,
+            offset: UNKNOWN_OFFSET,
+        };
+        let number = self.state.numbers.lock().number_of(start.log_name());
+        let mut state = Partition::new(&start, self.topic_id(topic), number, true);
+
+        let committed = resumed
+            .find_partition(topic, partition)
+            .map(|element| element.offset());
+        if let Some(Offset::Offset(next)) = committed {
+            state.resume(next);
         }
 
-        let failed = |error| kafka_error("subscribe", error);
+        let source = self.sources.entry(start.topic).or_insert(new_source);
+        source.partitions.insert(partition, state);
+    }
+
+    /// Looks up the committed offsets of the group, and sets the start of each of `partitions`.
+    fn load_committed_offsets(&mut self, partitions: &mut TopicPartitionList) -> KafkaResult<StartOffsets> {
+        let mut starts = StartOffsets::default();
+        if partitions.count() == 0 {
+            return Ok(starts);
+        }
+
         let committed = self
             .consumer
-            .committed_offsets(partitions.clone(), PATIENCE)
-            .map_err(failed)?;
+            .committed_offsets(partitions.clone(), BROKER_TIMEOUT)?;
+        let mut epochs = Vec::new();
 
         for (element, epoch) in committed.elements().iter().zip(leader_epochs(&committed)) {
-            element.error().map_err(failed)?;
+            element.error()?;
             let topic = element.topic();
             let partition = element.partition();
-            let id = self.id(topic);
+            let id = self.topic_id(topic);
+            let committed_id = u128::from_str_radix(element.metadata(), 16);
 
-            let was = u128::from_str_radix(element.metadata(), 16);
-            if id != 0 && was.is_ok_and(|was| was != id) {
+            if id != 0 && committed_id.is_ok_and(|committed_id| committed_id != id) {
+                // The offset belongs to a deleted topic of the same name.
                 let _ = partitions.set_partition_offset(topic, partition, Offset::Offset(0));
-                self.report_lost(topic);
+                self.report_expired(topic);
             } else if let next @ Offset::Offset(_) = element.offset() {
-                partitions
-                    .set_partition_offset(topic, partition, next)
-                    .map_err(failed)?;
-                positions
-                    .add_partition_offset(topic, partition, next)
-                    .map_err(failed)?;
+                // The group continues where it stopped.
+                partitions.set_partition_offset(topic, partition, next)?;
+                starts.resumed.add_partition_offset(topic, partition, next)?;
                 epochs.push(epoch);
             } else {
+                // The group is new in this partition.
                 let start = self.start_of(topic, partition);
                 if let Some(start) = start {
-                    partitions
-                        .set_partition_offset(topic, partition, Offset::Offset(start))
-                        .map_err(failed)?;
+                    partitions.set_partition_offset(topic, partition, Offset::Offset(start))?;
                 }
 
-                let mut element = new.add_partition(topic, partition);
-                element
-                    .set_offset(Offset::Offset(start.unwrap_or_default()))
-                    .map_err(failed)?;
-
+                let mut initial = starts.initial.add_partition(topic, partition);
+                initial.set_offset(Offset::Offset(start.unwrap_or_default()))?;
                 if id != 0 {
-                    element.set_metadata(format!("{id:x}"));
+                    initial.set_metadata(format!("{id:x}"));
                 }
             }
         }
 
-        set_leader_epochs(&mut positions, &epochs);
-        Ok((positions, new))
+        set_leader_epochs(&mut starts.resumed, &epochs);
+        Ok(starts)
     }
 
     /// Returns where a new group starts in this partition, unless with the first record.
@@ -276,7 +286,7 @@ impl Poller {
     }
 
     /// Stops delivering messages of these partitions.
-    fn begin_leaving(&mut self, partitions: TopicPartitionList) {
+    fn begin_revocation(&mut self, partitions: TopicPartitionList) {
         let mut logs = Vec::new();
         for element in partitions.elements() {
             let source = self.sources.get_mut(element.topic());
@@ -284,8 +294,10 @@ impl Poller {
             logs.extend(partition.and_then(|partition| partition.log));
         }
 
-        logs.iter().for_each(|log| log.offsets.lock().close());
-        self.list_logs();
+        for log in &logs {
+            log.offsets.lock().close();
+        }
+        self.publish_logs();
 
         let Role::Member(group) = &mut self.role else {
             return;
@@ -301,21 +313,22 @@ impl Poller {
         group.revoked = Some(RevokedPartitions {
             partitions,
             logs,
-            until: Instant::now() + drain,
+            deadline: Instant::now() + drain,
         });
     }
 
-    fn end_leaving(&mut self) {
+    /// Commits the offsets of the revoked partitions, and hands them back to the group.
+    fn finish_revocation(&mut self) {
         let Role::Member(group) = &mut self.role else {
             return;
         };
 
-        let Some(leaving) = group.revoked.take() else {
+        let Some(revoked) = group.revoked.take() else {
             return;
         };
 
-        commit(&self.consumer, &leaving.logs, CommitMode::Sync);
-        Rebalance::Revoked(leaving.partitions).accept(&self.consumer);
+        commit(&self.consumer, &revoked.logs, CommitMode::Sync);
+        Rebalance::Revoked(revoked.partitions).accept(&self.consumer);
     }
 
     /// Commits the acknowledged offsets.
@@ -324,21 +337,21 @@ impl Poller {
             return;
         };
 
-        group.committed = Instant::now();
+        group.committed_at = Instant::now();
         group.delivered = 0;
         let logs = self.state.logs.lock().clone();
         commit(&self.consumer, &logs, mode);
     }
 
-    /// Counts a delivered message, and commits when the window is full.
-    pub(super) fn count(&mut self, batch: &mut Lot) {
+    /// Counts a delivered message, and commits when `max_uncommitted` is reached.
+    pub(super) fn count_delivery(&mut self, batch: &mut DeliveryBatch) {
         let Role::Member(group) = &mut self.role else {
             return;
         };
 
         group.delivered += 1;
 
-        if group.delivered >= group.window {
+        if group.delivered >= group.max_uncommitted {
             // The commit takes a while, during which subscribers can read.
             batch.wake();
             self.commit(CommitMode::Sync);
@@ -348,23 +361,23 @@ impl Poller {
     /// Stops handing out messages.
     pub(super) fn close_logs(&self) {
         if self.is_member() {
-            self.state
-                .logs
-                .lock()
-                .iter()
-                .for_each(|log| log.offsets.lock().close());
+            for log in self.state.logs.lock().iter() {
+                log.offsets.lock().close();
+            }
         }
     }
 
     /// Commits and leaves the group. The thread does this last.
     pub(super) fn leave_group(&mut self) {
         self.close_logs();
-        self.end_leaving();
+        self.finish_revocation();
         self.commit(CommitMode::Sync);
         self.consumer.context().close(&self.consumer);
     }
 
-    pub(super) fn list_logs(&self) {
+    /// Shares the logs of the current partitions with the subscriptions, which compute their position from
+    /// them.
+    pub(super) fn publish_logs(&self) {
         let partitions = self
             .sources
             .values()
@@ -374,8 +387,9 @@ impl Poller {
 }
 
 impl RevokedPartitions {
-    fn is_over(&self) -> bool {
-        self.logs.iter().all(|log| log.offsets.lock().is_idle()) || self.until <= Instant::now()
+    /// Returns whether subscribers have acknowledged all messages that they hold, or their time is up.
+    fn is_drained(&self) -> bool {
+        self.logs.iter().all(|log| log.offsets.lock().is_idle()) || self.deadline <= Instant::now()
     }
 }
 
@@ -397,8 +411,8 @@ fn commit(consumer: &Consumer, logs: &[Arc<AckLog>], mode: CommitMode) {
         if let Some(next) = next.filter(|&next| next >= 0) {
             let mut element = list.add_partition(&log.topic, log.partition);
             let _ = element.set_offset(Offset::Offset(next));
-            if log.id != 0 {
-                element.set_metadata(format!("{:x}", log.id));
+            if log.topic_id != 0 {
+                element.set_metadata(format!("{:x}", log.topic_id));
             }
             epochs.push(log.epoch.load(Ordering::Relaxed));
         }

@@ -1,4 +1,8 @@
 //! Tracks the messages that the brokers have yet to confirm.
+//!
+//! A caller reserves an entry for its messages, and sends each with a ticket: a number that names the entry
+//! and the message. librdkafka ("the driver") returns the ticket in its delivery report. The last report of
+//! an entry wakes the caller.
 
 use std::{
     pin::Pin,
@@ -16,19 +20,22 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 #[derive(Debug)]
 pub(super) struct InFlight {
     entries: Mutex<Entries>,
-    room: Semaphore,
+    /// One permit for each further message that may be in flight.
+    permits: Semaphore,
 }
 
 #[derive(Debug, Default)]
 struct Entries {
     all: Vec<Entry>,
+    /// The unused indices of `all`.
     free: Vec<u32>,
 }
 
 #[derive(Debug, Default)]
 struct Entry {
     messages: u32,
-    missing: u32,
+    unreported: u32,
+    /// The errors, each with the index of its message.
     failed: Vec<(u32, KafkaError)>,
     waker: Option<Waker>,
     /// The caller no longer waits; the last report frees the entry.
@@ -43,29 +50,31 @@ impl InFlight {
     pub(super) fn new(in_flight: u32) -> Self {
         Self {
             entries: Mutex::default(),
-            room: Semaphore::new(in_flight as usize),
+            permits: Semaphore::new(in_flight as usize),
         }
     }
 
     /// Waits until this many more messages may be in flight. Returns `None` once this is closed.
-    pub(super) async fn enter(&self, messages: u32) -> Option<ReportFuture<'_>> {
-        self.room
+    pub(super) async fn reserve(&self, messages: u32) -> Option<ReportFuture<'_>> {
+        self.permits
             .acquire_many(messages)
             .await
             .ok()
-            .map(|room| self.entry(room, messages))
+            .map(|permits| self.add_entry(permits, messages))
     }
 
-    /// Like [`enter`](Self::enter), but does not wait.
-    pub(super) fn try_enter(&self, messages: u32) -> Option<ReportFuture<'_>> {
-        self.room
+    /// Reserves this many messages, if they may be in flight now.
+    pub(super) fn try_reserve(&self, messages: u32) -> Option<ReportFuture<'_>> {
+        self.permits
             .try_acquire_many(messages)
             .ok()
-            .map(|room| self.entry(room, messages))
+            .map(|permits| self.add_entry(permits, messages))
     }
 
-    fn entry(&self, room: SemaphorePermit<'_>, messages: u32) -> ReportFuture<'_> {
-        room.forget();
+    fn add_entry(&self, permits: SemaphorePermit<'_>, messages: u32) -> ReportFuture<'_> {
+        // `report` returns the permits.
+        permits.forget();
+
         let mut entries = self.entries.lock();
         let entry = entries.free.pop().unwrap_or_else(|| {
             entries.all.push(Entry::default());
@@ -74,20 +83,20 @@ impl InFlight {
         let state = &mut entries.all[entry as usize];
 
         state.messages = messages;
-        state.missing = messages;
+        state.unreported = messages;
         ReportFuture {
-            receipts: self,
+            in_flight: self,
             entry,
         }
     }
 
     /// Accepts no more messages.
     pub(super) fn close(&self) {
-        self.room.close();
+        self.permits.close();
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.room.is_closed()
+        self.permits.is_closed()
     }
 
     /// Records that the message with this ticket is stored, or why not.
@@ -101,8 +110,8 @@ impl InFlight {
             state.failed.push((message as u32, error));
         }
 
-        state.missing -= 1;
-        if state.missing > 0 {
+        state.unreported -= 1;
+        if state.unreported > 0 {
             return;
         }
 
@@ -114,8 +123,10 @@ impl InFlight {
         }
 
         drop(entries);
-        self.room.add_permits(messages as usize);
-        waker.into_iter().for_each(Waker::wake);
+        self.permits.add_permits(messages as usize);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
     }
 }
 
@@ -130,7 +141,7 @@ impl Entries {
 #[must_use]
 #[derive(Debug)]
 pub(super) struct ReportFuture<'a> {
-    receipts: &'a InFlight,
+    in_flight: &'a InFlight,
     entry: u32,
 }
 
@@ -145,9 +156,9 @@ impl Future for ReportFuture<'_> {
     type Output = Vec<(u32, KafkaError)>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let mut entries = self.receipts.entries.lock();
+        let mut entries = self.in_flight.entries.lock();
         let state = &mut entries.all[self.entry as usize];
-        if state.missing == 0 {
+        if state.unreported == 0 {
             return Poll::Ready(std::mem::take(&mut state.failed));
         }
 
@@ -161,9 +172,9 @@ impl Future for ReportFuture<'_> {
 
 impl Drop for ReportFuture<'_> {
     fn drop(&mut self) {
-        let mut entries = self.receipts.entries.lock();
+        let mut entries = self.in_flight.entries.lock();
         let state = &mut entries.all[self.entry as usize];
-        if state.missing == 0 {
+        if state.unreported == 0 {
             entries.release(self.entry);
         } else {
             state.is_abandoned = true;

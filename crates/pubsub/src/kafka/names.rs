@@ -1,4 +1,8 @@
 //! Maps topics of the bus to Kafka topics.
+//!
+//! All topics with the same first token share one Kafka topic: with the prefix `shop.`, the topic
+//! `orders.eu.created` is stored in `shop.orders`. The *stem* of a Kafka topic is the reverse: the tokens
+//! with which all its topics begin, here `orders`.
 
 use std::{collections::BTreeSet, fmt::Write as _};
 
@@ -8,13 +12,13 @@ use super::BACKEND;
 use crate::{Pattern, Topic};
 
 /// Kafka's limit for the length of a topic name, in bytes.
-const LENGTH: usize = 249;
+const MAX_NAME_LEN: usize = 249;
 /// Marks first tokens that are written in hexadecimal digits because Kafka would refuse them. Tokens contain
 /// no dots, so the marker is unambiguous.
-const HEX: &str = "..";
+const HEX_MARKER: &str = "..";
 
 /// The prefix of Kafka's internal topics.
-const INTERNAL: &str = "__";
+const INTERNAL_PREFIX: &str = "__";
 
 /// Maps the first token of a topic to the name of a Kafka topic, after a prefix. A Kafka topic of another
 /// producer may have dots in its name; it holds the topics that begin with all these tokens.
@@ -28,6 +32,7 @@ pub(super) struct Names {
 pub(super) struct TopicSelection {
     /// Topics with a known name, whether or not they exist.
     pub(super) names: BTreeSet<String>,
+    /// Which further topics have to be found by listing.
     pub(super) others: Discovery,
     /// The patterns that may match other topics.
     pub(super) patterns: Vec<Pattern>,
@@ -40,6 +45,7 @@ pub(super) enum Discovery {
     None,
     /// Topics of other producers with dots in their names.
     Dotted,
+    /// All topics, because a pattern begins with a wildcard.
     Any,
 }
 
@@ -52,7 +58,7 @@ impl TopicSelection {
     }
 
     /// Returns whether a pattern may match topics that begin with `stem`.
-    pub(super) fn finds(&self, stem: &Topic) -> bool {
+    pub(super) fn may_match_stem(&self, stem: &Topic) -> bool {
         self.patterns.iter().any(|pattern| may_match(pattern, stem))
     }
 }
@@ -60,7 +66,7 @@ impl TopicSelection {
 impl Names {
     /// Creates the mapping for a prefix. Fails for a prefix that Kafka reserves for its internal topics.
     pub(super) fn new(prefix: String) -> Result<Self> {
-        if prefix.starts_with(INTERNAL) {
+        if prefix.starts_with(INTERNAL_PREFIX) {
             let text = format!("the prefix {prefix:?} begins like the names of Kafka's internal topics");
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "connect", text));
         }
@@ -74,18 +80,20 @@ impl Names {
     pub(super) fn kafka_topic(&self, token: &str) -> Result<String> {
         let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
         let mut name = String::from(&*self.prefix);
-        let prefix = name.len();
+        let prefix_len = name.len();
         name.push_str(token);
 
-        if !token.bytes().all(is_legal) || name.starts_with(INTERNAL) {
-            name.truncate(prefix);
-            name.push_str(HEX);
-            token.bytes().for_each(|byte| _ = write!(name, "{byte:02x}"));
+        if !token.bytes().all(is_legal) || name.starts_with(INTERNAL_PREFIX) {
+            name.truncate(prefix_len);
+            name.push_str(HEX_MARKER);
+            for byte in token.bytes() {
+                let _ = write!(name, "{byte:02x}");
+            }
         }
 
-        if name.len() > LENGTH {
+        if name.len() > MAX_NAME_LEN {
             let text = format!(
-                "the first token is too long for a Kafka topic: {} bytes of {LENGTH}",
+                "the first token is too long for a Kafka topic: {} bytes of {MAX_NAME_LEN}",
                 name.len()
             );
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "publish", text));
@@ -96,7 +104,7 @@ impl Names {
 
     /// Returns the Kafka topics that may hold messages for a pattern.
     pub(super) fn wanted(&self, pattern: &Pattern) -> Result<TopicSelection> {
-        if begins_open(pattern) {
+        if begins_with_wildcard(pattern) {
             let patterns = vec![pattern.clone()];
             return Ok(TopicSelection {
                 names: BTreeSet::new(),
@@ -105,6 +113,7 @@ impl Names {
             });
         }
 
+        // Other producers may use dots: `orders.eu.*` also reads a Kafka topic named `orders.eu`.
         let mut names = BTreeSet::from([self.kafka_topic(pattern.first_token())?]);
         let mut name = format!("{}{}", self.prefix, pattern.first_token());
         for token in pattern.tokens().skip(1) {
@@ -134,9 +143,9 @@ impl Names {
     pub(super) fn stem(&self, kafka_topic: &str) -> Option<Topic> {
         let name = kafka_topic
             .strip_prefix(&*self.prefix)
-            .filter(|_| !kafka_topic.starts_with(INTERNAL))?;
+            .filter(|_| !kafka_topic.starts_with(INTERNAL_PREFIX))?;
 
-        let Some(hex) = name.strip_prefix(HEX) else {
+        let Some(hex) = name.strip_prefix(HEX_MARKER) else {
             return Topic::parse(name).ok();
         };
 
@@ -153,7 +162,7 @@ impl Names {
 
 /// Returns whether the names of a bus's Kafka topics can begin with this.
 pub(crate) fn is_prefix(prefix: &str) -> bool {
-    is_legal(prefix) && !prefix.starts_with(INTERNAL)
+    is_legal(prefix) && !prefix.starts_with(INTERNAL_PREFIX)
 }
 
 /// Returns whether a record that some bus has written to this Kafka topic belongs to a bus with a longer
@@ -165,14 +174,14 @@ pub(super) fn is_of_another_bus(kafka_topic: &str, stem: &Topic) -> bool {
 
 /// Returns whether Kafka accepts the name for a topic.
 pub(super) fn is_legal(name: &str) -> bool {
-    name.len() <= LENGTH
+    name.len() <= MAX_NAME_LEN
         && name
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
 /// Returns whether the names collide in Kafka, which then refuses to create the second topic.
-pub(super) fn are_alike(name: &str, other: &str) -> bool {
+pub(super) fn names_collide(name: &str, other: &str) -> bool {
     let same = |(a, b): (u8, u8)| a == b || [a, b] == *b"._" || [a, b] == *b"_.";
     name != other && name.len() == other.len() && name.bytes().zip(other.bytes()).all(same)
 }
@@ -193,7 +202,7 @@ pub(super) fn may_match(pattern: &Pattern, stem: &Topic) -> bool {
 }
 
 /// Returns whether the pattern begins with a wildcard, and so may match topics of any Kafka topic.
-pub(super) fn begins_open(pattern: &Pattern) -> bool {
+pub(super) fn begins_with_wildcard(pattern: &Pattern) -> bool {
     matches!(pattern.first_token(), "*" | ">")
 }
 
@@ -272,8 +281,10 @@ mod tests {
 
     #[test]
     fn names_are_alike_that_differ_in_dots_alone() {
-        assert!(are_alike("a.b_c", "a_b.c"));
-        assert!(!are_alike("a.b", "a.b") && !are_alike("a.b", "a-b") && !are_alike("a.b", "a.bc"));
+        assert!(names_collide("a.b_c", "a_b.c"));
+        assert!(
+            !names_collide("a.b", "a.b") && !names_collide("a.b", "a-b") && !names_collide("a.b", "a.bc")
+        );
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 #[derive(Debug)]
 pub(super) struct Offsets {
     /// The messages from the first one on that is not done.
-    open: VecDeque<(i64, State)>,
+    pending: VecDeque<(i64, State)>,
     /// The number of messages that subscribers hold and have not acknowledged.
     taken: usize,
     /// The offset after the last message. Negative until the first message if the start of the partition is
@@ -16,6 +16,7 @@ pub(super) struct Offsets {
     end: i64,
     /// The last committed offset.
     committed: i64,
+    /// Whether the partition was revoked, or the bus is closing.
     is_closed: bool,
 }
 
@@ -32,7 +33,7 @@ impl Offsets {
     /// Creates the state without messages. The first message has offset `start` or a later one.
     pub(super) fn new(start: i64) -> Self {
         Self {
-            open: VecDeque::new(),
+            pending: VecDeque::new(),
             taken: 0,
             end: start,
             committed: start,
@@ -40,8 +41,9 @@ impl Offsets {
         }
     }
 
-    /// Like [`new`](Self::new), but commits `start` even without messages, to overwrite an older offset.
-    pub(super) fn anew(start: i64) -> Self {
+    /// Creates the state of a restarted partition. It commits `start` even without messages, to overwrite an
+    /// older offset.
+    pub(super) fn restarted(start: i64) -> Self {
         Self {
             committed: start - 1,
             ..Self::new(start)
@@ -54,7 +56,7 @@ impl Offsets {
             // Also commit the start, so that the next member knows that the group has begun.
             self.committed = offset - 1;
         }
-        self.open.push_back((offset, State::Waiting));
+        self.pending.push_back((offset, State::Waiting));
         self.end = offset + 1;
     }
 
@@ -62,10 +64,10 @@ impl Offsets {
     /// meantime.
     pub(super) fn take(&mut self, offset: i64) -> bool {
         if !self.is_closed
-            && let Some(at) = self.find(offset)
-            && self.open[at].1 == State::Waiting
+            && let Some(index) = self.find(offset)
+            && self.pending[index].1 == State::Waiting
         {
-            self.open[at].1 = State::Taken;
+            self.pending[index].1 = State::Taken;
             self.taken += 1;
         }
 
@@ -74,13 +76,17 @@ impl Offsets {
 
     /// Marks a message as done. Repeated calls have no effect.
     pub(super) fn finish(&mut self, offset: i64) {
-        let Some(at) = self.find(offset) else { return };
-        if std::mem::replace(&mut self.open[at].1, State::Done) == State::Taken {
+        let Some(index) = self.find(offset) else { return };
+        if std::mem::replace(&mut self.pending[index].1, State::Done) == State::Taken {
             self.taken -= 1;
         }
 
-        while self.open.front().is_some_and(|&(_, state)| state == State::Done) {
-            self.open.pop_front();
+        while self
+            .pending
+            .front()
+            .is_some_and(|&(_, state)| state == State::Done)
+        {
+            self.pending.pop_front();
         }
     }
 
@@ -96,15 +102,15 @@ impl Offsets {
 
     /// Returns whether all messages are done, or subscribers hold none and can take no more.
     pub(super) fn is_done(&self) -> bool {
-        self.open.is_empty() || self.is_closed && self.is_idle()
+        self.pending.is_empty() || self.is_closed && self.is_idle()
     }
 
     /// Returns the offset at which to continue after a crash. All messages before it are done.
     pub(super) fn next(&self) -> i64 {
-        self.open.front().map_or(self.end, |&(offset, _)| offset)
+        self.pending.front().map_or(self.end, |&(offset, _)| offset)
     }
 
-    /// Returns the same offset if it has advanced since the last call.
+    /// Returns the [`next`](Self::next) offset if it has advanced since the last call.
     pub(super) fn take_uncommitted(&mut self) -> Option<i64> {
         let next = self.next();
         (next > self.committed).then(|| {
@@ -113,11 +119,12 @@ impl Offsets {
         })
     }
 
+    /// Returns the index of a message in `pending`. It is usually the first.
     fn find(&self, offset: i64) -> Option<usize> {
-        match self.open.front() {
+        match self.pending.front() {
             Some(&(first, _)) if first == offset => Some(0),
             _ => self
-                .open
+                .pending
                 .binary_search_by_key(&offset, |&(offset, _)| offset)
                 .ok(),
         }
@@ -158,7 +165,7 @@ mod tests {
         );
         offsets.finish(3);
         assert_eq!(offsets.take_uncommitted(), Some(4));
-        assert_eq!(Offsets::anew(0).take_uncommitted(), Some(0));
+        assert_eq!(Offsets::restarted(0).take_uncommitted(), Some(0));
     }
 
     #[test]

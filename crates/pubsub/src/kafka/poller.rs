@@ -1,7 +1,14 @@
-//! The work of a reader's thread.
+//! The loop of a reader: a thread that polls one Kafka consumer, and delivers its records to subscriptions.
 //!
-//! One thread polls, decodes and delivers records. A hand-over between threads would cost more than all of
-//! that.
+//! Each round executes the commands of other threads, polls librdkafka ("the driver"), decodes the records,
+//! and delivers the messages to the [`Hub`], which queues them for the subscriptions. One thread does all of
+//! this, because a hand-over between threads would cost more than the work itself.
+//!
+//! If a subscription under `Overflow::Block` is full, the thread waits. After [`MAX_STALL`] it pauses its
+//! partitions.
+//!
+//! [`Poller`] has further methods in `group.rs` (rebalances and commits), `partitions.rs` (assignment and
+//! recovery) and `faults.rs` (errors that persist).
 
 use std::{
     collections::VecDeque,
@@ -29,57 +36,65 @@ use super::{
     decoder::Decoder,
     group::GroupState,
     names::{Names, TopicSelection},
-    reader::{Command, Consumer, NewSubscription, PartitionOffset, ReaderState, SubscriptionGuard},
+    partition_offset::PartitionOffset,
+    reader::{Command, Consumer, NewSubscription, ReaderState, SubscriptionGuard},
     source::Sources,
-    subscribe::ReceivedCounts,
+    stats::{KafkaStats, ReceivedCounts},
 };
 use crate::{
     Cause, Message, Pattern,
-    hub::{Full, Hub, Lot},
+    backend::{DeliveryBatch, Full, Hub},
 };
 
 /// How long the thread parks unless it is woken.
-const REST: Duration = Duration::from_millis(100);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(100);
 /// How many records are polled before they are delivered.
-const RECORDS: usize = 256;
+const MAX_POLL_RECORDS: usize = 256;
 /// Members of a group also deliver after this many bytes of records, because the driver fetches more
 /// meanwhile.
-const BYTES: u64 = 1 << 20;
+const MAX_POLL_BYTES: u64 = 1 << 20;
 /// How long subscribers may block the thread before it pauses its partitions. A pause discards the records
 /// that the driver has fetched.
-pub(super) const PATIENCE: Duration = Duration::from_secs(1);
+const MAX_STALL: Duration = Duration::from_secs(1);
+/// The timeout of a request with which the thread blocks on the brokers, and the delay before it is repeated.
+pub(super) const BROKER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a new subscription waits for records that were published before it and are still in transit. If
 /// transactions or compaction left holes at the end of a partition, those records never arrive.
-const SETTLE: Duration = Duration::from_secs(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The state of a reader's thread.
 pub(super) struct Poller {
     pub(super) state: Arc<ReaderState>,
     fetched: Fetched<Rebalances>,
     pub(super) consumer: Arc<Consumer>,
     pub(super) names: Arc<Names>,
     received: Arc<ReceivedCounts>,
-    /// The number of records, and of their bytes, since the last count.
-    taken: (u64, u64),
+    /// What the current poll has received. It is added to `received` afterwards.
+    polled: KafkaStats,
     pub(super) hub: Hub,
     /// The number of subscriptions for each pattern.
     pub(super) wanted: HashMap<Pattern, usize>,
+    /// The Kafka topics that are read, with their partitions.
     pub(super) sources: Sources,
     decoder: Decoder,
     /// Records held back for a subscription that starts with them.
     deferred: Decoder,
+    /// Decoded messages that wait for delivery.
     pub(super) ready: VecDeque<Message>,
     pub(super) role: Role,
     waker: Waker,
-    /// Since when subscribers have blocked the thread, and whether partitions are paused for that reason.
-    stalled: Option<Instant>,
+    /// Since when a full subscription has blocked the thread.
+    stalled_since: Option<Instant>,
+    /// Whether the partitions are paused because of such a stall.
     pub(super) is_paused: bool,
     /// When to look for partitions whose next record does not exist.
-    pub(super) lost: Option<Instant>,
-    /// Whether the inbox has faults, and when the driver was last made to report them.
+    pub(super) recover_at: Option<Instant>,
+    /// Whether `state.faults` has entries. This saves a lock for each record.
     pub(super) has_faults: bool,
-    pub(super) asked: Instant,
+    /// When the driver was last made to report its errors again.
+    pub(super) faults_checked_at: Instant,
     /// The ids of topics, by topic name.
-    pub(super) ids: HashMap<Box<str>, u128>,
+    pub(super) topic_ids: HashMap<Box<str>, u128>,
     stopping: Option<ShutdownSchedule>,
 }
 
@@ -87,14 +102,14 @@ pub(super) struct Poller {
 #[derive(Clone, Copy)]
 struct ShutdownSchedule {
     /// When the members of a group stop receiving messages.
-    closed: Instant,
+    deliver_until: Instant,
     /// How long subscribers may still acknowledge messages.
     until: Instant,
 }
 
 /// The subscriptions that a reader serves.
 pub(super) enum Role {
-    /// All subscriptions that start with new messages and drop those they have no room for.
+    /// All subscriptions that start with new messages and drop messages when they are full.
     Shared,
     /// A single subscription; `acknowledges` if it acknowledges messages in any order.
     Own { acknowledges: bool },
@@ -102,6 +117,7 @@ pub(super) enum Role {
     Member(GroupState),
 }
 
+/// A waker that unparks the thread.
 struct Unpark(Thread);
 
 impl Wake for Unpark {
@@ -124,7 +140,7 @@ impl Poller {
             consumer,
             names,
             received,
-            taken: (0, 0),
+            polled: KafkaStats::default(),
             hub: Hub::new(BACKEND),
             wanted: HashMap::new(),
             sources: Sources::new(),
@@ -133,80 +149,86 @@ impl Poller {
             ready: VecDeque::new(),
             role,
             waker: Waker::from(Arc::new(Unpark(thread::current()))),
-            stalled: None,
+            stalled_since: None,
             is_paused: false,
-            lost: None,
+            recover_at: None,
             has_faults: false,
-            asked: Instant::now(),
-            ids: HashMap::new(),
+            faults_checked_at: Instant::now(),
+            topic_ids: HashMap::new(),
             stopping: None,
         }
     }
 
     /// Runs until there are no subscriptions left.
     pub(super) fn run(mut self) {
-        while !self.is_over() || !self.state.end() {
-            for command in self.state.take() {
+        while !self.is_over() || !self.state.try_end() {
+            for command in self.state.take_commands() {
                 match command {
                     Command::Join(join) => self.join(join),
                     Command::Leave(pattern) => self.leave(&pattern),
                     Command::Topics(topics) => self.discover(&topics),
-                    Command::Stop(until) => {
-                        self.hub.close();
-                        let now = Instant::now();
-                        let stop = ShutdownSchedule {
-                            closed: now + until.saturating_duration_since(now) / 2,
-                            until,
-                        };
-
-                        self.stopping = Some(
-                            self.stopping
-                                .filter(|before| before.until < until)
-                                .unwrap_or(stop),
-                        );
-                    }
+                    Command::Stop(until) => self.begin_shutdown(until),
                 }
             }
 
             self.serve_group();
-            self.watch_faults();
+            self.recheck_faults();
 
-            if self.stopping.is_some_and(|stop| stop.closed <= Instant::now()) {
+            if self
+                .stopping
+                .is_some_and(|stop| stop.deliver_until <= Instant::now())
+            {
                 self.close_logs();
             }
 
-            if self.lost.is_some_and(|at| at <= Instant::now()) {
-                self.lost = None;
-                self.find_places();
+            if self.recover_at.is_some_and(|at| at <= Instant::now()) {
+                self.recover_at = None;
+                self.recover_out_of_range();
             }
 
             if !self.deliver() {
                 // The group removes a consumer that does not poll.
-                let _ = self.is_paused && self.poll();
+                if self.is_paused {
+                    self.poll();
+                }
             } else if self.stopping.is_some() || !self.poll() {
-                thread::park_timeout(REST);
+                thread::park_timeout(IDLE_TIMEOUT);
             }
         }
 
         self.leave_group();
     }
 
-    fn is_over(&self) -> bool {
-        let is_done = || {
-            !self.is_member()
-                || self
-                    .state
-                    .logs
-                    .lock()
-                    .iter()
-                    .all(|log| log.offsets.lock().is_done())
-        };
+    /// Ends all subscriptions, and schedules the end of the thread. An earlier schedule stays in force.
+    fn begin_shutdown(&mut self, until: Instant) {
+        self.hub.close();
+        if self.stopping.is_some_and(|earlier| earlier.until < until) {
+            return;
+        }
 
+        let now = Instant::now();
+        let deliver_until = now + until.saturating_duration_since(now) / 2;
+        self.stopping = Some(ShutdownSchedule { deliver_until, until });
+    }
+
+    /// Returns whether the thread has nothing left to do.
+    fn is_over(&self) -> bool {
         match self.stopping {
-            Some(stop) => self.wanted.is_empty() || stop.until <= Instant::now() || is_done(),
-            // A caller that is about to subscribe also holds a reference to the inbox.
+            Some(stop) => self.wanted.is_empty() || stop.until <= Instant::now() || self.is_drained(),
+            // A caller that is about to subscribe also holds a reference to the state.
             None => self.wanted.is_empty() && Arc::strong_count(&self.state) == 1,
         }
+    }
+
+    /// Returns whether no acknowledgement is outstanding that a group would commit.
+    fn is_drained(&self) -> bool {
+        !self.is_member()
+            || self
+                .state
+                .logs
+                .lock()
+                .iter()
+                .all(|log| log.offsets.lock().is_done())
     }
 
     /// Takes the records that the driver has fetched. Returns whether there was anything to do.
@@ -214,17 +236,18 @@ impl Poller {
         if self.is_member() {
             self.poll_events();
         } else {
-            let taken = self.fetched.take(RECORDS);
+            let taken = self.fetched.take(MAX_POLL_RECORDS);
             for record in taken.iter() {
                 match record.error() {
-                    None => self.take(record),
-                    Some(error) => self.note(record.topic(), record.partition(), error),
+                    None => self.accept(record),
+                    Some(error) => self.on_error(record.topic(), record.partition(), error),
                 }
             }
         }
 
         self.ready.extend(self.decoder.take());
-        let (records, bytes) = mem::take(&mut self.taken);
+
+        let KafkaStats { records, bytes } = mem::take(&mut self.polled);
         self.received.records.fetch_add(records, Ordering::Relaxed);
         self.received.bytes.fetch_add(bytes, Ordering::Relaxed);
         records > 0 || !self.ready.is_empty() || self.consumer.context().is_noted()
@@ -233,26 +256,28 @@ impl Poller {
     /// Polls one event at a time, because the driver reports rebalances only this way.
     fn poll_events(&mut self) {
         let consumer = Arc::clone(&self.consumer);
-        let mut pauses = 0;
-        while self.taken.0 < RECORDS as u64 && self.taken.1 < BYTES {
+        let mut empty_polls = 0;
+        while self.polled.records < MAX_POLL_RECORDS as u64 && self.polled.bytes < MAX_POLL_BYTES {
             match consumer.poll(Duration::ZERO) {
-                Some(Ok(record)) => self.take(Record::of(&record)),
+                Some(Ok(record)) => self.accept(Record::of(&record)),
                 Some(Err(KafkaError::MessageConsumptionFatal(_))) => return self.hub.close(),
                 Some(Err(error)) => {
                     if let Some(code) = error.rdkafka_error_code() {
-                        self.note("", -1, code);
+                        // These errors name neither the topic nor the partition.
+                        self.on_error("", -1, code);
                     }
                 }
                 // The first `None` may mean that the driver handled something other than records.
-                None if pauses == 0 => pauses = 1,
+                None if empty_polls == 0 => empty_polls = 1,
                 None => break,
             }
         }
     }
 
-    pub(super) fn take(&mut self, record: &Record) {
-        self.taken.0 += 1;
-        self.taken.1 += (record.payload().len() + record.key().map_or(0, <[u8]>::len)) as u64;
+    /// Checks that a record continues its partition, and passes it to a decoder.
+    pub(super) fn accept(&mut self, record: &Record) {
+        self.polled.records += 1;
+        self.polled.bytes += (record.payload().len() + record.key().map_or(0, <[u8]>::len)) as u64;
 
         let Some(source) = self.sources.get_mut(record.topic()) else {
             return;
@@ -264,19 +289,19 @@ impl Poller {
 
         match partition.reader.check(&self.consumer, record) {
             Continuity::Continuous => {}
-            Continuity::Replaced if !partition.is_resumed => return self.take_anew(record),
+            Continuity::Replaced if !partition.is_resumed => return self.accept_after_restart(record),
             // Outside of groups, the driver reports deleted records as an error.
             _ if !matches!(self.role, Role::Member(_)) => {}
             Continuity::Replaced | Continuity::Deleted { .. } => {
                 partition.reader.reset(record.offset());
                 self.flush();
-                self.report_lost(record.topic());
-                return self.take(record);
+                self.report_expired(record.topic());
+                return self.accept(record);
             }
         }
 
-        let receipt = partition.take(record);
-        let decoder = if record.offset() < partition.held_from {
+        let receipt = partition.advance(record);
+        let decoder = if record.offset() < partition.deferred_from {
             &mut self.decoder
         } else {
             &mut self.deferred
@@ -287,7 +312,7 @@ impl Poller {
         }
 
         if self.has_faults {
-            self.end_faults(record.topic());
+            self.clear_fault(record.topic());
         }
     }
 
@@ -299,7 +324,7 @@ impl Poller {
 
     /// Delivers the decoded messages. Returns whether all of them were delivered.
     pub(super) fn deliver(&mut self) -> bool {
-        let mut batch = Lot::default();
+        let mut batch = DeliveryBatch::default();
         while let Some(message) = self.ready.pop_front() {
             if self.is_unwanted(&message) {
                 message.ack();
@@ -309,21 +334,21 @@ impl Poller {
             if let Err(Full(message)) = self.hub.try_deliver(message, &mut batch) {
                 batch.wake();
                 self.ready.push_front(message);
-                if !self.wait_for_room() {
+                if !self.wait_for_capacity() {
                     return false;
                 }
                 self.ready.pop_front();
             }
 
-            self.count(&mut batch);
+            self.count_delivery(&mut batch);
         }
 
-        self.stalled = None;
+        self.stalled_since = None;
 
         if mem::take(&mut self.is_paused) {
             // The call fails only for partitions that are no longer assigned.
             let _ = self.consumer.resume(&self.assigned());
-            self.go_back();
+            self.rewind_failed();
         }
 
         true
@@ -337,20 +362,20 @@ impl Poller {
             && !self.wanted.keys().any(|pattern| pattern.matches(message.topic()))
     }
 
-    /// Waits until the first message is delivered, or there is other work.
-    fn wait_for_room(&mut self) -> bool {
+    /// Waits until the first message is delivered, or there is other work. Returns whether it was delivered.
+    fn wait_for_capacity(&mut self) -> bool {
         let Some(message) = self.ready.front() else {
             return true;
         };
 
-        let since = *self.stalled.get_or_insert_with(Instant::now);
+        let since = *self.stalled_since.get_or_insert_with(Instant::now);
         let until = if self.is_paused {
-            Instant::now() + REST
+            Instant::now() + IDLE_TIMEOUT
         } else {
-            since + PATIENCE
+            since + MAX_STALL
         };
 
-        let mut batch = Lot::default();
+        let mut batch = DeliveryBatch::default();
         let mut delivery = pin!(self.hub.deliver(message.clone(), &mut batch));
 
         let mut context = Context::from_waker(&self.waker);
@@ -359,41 +384,42 @@ impl Poller {
                 return true;
             }
 
-            let left = until.saturating_duration_since(Instant::now());
-            if left.is_zero() || !self.state.is_empty() {
+            let remaining = until.saturating_duration_since(Instant::now());
+            if remaining.is_zero() || self.state.has_commands() {
                 break;
             }
-            thread::park_timeout(left);
+            thread::park_timeout(remaining);
         }
 
-        if !self.is_paused && since.elapsed() >= PATIENCE {
+        if !self.is_paused && since.elapsed() >= MAX_STALL {
             self.is_paused = self.consumer.pause(&self.assigned()).is_ok();
         }
         false
     }
 
+    /// Adds a subscription, and sends it to the caller that waits for it.
     fn join(&mut self, join: NewSubscription) {
         let NewSubscription {
             pattern,
             options,
-            offsets: mut positions,
+            mut offsets,
             is_truncated,
             reply,
         } = join;
 
         *self.wanted.entry(pattern.clone()).or_default() += 1;
-        self.note_topics();
+        self.publish_selection();
 
-        let begun = match &mut self.role {
+        let started = match &mut self.role {
             Role::Member(group) => {
-                group.starts = mem::take(&mut positions);
-                self.enter_group()
+                group.starts = mem::take(&mut offsets);
+                self.subscribe_consumer()
             }
-            Role::Shared | Role::Own { .. } => self.read_from(&positions),
+            Role::Shared | Role::Own { .. } => self.read_from(&offsets),
         };
 
-        let guard = SubscriptionGuard::new(Arc::clone(&self.state), pattern.clone(), &positions);
-        let subscription = begun.and_then(|()| {
+        let guard = SubscriptionGuard::new(Arc::clone(&self.state), pattern.clone(), &offsets);
+        let subscription = started.and_then(|()| {
             self.hub
                 .subscribe(&pattern, &options, Some(Box::new(guard)))
                 .map_err(|_| closed("subscribe"))
@@ -411,40 +437,25 @@ impl Poller {
         // From here on, records are delivered to the new subscription too.
         mem::swap(&mut self.decoder, &mut self.deferred);
 
-        for position in positions {
-            let source = self.sources.get_mut(&position.topic);
-            let partition = source.and_then(|source| source.partitions.get_mut(&position.partition));
-            partition
-                .into_iter()
-                .for_each(|partition| partition.held_from = i64::MAX);
+        for start in &offsets {
+            self.defer_from(start, i64::MAX);
         }
 
         // If the caller has given up, the subscription is dropped here and leaves the reader.
         let _ = reply.send(subscription);
     }
 
-    /// Reads these partitions, and delivers the records before the given places to the subscriptions that
+    /// Reads these partitions, and delivers the records before the given offsets to the subscriptions that
     /// already read them.
-    fn read_from(&mut self, positions: &[PartitionOffset]) -> Result<()> {
-        self.assign(positions)?;
-        let until = Instant::now() + SETTLE;
+    fn read_from(&mut self, offsets: &[PartitionOffset]) -> Result<()> {
+        self.assign(offsets)?;
+        let until = Instant::now() + CATCH_UP_TIMEOUT;
 
-        for position in positions {
-            let source = self.sources.get_mut(&position.topic);
-            let partition = source.and_then(|source| source.partitions.get_mut(&position.partition));
-            partition
-                .into_iter()
-                .for_each(|partition| partition.held_from = position.offset);
+        for start in offsets {
+            self.defer_from(start, start.offset);
         }
 
-        let is_early = |sources: &Sources, position: &PartitionOffset| {
-            let partition = sources
-                .get(&position.topic)
-                .and_then(|source| source.partitions.get(&position.partition));
-            partition.is_some_and(|partition| partition.reader.next_offset() < position.offset)
-        };
-
-        while positions.iter().any(|position| is_early(&self.sources, position)) && Instant::now() < until {
+        while offsets.iter().any(|start| self.is_behind(start)) && Instant::now() < until {
             if !self.poll() {
                 thread::park_timeout(until.saturating_duration_since(Instant::now()));
             }
@@ -454,6 +465,23 @@ impl Poller {
         self.ready.extend(self.decoder.take());
         self.deliver();
         Ok(())
+    }
+
+    /// Holds back the records from `offset` on in the partition of `start`. `i64::MAX` holds back none.
+    fn defer_from(&mut self, start: &PartitionOffset, offset: i64) {
+        if let Some(source) = self.sources.get_mut(&start.topic)
+            && let Some(partition) = source.partitions.get_mut(&start.partition)
+        {
+            partition.deferred_from = offset;
+        }
+    }
+
+    /// Returns whether records before `start` have yet to arrive.
+    fn is_behind(&self, start: &PartitionOffset) -> bool {
+        self.sources
+            .get(&start.topic)
+            .and_then(|source| source.partitions.get(&start.partition))
+            .is_some_and(|partition| partition.reader.next_offset() < start.offset)
     }
 
     /// Ends a subscription, and stops reading what no other one needs.
@@ -468,32 +496,32 @@ impl Poller {
         }
 
         self.wanted.remove(pattern);
-        self.note_topics();
+        self.publish_selection();
 
         if matches!(self.role, Role::Shared) {
-            self.give_up();
+            self.unassign_unwanted();
         }
     }
 
-    /// Publishes the list of topics that are read or awaited.
-    pub(super) fn note_topics(&self) {
-        let mut wanted = TopicSelection::default();
-        // A pattern without a valid Kafka topic name was refused when it subscribed.
-        self.wanted
-            .keys()
-            .filter_map(|pattern| self.names.wanted(pattern).ok())
-            .for_each(|more| wanted.add(more));
-
-        let read = self.sources.keys().chain(
-            match &self.role {
-                Role::Member(group) => Some(&group.topics),
-                Role::Shared | Role::Own { .. } => None,
+    /// Shares the list of topics that are read or awaited with the task that discovers topics.
+    pub(super) fn publish_selection(&self) {
+        let mut selection = TopicSelection::default();
+        for pattern in self.wanted.keys() {
+            // A pattern without a valid Kafka topic name was refused when it subscribed.
+            if let Ok(topics) = self.names.wanted(pattern) {
+                selection.add(topics);
             }
-            .into_iter()
-            .flatten(),
-        );
+        }
 
-        wanted.names.extend(read.map(|name| String::from(&**name)));
-        *self.state.wanted.lock() = wanted;
+        selection
+            .names
+            .extend(self.sources.keys().map(ToString::to_string));
+        if let Role::Member(group) = &self.role {
+            selection
+                .names
+                .extend(group.topics.iter().map(ToString::to_string));
+        }
+
+        *self.state.wanted.lock() = selection;
     }
 }

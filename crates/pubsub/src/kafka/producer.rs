@@ -1,4 +1,11 @@
-//! Sends records, and collects the reports of which ones are stored.
+//! Sends messages to Kafka, and waits for their delivery reports.
+//!
+//! A *driver* is a producer of librdkafka. Its batch size is fixed, but each Kafka topic has its own size
+//! limit. So there is one driver for each of [`BATCH_SIZES`], and the index into that list is called the *size
+//! class*. When a broker refuses a batch as too large, the topic moves to the next class and the messages are
+//! sent again.
+//!
+//! A driver that has had a fatal error accepts no more messages, and is replaced.
 
 use std::{
     sync::{
@@ -33,26 +40,26 @@ use crate::Message;
 
 /// The largest batches in bytes, except for a single larger message. A topic with a limit below the first
 /// size uses one of the others.
-pub(super) const BATCHES: [usize; 4] = [1_000_000, 50_000, 5_000, 1];
+pub(super) const BATCH_SIZES: [usize; 4] = [1_000_000, 50_000, 5_000, 1];
 
 /// The minimum age at which a driver that has failed permanently is replaced.
-const KEPT: Duration = Duration::from_secs(1);
+const MIN_DRIVER_AGE: Duration = Duration::from_secs(1);
 
 /// A producer with a bounded number of messages in flight.
 pub(super) struct Producer {
     config: ClientConfig,
-    /// One driver for each of [`BATCHES`], created when first needed. Nearly all topics use the first.
-    drivers: [ArcSwapOption<Driver>; BATCHES.len()],
+    /// One driver for each of [`BATCH_SIZES`], created when first needed. Nearly all topics use the first.
+    drivers: [ArcSwapOption<Driver>; BATCH_SIZES.len()],
     /// When the last driver was created.
     created_at: Mutex<Option<Instant>>,
-    receipts: Arc<InFlight>,
-    in_flight: u32,
-    deadline: Duration,
+    in_flight: Arc<InFlight>,
+    max_in_flight: u32,
+    request_timeout: Duration,
     /// Whether a message with a key and an empty payload becomes a tombstone.
     has_tombstones: bool,
     /// Whether a call to publish has met a failed driver. A process that only reads may lack the right to
     /// publish, which is not a fault.
-    has_refused: AtomicBool,
+    has_hit_fatal_error: AtomicBool,
 }
 
 type Driver = ThreadedProducer<DeliveryReports>;
@@ -75,18 +82,21 @@ impl ProducerContext for DeliveryReports {
 }
 
 impl Producer {
-    /// Creates a producer with at most `in_flight` messages in flight. Each message is stored or has failed
-    /// within the deadline.
+    /// Creates a producer with at most `max_in_flight` messages in flight. Each message is stored or has
+    /// failed within `request_timeout`.
     pub(super) fn new(
         mut config: ClientConfig,
-        in_flight: u32,
+        max_in_flight: u32,
         linger: Duration,
-        deadline: Duration,
+        request_timeout: Duration,
         has_tombstones: bool,
     ) -> Result<Self> {
         config
             .set("enable.idempotence", "true")
-            .set("message.timeout.ms", deadline.as_millis().max(1).to_string())
+            .set(
+                "message.timeout.ms",
+                request_timeout.as_millis().max(1).to_string(),
+            )
             .set("linger.ms", (linger.as_secs_f64() * 1e3).to_string())
             .set("batch.num.messages", "100000")
             // `InFlight` limits the number of messages instead.
@@ -98,26 +108,28 @@ impl Producer {
             config,
             drivers: Default::default(),
             created_at: Mutex::default(),
-            receipts: Arc::new(InFlight::new(in_flight)),
-            in_flight,
-            deadline,
+            in_flight: Arc::new(InFlight::new(max_in_flight)),
+            max_in_flight,
+            request_timeout,
             has_tombstones,
-            has_refused: AtomicBool::new(false),
+            has_hit_fatal_error: AtomicBool::new(false),
         };
 
-        producer.renew(0).map_err(|error| kafka_error("connect", error))?;
+        producer
+            .working_driver(0)
+            .map_err(|error| kafka_error("connect", error))?;
         Ok(producer)
     }
 
     /// Sends a message, and returns when it is stored.
     pub(super) async fn send(&self, target: &PublishTarget, message: &Message) -> Result<()> {
         loop {
-            let batch = target.batch.load(Ordering::Relaxed);
-            let waiting = self.enter(1).await?;
-            self.hand_over(target, message, batch, waiting.ticket(0));
+            let size_class = target.size_class.load(Ordering::Relaxed);
+            let reports = self.reserve(1).await?;
+            self.enqueue(target, message, size_class, reports.ticket(0));
 
-            match waiting.await.pop() {
-                Some((_, error)) if self.is_worth_another(&error, target, message, batch) => {}
+            match reports.await.pop() {
+                Some((_, error)) if self.should_resend(&error, target, message, size_class) => {}
                 Some((_, error)) => return Err(kafka_error("publish", error)),
                 None => return Ok(()),
             }
@@ -130,40 +142,35 @@ impl Producer {
         messages: &[Message],
         targets: &[Arc<PublishTarget>],
     ) -> Vec<Result<()>> {
-        let batches = |targets: &[Arc<PublishTarget>]| -> Vec<usize> {
-            targets
-                .iter()
-                .map(|target| target.batch.load(Ordering::Relaxed))
-                .collect()
-        };
-
-        let mut tried = batches(targets);
+        let mut tried = current_size_classes(targets);
         let mut results = self.send_once(messages, targets, &tried).await;
         loop {
-            let is_worth_another = |&at: &usize| match &results[at] {
-                Err(Some(error)) => self.is_worth_another(error, &targets[at], &messages[at], tried[at]),
+            let should_resend = |&index: &usize| match &results[index] {
+                Err(Some(error)) => {
+                    self.should_resend(error, &targets[index], &messages[index], tried[index])
+                }
                 _ => false,
             };
 
-            let again: Vec<usize> = (0..results.len()).filter(is_worth_another).collect();
-            if again.is_empty() {
+            let to_resend: Vec<usize> = (0..results.len()).filter(should_resend).collect();
+            if to_resend.is_empty() {
                 break;
             }
 
-            let pick = |&at: &usize| (messages[at].clone(), Arc::clone(&targets[at]));
-            let (messages, targets): (Vec<_>, Vec<_>) = again.iter().map(pick).unzip();
-            let batches = batches(&targets);
+            let pick = |&index: &usize| (messages[index].clone(), Arc::clone(&targets[index]));
+            let (messages, targets): (Vec<_>, Vec<_>) = to_resend.iter().map(pick).unzip();
+            let size_classes = current_size_classes(&targets);
 
-            let sent = self.send_once(&messages, &targets, &batches).await;
-            for ((at, sent), batch) in again.into_iter().zip(sent).zip(batches) {
-                results[at] = sent;
-                tried[at] = batch;
+            let sent = self.send_once(&messages, &targets, &size_classes).await;
+            for ((index, sent), size_class) in to_resend.into_iter().zip(sent).zip(size_classes) {
+                results[index] = sent;
+                tried[index] = size_class;
             }
         }
 
         let outcome = |error: Option<KafkaError>| match error {
             Some(error) => kafka_error("publish", error),
-            None => self.refusal(),
+            None => self.rejection_error(),
         };
 
         results
@@ -177,38 +184,38 @@ impl Producer {
         &self,
         messages: &[Message],
         targets: &[Arc<PublishTarget>],
-        batches: &[usize],
+        size_classes: &[usize],
     ) -> Vec<Result<(), Option<KafkaError>>> {
         let mut results = Vec::with_capacity(messages.len());
-        let mut under_way = Vec::new();
+        let mut pending = Vec::new();
 
         // Several parts are in flight at the same time.
-        let part = (self.in_flight / 4).max(1) as usize;
+        let part_len = (self.max_in_flight / 4).max(1) as usize;
         while results.len() < messages.len() {
             let first = results.len();
-            let part = first..messages.len().min(first + part);
+            let part = first..messages.len().min(first + part_len);
 
-            // Stop at the first part without room, because later messages must not overtake it.
-            let Ok(waiting) = self.enter(part.len() as u32).await else {
+            // Stop at the first part that gets no capacity, because later messages must not overtake it.
+            let Ok(reports) = self.reserve(part.len() as u32).await else {
                 break;
             };
 
-            for (ticket, at) in part.enumerate() {
-                self.hand_over(
-                    &targets[at],
-                    &messages[at],
-                    batches[at],
-                    waiting.ticket(ticket as u32),
+            for (ticket, index) in part.enumerate() {
+                self.enqueue(
+                    &targets[index],
+                    &messages[index],
+                    size_classes[index],
+                    reports.ticket(ticket as u32),
                 );
 
                 results.push(Ok(()));
             }
 
-            under_way.push((first, waiting));
+            pending.push((first, reports));
         }
 
-        for (first, waiting) in under_way {
-            for (index, error) in waiting.await {
+        for (first, reports) in pending {
+            for (index, error) in reports.await {
                 results[first + index as usize] = Err(Some(error));
             }
         }
@@ -217,68 +224,75 @@ impl Producer {
         results
     }
 
-    /// Waits at most `deadline` until all messages are stored, then drops the rest.
-    pub(super) fn close(&self, deadline: Duration) -> KafkaResult<()> {
-        self.receipts.close();
-        let until = Instant::now() + deadline;
-        let drivers = self.drivers.iter().filter_map(ArcSwapOption::load_full);
-        let flushed = drivers.map(|driver| driver.flush(until.saturating_duration_since(Instant::now())));
-        flushed.fold(Ok(()), Result::and)
+    /// Waits at most `drain` until all messages are stored, then drops the rest.
+    pub(super) fn close(&self, drain: Duration) -> KafkaResult<()> {
+        self.in_flight.close();
+        let deadline = Instant::now() + drain;
+
+        // Every driver is flushed, even after an error.
+        let mut result = Ok(());
+        for driver in self.drivers.iter().filter_map(ArcSwapOption::load_full) {
+            let flushed = driver.flush(deadline.saturating_duration_since(Instant::now()));
+            result = result.and(flushed);
+        }
+        result
     }
 
     /// Returns the error of a driver that has failed permanently, and replaces that driver.
     pub(super) fn fault(&self) -> Option<Error> {
-        if !self.has_refused.load(Ordering::Relaxed) {
+        if !self.has_hit_fatal_error.load(Ordering::Relaxed) {
             return None;
         }
 
-        let failed = |batch: usize| {
-            let driver = self.drivers[batch].load_full()?;
-            Some((batch, failure(&driver)?))
+        let failed = |size_class: usize| {
+            let driver = self.drivers[size_class].load_full()?;
+            Some((size_class, fatal_error(&driver)?))
         };
 
-        let (batch, error) = (0..BATCHES.len()).find_map(failed)?;
-        let _ = self.renew(batch);
+        let (size_class, error) = (0..BATCH_SIZES.len()).find_map(failed)?;
+        let _ = self.working_driver(size_class);
         Some(kafka_error("health", error))
     }
 
-    async fn enter(&self, messages: u32) -> Result<ReportFuture<'_>> {
-        if let Some(waiting) = self.receipts.try_enter(messages) {
-            return Ok(waiting);
+    /// Waits until this many more messages may be in flight, at most for the request timeout.
+    async fn reserve(&self, messages: u32) -> Result<ReportFuture<'_>> {
+        if let Some(reports) = self.in_flight.try_reserve(messages) {
+            return Ok(reports);
         }
-        let entered = timeout(self.deadline, self.receipts.enter(messages)).await;
-        entered.ok().flatten().ok_or_else(|| self.refusal())
+        let reserved = timeout(self.request_timeout, self.in_flight.reserve(messages)).await;
+        reserved.ok().flatten().ok_or_else(|| self.rejection_error())
     }
 
     /// Returns why no more messages are accepted.
-    fn refusal(&self) -> Error {
-        if self.receipts.is_closed() {
+    fn rejection_error(&self) -> Error {
+        if self.in_flight.is_closed() {
             return closed("publish");
         }
 
         let text = format!(
             "{} messages are in flight, and none was stored in time",
-            self.in_flight
+            self.max_in_flight
         );
         Error::new(ErrorKind::Overloaded, BACKEND, "publish", text)
     }
 
     /// Returns whether to send a message again, because the failure was not caused by the message itself.
-    fn is_worth_another(
+    /// After a batch that was too large, this moves the target to the next size class.
+    fn should_resend(
         &self,
         error: &KafkaError,
         target: &PublishTarget,
         message: &Message,
-        batch: usize,
+        size_class: usize,
     ) -> bool {
         match error.rdkafka_error_code() {
             // The driver failed permanently before it sent the message.
-            Some(Code::PurgeQueue) => !self.receipts.is_closed(),
+            Some(Code::PurgeQueue) => !self.in_flight.is_closed(),
             // The batch was too large, not this message.
             Some(Code::MessageSizeTooLarge | Code::MessageBatchTooLarge)
-                if message.payload().len() < BATCHES[batch] =>
+                if message.payload().len() < BATCH_SIZES[size_class] =>
             {
-                target.batch.fetch_max(batch + 1, Ordering::Relaxed);
+                target.size_class.fetch_max(size_class + 1, Ordering::Relaxed);
                 true
             }
             _ => false,
@@ -286,8 +300,9 @@ impl Producer {
     }
 
     /// Passes a copy of the message to the driver. If the driver refuses it, that is reported at once.
-    fn hand_over(&self, target: &PublishTarget, message: &Message, batch: usize, ticket: usize) {
+    fn enqueue(&self, target: &PublishTarget, message: &Message, size_class: usize, ticket: usize) {
         let mut record = BaseRecord::with_opaque_to(&target.name, ticket).headers(record::headers(message));
+        // A tombstone is a record without a payload.
         if !(self.has_tombstones && message.payload().is_empty() && message.key().is_some()) {
             record = record.payload(&message.payload()[..]);
         }
@@ -303,44 +318,47 @@ impl Producer {
             }
         }
 
-        let record = match &*self.drivers[batch].load() {
+        // The record comes back if this size class has no working driver.
+        let record = match &*self.drivers[size_class].load() {
             None => record,
             Some(driver) => match driver.send(record) {
                 Ok(()) => return,
-                Err((_, record)) if failure(driver).is_some() => {
-                    self.has_refused.store(true, Ordering::Relaxed);
+                Err((_, record)) if fatal_error(driver).is_some() => {
+                    self.has_hit_fatal_error.store(true, Ordering::Relaxed);
                     record
                 }
-                Err((error, _)) => return self.receipts.report(ticket, Some(error)),
+                Err((error, _)) => return self.in_flight.report(ticket, Some(error)),
             },
         };
 
-        let sent = self.renew(batch).and_then(|driver| {
+        let sent = self.working_driver(size_class).and_then(|driver| {
             // The message was not sent, so the driver's permanent failure is the reason.
             driver
                 .send(record)
-                .map_err(|(error, _)| failure(&driver).unwrap_or(error))
+                .map_err(|(error, _)| fatal_error(&driver).unwrap_or(error))
         });
 
         if let Err(error) = sent {
-            self.receipts.report(ticket, Some(error));
+            self.in_flight.report(ticket, Some(error));
         }
     }
 
-    /// Returns the current driver, or a new one if that has failed and none was created within [`KEPT`].
-    fn renew(&self, batch: usize) -> KafkaResult<Arc<Driver>> {
-        let mut made = self.created_at.lock();
-        if let Some(driver) = self.drivers[batch].load_full()
-            && (failure(&driver).is_none() || made.is_some_and(|made| made.elapsed() < KEPT))
+    /// Returns the current driver, or a new one if that has failed and none was created within
+    /// [`MIN_DRIVER_AGE`].
+    fn working_driver(&self, size_class: usize) -> KafkaResult<Arc<Driver>> {
+        let mut created_at = self.created_at.lock();
+        if let Some(driver) = self.drivers[size_class].load_full()
+            && (fatal_error(&driver).is_none()
+                || created_at.is_some_and(|created_at| created_at.elapsed() < MIN_DRIVER_AGE))
         {
             return Ok(driver);
         }
 
         let mut config = self.config.clone();
-        config.set("batch.size", BATCHES[batch].to_string());
-        let driver = Arc::new(config.create_with_context(DeliveryReports(Arc::clone(&self.receipts)))?);
-        let failed = self.drivers[batch].swap(Some(Arc::clone(&driver)));
-        *made = Some(Instant::now());
+        config.set("batch.size", BATCH_SIZES[size_class].to_string());
+        let driver = Arc::new(config.create_with_context(DeliveryReports(Arc::clone(&self.in_flight)))?);
+        let failed = self.drivers[size_class].swap(Some(Arc::clone(&driver)));
+        *created_at = Some(Instant::now());
 
         if failed.is_some() {
             drop_later(failed);
@@ -349,15 +367,23 @@ impl Producer {
     }
 }
 
+/// Returns the size class that each target has now.
+fn current_size_classes(targets: &[Arc<PublishTarget>]) -> Vec<usize> {
+    targets
+        .iter()
+        .map(|target| target.size_class.load(Ordering::Relaxed))
+        .collect()
+}
+
 /// Returns the error if the driver has failed permanently and accepts no more messages.
-fn failure(driver: &Driver) -> Option<KafkaError> {
+fn fatal_error(driver: &Driver) -> Option<KafkaError> {
     driver
         .client()
         .fatal_error()
         .map(|(code, _)| KafkaError::MessageProduction(code))
 }
 
-backends::impl_debug!(Producer { in_flight });
+backends::impl_debug!(Producer { max_in_flight });
 
 #[cfg(test)]
 mod tests {
@@ -372,7 +398,7 @@ mod tests {
     use super::*;
 
     /// Longer than a busy machine needs.
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     /// A driver that was denied a right it depends on never accepts a message again.
     #[tokio::test(start_paused = true)]
@@ -384,29 +410,29 @@ mod tests {
 
         let mut config = ClientConfig::new();
         config.set("bootstrap.servers", brokers.bootstrap_servers());
-        let producer = Producer::new(config, 10, Duration::ZERO, PATIENCE, false).unwrap();
+        let producer = Producer::new(config, 10, Duration::ZERO, TIMEOUT, false).unwrap();
 
         let has_failed = || {
             producer.drivers[0]
                 .load_full()
-                .is_some_and(|driver| failure(&driver).is_some())
+                .is_some_and(|driver| fatal_error(&driver).is_some())
         };
 
-        eventually(PATIENCE, "a failure", has_failed);
+        eventually(TIMEOUT, "a failure", has_failed);
         // A process that only reads may lack the right to publish.
         assert!(producer.fault().is_none());
 
         let target = PublishTarget {
             name: "orders".into(),
             partitions: 1,
-            batch: 0.into(),
+            size_class: 0.into(),
         };
 
         let message = Message::new(&"orders.new".parse().unwrap(), "7");
         let refused = producer.send(&target, &message).await.unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::Config);
         assert_eq!(producer.fault().unwrap().kind(), ErrorKind::Config);
-        advance(KEPT).await;
+        advance(MIN_DRIVER_AGE).await;
         producer.send(&target, &message).await.unwrap();
         assert!(producer.fault().is_none());
     }
@@ -418,20 +444,20 @@ mod tests {
         let brokers = MockCluster::new(1).unwrap();
         brokers.create_topic("orders", 1, 1).unwrap();
 
-        // The second request is then in flight when the answer to the first one arrives.
+        // The second request is then in flight when the response to the first one arrives.
         brokers
             .broker_round_trip_time(1, Duration::from_millis(100))
             .unwrap();
 
         let mut config = ClientConfig::new();
         config.set("bootstrap.servers", brokers.bootstrap_servers());
-        let producer = Producer::new(config, 10, Duration::ZERO, PATIENCE, false).unwrap();
+        let producer = Producer::new(config, 10, Duration::ZERO, TIMEOUT, false).unwrap();
 
         // Each message is a separate request.
         let target = PublishTarget {
             name: "orders".into(),
             partitions: 1,
-            batch: (BATCHES.len() - 1).into(),
+            size_class: (BATCH_SIZES.len() - 1).into(),
         };
 
         let send = async || {
@@ -442,7 +468,7 @@ mod tests {
 
         // The driver has no sequence number before the first message.
         send().await.unwrap();
-        // On a busy machine, the answer may arrive before the second request is sent.
+        // On a busy machine, the response may arrive before the second request is sent.
         for _ in 0..50 {
             let refused = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_LEADER_FOR_PARTITION];
             brokers.request_errors(RDKafkaApiKey::Produce, &refused);

@@ -1,4 +1,9 @@
-//! The handle of a reader, whose thread polls a consumer.
+//! A reader is a thread that polls one Kafka consumer. This file has what other threads use to work with it.
+//!
+//! - [`Reader`] starts the thread, and sends it [`Command`]s. The thread itself runs [`Poller`].
+//! - [`ReaderState`] is what both sides share.
+//! - [`SubscriptionGuard`] lives in each subscription. It tracks the position of the subscription, and
+//!   notifies the thread when that ends.
 
 use std::{
     fmt,
@@ -22,12 +27,13 @@ use super::{
     closed,
     faults::Fault,
     names::{Names, TopicSelection},
+    partition_offset::PartitionOffset,
     poller::{Poller, Role},
     source::{AckLog, OFFSET_BITS, offset},
-    subscribe::ReceivedCounts,
+    stats::ReceivedCounts,
     topics::KafkaTopic,
 };
-use crate::{Options, Pattern, Position, Subscription, hub::Link};
+use crate::{Options, Pattern, Position, Subscription, backend::SubscriptionHook};
 
 pub(super) type Consumer = BaseConsumer<Rebalances>;
 
@@ -68,7 +74,7 @@ pub(super) enum Command {
     Stop(Instant),
 }
 
-/// A new subscription that starts at these places.
+/// A new subscription that starts at these offsets.
 pub(super) struct NewSubscription {
     pub(super) pattern: Pattern,
     pub(super) options: Options,
@@ -76,21 +82,6 @@ pub(super) struct NewSubscription {
     /// Whether the subscription asked for earlier messages that no longer exist.
     pub(super) is_truncated: bool,
     pub(super) reply: oneshot::Sender<Result<Subscription>>,
-}
-
-/// The position of a record in a partition.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct PartitionOffset {
-    pub(super) topic: Box<str>,
-    pub(super) partition: i32,
-    pub(super) offset: i64,
-}
-
-impl PartitionOffset {
-    /// Returns the name of the partition in a [`Position`].
-    pub(super) fn log(&self) -> String {
-        format!("{}/{}", self.topic, self.partition)
-    }
 }
 
 impl Reader {
@@ -102,7 +93,7 @@ impl Reader {
         role: Role,
     ) -> Result<Self> {
         let (reply, started) = oneshot::channel();
-        let poll = move || {
+        let run_thread = move || {
             let mut consumer: Consumer = match config.create_with_context(Rebalances::default()) {
                 Ok(consumer) => consumer,
                 Err(error) => return drop(reply.send(Err(kafka_error("subscribe", error)))),
@@ -130,23 +121,26 @@ impl Reader {
             }
         };
 
-        let spawned = thread::Builder::new().name("pubsub-kafka".into()).spawn(poll);
+        let spawned = thread::Builder::new()
+            .name("pubsub-kafka".into())
+            .spawn(run_thread);
         spawned.map_err(|error| closed("subscribe").with_source(error))?;
         started.await.unwrap_or_else(|_| Err(closed("subscribe")))
     }
 
-    /// Subscribes, starting at these places.
+    /// Subscribes, starting at these offsets. `is_truncated` says that earlier messages were requested, but
+    /// no longer exist.
     pub(super) async fn join(
         &self,
         pattern: &Pattern,
         options: &Options,
-        (positions, is_truncated): (Vec<PartitionOffset>, bool),
+        (offsets, is_truncated): (Vec<PartitionOffset>, bool),
     ) -> Result<Subscription> {
         let (reply, joined) = oneshot::channel();
         let join = NewSubscription {
             pattern: pattern.clone(),
             options: options.clone(),
-            offsets: positions,
+            offsets,
             is_truncated,
             reply,
         };
@@ -155,7 +149,7 @@ impl Reader {
         joined.await.unwrap_or_else(|_| Err(closed("subscribe")))
     }
 
-    /// Tells the thread which topics exist.
+    /// Notifies the thread of the topics that exist.
     pub(super) fn update(&self, topics: Arc<[KafkaTopic]>) {
         self.0.send(Command::Topics(topics));
     }
@@ -166,13 +160,13 @@ impl Reader {
     }
 
     /// Waits until the consumer has joined its group, or the thread has ended.
-    pub(super) async fn enter(&self) {
+    pub(super) async fn wait_until_joined(&self) {
         // The semaphore never has a permit; it is closed instead.
         let _ = self.0.joined.acquire().await;
     }
 
     /// Waits until the thread has ended.
-    pub(super) async fn end(&self) {
+    pub(super) async fn wait_until_ended(&self) {
         let _ = self.0.end.acquire().await;
     }
 
@@ -194,7 +188,8 @@ impl ReaderState {
         self.thread.unpark();
     }
 
-    pub(super) fn take(&self) -> Vec<Command> {
+    /// Removes and returns the queued commands.
+    pub(super) fn take_commands(&self) -> Vec<Command> {
         self.commands
             .lock()
             .as_mut()
@@ -202,12 +197,15 @@ impl ReaderState {
             .unwrap_or_default()
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.commands.lock().as_ref().is_none_or(Vec::is_empty)
+    pub(super) fn has_commands(&self) -> bool {
+        self.commands
+            .lock()
+            .as_ref()
+            .is_some_and(|commands| !commands.is_empty())
     }
 
     /// Stops accepting commands, unless one is waiting. Returns whether commands are no longer accepted.
-    pub(super) fn end(&self) -> bool {
+    pub(super) fn try_end(&self) -> bool {
         let mut commands = self.commands.lock();
         if commands.as_ref().is_some_and(Vec::is_empty) {
             *commands = None;
@@ -231,7 +229,8 @@ impl Drop for EndGuard {
     }
 }
 
-/// The partitions that a reader has read, as numbers.
+/// Numbers the partitions of all topics that a reader has read, so that one `u64` in the receipt of a message
+/// can hold both partition and offset.
 #[derive(Default)]
 pub(super) struct PartitionNumbers {
     by_name: HashMap<Arc<str>, usize>,
@@ -240,7 +239,7 @@ pub(super) struct PartitionNumbers {
 
 impl PartitionNumbers {
     /// Returns the number of a partition, which never changes.
-    pub(super) fn of(&mut self, log: String) -> usize {
+    pub(super) fn number_of(&mut self, log: String) -> usize {
         *self.by_name.entry(log.into()).or_insert_with_key(|name| {
             self.names.push(Arc::clone(name));
             self.names.len() - 1
@@ -257,13 +256,13 @@ pub(super) struct SubscriptionGuard {
 }
 
 impl SubscriptionGuard {
-    /// Creates the tie of a subscription that starts at these places.
-    pub(super) fn new(state: Arc<ReaderState>, pattern: Pattern, positions: &[PartitionOffset]) -> Self {
+    /// Creates the guard of a subscription that starts at these offsets.
+    pub(super) fn new(state: Arc<ReaderState>, pattern: Pattern, offsets: &[PartitionOffset]) -> Self {
         let next = {
             let mut numbers = state.numbers.lock();
-            positions
+            offsets
                 .iter()
-                .map(|position| (numbers.of(position.log()), position.offset))
+                .map(|start| (numbers.number_of(start.log_name()), start.offset))
                 .collect()
         };
 
@@ -271,32 +270,30 @@ impl SubscriptionGuard {
     }
 }
 
-impl Link for SubscriptionGuard {
+impl SubscriptionHook for SubscriptionGuard {
     fn position(&self) -> Option<Position> {
+        // If messages are acknowledged in any order, only the logs know the first unacknowledged one.
         let logs = self.state.logs.lock();
         if !logs.is_empty() {
-            let position = |log: &Arc<AckLog>| {
-                Some((
-                    Arc::clone(&log.name),
-                    u64::try_from(log.offsets.lock().next()).ok()?,
-                ))
-            };
-
-            return Some(logs.iter().filter_map(position).collect());
+            let offsets = logs.iter().filter_map(|log| {
+                // The offset is negative while the start of the partition is unknown.
+                let next = u64::try_from(log.offsets.lock().next()).ok()?;
+                Some((Arc::clone(&log.name), next))
+            });
+            return Some(offsets.collect());
         }
 
         let names = &self.state.numbers.lock().names;
-        Some(
-            self.next
-                .iter()
-                .map(|(&number, &next)| (Arc::clone(&names[number]), next as u64))
-                .collect(),
-        )
+        let offsets = self
+            .next
+            .iter()
+            .map(|(&number, &next)| (Arc::clone(&names[number]), next as u64));
+        Some(offsets.collect())
     }
 
     fn pass(&mut self, position: u64) {
-        self.next
-            .insert((position >> OFFSET_BITS) as usize, offset(position) + 1);
+        let partition_number = (position >> OFFSET_BITS) as usize;
+        self.next.insert(partition_number, offset(position) + 1);
     }
 }
 

@@ -27,61 +27,57 @@ pub(super) const ORIGIN: &str = "ce_pubsuborigin";
 /// The `ce_source` of messages that have none of their own.
 pub(super) const OWN_SOURCE: &str = "pubsub";
 
+/// Enough bytes for the text of any origin.
+const MAX_ORIGIN_LEN: usize = 40;
+
 /// Returns the headers of the record for a message.
 pub(super) fn headers(message: &Message) -> OwnedHeaders {
-    let own = message.headers();
-    let text = |key, value| Header {
-        key,
-        value: Some(value),
-    };
+    let user_headers = message.headers();
+    let mut buffer = [0; MAX_ORIGIN_LEN];
+    let origin = write_origin(message.origin(), &mut buffer);
 
-    let mut origin = [0; 40];
-    let origin = write_origin(message.origin(), &mut origin);
     let mut headers = OwnedHeaders::new_with_capacity(8)
-        .insert(text(SPEC_VERSION, "1.0"))
-        .insert(text(TYPE, message.topic().as_str()));
+        .insert(header(SPEC_VERSION, b"1.0"))
+        .insert(header(TYPE, message.topic().as_str().as_bytes()));
 
-    // A user's header that looks like one of the bus would be read as that.
-    if own
+    // A decoder takes the first header of each name for that of the bus. So where a user's header could be
+    // mistaken for one, the bus writes its own before it.
+    if user_headers
         .get(SOURCE)
         .is_none_or(|source| source == OWN_SOURCE.as_bytes())
     {
-        headers = headers.insert(text(SOURCE, OWN_SOURCE));
+        headers = headers.insert(header(SOURCE, OWN_SOURCE.as_bytes()));
     }
 
-    headers = match message.own_id() {
-        None if own.get(ORIGIN).is_none() => headers.insert(Header {
-            key: ID,
-            value: Some(origin),
-        }),
-        id => headers
-            .insert(Header {
-                key: ID,
-                value: Some(id.map_or(origin, |id| &id[..])),
-            })
-            .insert(Header {
-                key: ORIGIN,
-                value: Some(origin),
-            }),
-    };
+    let id = message.own_id();
+    headers = headers.insert(header(ID, id.map_or(origin, |id| &id[..])));
+    if id.is_some() || user_headers.get(ORIGIN).is_some() {
+        headers = headers.insert(header(ORIGIN, origin));
+    }
 
-    own.iter().fold(headers, |headers, (name, value)| {
-        let key = str::from_utf8(name).unwrap_or_default();
-        headers.insert(Header {
-            key,
-            value: Some(value),
-        })
-    })
+    for (name, value) in user_headers.iter() {
+        // Publishing has refused names that are not UTF-8.
+        headers = headers.insert(header(str::from_utf8(name).unwrap_or_default(), value));
+    }
+    headers
+}
+
+fn header<'a>(key: &'a str, value: &'a [u8]) -> Header<'a, &'a [u8]> {
+    Header {
+        key,
+        value: Some(value),
+    }
 }
 
 /// Writes the same text as the `Display` of [`Origin`].
-fn write_origin(origin: Origin, buffer: &mut [u8; 40]) -> &[u8] {
+fn write_origin(origin: Origin, buffer: &mut [u8; MAX_ORIGIN_LEN]) -> &[u8] {
     let mut rest = &mut buffer[..];
     let _ = write!(rest, "{origin}");
-    let left = rest.len();
-    &buffer[..40 - left]
+    let len = MAX_ORIGIN_LEN - rest.len();
+    &buffer[..len]
 }
 
+/// Parses the text of an origin: the publisher in 16 hexadecimal digits, `-`, and the sequence number.
 pub(super) fn parse_origin(text: &[u8]) -> Option<Origin> {
     let (publisher, sequence) = text.split_at_checked(16)?;
     let publisher = publisher.iter().try_fold(0, |number: u64, &digit| {

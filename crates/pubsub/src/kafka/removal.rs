@@ -14,22 +14,25 @@ impl KafkaBus {
     /// Deletes every Kafka topic whose name begins with the prefix of this bus, including topics that other
     /// programs created. All their messages are lost. Later messages create the topics again.
     ///
-    /// A dropped call may have deleted them.
+    /// # Cancel safety
+    ///
+    /// A dropped call may have deleted the topics.
     ///
     /// # Errors
     ///
-    /// `Invalid` for a bus without a prefix, because its topics include those of all other programs.
-    /// Otherwise the error that the brokers report for the first topic that could not be deleted.
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a bus without a prefix, because its topics include those of
+    /// all other programs. Otherwise the error that the brokers report for the first topic that could not be
+    /// deleted.
     pub async fn remove_topics(&self) -> Result<()> {
-        self.open(OP)?;
+        self.ensure_open(OP)?;
         let prefix = &*self.shared.topics.names.prefix;
         if prefix.is_empty() {
             let text = "a bus without a prefix cannot tell its own topics from others";
             return Err(Error::new(ErrorKind::Invalid, BACKEND, OP, text));
         }
 
-        let there = self.shared.kafka.topic_names(OP).await?;
-        let ours: Vec<&str> = there
+        let existing = self.shared.kafka.topic_names(OP).await?;
+        let ours: Vec<&str> = existing
             .iter()
             .map(|name| &**name)
             .filter(|name| name.starts_with(prefix))

@@ -1,4 +1,10 @@
-//! The state of the Kafka topics that a reader reads.
+//! The state of the Kafka topics and partitions that one consumer reads.
+//!
+//! A Kafka topic holds many topics of the bus: all that begin with the same tokens, its *stem*.
+//!
+//! Each message gets a [`Receipt`], whose *position* packs the partition and the offset into a `u64`.
+//! Acknowledging the message passes that position to the [`AckLog`] of its partition. "The driver" is
+//! librdkafka.
 
 use std::sync::{
     Arc,
@@ -9,14 +15,17 @@ use backends::rdkafka_0_39::{Record, kit::PartitionReader};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
-use super::{names::Names, offsets::Offsets, reader::PartitionOffset};
+use super::{names::Names, offsets::Offsets, partition_offset::PartitionOffset};
 use crate::{
     Topic,
-    hub::{Acknowledge, Receipt},
+    backend::{Acknowledge, Receipt},
 };
 
 /// How many topics are cached for each Kafka topic.
-const TOPICS: usize = 10_000;
+const MAX_CACHED_TOPICS: usize = 10_000;
+
+/// The leader epoch before the first record has arrived.
+const NO_EPOCH: i32 = -1;
 
 /// The sources by the name of the Kafka topic.
 pub(super) type Sources = HashMap<Box<str>, SourceTopic>;
@@ -34,24 +43,26 @@ pub(super) struct SourceTopic {
 
 #[derive(Debug)]
 pub(super) struct Partition {
-    /// The number of the partition, in the upper bits of its messages' places.
+    /// The number of the partition, in the upper bits of its messages' positions.
     number: u64,
+    /// Tracks the next offset, and detects records that do not continue the partition.
     pub(super) reader: PartitionReader,
     /// Whether the reader is at the committed offset of the group, and no record has arrived yet.
     pub(super) is_resumed: bool,
     /// The log in which messages are acknowledged, if they are.
     pub(super) log: Option<Arc<AckLog>>,
     /// Records from this offset on are held back for a subscription that starts there.
-    pub(super) held_from: i64,
+    pub(super) deferred_from: i64,
     /// The next offset at the last check for partitions without progress.
-    pub(super) seen: i64,
+    pub(super) last_checked_offset: i64,
     /// Whether the next record does not exist.
-    pub(super) is_lost: bool,
+    pub(super) is_out_of_range: bool,
     /// For how many more listings of topics the partition counts as restarted by the driver.
-    pub(super) begun: u8,
+    pub(super) restart_grace: u8,
 }
 
-/// The number of low bits of a place that hold the offset. The bits above hold the number of the partition.
+/// The number of low bits of a position that hold the offset. The bits above hold the number of the
+/// partition.
 pub(super) const OFFSET_BITS: u32 = 48;
 
 /// Receives the acknowledgements for a partition.
@@ -62,21 +73,21 @@ pub(super) struct AckLog {
     pub(super) topic: Box<str>,
     pub(super) partition: i32,
     /// The id of the topic, if known.
-    pub(super) id: u128,
+    pub(super) topic_id: u128,
     pub(super) offsets: Mutex<Offsets>,
     /// The leader epoch of the last record.
     pub(super) epoch: AtomicI32,
 }
 
 impl AckLog {
-    fn new(name: Arc<str>, topic: Box<str>, partition: i32, id: u128, offsets: Offsets) -> Self {
+    fn new(name: Arc<str>, topic: Box<str>, partition: i32, topic_id: u128, offsets: Offsets) -> Self {
         Self {
             name,
             topic,
             partition,
-            id,
+            topic_id,
             offsets: Mutex::new(offsets),
-            epoch: AtomicI32::new(-1),
+            epoch: AtomicI32::new(NO_EPOCH),
         }
     }
 }
@@ -91,7 +102,7 @@ impl Acknowledge for AckLog {
     }
 }
 
-/// Returns the offset in a place.
+/// Returns the offset in a position.
 pub(super) fn offset(position: u64) -> i64 {
     (position & ((1 << OFFSET_BITS) - 1)) as i64
 }
@@ -112,7 +123,7 @@ impl SourceTopic {
             return topic.clone();
         }
 
-        let is_below = |topic: &Topic| {
+        let begins_with_stem = |topic: &Topic| {
             let mut tokens = topic.tokens();
             self.stem.tokens().all(|token| tokens.next() == Some(token))
         };
@@ -120,9 +131,9 @@ impl SourceTopic {
         let topic = str::from_utf8(name)
             .ok()
             .and_then(|name| Topic::parse(name).ok())
-            .filter(is_below);
+            .filter(begins_with_stem);
 
-        if self.topics.len() == TOPICS {
+        if self.topics.len() == MAX_CACHED_TOPICS {
             self.topics.clear();
         }
 
@@ -132,60 +143,66 @@ impl SourceTopic {
 }
 
 impl Partition {
-    /// Creates a partition that is read from this place on.
-    pub(super) fn new(position: &PartitionOffset, id: u128, number: usize, is_acknowledged: bool) -> Self {
+    /// Creates a partition that is read from this offset on.
+    pub(super) fn new(start: &PartitionOffset, topic_id: u128, number: usize, is_acknowledged: bool) -> Self {
         let PartitionOffset {
             topic,
             partition,
             offset: next,
-        } = position.clone();
+        } = start.clone();
 
-        let name = position.log().into();
-        let log = || Arc::new(AckLog::new(name, topic, partition, id, Offsets::new(next)));
+        let name = start.log_name().into();
+        let log = || Arc::new(AckLog::new(name, topic, partition, topic_id, Offsets::new(next)));
         let number = (number as u64) << OFFSET_BITS;
         let log = is_acknowledged.then(log);
 
         Self {
             number,
-            reader: PartitionReader::new(next, -1),
+            reader: PartitionReader::new(next, NO_EPOCH),
             is_resumed: false,
             log,
-            held_from: i64::MAX,
-            seen: next,
-            is_lost: false,
-            begun: 0,
+            deferred_from: i64::MAX,
+            last_checked_offset: next,
+            is_out_of_range: false,
+            restart_grace: 0,
         }
     }
 
     /// Continues at the committed offset of the group.
     pub(super) fn resume(&mut self, committed: i64) {
         self.reader.reset(committed);
-        self.seen = committed;
+        self.last_checked_offset = committed;
         self.is_resumed = true;
     }
 
-    /// Returns whether reading continues behind the first record.
-    pub(super) fn continues(&self) -> bool {
+    /// Returns whether reading continues after the first record.
+    pub(super) fn is_past_start(&self) -> bool {
         self.reader.next_offset() > 0
     }
 
     /// Restarts a partition whose records were replaced by others.
-    pub(super) fn begin(&mut self, offset: i64, id: u128) {
+    pub(super) fn restart(&mut self, offset: i64, topic_id: u128) {
         self.reader.reset(offset);
         self.is_resumed = false;
-        self.held_from = i64::MAX;
+        self.deferred_from = i64::MAX;
 
         // Subscribers may still acknowledge old messages in the old log, which is no longer committed.
         self.log = self.log.take().map(|log| {
             let name = Arc::clone(&log.name);
             let topic = log.topic.clone();
             let partition = log.partition;
-            Arc::new(AckLog::new(name, topic, partition, id, Offsets::anew(offset)))
+            Arc::new(AckLog::new(
+                name,
+                topic,
+                partition,
+                topic_id,
+                Offsets::restarted(offset),
+            ))
         });
     }
 
     /// Records that a record has arrived, and returns its receipt.
-    pub(super) fn take(&mut self, record: &Record) -> Receipt {
+    pub(super) fn advance(&mut self, record: &Record) -> Receipt {
         let offset = record.offset();
         self.reader.advance(record);
         self.is_resumed = false;

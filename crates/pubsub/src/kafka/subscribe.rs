@@ -1,8 +1,16 @@
 //! Chooses the reader of a subscription, and the offsets at which it starts.
+//!
+//! A reader is a thread that polls one consumer of librdkafka ("the driver").
+//!
+//! | subscription | reader |
+//! |---|---|
+//! | member of a group | its own, which joins the consumer group |
+//! | replays, blocks, or acknowledges out of order | its own |
+//! | any other | one that all of these share |
 
 use std::{
     fmt,
-    sync::{Arc, Weak, atomic::AtomicU64},
+    sync::{Arc, Weak},
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -24,40 +32,36 @@ use super::{
     faults::Fault,
     group::GroupState,
     names::{Names, TopicSelection},
+    partition_offset::PartitionOffset,
     poller::Role,
-    reader::{Consumer, PartitionOffset, Reader, ReaderState},
-    topics::{KafkaTopic, PAUSE},
+    reader::{Consumer, Reader, ReaderState},
+    stats::ReceivedCounts,
+    topics::{KafkaTopic, RETRY_INTERVAL},
 };
 use crate::{Acks, Options, Overflow, Pattern, Start, Subscription};
 
-/// The driver leaves the group after this time without a poll, or after the session time-out if that is
+/// The driver leaves the group after this time without a poll, or after the session timeout if that is
 /// longer.
-const POLL: Duration = Duration::from_secs(300);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The readers of a bus.
 pub(super) struct Readers {
     config: ClientConfig,
     names: Arc<Names>,
-    deadline: Duration,
+    request_timeout: Duration,
     drain: Duration,
     /// The reader for all subscriptions that only need new messages.
     shared: AsyncMutex<Option<Reader>>,
+    /// Every reader that was started. One that has ended can no longer be upgraded.
     all: Mutex<Vec<Weak<ReaderState>>>,
     received: Arc<ReceivedCounts>,
-}
-
-/// Counts the records received from the brokers.
-#[derive(Debug, Default)]
-pub(super) struct ReceivedCounts {
-    pub(super) records: AtomicU64,
-    pub(super) bytes: AtomicU64,
 }
 
 impl Readers {
     pub(super) fn new(
         mut config: ClientConfig,
         names: Arc<Names>,
-        deadline: Duration,
+        request_timeout: Duration,
         drain: Duration,
         session: Duration,
     ) -> Self {
@@ -70,7 +74,10 @@ impl Readers {
             .set("session.timeout.ms", session.as_millis().to_string())
             // The reader always polls in time, but the driver requires this to be at least the session
             // time-out.
-            .set("max.poll.interval.ms", session.max(POLL).as_millis().to_string())
+            .set(
+                "max.poll.interval.ms",
+                session.max(MAX_POLL_INTERVAL).as_millis().to_string(),
+            )
             .set("heartbeat.interval.ms", (session / 3).as_millis().to_string())
             .set("partition.assignment.strategy", "cooperative-sticky")
             // A newly assigned partition is fetched only after the current request.
@@ -81,7 +88,7 @@ impl Readers {
         Self {
             config,
             names,
-            deadline,
+            request_timeout,
             drain,
             shared: AsyncMutex::default(),
             all: Mutex::default(),
@@ -99,28 +106,29 @@ impl Readers {
         // With `Conflate`, messages are acknowledged out of order, because a newer message replaces one in
         // the middle of the queue.
         let acknowledges = options.acks == Acks::Manual || options.overflow == Some(Overflow::Conflate);
-        let is_plain =
+        let can_share =
             options.start == Start::New && !acknowledges && options.overflow != Some(Overflow::Block);
 
         if let Some(group) = &options.group {
-            return self.member(group, pattern, options, &topics).await;
+            return self.subscribe_as_member(group, pattern, options, &topics).await;
         }
 
-        let reader = if is_plain {
-            self.shared().await?
+        let reader = if can_share {
+            self.shared_reader().await?
         } else {
             self.start(self.config.clone(), Role::Own { acknowledges })
                 .await?
         };
 
         // Announce the topics first. The other subscriptions of this reader read new topics from the
-        // beginning; this subscription starts at its own places.
+        // beginning; this subscription starts at its own offsets.
         reader.update(topics.clone().into());
-        let positions = self.positions(&reader, &options.start, &topics).await?;
-        reader.join(pattern, options, positions).await
+        let start_offsets = self.start_offsets(&reader, &options.start, &topics).await?;
+        reader.join(pattern, options, start_offsets).await
     }
 
-    async fn shared(&self) -> Result<Reader> {
+    /// Returns the shared reader, and starts it if it does not run.
+    async fn shared_reader(&self) -> Result<Reader> {
         let mut shared = self.shared.lock().await;
         match &*shared {
             Some(reader) if !reader.has_ended() => Ok(reader.clone()),
@@ -131,7 +139,7 @@ impl Readers {
     }
 
     /// Subscribes as a new member of a group. Messages that it leaves unacknowledged go to the other members.
-    async fn member(
+    async fn subscribe_as_member(
         &self,
         group: &str,
         pattern: &Pattern,
@@ -154,13 +162,13 @@ impl Readers {
             .await?;
 
         reader.update(topics.into());
-        let starts = self.starts(&reader, &options.start, topics).await?;
+        let starts = self.new_group_offsets(&reader, &options.start, topics).await?;
         let is_first = !starts.is_empty();
         let subscription = reader.join(pattern, options, (starts, false)).await?;
 
         if is_first {
             // Until this member has joined, another first member could still set a later start for the group.
-            let _ = timeout(self.deadline, reader.enter()).await;
+            let _ = timeout(self.request_timeout, reader.wait_until_joined()).await;
         }
         Ok(subscription)
     }
@@ -168,7 +176,7 @@ impl Readers {
     /// Returns where a new group starts, and nothing for an existing one, which reads new partitions from
     /// their beginning. The member that is assigned a partition decides whether the group is new there, since
     /// another one may read it meanwhile.
-    async fn starts(
+    async fn new_group_offsets(
         &self,
         reader: &Reader,
         start: &Start,
@@ -178,13 +186,14 @@ impl Readers {
             return Ok(Vec::new());
         }
 
-        let deadline = self.deadline;
+        let request_timeout = self.request_timeout;
         let committed = self.with_retries(|| {
             let consumer = reader.consumer()?;
             let all = topics.to_vec();
 
             Ok(move || {
-                let committed = consumer.committed_offsets(partitions(&all, Offset::Invalid)?, deadline)?;
+                let committed =
+                    consumer.committed_offsets(partitions(&all, Offset::Invalid)?, request_timeout)?;
                 committed
                     .elements()
                     .iter()
@@ -193,20 +202,21 @@ impl Readers {
             })
         });
 
-        if committed
-            .await?
+        let committed = committed.await?;
+        let group_exists = committed
             .elements()
             .iter()
-            .any(|element| element.offset() != Offset::Invalid)
-        {
+            .any(|element| element.offset() != Offset::Invalid);
+        if group_exists {
             return Ok(Vec::new());
         }
 
-        Ok(self.positions(reader, start, topics).await?.0)
+        let (offsets, _is_truncated) = self.start_offsets(reader, start, topics).await?;
+        Ok(offsets)
     }
 
     /// Returns the start in each partition, and whether earlier records were requested but no longer exist.
-    async fn positions(
+    async fn start_offsets(
         &self,
         reader: &Reader,
         start: &Start,
@@ -216,29 +226,30 @@ impl Readers {
             return Ok((Vec::new(), false));
         }
 
-        let deadline = self.deadline;
-        let positions = self.with_retries(|| {
+        let request_timeout = self.request_timeout;
+        let start_offsets = self.with_retries(|| {
             let consumer = reader.consumer()?;
             let start = start.clone();
             let topics = topics.to_vec();
-            Ok(move || positions(&consumer, &start, &topics, deadline))
+            Ok(move || query_start_offsets(&consumer, &start, &topics, request_timeout))
         });
-        positions.await
+        start_offsets.await
     }
 
     /// Repeats a query until brokers are available. The partitions of a new topic have no leader at first,
-    /// and the first group of a cluster has no coordinator.
+    /// and the first group of a cluster has no coordinator. `prepare_query` creates the blocking call for
+    /// each attempt.
     async fn with_retries<T: Send + 'static, Q: FnOnce() -> KafkaResult<T> + Send + 'static>(
         &self,
-        question: impl Fn() -> Result<Q> + Send + Sync,
+        prepare_query: impl Fn() -> Result<Q> + Send + Sync,
     ) -> Result<T> {
-        let until = Instant::now() + self.deadline;
+        let until = Instant::now() + self.request_timeout;
         loop {
-            match blocking("subscribe", question()?).await {
+            match blocking("subscribe", prepare_query()?).await {
                 Err(error) if error.kind() == ErrorKind::Unavailable && Instant::now() < until => {
-                    sleep(PAUSE).await;
+                    sleep(RETRY_INTERVAL).await;
                 }
-                answer => return answer,
+                result => return result,
             }
         }
     }
@@ -273,10 +284,12 @@ impl Readers {
         self.all.lock().iter().all(|reader| reader.strong_count() == 0)
     }
 
-    /// Tells all readers which topics exist.
+    /// Notifies all readers of the topics that exist.
     pub(super) fn update(&self, topics: &Arc<[KafkaTopic]>) {
         if !topics.is_empty() {
-            self.live().for_each(|reader| reader.update(Arc::clone(topics)));
+            for reader in self.live() {
+                reader.update(Arc::clone(topics));
+            }
         }
     }
 
@@ -303,42 +316,46 @@ impl fmt::Debug for Readers {
     }
 }
 
-fn positions(
+/// Queries the brokers for the start in each partition, which blocks. Also returns whether earlier records
+/// were requested but no longer exist.
+fn query_start_offsets(
     consumer: &Consumer,
     start: &Start,
     topics: &[KafkaTopic],
-    deadline: Duration,
+    request_timeout: Duration,
 ) -> KafkaResult<(Vec<PartitionOffset>, bool)> {
-    let query = |offset| read(&consumer.offsets_for_times(partitions(topics, offset)?, deadline)?);
+    let query =
+        |offset| parse_offsets(&consumer.offsets_for_times(partitions(topics, offset)?, request_timeout)?);
     match start {
         // These values in place of a time select the ends of a partition.
         Start::New => Ok((query(Offset::End)?, false)),
         Start::Beginning => Ok((query(Offset::Beginning)?, false)),
         Start::At(time) => {
             let millis = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-            let mut positions = query(Offset::Offset(millis as i64))?;
+            let mut start_offsets = query(Offset::Offset(millis as i64))?;
 
             let ends = query(Offset::End)?;
-            for (position, end) in positions.iter_mut().zip(ends) {
+            for (position, end) in start_offsets.iter_mut().zip(ends) {
+                // No record is that recent, so start at the end.
                 if position.offset < 0 {
                     *position = end;
                 }
             }
 
-            Ok((positions, false))
+            Ok((start_offsets, false))
         }
         Start::After(position) => {
-            let mut positions = query(Offset::Beginning)?;
+            let mut start_offsets = query(Offset::Beginning)?;
             let mut is_truncated = false;
-            for partition in &mut positions {
-                let log = partition.log();
+            for partition in &mut start_offsets {
+                let log = partition.log_name();
                 if let Some((_, offset)) = position.iter().find(|(name, _)| *name == log) {
                     is_truncated |= (offset as i64) < partition.offset;
                     partition.offset = partition.offset.max(offset as i64);
                 }
             }
 
-            Ok((positions, is_truncated))
+            Ok((start_offsets, is_truncated))
         }
     }
 }
@@ -355,8 +372,8 @@ fn partitions(topics: &[KafkaTopic], offset: Offset) -> KafkaResult<TopicPartiti
     Ok(list)
 }
 
-/// Reads the answer of the brokers. The offset is -1 if there is no such record.
-fn read(list: &TopicPartitionList) -> KafkaResult<Vec<PartitionOffset>> {
+/// Parses the response of the brokers. The offset is -1 if there is no such record.
+fn parse_offsets(list: &TopicPartitionList) -> KafkaResult<Vec<PartitionOffset>> {
     let position = |element: &TopicPartitionListElem<'_>| {
         element.error()?;
         let offset = element.offset().to_raw().unwrap_or(-1);

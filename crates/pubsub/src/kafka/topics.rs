@@ -1,4 +1,8 @@
 //! Finds Kafka topics, and creates them when they are needed.
+//!
+//! All topics of the bus with the same first token share one Kafka topic. A subscription only looks for it.
+//! The first message to it creates it if necessary, waits until its partitions have leaders, and reads its
+//! size limit. The result is cached as a [`PublishTarget`].
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -24,18 +28,18 @@ use tokio::{
 
 use super::{
     BACKEND,
-    names::{Discovery, Names, TopicSelection, are_alike, is_legal},
-    producer::BATCHES,
+    names::{Discovery, Names, TopicSelection, is_legal, names_collide},
+    producer::BATCH_SIZES,
 };
 use crate::Pattern;
 
-/// The pause between queries for a topic that was just created.
-pub(super) const PAUSE: Duration = Duration::from_millis(10);
-/// How long to wait for the size limits of topics. Without an answer, the largest batches are used.
-const SHORT: Duration = Duration::from_secs(5);
+/// The delay between queries for a topic that was just created.
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// How long to wait for the size limits of topics. Without a response, the largest batches are used.
+const CONFIG_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for the leaders of all partitions of a topic, and until all brokers know it. The other
 /// partitions accept messages in the meantime.
-const LEADERS: Duration = Duration::from_secs(2);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A Kafka topic that exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,8 +55,8 @@ pub(super) struct KafkaTopic {
 pub(super) struct PublishTarget {
     pub(super) name: Box<str>,
     pub(super) partitions: i32,
-    /// The index in [`BATCHES`] of the largest batch that the topic accepts.
-    pub(super) batch: AtomicUsize,
+    /// The index in [`BATCH_SIZES`] of the largest batch that the topic accepts.
+    pub(super) size_class: AtomicUsize,
 }
 
 /// The settings of new topics; -1 uses the broker's default.
@@ -62,15 +66,16 @@ pub(super) struct TopicSettings {
     pub(super) replication: i32,
 }
 
+/// The Kafka topics that a bus knows, and the means to create more.
 pub(super) struct Topics {
     pub(super) names: Arc<Names>,
-    shape: TopicSettings,
+    topic_settings: TopicSettings,
     kafka: Kafka,
-    deadline: Duration,
+    request_timeout: Duration,
     /// The targets by the first token of their topics.
     known: RwLock<HashMap<Box<str>, Arc<PublishTarget>>>,
     /// The topics that all brokers know, by name, with their ids.
-    spread: SyncMutex<HashMap<Box<str>, u128>>,
+    propagated: SyncMutex<HashMap<Box<str>, u128>>,
     /// The client that creates topics; created when a message is first published.
     admin: Mutex<Option<TopicAdmin>>,
 }
@@ -78,24 +83,24 @@ pub(super) struct Topics {
 type TopicAdmin = AdminClient<DefaultClientContext>;
 
 /// The result of a query for each name.
-type Answers = HashMap<String, Result<KafkaTopic>>;
+type TopicResults = HashMap<String, Result<KafkaTopic>>;
 
 impl Topics {
-    pub(super) fn new(names: Arc<Names>, shape: TopicSettings, kafka: Kafka) -> Self {
-        let deadline = kafka.request_deadline();
+    pub(super) fn new(names: Arc<Names>, topic_settings: TopicSettings, kafka: Kafka) -> Self {
+        let request_timeout = kafka.request_deadline();
         Self {
             names,
-            shape,
+            topic_settings,
             kafka,
-            deadline,
+            request_timeout,
             known: RwLock::default(),
-            spread: SyncMutex::default(),
+            propagated: SyncMutex::default(),
             admin: Mutex::new(None),
         }
     }
 
     /// Returns the cached target for messages with this first token.
-    pub(super) fn known(&self, token: &str) -> Option<Arc<PublishTarget>> {
+    pub(super) fn cached_target(&self, token: &str) -> Option<Arc<PublishTarget>> {
         self.known.read().get(token).cloned()
     }
 
@@ -107,16 +112,24 @@ impl Topics {
     /// Returns the existing topics that a pattern may match.
     pub(super) async fn find(&self, pattern: &Pattern) -> Result<Vec<KafkaTopic>> {
         let wanted = self.names.wanted(pattern)?;
-        let lists = wanted.others != Discovery::None;
-        self.look(wanted, lists).await
+        let list_all = wanted.others != Discovery::None;
+        self.query_selection(wanted, list_all).await
     }
 
-    /// Returns the wanted topics that exist. With `lists`, it also lists all topics, to find those without a
-    /// known name. Fails if no topic was found and at least one could not be queried.
-    pub(super) async fn look(&self, mut wanted: TopicSelection, lists: bool) -> Result<Vec<KafkaTopic>> {
+    /// Returns the wanted topics that exist. With `list_all`, it also lists all topics, to find those without
+    /// a known name. Fails if no topic was found and at least one could not be queried.
+    pub(super) async fn query_selection(
+        &self,
+        mut wanted: TopicSelection,
+        list_all: bool,
+    ) -> Result<Vec<KafkaTopic>> {
         let mut names = mem::take(&mut wanted.names);
-        if lists {
-            let is_wanted = |name: &String| self.names.stem(name).is_some_and(|stem| wanted.finds(&stem));
+        if list_all {
+            let is_wanted = |name: &String| {
+                self.names
+                    .stem(name)
+                    .is_some_and(|stem| wanted.may_match_stem(&stem))
+            };
             names.extend(
                 self.kafka
                     .topic_names("subscribe")
@@ -126,36 +139,39 @@ impl Topics {
             );
         }
 
-        let mut answers = Answers::new();
-        self.ask("subscribe", names, &mut answers).await?;
-        let mut found = Vec::new();
+        let mut results = TopicResults::new();
+        self.describe("subscribe", names, &mut results).await?;
 
+        let mut found = Vec::new();
         let mut refused = None;
-        for answer in answers.into_values() {
-            match answer {
+        for result in results.into_values() {
+            match result {
                 Ok(topic) => found.push(topic),
                 Err(error) => refused = Some(error),
             }
         }
 
         self.wait_for_brokers(&found).await;
-        refused.filter(|_| found.is_empty()).map_or(Ok(found), Err)
+        match refused {
+            Some(error) if found.is_empty() => Err(error),
+            _ => Ok(found),
+        }
     }
 
     /// Waits until all brokers know new topics, because consumer groups could leave them out otherwise.
     pub(super) async fn wait_for_brokers(&self, topics: &[KafkaTopic]) {
         let mut new = topics.to_vec();
         {
-            let spread = self.spread.lock();
-            new.retain(|topic| spread.get(&topic.name) != Some(&topic.id));
+            let propagated = self.propagated.lock();
+            new.retain(|topic| propagated.get(&topic.name) != Some(&topic.id));
         }
 
         if !new.is_empty() {
             let names = new.iter().map(|topic| String::from(&*topic.name)).collect();
             self.kafka
-                .wait_for_brokers(names, self.deadline.min(LEADERS))
+                .wait_for_brokers(names, self.request_timeout.min(PROPAGATION_TIMEOUT))
                 .await;
-            self.spread
+            self.propagated
                 .lock()
                 .extend(new.into_iter().map(|topic| (topic.name, topic.id)));
         }
@@ -163,23 +179,29 @@ impl Topics {
 
     /// Returns the target for each first token, and the current state of their topics. Creates missing
     /// topics.
-    pub(super) async fn make(&self, tokens: &[&str]) -> (Vec<Result<Arc<PublishTarget>>>, Vec<KafkaTopic>) {
+    pub(super) async fn find_or_create(
+        &self,
+        tokens: &[&str],
+    ) -> (Vec<Result<Arc<PublishTarget>>>, Vec<KafkaTopic>) {
         // Only one call creates topics at a time. Publishers that start together then find the topics that
         // the first one created. If that call uses up the deadline, the others fail as well instead of trying
         // in turn.
-        let Ok(mut admin) = timeout(self.deadline, self.admin.lock()).await else {
-            return (tokens.iter().map(|_| Err(late())).collect(), Vec::new());
+        let Ok(mut admin) = timeout(self.request_timeout, self.admin.lock()).await else {
+            return (
+                tokens.iter().map(|_| Err(creation_timeout())).collect(),
+                Vec::new(),
+            );
         };
 
-        let known: Vec<_> = tokens.iter().map(|token| self.known(token)).collect();
+        let known: Vec<_> = tokens.iter().map(|token| self.cached_target(token)).collect();
         let unknown = tokens.iter().zip(&known).filter(|(_, known)| known.is_none());
         let names = unknown
             .filter_map(|(token, _)| self.names.kafka_topic(token).ok())
             .collect();
-        let mut answers = Answers::new();
-        let mut batches = HashMap::new();
+        let mut results = TopicResults::new();
+        let mut size_classes = HashMap::new();
         let mut failure = self
-            .make_all(&mut admin, names, &mut answers, &mut batches)
+            .prepare_topics(&mut admin, names, &mut results, &mut size_classes)
             .await
             .err();
 
@@ -190,14 +212,16 @@ impl Topics {
             }
 
             let name = self.names.kafka_topic(token)?;
-            let answer = answers.remove(&name);
-            let topic = answer.unwrap_or_else(|| Err(failure.as_mut().map_or_else(late, share)))?;
-            let batch = batches.get(&name).copied().unwrap_or_default().into();
+            let result = results.remove(&name);
+            // A topic without a result shares the failure of the whole request, or did not appear in time.
+            let topic = result
+                .unwrap_or_else(|| Err(failure.as_mut().map_or_else(creation_timeout, take_and_copy)))?;
+            let size_class = size_classes.get(&name).copied().unwrap_or_default().into();
 
             let target = Arc::new(PublishTarget {
                 name: name.into(),
                 partitions: topic.partitions,
-                batch,
+                size_class,
             });
 
             topics.push(topic);
@@ -209,12 +233,14 @@ impl Topics {
         (targets, topics)
     }
 
-    async fn make_all(
+    /// Creates those of `names` that are missing, and waits until all accept messages. Records the outcome
+    /// for each topic in `results`, and the largest batch that it accepts in `size_classes`.
+    async fn prepare_topics(
         &self,
         admin: &mut Option<TopicAdmin>,
         names: BTreeSet<String>,
-        answers: &mut Answers,
-        batches: &mut HashMap<String, usize>,
+        results: &mut TopicResults,
+        size_classes: &mut HashMap<String, usize>,
     ) -> Result<()> {
         if names.is_empty() {
             return Ok(());
@@ -228,36 +254,36 @@ impl Topics {
             }
         };
 
-        let missing = self.ask("publish", names, answers).await?;
-        let mut made = if missing.is_empty() {
+        let missing = self.describe("publish", names, results).await?;
+        let mut created = if missing.is_empty() {
             missing
         } else {
-            self.create(admin, missing, answers).await?
+            self.create(admin, missing, results).await?
         };
 
         // The broker that answers the query may learn of new topics later than the controller.
-        let until = Instant::now() + self.deadline;
-        while !made.is_empty() && Instant::now() < until {
-            made = self.ask("publish", made, answers).await?;
-            if !made.is_empty() {
-                sleep(PAUSE).await;
+        let until = Instant::now() + self.request_timeout;
+        while !created.is_empty() && Instant::now() < until {
+            created = self.describe("publish", created, results).await?;
+            if !created.is_empty() {
+                sleep(RETRY_INTERVAL).await;
             }
         }
 
         tokio::join!(
-            self.measure(admin, answers, batches),
-            self.wait_for_leaders(answers)
+            self.query_size_classes(admin, results, size_classes),
+            self.wait_for_leaders(results)
         );
         Ok(())
     }
 
     /// Waits for the leaders of new partitions, because messages that arrive earlier may be lost.
-    async fn wait_for_leaders(&self, topics: &Answers) {
-        let there = topics
+    async fn wait_for_leaders(&self, topics: &TopicResults) {
+        let existing = topics
             .iter()
             .filter_map(|(name, topic)| Some((name.clone(), topic.as_ref().ok()?.partitions)));
         self.kafka
-            .wait_for_leaders(there.collect(), self.deadline.min(LEADERS))
+            .wait_for_leaders(existing.collect(), self.request_timeout.min(PROPAGATION_TIMEOUT))
             .await;
     }
 
@@ -266,58 +292,59 @@ impl Topics {
         &self,
         admin: &TopicAdmin,
         names: BTreeSet<String>,
-        answers: &mut Answers,
+        results: &mut TopicResults,
     ) -> Result<BTreeSet<String>> {
         let TopicSettings {
             partitions,
             replication,
-        } = self.shape;
+        } = self.topic_settings;
         let new: Vec<_> = names
             .iter()
             .map(|name| NewTopic::new(name, partitions, TopicReplication::Fixed(replication)))
             .collect();
 
         let options = AdminOptions::new()
-            .operation_timeout(Some(self.deadline))
-            .request_timeout(Some(self.deadline));
-        let results = admin
+            .operation_timeout(Some(self.request_timeout))
+            .request_timeout(Some(self.request_timeout));
+        let responses = admin
             .create_topics(&new, &options)
             .await
             .map_err(|error| kafka_error("publish", error))?;
 
-        let mut made = BTreeSet::new();
-        for result in results {
-            match result {
-                Ok(name) | Err((name, Code::TopicAlreadyExists)) => _ = made.insert(name),
+        let mut created = BTreeSet::new();
+        for response in responses {
+            match response {
+                Ok(name) | Err((name, Code::TopicAlreadyExists)) => _ = created.insert(name),
                 Err((name, code)) => {
-                    let alike = if code == Code::InvalidTopic {
-                        self.alike(&name).await
+                    let collision = if code == Code::InvalidTopic {
+                        self.collision_error(&name).await
                     } else {
                         None
                     };
 
-                    let error = alike.unwrap_or_else(|| kafka_error("publish", KafkaError::AdminOp(code)));
-                    answers.insert(name, Err(error));
+                    let error =
+                        collision.unwrap_or_else(|| kafka_error("publish", KafkaError::AdminOp(code)));
+                    results.insert(name, Err(error));
                 }
             }
         }
 
-        Ok(made)
+        Ok(created)
     }
 
     /// Explains a refusal when the name collides with that of another topic.
-    async fn alike(&self, name: &str) -> Option<Error> {
+    async fn collision_error(&self, name: &str) -> Option<Error> {
         if !is_legal(name) {
             return None;
         }
 
-        let until = Instant::now() + self.deadline;
+        let until = Instant::now() + self.request_timeout;
         let other = loop {
             let all = self.kafka.topic_names("publish").await.ok()?;
-            match all.into_iter().find(|other| are_alike(name, other)) {
+            match all.into_iter().find(|other| names_collide(name, other)) {
                 Some(other) => break other,
                 // The broker that answers the query may learn of a new topic later than the controller.
-                None if Instant::now() < until => sleep(PAUSE).await,
+                None if Instant::now() < until => sleep(RETRY_INTERVAL).await,
                 None => return None,
             }
         };
@@ -330,38 +357,49 @@ impl Topics {
 
     /// Queries the size limits of these topics. Without the right to do so, the first refused batch reveals
     /// the limit.
-    async fn measure(&self, admin: &TopicAdmin, topics: &Answers, batches: &mut HashMap<String, usize>) {
-        let of = topics.iter().filter(|(_, topic)| topic.is_ok());
-        let of: Vec<_> = of.map(|(name, _)| ResourceSpecifier::Topic(name)).collect();
-        if of.is_empty() {
+    async fn query_size_classes(
+        &self,
+        admin: &TopicAdmin,
+        topics: &TopicResults,
+        size_classes: &mut HashMap<String, usize>,
+    ) {
+        let resources = topics.iter().filter(|(_, topic)| topic.is_ok());
+        let resources: Vec<_> = resources
+            .map(|(name, _)| ResourceSpecifier::Topic(name))
+            .collect();
+        if resources.is_empty() {
             return;
         }
 
-        let options = AdminOptions::new().request_timeout(Some(self.deadline.min(SHORT)));
-        let configs = admin.describe_configs(&of, &options).await.unwrap_or_default();
+        let options = AdminOptions::new().request_timeout(Some(self.request_timeout.min(CONFIG_TIMEOUT)));
+        let configs = admin
+            .describe_configs(&resources, &options)
+            .await
+            .unwrap_or_default();
         for settings in configs.into_iter().flatten() {
-            let most = settings
+            let max_bytes = settings
                 .get("max.message.bytes")
                 .and_then(|entry| entry.value.as_deref());
-            let most = most.and_then(|value| value.parse::<usize>().ok());
+            let max_bytes = max_bytes.and_then(|value| value.parse::<usize>().ok());
 
             let OwnedResourceSpecifier::Topic(name) = settings.specifier else {
                 continue;
             };
 
-            let batch = BATCHES
+            let size_class = BATCH_SIZES
                 .iter()
-                .position(|&bytes| most.is_none_or(|most| bytes <= most));
-            batches.insert(name, batch.unwrap_or(BATCHES.len() - 1));
+                .position(|&bytes| max_bytes.is_none_or(|max_bytes| bytes <= max_bytes));
+            size_classes.insert(name, size_class.unwrap_or(BATCH_SIZES.len() - 1));
         }
     }
 
-    /// Queries these topics, and returns the missing ones.
-    async fn ask(
+    /// Queries these topics. Adds those that exist or have an error to `results`, and returns the missing
+    /// ones.
+    async fn describe(
         &self,
         op: &'static str,
         names: BTreeSet<String>,
-        answers: &mut Answers,
+        results: &mut TopicResults,
     ) -> Result<BTreeSet<String>> {
         let mut missing = BTreeSet::new();
         if names.is_empty() {
@@ -372,20 +410,15 @@ impl Topics {
         for (name, topic) in names.into_iter().zip(topics) {
             match topic {
                 Ok(Some(topic)) if topic.partitions > 0 => {
-                    let partitions = topic.partitions;
-                    let id = topic.id;
-
-                    answers.insert(
-                        name,
-                        Ok(KafkaTopic {
-                            name: topic.name.into(),
-                            partitions,
-                            id,
-                        }),
-                    );
+                    let topic = KafkaTopic {
+                        name: topic.name.into(),
+                        partitions: topic.partitions,
+                        id: topic.id,
+                    };
+                    results.insert(name, Ok(topic));
                 }
                 Ok(_) => _ = missing.insert(name),
-                Err(error) => _ = answers.insert(name, Err(error)),
+                Err(error) => _ = results.insert(name, Err(error)),
             }
         }
 
@@ -393,21 +426,21 @@ impl Topics {
     }
 }
 
-/// Takes the error, and leaves an equivalent one for later messages.
-pub(super) fn share(error: &mut Error) -> Error {
-    let again = repeat(error);
-    mem::replace(error, again)
+/// Takes the error, which cannot be cloned, and leaves an equivalent one for later messages.
+pub(super) fn take_and_copy(error: &mut Error) -> Error {
+    let copy = copy_error(error);
+    mem::replace(error, copy)
 }
 
 /// Copies an error for another message.
-fn repeat(error: &Error) -> Error {
+fn copy_error(error: &Error) -> Error {
     let text = "the Kafka topic does not exist, and could not be created";
     Error::new(error.kind(), BACKEND, error.op(), text)
         .with_retry(error.retry())
         .with_source(error.to_string())
 }
 
-fn late() -> Error {
+fn creation_timeout() -> Error {
     Error::new(
         ErrorKind::Timeout,
         BACKEND,

@@ -1,4 +1,9 @@
-//! Passes messages from the server's channels to subscriptions.
+//! Passes messages from the channels of a Redis server to subscriptions.
+//!
+//! A [`Hub`] matches messages against patterns, and queues them for subscriptions. [`ChannelHubs`] counts how
+//! many subscriptions use each Redis channel, and gives the channel a number and a hub. The connection passes
+//! each message with that number to the [`HubSink`]. When a channel works again after an interruption, its
+//! subscriptions get a gap.
 
 use std::{
     collections::{HashMap, hash_map::Entry},
@@ -10,32 +15,34 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{names::Names, reroutes::Reroutes};
+use super::{names::ChannelNames, reroutes::Reroutes};
 use crate::{
-    Cause, Options, Pattern, Subscription, frame,
-    hub::{Closed, Hub, Link, Lot},
+    Cause, Options, Pattern, Subscription,
+    backend::{Closed, DeliveryBatch, Hub, SubscriptionHook},
+    frame,
 };
 
 /// Smaller payloads, in bytes, are copied on arrival.
-const SMALL: usize = 4 << 10;
+const COPY_THRESHOLD: usize = 4 << 10;
 
 /// A server sends a message once for each matching channel or glob. Each of these therefore has its own hub,
 /// so that a subscription receives the message once. On a cluster, each message arrives on one channel only,
 /// and all subscriptions share one hub.
 #[derive(Debug)]
 pub(super) struct ChannelHubs {
-    names: Arc<Names>,
+    names: Arc<ChannelNames>,
     backend: &'static str,
     /// The shared hub on a cluster.
-    common: Arc<Hub>,
+    cluster_hub: Arc<Hub>,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    leases: HashMap<Channel, ChannelUse>,
+    uses: HashMap<Channel, ChannelUse>,
     /// The hubs by number. On a cluster, the number is the slot.
     hubs: HashMap<u64, ChannelHub>,
+    /// The last number given to a channel of a single server.
     last: u64,
     is_closed: bool,
 }
@@ -43,7 +50,7 @@ struct State {
 #[derive(Debug)]
 struct ChannelUse {
     number: u64,
-    holders: usize,
+    subscriptions: usize,
 }
 
 #[derive(Debug)]
@@ -53,7 +60,7 @@ struct ChannelHub {
     lost: Option<Cause>,
 }
 
-type Numbered = Vec<(Channel, u64)>;
+type NumberedChannels = Vec<(Channel, u64)>;
 
 /// The channels of one subscription.
 #[derive(Debug)]
@@ -64,7 +71,7 @@ struct ChannelGuard {
     server: Weak<Channels>,
 }
 
-impl Link for ChannelGuard {}
+impl SubscriptionHook for ChannelGuard {}
 
 impl Drop for ChannelGuard {
     fn drop(&mut self) {
@@ -74,15 +81,15 @@ impl Drop for ChannelGuard {
 
         let mut unwanted = Vec::new();
         for channel in self.channels.drain(..) {
-            let Entry::Occupied(mut lease) = state.leases.entry(channel) else {
+            let Entry::Occupied(mut usage) = state.uses.entry(channel) else {
                 continue;
             };
 
-            lease.get_mut().holders -= 1;
+            usage.get_mut().subscriptions -= 1;
 
-            if lease.get().holders == 0 {
-                let (channel, lease) = lease.remove_entry();
-                state.hubs.remove(&lease.number);
+            if usage.get().subscriptions == 0 {
+                let (channel, usage) = usage.remove_entry();
+                state.hubs.remove(&usage.number);
                 unwanted.push(channel);
             }
         }
@@ -95,11 +102,11 @@ impl Drop for ChannelGuard {
 }
 
 impl ChannelHubs {
-    pub(super) fn new(names: Arc<Names>, backend: &'static str) -> Self {
+    pub(super) fn new(names: Arc<ChannelNames>, backend: &'static str) -> Self {
         Self {
             names,
             backend,
-            common: Arc::new(Hub::new(backend)),
+            cluster_hub: Arc::new(Hub::new(backend)),
             state: Mutex::default(),
         }
     }
@@ -111,16 +118,16 @@ impl ChannelHubs {
         options: &Options,
         server: &Arc<Channels>,
     ) -> Result<Subscription> {
-        let channels = self.names.of_pattern(pattern);
-        let widest = self.names.widest(&channels);
+        let channels = self.names.channels_of(pattern);
+        let catch_all = self.names.catch_all(&channels);
 
-        match (
-            self.subscribe_to(channels, pattern, options, server).await,
-            widest,
-        ) {
-            (Err(error), Some(widest)) if error.kind() == ErrorKind::Config => {
+        let subscribed = self.subscribe_to(channels, pattern, options, server).await;
+
+        // An ACL may refuse the exact glob, yet allow the one for all channels of the bus.
+        match (subscribed, catch_all) {
+            (Err(error), Some(catch_all)) if error.kind() == ErrorKind::Config => {
                 // This channel receives more than the pattern matches. The hub drops the rest.
-                self.subscribe_to(vec![widest], pattern, options, server)
+                self.subscribe_to(vec![catch_all], pattern, options, server)
                     .await
                     .map_err(|_| error)
             }
@@ -136,7 +143,7 @@ impl ChannelHubs {
         server: &Arc<Channels>,
     ) -> Result<Subscription> {
         let closed = || Error::new(ErrorKind::Closed, self.backend, "subscribe", "the bus was closed");
-        let (hub, numbered) = self.hold_all(&channels).map_err(|Closed| closed())?;
+        let (hub, numbered) = self.acquire_all(&channels).map_err(|Closed| closed())?;
 
         // Releases the channels if the call is dropped during the wait.
         let guard = ChannelGuard {
@@ -152,8 +159,9 @@ impl ChannelHubs {
             .map_err(|Closed| closed())
     }
 
-    /// Adds a holder to each channel. Returns their common hub, and the channels with their numbers.
-    fn hold_all(&self, channels: &[Channel]) -> Result<(Arc<Hub>, Numbered), Closed> {
+    /// Counts one more subscription for each channel. Returns their common hub, and the channels with their
+    /// numbers.
+    fn acquire_all(&self, channels: &[Channel]) -> Result<(Arc<Hub>, NumberedChannels), Closed> {
         let mut state = self.state.lock();
         if state.is_closed {
             return Err(Closed);
@@ -161,34 +169,38 @@ impl ChannelHubs {
 
         let numbered: Vec<_> = channels
             .iter()
-            .map(|channel| (channel.clone(), self.hold(&mut state, channel)))
+            .map(|channel| (channel.clone(), self.acquire(&mut state, channel)))
             .collect();
         let hub = numbered
             .first()
             .and_then(|(_, number)| state.hubs.get(number))
             .map(|entry| &entry.hub);
 
-        Ok((Arc::clone(hub.unwrap_or(&self.common)), numbered))
+        Ok((Arc::clone(hub.unwrap_or(&self.cluster_hub)), numbered))
     }
 
-    /// Adds a holder to a channel, and returns the channel's number.
-    fn hold(&self, state: &mut State, channel: &Channel) -> u64 {
-        if let Some(lease) = state.leases.get_mut(channel) {
-            lease.holders += 1;
-            return lease.number;
+    /// Counts one more subscription for a channel, and returns the channel's number.
+    fn acquire(&self, state: &mut State, channel: &Channel) -> u64 {
+        if let Some(usage) = state.uses.get_mut(channel) {
+            usage.subscriptions += 1;
+            return usage.number;
         }
 
         let (number, hub) = match self.names.slot_of(channel) {
-            Some(slot) => (slot, Arc::clone(&self.common)),
+            Some(slot) => (slot, Arc::clone(&self.cluster_hub)),
             None => {
                 state.last += 1;
                 (state.last, Arc::new(Hub::new(self.backend)))
             }
         };
 
-        state
-            .leases
-            .insert(channel.clone(), ChannelUse { number, holders: 1 });
+        state.uses.insert(
+            channel.clone(),
+            ChannelUse {
+                number,
+                subscriptions: 1,
+            },
+        );
         state.hubs.insert(number, ChannelHub { hub, lost: None });
         number
     }
@@ -196,8 +208,8 @@ impl ChannelHubs {
     /// Reports a gap to the subscriptions of a hub. On a cluster, only those with one of the `slots`, which
     /// are sorted, receive it.
     fn report_gap(&self, hub: &Hub, cause: Cause, slots: &[u64]) {
-        hub.gap_of(cause, |pattern| {
-            !self.names.is_cluster() || Names::is_among(pattern, slots)
+        hub.gap_where(cause, |pattern| {
+            !self.names.is_cluster() || ChannelNames::uses_any_slot(pattern, slots)
         });
     }
 
@@ -209,8 +221,10 @@ impl ChannelHubs {
     pub(super) fn close(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
-        self.common.close();
-        state.hubs.values().for_each(|entry| entry.hub.close());
+        self.cluster_hub.close();
+        for entry in state.hubs.values() {
+            entry.hub.close();
+        }
     }
 }
 
@@ -235,7 +249,7 @@ impl HubSink {
     /// Returns the hub for messages of this channel number.
     fn hub(&mut self, number: u64) -> Option<(&ChannelHubs, &Hub)> {
         if self.hubs.names.is_cluster() {
-            return Some((&self.hubs, &self.hubs.common));
+            return Some((&self.hubs, &self.hubs.cluster_hub));
         }
 
         if self.last.as_ref().is_none_or(|(last, _)| *last != number) {
@@ -260,24 +274,26 @@ impl Drop for HubSink {
 impl ChannelSink for HubSink {
     fn message(&mut self, number: u64, channel: &[u8], payload: Bytes) {
         // A slice would keep the whole read buffer in memory while the message is queued.
-        let is_small = payload.len() < SMALL;
+        let is_small = payload.len() < COPY_THRESHOLD;
         let payload = if is_small {
             Bytes::copy_from_slice(&payload)
         } else {
             payload
         };
 
-        let is_of_database = self.hubs.names.is_of_database(&payload);
-        let epoch = Names::tag(&payload);
+        let is_same_database = self.hubs.names.is_same_database(&payload);
+        let epoch = ChannelNames::tag(&payload);
         let message = frame::decode(payload);
 
+        // After a failover, a jump in the sequence numbers can reveal a further loss.
         if self.reroutes.is_watching()
             && let Some(message) = &message
             && self
                 .reroutes
                 .is_after_loss(number, message.origin(), epoch, Instant::now())
         {
-            self.hubs.report_gap(&self.hubs.common, Cause::Moved, &[number]);
+            self.hubs
+                .report_gap(&self.hubs.cluster_hub, Cause::Moved, &[number]);
         }
 
         let Some((hubs, hub)) = self.hub(number) else {
@@ -286,15 +302,16 @@ impl ChannelSink for HubSink {
 
         match message {
             // A glob may also match the channels of a bus with a longer prefix.
-            Some(message) if !is_of_database || !hubs.names.is_of(channel, message.topic()) => {}
-            // This never waits for room, because the backend does not support `Overflow::Block`.
-            Some(message) => drop(hub.try_deliver(message, &mut Lot::default())),
+            Some(message) if !is_same_database || !hubs.names.is_channel_of(channel, message.topic()) => {}
+            // This never waits for capacity, because the backend does not support `Overflow::Block`.
+            Some(message) => drop(hub.try_deliver(message, &mut DeliveryBatch::default())),
             None => hubs.report_gap(hub, Cause::Unreadable, &[number]),
         }
     }
 
-    fn lost(&mut self, numbers: &[u64], why: Option<Error>) {
-        let cause = if why.is_some() {
+    /// Notes that these channels are interrupted. The gap is reported when they work again.
+    fn lost(&mut self, numbers: &[u64], error: Option<Error>) {
+        let cause = if error.is_some() {
             Cause::Disconnected
         } else {
             Cause::Moved
@@ -308,6 +325,7 @@ impl ChannelSink for HubSink {
         }
     }
 
+    /// Reports a gap for each of these channels that works again after an interruption.
     fn linked(&mut self, numbers: &[u64]) {
         let mut state = self.hubs.state.lock();
         let mut repaired: Vec<_> = numbers
@@ -321,9 +339,10 @@ impl ChannelSink for HubSink {
         drop(state);
 
         if !self.hubs.names.is_cluster() {
-            return repaired
-                .iter()
-                .for_each(|(_, cause, hub)| self.hubs.report_gap(hub, *cause, &[]));
+            for (_, cause, hub) in &repaired {
+                self.hubs.report_gap(hub, *cause, &[]);
+            }
+            return;
         }
 
         // Report all slots together, so that a subscription with many channels sees one gap.

@@ -1,4 +1,12 @@
 //! Maps topics and patterns to the server's channels.
+//!
+//! - On a single server, the channel is the prefix followed by the topic, and a pattern with wildcards
+//!   becomes a glob.
+//! - On a cluster, there is one sharded channel for each hash slot, and the first token of a topic chooses
+//!   the slot.
+//!
+//! A message is sent as a [`frame`]. The upper five bits of its flags carry a *tag*: the database on a single
+//! server, and the epoch of the publisher's slot map on a cluster.
 
 use backends::{Channel, ChannelKind, Error, ErrorKind, Redis, Result, hash_slot};
 use bytes::Bytes;
@@ -10,11 +18,11 @@ const SLOTS: usize = 16_384;
 /// Channels are common to all databases of a server, so a frame names its database: the number plus one, in
 /// the bits of its flags from this one on. Earlier releases ignore these bits and leave them zero, so both
 /// hear each other.
-const DATABASE_SHIFT: u32 = 3;
+const TAG_SHIFT: u32 = 3;
 /// The highest number that fits. Higher ones share it.
 const MAX_DATABASE: u64 = 30;
 /// The index of the flags in a frame.
-const FLAGS: usize = 1;
+const FLAGS_INDEX: usize = 1;
 
 /// Checks that buses on this database do not hear those on another.
 pub(crate) fn check_database(redis: &Redis) -> Result<()> {
@@ -31,7 +39,7 @@ pub(crate) fn check_database(redis: &Redis) -> Result<()> {
 }
 
 #[derive(Debug)]
-pub(super) struct Names {
+pub(super) struct ChannelNames {
     prefix: Box<str>,
     /// On a cluster, the channel of each slot.
     by_slot: Option<Box<[Channel]>>,
@@ -39,7 +47,7 @@ pub(super) struct Names {
     database: u8,
 }
 
-impl Names {
+impl ChannelNames {
     pub(super) fn new(prefix: &str, backend: &'static str, is_cluster: bool) -> Result<Self> {
         if prefix.contains('{') {
             // A hash tag in the prefix would put all channels into one slot.
@@ -78,22 +86,22 @@ impl Names {
             self.database
         };
 
-        out[start + FLAGS] |= tag << DATABASE_SHIFT;
+        out[start + FLAGS_INDEX] |= tag << TAG_SHIFT;
     }
 
     /// Returns the tag that [`encode`](Self::encode) gave a frame.
     pub(super) fn tag(frame: &[u8]) -> u8 {
-        frame.get(FLAGS).map_or(0, |flags| flags >> DATABASE_SHIFT)
+        frame.get(FLAGS_INDEX).map_or(0, |flags| flags >> TAG_SHIFT)
     }
 
-    /// Returns whether a frame was published on this database, or does not tell.
-    pub(super) fn is_of_database(&self, frame: &[u8]) -> bool {
+    /// Returns whether a frame was published on this database, or has no tag.
+    pub(super) fn is_same_database(&self, frame: &[u8]) -> bool {
         let database = Self::tag(frame);
         self.is_cluster() || database == 0 || database == self.database
     }
 
     /// Returns the channel on which messages of the topic are published.
-    pub(super) fn of_topic(&self, topic: &Topic) -> Bytes {
+    pub(super) fn channel_of(&self, topic: &Topic) -> Bytes {
         match &self.by_slot {
             None => [&*self.prefix, topic.as_str()].concat().into(),
             Some(by_slot) => by_slot[slot(topic.first_token())].name.clone(),
@@ -101,14 +109,14 @@ impl Names {
     }
 
     /// Returns whether messages of the topic are published on this channel.
-    pub(super) fn is_of(&self, channel: &[u8], topic: &Topic) -> bool {
+    pub(super) fn is_channel_of(&self, channel: &[u8], topic: &Topic) -> bool {
         self.is_cluster() || channel.strip_prefix(self.prefix.as_bytes()) == Some(topic.as_str().as_bytes())
     }
 
     /// Returns the channels that cover the pattern, with as few other messages as possible.
-    pub(super) fn of_pattern(&self, pattern: &Pattern) -> Vec<Channel> {
+    pub(super) fn channels_of(&self, pattern: &Pattern) -> Vec<Channel> {
         match &self.by_slot {
-            Some(by_slot) if is_wild(pattern.first_token()) => by_slot.to_vec(),
+            Some(by_slot) if is_wildcard(pattern.first_token()) => by_slot.to_vec(),
             Some(by_slot) => vec![by_slot[slot(pattern.first_token())].clone()],
             None if pattern.is_literal() => {
                 vec![Channel::named([&*self.prefix, pattern.as_str()].concat())]
@@ -116,13 +124,16 @@ impl Names {
             None => {
                 let mut glob = escaped(&self.prefix);
                 for (n, token) in pattern.tokens().enumerate() {
-                    glob.push_str(if n > 0 { "." } else { "" });
+                    if n > 0 {
+                        glob.push('.');
+                    }
+
                     // No glob matches exactly one token; `*` also matches dots.
-                    glob.push_str(&if is_wild(token) {
-                        "*".to_owned()
+                    if is_wildcard(token) {
+                        glob.push('*');
                     } else {
-                        escaped(token)
-                    });
+                        glob.push_str(&escaped(token));
+                    }
                 }
 
                 vec![Channel::pattern(glob)]
@@ -133,16 +144,16 @@ impl Names {
     /// Returns the glob for all channels of the bus. An ACL user with access to only these channels can
     /// subscribe to no other glob, because the server compares globs with the ACL literally. Returns `None`
     /// if `channels` are not globs, or are this one.
-    pub(super) fn widest(&self, channels: &[Channel]) -> Option<Channel> {
-        let widest = Channel::pattern(escaped(&self.prefix) + "*");
+    pub(super) fn catch_all(&self, channels: &[Channel]) -> Option<Channel> {
+        let catch_all = Channel::pattern(escaped(&self.prefix) + "*");
         let [channel] = channels else { return None };
-        (channel.kind == ChannelKind::Pattern && *channel != widest).then_some(widest)
+        (channel.kind == ChannelKind::Pattern && *channel != catch_all).then_some(catch_all)
     }
 
     /// Returns whether messages of the pattern arrive on one of these slots of a cluster, which are sorted.
-    pub(super) fn is_among(pattern: &Pattern, slots: &[u64]) -> bool {
+    pub(super) fn uses_any_slot(pattern: &Pattern, slots: &[u64]) -> bool {
         let first = pattern.first_token();
-        is_wild(first) || slots.binary_search(&(slot(first) as u64)).is_ok()
+        is_wildcard(first) || slots.binary_search(&(slot(first) as u64)).is_ok()
     }
 
     /// Returns the slot of a channel on a cluster.
@@ -155,7 +166,7 @@ impl Names {
     }
 }
 
-fn is_wild(token: &str) -> bool {
+fn is_wildcard(token: &str) -> bool {
     matches!(token, "*" | ">")
 }
 
@@ -168,17 +179,17 @@ fn slot(first_token: &str) -> usize {
 /// Each slot gets the smallest number that maps to it.
 fn by_slot(prefix: &str) -> Box<[Channel]> {
     let mut channels = vec![None; SLOTS];
-    let mut left = SLOTS;
+    let mut unnamed = SLOTS;
     for number in 0_u32.. {
-        if left == 0 {
+        if unnamed == 0 {
             break;
         }
 
         let name = format!("{prefix}{{{number}}}");
-        let place = &mut channels[slot(&name)];
-        if place.is_none() {
-            *place = Some(Channel::sharded(name));
-            left -= 1;
+        let entry = &mut channels[slot(&name)];
+        if entry.is_none() {
+            *entry = Some(Channel::sharded(name));
+            unnamed -= 1;
         }
     }
 
@@ -201,9 +212,9 @@ fn escaped(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn of_pattern(pattern: &str) -> String {
-        let names = Names::new("p[1]:", "redis", false).unwrap();
-        let channels = names.of_pattern(&pattern.parse().unwrap());
+    fn channels_of(pattern: &str) -> String {
+        let names = ChannelNames::new("p[1]:", "redis", false).unwrap();
+        let channels = names.channels_of(&pattern.parse().unwrap());
         assert_eq!(channels.len(), 1);
 
         format!(
@@ -215,31 +226,40 @@ mod tests {
 
     #[test]
     fn a_literal_is_a_channel_and_a_pattern_a_glob() {
-        assert_eq!(of_pattern("a.b"), "Named p[1]:a.b");
-        assert_eq!(of_pattern("a?.b*"), "Named p[1]:a?.b*");
-        assert_eq!(of_pattern("a?.*.b*.>"), r"Pattern p\[1\]:a\?.*.b\*.*");
-        assert_eq!(of_pattern(">"), r"Pattern p\[1\]:*");
+        assert_eq!(channels_of("a.b"), "Named p[1]:a.b");
+        assert_eq!(channels_of("a?.b*"), "Named p[1]:a?.b*");
+        assert_eq!(channels_of("a?.*.b*.>"), r"Pattern p\[1\]:a\?.*.b\*.*");
+        assert_eq!(channels_of(">"), r"Pattern p\[1\]:*");
     }
 
     #[test]
     fn a_cluster_has_a_channel_for_each_slot() {
-        let names = Names::new("p:", "redis", true).unwrap();
-        let all = names.of_pattern(&">".parse().unwrap());
+        let names = ChannelNames::new("p:", "redis", true).unwrap();
+        let all = names.channels_of(&">".parse().unwrap());
         assert!(all.iter().map(|channel| hash_slot(&channel.name)).eq(0..16_384));
 
-        let orders = names.of_pattern(&"orders.*".parse().unwrap());
-        assert_eq!(orders, names.of_pattern(&"orders.eu.>".parse().unwrap()));
-        assert_eq!(orders[0].name, names.of_topic(&"orders.eu".parse().unwrap()));
+        let orders = names.channels_of(&"orders.*".parse().unwrap());
+        assert_eq!(orders, names.channels_of(&"orders.eu.>".parse().unwrap()));
+        assert_eq!(orders[0].name, names.channel_of(&"orders.eu".parse().unwrap()));
         assert_eq!(hash_slot(&orders[0].name), hash_slot(b"orders"));
 
         let slots = [1, u64::from(hash_slot(b"orders"))];
-        let is_among = |pattern: &str| Names::is_among(&pattern.parse().unwrap(), &slots);
-        assert!(is_among("orders.x") && is_among("*.x") && is_among(">") && !is_among("x.orders"));
+        let uses_any_slot = |pattern: &str| ChannelNames::uses_any_slot(&pattern.parse().unwrap(), &slots);
+        assert!(
+            uses_any_slot("orders.x")
+                && uses_any_slot("*.x")
+                && uses_any_slot(">")
+                && !uses_any_slot("x.orders")
+        );
     }
 
     #[test]
     fn databases_are_separate_and_earlier_releases_are_heard() {
-        let on = |database| Names::new("p:", "redis", false).unwrap().on_database(database);
+        let on = |database| {
+            ChannelNames::new("p:", "redis", false)
+                .unwrap()
+                .on_database(database)
+        };
         let message = Message::new(&"orders".parse().unwrap(), "7").with_key("ann");
         let mut earlier = Vec::new();
         frame::encode(&message, &mut earlier);
@@ -249,24 +269,24 @@ mod tests {
             on(database).encode(&message, 9, &mut sent);
 
             for other in 0..=MAX_DATABASE {
-                assert_eq!(on(other).is_of_database(&sent), other == database);
+                assert_eq!(on(other).is_same_database(&sent), other == database);
             }
 
-            assert!(on(database).is_of_database(&earlier));
+            assert!(on(database).is_same_database(&earlier));
             assert_eq!(frame::decode(sent.into()).unwrap().payload(), message.payload());
         }
     }
 
     #[test]
     fn on_a_cluster_frames_of_every_epoch_are_heard() {
-        let names = Names::new("p:", "redis-cluster", true).unwrap();
+        let names = ChannelNames::new("p:", "redis-cluster", true).unwrap();
         let message = Message::new(&"orders".parse().unwrap(), "7").with_key("ann");
 
         for epoch in 0..70 {
             let mut sent = Vec::new();
             names.encode(&message, epoch, &mut sent);
-            assert_eq!(u64::from(Names::tag(&sent)), epoch % 32);
-            assert!(names.is_of_database(&sent));
+            assert_eq!(u64::from(ChannelNames::tag(&sent)), epoch % 32);
+            assert!(names.is_same_database(&sent));
             assert_eq!(frame::decode(sent.into()).unwrap().key(), message.key());
         }
     }
@@ -274,7 +294,9 @@ mod tests {
     #[test]
     fn a_prefix_does_not_say_where_everything_goes() {
         assert_eq!(
-            Names::new("{p}", "redis-cluster", true).unwrap_err().kind(),
+            ChannelNames::new("{p}", "redis-cluster", true)
+                .unwrap_err()
+                .kind(),
             ErrorKind::Invalid
         );
     }

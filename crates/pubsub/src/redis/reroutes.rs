@@ -3,7 +3,7 @@
 //! A master that has become a replica still accepts messages, and forwards them to its successor. A publisher
 //! may therefore send message 1 to the old master and then 2 and 3 to the new one, where the subscriber
 //! arrives only after 2. The subscriber reports its gap, and receives the forwarded 1 followed by 3: the loss
-//! is not at the place of that gap.
+//! is not where that gap was reported.
 //!
 //! A jump in a publisher's numbers is usually no loss, because it also publishes in other slots. So each
 //! frame carries the epoch of the publisher's slot map, and only a jump between two epochs is reported.

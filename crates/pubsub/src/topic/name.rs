@@ -1,4 +1,7 @@
 //! The common part of topics and patterns: a text, parsed into tokens.
+//!
+//! `orders.eu.*` has three tokens. Parsing validates them, and computes the hash of each and of the whole
+//! name, so that matching needs no further hashing.
 
 use std::{
     cmp::Ordering,
@@ -11,19 +14,20 @@ use backends::{Error, ErrorKind, Result};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The maximum length in bytes. The end of a token then fits in a byte.
-const LENGTH: usize = u8::MAX as usize;
+const MAX_LEN: usize = u8::MAX as usize;
 
 /// The maximum number of tokens. A word then has one bit for each token to mark the wildcards.
-const DEPTH: usize = 32;
+const MAX_TOKENS: usize = 32;
 
-/// The hashes of the wildcards. Other tokens are hashed by their text.
-pub(crate) const ONE: u64 = 0x9e37_79b9_7f4a_7c15;
-pub(crate) const REST: u64 = 0xc2b2_ae3d_27d4_eb4f;
+/// The hashes of the wildcards `*` and `>`. Other tokens are hashed by their text.
+pub(crate) const STAR_HASH: u64 = 0x9e37_79b9_7f4a_7c15;
+pub(crate) const TAIL_HASH: u64 = 0xc2b2_ae3d_27d4_eb4f;
 
 /// The hash of an empty list of tokens.
-pub(crate) const ROOT: u64 = 0x2545_f491_4f6c_dd1d;
+pub(crate) const EMPTY_HASH: u64 = 0x2545_f491_4f6c_dd1d;
 
-/// A text and its tokens. The tokens share one allocation, beside that of the text.
+/// A text and its tokens. A name is built with an array of tokens for `T`, and then used as a slice, so the
+/// tokens need no allocation of their own.
 #[derive(Debug)]
 pub(crate) struct Name<T: ?Sized = [Token]> {
     /// The hash of all tokens.
@@ -43,7 +47,7 @@ pub(crate) struct Token {
 }
 
 /// Extends the hash of a name by the hash of another token.
-pub(crate) const fn extend(hash: u64, token: u64) -> u64 {
+pub(crate) const fn extend_hash(hash: u64, token: u64) -> u64 {
     let product = (hash ^ token) as u128 * 0xa076_1d64_78bd_642f_u128;
     let mixed = (product >> 64) as u64 ^ product as u64;
     // The tests use only a few different hashes, to show that the result does not depend on them.
@@ -51,14 +55,14 @@ pub(crate) const fn extend(hash: u64, token: u64) -> u64 {
 }
 
 impl Name {
-    /// Parses `text`. Errors call it a `what`.
-    pub(crate) fn parse(text: &str, what: &'static str) -> Result<Arc<Self>> {
-        let refuse = |reason: &str| Err(invalid(text, what, reason));
+    /// Parses `text`. `kind` is "topic" or "pattern", for error messages.
+    pub(crate) fn parse(text: &str, kind: &'static str) -> Result<Arc<Self>> {
+        let refuse = |reason: &str| Err(invalid(text, kind, reason));
         if text.is_empty() {
             return refuse("is empty");
         }
 
-        if text.len() > LENGTH {
+        if text.len() > MAX_LEN {
             return refuse("is longer than 255 bytes");
         }
 
@@ -68,34 +72,34 @@ impl Name {
             return refuse("has white space or a control character");
         }
 
-        let mut tokens = [Token::default(); DEPTH];
+        let mut tokens = [Token::default(); MAX_TOKENS];
         let mut depth = 0;
         let mut start = 0;
-        let mut hash = ROOT;
-
+        let mut hash = EMPTY_HASH;
         let mut is_literal = true;
+
         while start <= text.len() {
             let rest = &text.as_bytes()[start..];
             let token = &rest[..rest.iter().position(|byte| *byte == b'.').unwrap_or(rest.len())];
             let end = start + token.len();
 
-            if depth == DEPTH {
+            if depth == MAX_TOKENS {
                 return refuse("has more than 32 tokens");
             }
 
-            let of_token = match token {
+            let token_hash = match token {
                 b"" => return refuse("has an empty token"),
-                b"*" => ONE,
+                b"*" => STAR_HASH,
                 b">" if end < text.len() => return refuse("has the wildcard > before its end"),
-                b">" => REST,
+                b">" => TAIL_HASH,
                 _ => xxh3_64(token),
             };
 
             is_literal &= !matches!(token, b"*" | b">");
-            hash = extend(hash, of_token);
+            hash = extend_hash(hash, token_hash);
 
             tokens[depth] = Token {
-                hash: of_token,
+                hash: token_hash,
                 start: start as u8,
                 end: end as u8,
             };
@@ -114,9 +118,9 @@ impl Name {
 
         // Most names have few tokens. A name with more than 8 uses the maximum size.
         Ok(match depth {
-            0..=4 => head.with::<4>(&tokens),
-            5..=8 => head.with::<8>(&tokens),
-            _ => head.with::<DEPTH>(&tokens),
+            0..=4 => head.with_tokens::<4>(&tokens),
+            5..=8 => head.with_tokens::<8>(&tokens),
+            _ => head.with_tokens::<MAX_TOKENS>(&tokens),
         })
     }
 
@@ -139,7 +143,8 @@ impl Name {
 }
 
 impl Name<()> {
-    fn with<const N: usize>(self, tokens: &[Token]) -> Arc<Name> {
+    /// Allocates the name with an array of `N` tokens.
+    fn with_tokens<const N: usize>(self, tokens: &[Token]) -> Arc<Name> {
         let Self {
             hash,
             text,
@@ -148,15 +153,15 @@ impl Name<()> {
             tokens: (),
         } = self;
 
-        let mut own = [Token::default(); N];
-        own.copy_from_slice(&tokens[..N]);
+        let mut sized = [Token::default(); N];
+        sized.copy_from_slice(&tokens[..N]);
 
         Arc::new(Name {
             hash,
             text,
             depth,
             is_literal,
-            tokens: own,
+            tokens: sized,
         })
     }
 }
@@ -196,10 +201,10 @@ impl Hash for Name {
 }
 
 /// Creates an error that quotes the beginning of `text`.
-pub(crate) fn invalid(text: &str, what: &'static str, reason: &str) -> Error {
-    const QUOTED: usize = 40;
+pub(crate) fn invalid(text: &str, kind: &'static str, reason: &str) -> Error {
+    const MAX_QUOTED_CHARS: usize = 40;
 
-    let (quoted, rest) = match text.char_indices().nth(QUOTED) {
+    let (quoted, rest) = match text.char_indices().nth(MAX_QUOTED_CHARS) {
         Some((end, _)) => (&text[..end], ".."),
         None => (text, ""),
     };
@@ -207,7 +212,7 @@ pub(crate) fn invalid(text: &str, what: &'static str, reason: &str) -> Error {
     Error::new(
         ErrorKind::Invalid,
         "pubsub",
-        what,
+        kind,
         format!("{quoted:?}{rest} {reason}"),
     )
 }

@@ -1,15 +1,19 @@
 //! The text of a pattern, stored inline for fast comparison.
+//!
+//! A search guesses which patterns could match a topic, and looks each up by its hash. The comparison here
+//! confirms a hit without building the text of the guess: for the topic `a.b.c`, the pattern `a.*.>` is a
+//! [`Derivation`] with a star at the second token, a depth of 2, and a tail.
 
 use crate::topic::name::Name;
 
 /// The length that fits in a cache line with the rest of an entry.
-const SHORT: usize = 38;
+const MAX_INLINE_LEN: usize = 38;
 
 /// The text of a pattern. Short texts are stored inline.
 #[derive(Clone)]
 pub(super) enum PatternText {
-    Short(u8, [u8; SHORT]),
-    Long(Box<[u8]>),
+    Inline(u8, [u8; MAX_INLINE_LEN]),
+    Boxed(Box<[u8]>),
 }
 
 /// Derives a pattern from a topic.
@@ -20,25 +24,45 @@ pub(super) struct Derivation {
     /// The number of tokens that the pattern shares with the topic.
     pub(super) depth: usize,
     /// Whether `>` replaces the tokens after those.
-    pub(super) is_open: bool,
+    pub(super) has_tail: bool,
+}
+
+impl Derivation {
+    /// Describes a pattern with as many tokens as the topic.
+    pub(super) const fn exact(stars: u32, depth: usize) -> Self {
+        Self {
+            stars,
+            depth,
+            has_tail: false,
+        }
+    }
+
+    /// Describes a pattern that ends with `>` after `depth` tokens.
+    pub(super) const fn with_tail(stars: u32, depth: usize) -> Self {
+        Self {
+            stars,
+            depth,
+            has_tail: true,
+        }
+    }
 }
 
 impl PatternText {
     pub(super) fn new(text: &str) -> Self {
-        let mut short = [0; SHORT];
-        match short.get_mut(..text.len()) {
-            Some(room) => {
-                room.copy_from_slice(text.as_bytes());
-                Self::Short(text.len() as u8, short)
+        let mut inline = [0; MAX_INLINE_LEN];
+        match inline.get_mut(..text.len()) {
+            Some(prefix) => {
+                prefix.copy_from_slice(text.as_bytes());
+                Self::Inline(text.len() as u8, inline)
             }
-            None => Self::Long(text.as_bytes().into()),
+            None => Self::Boxed(text.as_bytes().into()),
         }
     }
 
     pub(super) fn as_bytes(&self) -> &[u8] {
         match self {
-            Self::Short(length, bytes) => &bytes[..usize::from(*length)],
-            Self::Long(bytes) => bytes,
+            Self::Inline(length, bytes) => &bytes[..usize::from(*length)],
+            Self::Boxed(bytes) => bytes,
         }
     }
 
@@ -49,19 +73,24 @@ impl PatternText {
         let mut rest = self.as_bytes();
         let mut from = 0;
 
+        // For each star, the pattern must repeat the topic up to that token, and then have `*`.
         let mut stars = derivation.stars;
         while stars != 0 {
             let range = tokens[stars.trailing_zeros() as usize].range();
-            let behind = rest.strip_prefix(&text[from..range.start]);
-            match behind.and_then(|behind| behind.strip_prefix(b"*")) {
-                Some(behind) => (rest, from) = (behind, range.end),
+            let following = rest.strip_prefix(&text[from..range.start]);
+            match following.and_then(|following| following.strip_prefix(b"*")) {
+                Some(following) => {
+                    rest = following;
+                    from = range.end;
+                }
                 None => return false,
             }
 
+            // Clear the lowest bit.
             stars &= stars - 1;
         }
 
-        if !derivation.is_open {
+        if !derivation.has_tail {
             return rest == &text[from..];
         }
 

@@ -22,6 +22,7 @@ impl<T> Values<T> {
         match self {
             Self::Many(values) => values.push(value),
             Self::One(_) => {
+                // Switch to a list, and move the first value into it.
                 if let Self::One(first) = std::mem::replace(self, Self::Many(Box::new(Vec::with_capacity(4))))
                 {
                     self.push(first);

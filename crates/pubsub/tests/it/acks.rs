@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use pubsub::{
     Acks, Event, Memory, Options, Origin, Overflow,
-    hub::{Acknowledge, Hub, Link, Lot, Receipt, Received},
+    backend::{Acknowledge, DeliveryBatch, Hub, MessageBuilder, Receipt, SubscriptionHook},
 };
 
 #[derive(Debug, Default)]
@@ -20,7 +20,7 @@ impl Acknowledge for Log {
 #[derive(Debug)]
 struct Kept;
 
-impl Link for Kept {}
+impl SubscriptionHook for Kept {}
 
 /// Messages that are dropped for lack of room are acknowledged automatically. Messages that a subscriber
 /// holds are not.
@@ -39,8 +39,8 @@ fn only_undelivered_messages_are_acknowledged_automatically() {
                 log: Some(log.clone()),
                 place,
             };
-            let message = Received::new("a".parse().unwrap(), Bytes::new(), Origin::default());
-            hub.try_deliver(message.receipt(receipt).build(), &mut Lot::default())
+            let message = MessageBuilder::new("a".parse().unwrap(), Bytes::new(), Origin::default());
+            hub.try_deliver(message.receipt(receipt).build(), &mut DeliveryBatch::default())
                 .unwrap();
         };
 
@@ -82,7 +82,7 @@ fn a_message_that_is_passed_on_is_not_acknowledged_there() {
         sequence: 1,
     };
 
-    let message = Received::new("a".parse().unwrap(), Bytes::new(), origin)
+    let message = MessageBuilder::new("a".parse().unwrap(), Bytes::new(), origin)
         .receipt(receipt)
         .build();
     let bus = Memory::new();

@@ -11,7 +11,7 @@ use std::{
 
 use pubsub::{
     Message, Options, Overflow,
-    hub::{Hub, Lot},
+    backend::{DeliveryBatch, Hub},
 };
 
 #[derive(Default)]
@@ -40,7 +40,7 @@ fn a_waiting_subscriber_is_woken_once_per_batch_or_at_once_if_room_is_short() {
                     .is_pending()
             );
 
-            let mut batch = Lot::default();
+            let mut batch = DeliveryBatch::default();
             hub.try_deliver(Message::new(&"a".parse().unwrap(), ""), &mut batch)
                 .unwrap();
             assert_eq!(woken.0.load(Ordering::Relaxed), at_once, "{overflow}, {capacity}");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use pubsub::{
     Cause, Event, Message, Options, Overflow, Subscription,
-    hub::{Hub, Lot, Publisher},
+    backend::{DeliveryBatch, Hub, Publisher},
 };
 
 /// Reads all events: numbers are messages, `-n` is a loss of `n`, `?` is a gap, `!` is a gap after a move,
@@ -37,7 +37,7 @@ fn check(overflow: Overflow, script: &str, wanted: &str) {
             'm' => hub
                 .try_deliver(
                     publisher.stamp(Message::new(&"a".parse().unwrap(), "")),
-                    &mut Lot::default(),
+                    &mut DeliveryBatch::default(),
                 )
                 .unwrap(),
             '?' => hub.gap(Cause::Disconnected),
@@ -96,7 +96,7 @@ fn each_of_many_readers_is_told_once() {
 
     let publish = || {
         let message = publisher.stamp(Message::new(&"a".parse().unwrap(), ""));
-        hub.try_deliver(message, &mut Lot::default()).unwrap();
+        hub.try_deliver(message, &mut DeliveryBatch::default()).unwrap();
     };
 
     let mut early = subscribe();
@@ -133,8 +133,11 @@ fn messages_are_freed_once_no_subscription_needs_them() {
 
     for _ in 0..1_000 {
         let bytes = bytes::Bytes::from_owner(Owner(Arc::clone(&payload)));
-        hub.try_deliver(Message::new(&"a".parse().unwrap(), bytes), &mut Lot::default())
-            .unwrap();
+        hub.try_deliver(
+            Message::new(&"a".parse().unwrap(), bytes),
+            &mut DeliveryBatch::default(),
+        )
+        .unwrap();
     }
 
     read(&mut reads);

@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use pubsub::{
     Event, Message, Options, Overflow, Subscription,
-    hub::{Hub, Lot},
+    backend::{DeliveryBatch, Hub},
 };
 
 const CHANGES: usize = 2_000;
@@ -19,7 +19,7 @@ const CHANGES: usize = 2_000;
 fn deliver(hub: &Hub, topic: &str, payload: impl Into<Bytes>) {
     hub.try_deliver(
         Message::new(&topic.parse().unwrap(), payload),
-        &mut Lot::default(),
+        &mut DeliveryBatch::default(),
     )
     .unwrap();
 }

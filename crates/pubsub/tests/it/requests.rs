@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pubsub::{Bus, ErrorKind, Event, Memory, Message, Options, Requester, reply};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn question(topic: &str) -> Message {
     Message::new(&topic.parse().unwrap(), "?")
@@ -23,11 +23,11 @@ async fn a_request_ends_with_the_bus() {
         bus.close().await
     });
 
-    let error = requester.request(question("q"), PATIENCE).await.unwrap_err();
+    let error = requester.request(question("q"), TIMEOUT).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Closed);
     closing.await.unwrap().unwrap();
 
-    let error = requester.request(question("q"), PATIENCE).await.unwrap_err();
+    let error = requester.request(question("q"), TIMEOUT).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Closed);
 }
 
@@ -57,7 +57,7 @@ async fn the_answer_to_a_forwarded_request_reaches_the_forwarder() {
             forwarded = forwarded.with_header(std::str::from_utf8(name).unwrap(), value);
         }
 
-        let answer = passes_on.request(forwarded, PATIENCE).await.unwrap();
+        let answer = passes_on.request(forwarded, TIMEOUT).await.unwrap();
         gateway
             .publish(reply(&asked, answer.payload().clone()).unwrap())
             .await
@@ -72,7 +72,7 @@ async fn the_answer_to_a_forwarded_request_reaches_the_forwarder() {
     });
 
     assert_eq!(
-        asks.request(question("first"), PATIENCE).await.unwrap().payload(),
+        asks.request(question("first"), TIMEOUT).await.unwrap().payload(),
         "!"
     );
 }

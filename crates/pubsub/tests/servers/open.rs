@@ -7,7 +7,7 @@ use pubsub::{Bus, Event, Message, Options, Subscription, Topic};
 use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn trials() -> Trials {
     let storages = [
@@ -44,7 +44,7 @@ async fn delivers(text: &str) -> Result<(), Failed> {
     same.publish(Message::new(&topic, "3 books")).await?;
 
     let order = loop {
-        match timeout(PATIENCE, orders.next()).await? {
+        match timeout(TIMEOUT, orders.next()).await? {
             Some(Event::Message(order)) => break order,
             Some(_) => {}
             None => return Err("the subscription has ended".into()),
@@ -119,7 +119,7 @@ async fn on_databases(url: &str) -> Result<(), Failed> {
 async fn count_until(subscription: &mut Subscription, payload: &str) -> u64 {
     let mut count = 0;
     loop {
-        let event = timeout(PATIENCE, subscription.next()).await.ok().flatten();
+        let event = timeout(TIMEOUT, subscription.next()).await.ok().flatten();
         if let Event::Message(message) = event.expect("the message arrives") {
             count += 1;
             if message.payload() == payload {

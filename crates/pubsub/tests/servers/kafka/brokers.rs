@@ -7,10 +7,10 @@ use pubsub::{KafkaBuilder, KafkaBus};
 use testkit::Failed;
 
 /// Long enough for a busy machine, and for a broker that restarts.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Connects a bus whose Kafka topics have a unique prefix.
 pub(crate) async fn connect(url: &str, builder: KafkaBuilder) -> Result<KafkaBus, Failed> {
-    let config = Config::parse(url)?.request_timeout(PATIENCE);
+    let config = Config::parse(url)?.request_timeout(TIMEOUT);
     Ok(builder.build(Kafka::connect(&config).await?)?)
 }

@@ -15,7 +15,7 @@ use testkit::{Failed, KafkaServer, eventually, unique};
 use tokio::{task::block_in_place, time::timeout};
 
 use super::{
-    brokers::{PATIENCE, connect},
+    brokers::{TIMEOUT, connect},
     clean::{clean, client},
     records::receive,
     topics::drops,
@@ -41,7 +41,7 @@ async fn create(url: &str, name: &str, setting: (&str, &str)) -> Result<(), Fail
 /// Returns the names of all topics with this prefix.
 fn names(url: &str, prefix: &str) -> Result<Vec<String>, Failed> {
     let admin: AdminClient<DefaultClientContext> = client(url).create()?;
-    let all = admin.inner().fetch_metadata(None, PATIENCE)?;
+    let all = admin.inner().fetch_metadata(None, TIMEOUT)?;
     let names = all
         .topics()
         .iter()
@@ -154,7 +154,7 @@ async fn lower(url: &str, topic: &str, bytes: &str) -> Result<(), Failed> {
 
     loop {
         let record = FutureRecord::<(), [u8]>::to(topic).payload(&large);
-        match producer.send(record, PATIENCE).await {
+        match producer.send(record, TIMEOUT).await {
             Ok(_) => {}
             Err((error, _)) if error.rdkafka_error_code() == Some(Code::MessageSizeTooLarge) => return Ok(()),
             Err((error, _)) => return Err(error.into()),
@@ -297,7 +297,7 @@ pub(crate) async fn renewed(url: &str) -> Result<(), Failed> {
         // A repeated batch has all messages behind the old offset, so they may arrive before the new topic is
         // noticed.
         while !missing.is_empty() || (is_repeated && gaps == 0 && at != 2) {
-            match timeout(PATIENCE, subscription.next()).await {
+            match timeout(TIMEOUT, subscription.next()).await {
                 Ok(Some(Event::Message(message))) => {
                     missing.remove(&*String::from_utf8_lossy(message.payload()));
                 }
@@ -343,7 +343,7 @@ pub(crate) async fn forbidden(jars: &str) -> Result<(), Failed> {
     }
 
     for subscription in &mut all {
-        match timeout(PATIENCE, subscription.next()).await? {
+        match timeout(TIMEOUT, subscription.next()).await? {
             Some(Event::Gap(cause)) => assert_eq!(cause.to_string(), "this process may not read the topic"),
             other => return Err(format!("expected a gap, got {other:?}").into()),
         }
@@ -364,7 +364,7 @@ pub(crate) async fn forbidden(jars: &str) -> Result<(), Failed> {
     }
 
     let handle = tokio::runtime::Handle::current();
-    block_in_place(|| eventually(PATIENCE, "good health", || handle.block_on(bus.health()).is_ok()));
+    block_in_place(|| eventually(TIMEOUT, "good health", || handle.block_on(bus.health()).is_ok()));
 
     // This acknowledges the messages of the subscriptions.
     drop(all);

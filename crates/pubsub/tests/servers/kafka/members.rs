@@ -26,7 +26,7 @@ use testkit::{Failed, eventually, unique};
 use tokio::{task::block_in_place, time::timeout};
 
 use super::{
-    brokers::{PATIENCE, connect},
+    brokers::{TIMEOUT, connect},
     clean::{clean, client},
     records::receive,
 };
@@ -132,7 +132,7 @@ pub(crate) async fn first(url: &str) -> Result<(), Failed> {
         .set("group.id", format!("{prefix}workers/numbers.*"))
         .create()?;
     publish(&bus, 0).await?;
-    block_in_place(|| other.committed_offsets(place.clone(), PATIENCE))?;
+    block_in_place(|| other.committed_offsets(place.clone(), TIMEOUT))?;
 
     let member = join(&bus).await?;
     assert!(block_in_place(|| other.commit(&place, CommitMode::Sync)).is_err());
@@ -156,7 +156,7 @@ pub(crate) async fn begun(url: &str) -> Result<(), Failed> {
     let mut place = TopicPartitionList::new();
     place.add_partition(&format!("{prefix}numbers"), 0);
 
-    let committed = block_in_place(|| other.committed_offsets(place, PATIENCE))?;
+    let committed = block_in_place(|| other.committed_offsets(place, TIMEOUT))?;
     assert_ne!(committed.elements()[0].offset(), Offset::Invalid);
     drop(member);
     bus.close().await?;
@@ -217,7 +217,7 @@ pub(crate) async fn late(url: &str) -> Result<(), Failed> {
     admin.delete_records(&records, &AdminOptions::new()).await?;
 
     let mut member = join(&bus).await?;
-    let gap = timeout(PATIENCE, member.next()).await?;
+    let gap = timeout(TIMEOUT, member.next()).await?;
     assert!(matches!(gap, Some(Event::Gap(Cause::Expired))), "{gap:?}");
     assert_eq!(receive(&mut member).await?.payload(), "10");
     drop(member);
@@ -243,7 +243,7 @@ pub(crate) async fn closed(url: &str) -> Result<(), Failed> {
 
     let taken = receive(&mut member).await?;
     // All other messages have arrived in this process as well.
-    block_in_place(|| eventually(PATIENCE, "what waits", || bus.stats().records as usize >= COUNT));
+    block_in_place(|| eventually(TIMEOUT, "what waits", || bus.stats().records as usize >= COUNT));
     bus.close().await?;
 
     let next = member.next().await;
@@ -312,7 +312,7 @@ pub(crate) async fn killed(url: &str) -> Result<(), Failed> {
         block_in_place(|| {
             // The member has begun to work. Some are killed early, others late.
             let wanted = 1 + kill * 37 % 200;
-            eventually(PATIENCE, "a member at work", || {
+            eventually(TIMEOUT, "a member at work", || {
                 *victim.handled.lock().unwrap() >= wanted
             });
         });
@@ -325,7 +325,7 @@ pub(crate) async fn killed(url: &str) -> Result<(), Failed> {
     let count = publishing.await??;
 
     block_in_place(|| {
-        eventually(PATIENCE, "every number", || {
+        eventually(TIMEOUT, "every number", || {
             handled.lock().unwrap().len() == count - 1
         });
     });

@@ -15,7 +15,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::brokers::{PATIENCE, connect};
+use super::brokers::{TIMEOUT, connect};
 
 /// One of two brokers is killed under load and restarted. All acknowledged messages are still there.
 pub(crate) async fn killed(jars: &str) -> Result<(), Failed> {
@@ -53,7 +53,7 @@ pub(crate) async fn killed(jars: &str) -> Result<(), Failed> {
 
     let more = |what| {
         let before = stored.load(Ordering::Relaxed);
-        eventually(PATIENCE, what, || stored.load(Ordering::Relaxed) > before + 1_000);
+        eventually(TIMEOUT, what, || stored.load(Ordering::Relaxed) > before + 1_000);
     };
 
     block_in_place(|| {
@@ -69,7 +69,7 @@ pub(crate) async fn killed(jars: &str) -> Result<(), Failed> {
     let mut missing: HashSet<String> = publishing.await??.into_iter().collect();
     let options = Options::new().start(Start::Beginning).overflow(Overflow::Block);
     let mut all = bus.subscribe(&"a.*".parse()?, options).await?;
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
 
     while !missing.is_empty() {
         match timeout_at(until, all.next()).await {

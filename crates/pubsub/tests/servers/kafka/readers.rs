@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::{
-    brokers::{PATIENCE, connect},
+    brokers::{TIMEOUT, connect},
     clean::{clean, client},
     records::receive,
     topics::drops,
@@ -47,7 +47,7 @@ pub(crate) async fn conflated(url: &str) -> Result<(), Failed> {
             .publish(Message::new(&"a".parse()?, count.to_string()).with_key(key))
             .await?;
         // When this record arrives, the earlier ones have been delivered.
-        block_in_place(|| eventually(PATIENCE, "a record", || bus.stats().records > count as u64));
+        block_in_place(|| eventually(TIMEOUT, "a record", || bus.stats().records > count as u64));
     }
 
     assert!(matches!(subscription.next().await, Some(Event::Lagged(1))));
@@ -80,15 +80,15 @@ pub(crate) async fn grown(url: &str) -> Result<(), Failed> {
 
     let producer: BaseProducer = client(url).create()?;
     block_in_place(|| {
-        eventually(PATIENCE, "a new partition", || {
-            let asked = producer.client().fetch_metadata(Some(&topic), PATIENCE);
+        eventually(TIMEOUT, "a new partition", || {
+            let asked = producer.client().fetch_metadata(Some(&topic), TIMEOUT);
             asked.is_ok_and(|metadata| metadata.topics()[0].partitions().len() == 2)
         });
     });
 
     let record = BaseRecord::to(&topic).partition(1).key("k").payload("v");
     producer.send(record).map_err(|(error, _)| error)?;
-    block_in_place(|| producer.flush(PATIENCE))?;
+    block_in_place(|| producer.flush(TIMEOUT))?;
     assert_eq!(receive(&mut subscription).await?.payload(), "v");
     assert_eq!(receive(&mut member).await?.payload(), "v");
     end(url, (prefix, bus, other)).await
@@ -110,7 +110,7 @@ pub(crate) async fn paused(url: &str) -> Result<(), Failed> {
     };
 
     publish("t".to_owned()).await?;
-    block_in_place(|| eventually(PATIENCE, "a record without room", || bus.stats().records > 1));
+    block_in_place(|| eventually(TIMEOUT, "a record without room", || bus.stats().records > 1));
     let mut topics = 1;
     let since = Instant::now();
 

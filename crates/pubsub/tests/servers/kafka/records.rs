@@ -13,12 +13,12 @@ use testkit::{Failed, eventually, unique};
 use tokio::{task::block_in_place, time::timeout};
 
 use super::{
-    brokers::{PATIENCE, connect},
+    brokers::{TIMEOUT, connect},
     clean::{clean, client},
 };
 
 pub(crate) async fn receive(subscription: &mut Subscription) -> Result<Message, Failed> {
-    match timeout(PATIENCE, subscription.next()).await? {
+    match timeout(TIMEOUT, subscription.next()).await? {
         Some(Event::Message(message)) => Ok(message),
         other => Err(format!("expected a message, got {other:?}").into()),
     }
@@ -87,14 +87,14 @@ fn send(url: &str, topic: &str, headers: OwnedHeaders) -> Result<(), Failed> {
         .headers(headers);
 
     producer.send(record).map_err(|(error, _)| error)?;
-    Ok(producer.flush(PATIENCE)?)
+    Ok(producer.flush(TIMEOUT)?)
 }
 
 /// Requests a topic until the broker has created it.
 fn make(url: &str, topic: &str) -> Result<(), Failed> {
     let producer: BaseProducer = client(url).create()?;
-    eventually(PATIENCE, "a new topic", || {
-        let asked = producer.client().fetch_metadata(Some(topic), PATIENCE);
+    eventually(TIMEOUT, "a new topic", || {
+        let asked = producer.client().fetch_metadata(Some(topic), TIMEOUT);
         asked.is_ok_and(|metadata| {
             metadata
                 .topics()
@@ -233,7 +233,7 @@ pub(crate) async fn removed(url: &str) -> Result<(), Failed> {
 
     let mut is_there = Vec::new();
     block_in_place(|| {
-        eventually(PATIENCE, "two records", || {
+        eventually(TIMEOUT, "two records", || {
             let record = consumer.poll(Duration::ZERO).and_then(Result::ok);
             is_there.extend(record.map(|record| record.payload().is_some()));
             is_there.len() == 2
@@ -284,7 +284,7 @@ pub(crate) async fn named_in_bytes(url: &str) -> Result<(), Failed> {
         };
 
         assert_eq!(sent, rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR);
-        block_in_place(|| producer.flush(PATIENCE))?;
+        block_in_place(|| producer.flush(TIMEOUT))?;
         let got = receive(&mut subscription).await?;
         assert_eq!(
             got.headers().iter().collect::<Vec<_>>(),

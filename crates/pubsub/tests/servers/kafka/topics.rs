@@ -10,7 +10,7 @@ use testkit::{Failed, unique};
 use tokio::time::timeout;
 
 use super::{
-    brokers::{PATIENCE, connect},
+    brokers::{TIMEOUT, connect},
     clean::{clean, client},
     records::receive,
 };
@@ -97,7 +97,7 @@ pub(crate) async fn found_by_another(url: &str) -> Result<(), Failed> {
         KafkaBus::builder()
             .prefix(&prefix)
             .partitions(1)
-            .discovery(PATIENCE * 10)
+            .discovery(TIMEOUT * 10)
     };
 
     let bus = connect(url, builder()).await?;
@@ -187,7 +187,7 @@ pub(crate) async fn expired(url: &str) -> Result<(), Failed> {
 
     let mut last = 5;
     let gap = loop {
-        match timeout(PATIENCE, subscription.next()).await?.ok_or("an end")? {
+        match timeout(TIMEOUT, subscription.next()).await?.ok_or("an end")? {
             Event::Message(message) => {
                 assert_eq!(message.payload()[..4], *format!("{:04}", last + 1).as_bytes());
                 last += 1;

@@ -1,4 +1,4 @@
-//! For implementors of a backend: encodes a message as bytes, for servers that transport only payloads.
+//! Encodes a message as bytes, for servers that transport only payloads.
 //!
 //! | bytes | what |
 //! |---|---|
@@ -15,30 +15,30 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
-use crate::{Headers, Message, Origin, Topic, hub::Received};
+use crate::{Headers, Message, Origin, Topic, backend::MessageBuilder};
 
 const VERSION: u8 = 1;
-const KEY: u8 = 1;
-const ID: u8 = 2;
-const HEADERS: u8 = 4;
+const HAS_KEY: u8 = 1;
+const HAS_ID: u8 = 2;
+const HAS_HEADERS: u8 = 4;
 
 /// The size in bytes of a frame without topic, payload and optional parts.
-const FIXED: usize = 1 + 1 + 8 + 8 + 2;
+const FIXED_LEN: usize = 1 + 1 + 8 + 8 + 2;
 
 /// Returns the length of the frame of a message.
 #[must_use]
 pub fn len(message: &Message) -> usize {
-    let parts = optional(message)
+    let parts = optional_parts(message)
         .into_iter()
         .flatten()
         .map(|(_, part)| 4 + part.len());
-    FIXED + message.topic().as_str().len() + parts.sum::<usize>() + message.payload().len()
+    FIXED_LEN + message.topic().as_str().len() + parts.sum::<usize>() + message.payload().len()
 }
 
 /// Appends the frame of a message. Each part must be shorter than 4 GiB, which the size limit of the backend
 /// ensures.
 pub fn encode(message: &Message, out: &mut impl BufMut) {
-    let parts = optional(message);
+    let parts = optional_parts(message);
     let origin = message.origin();
     let topic = message.topic().as_str();
     out.put_u8(VERSION);
@@ -58,7 +58,7 @@ pub fn encode(message: &Message, out: &mut impl BufMut) {
 /// Decodes a frame without copying its parts. Returns `None` if the frame is not valid.
 #[must_use]
 pub fn decode(mut frame: Bytes) -> Option<Message> {
-    if frame.len() < FIXED || frame.get_u8() != VERSION {
+    if frame.len() < FIXED_LEN || frame.get_u8() != VERSION {
         return None;
     }
 
@@ -72,21 +72,23 @@ pub fn decode(mut frame: Bytes) -> Option<Message> {
 
     frame.advance(len);
 
-    let mut part = |flag| {
-        if flags & flag == 0 {
-            return Some(None);
-        }
-        let len = frame.get(..4)?.get_u32() as usize;
-        frame.advance(4);
-        (len <= frame.len()).then(|| Some(frame.split_to(len)))
-    };
+    let mut key = None;
+    if flags & HAS_KEY != 0 {
+        key = Some(split_part(&mut frame)?);
+    }
 
-    let key = part(KEY)?;
-    let id = part(ID)?;
-    let headers = part(HEADERS)?.map_or(Some(Headers::default()), Headers::decode)?;
+    let mut id = None;
+    if flags & HAS_ID != 0 {
+        id = Some(split_part(&mut frame)?);
+    }
+
+    let mut headers = Headers::default();
+    if flags & HAS_HEADERS != 0 {
+        headers = Headers::decode(split_part(&mut frame)?)?;
+    }
 
     Some(
-        Received::new(topic, frame, origin)
+        MessageBuilder::new(topic, frame, origin)
             .key(key)
             .id(id)
             .headers(headers)
@@ -94,12 +96,21 @@ pub fn decode(mut frame: Bytes) -> Option<Message> {
     )
 }
 
-fn optional(message: &Message) -> [Option<(u8, &[u8])>; 3] {
+/// Splits off a part that begins with its length. Returns `None` if the frame is too short.
+#[inline]
+fn split_part(frame: &mut Bytes) -> Option<Bytes> {
+    let len = frame.get(..4)?.get_u32() as usize;
+    frame.advance(4);
+    (len <= frame.len()).then(|| frame.split_to(len))
+}
+
+/// Returns the key, the id and the headers, each with its flag, in the order of the frame.
+fn optional_parts(message: &Message) -> [Option<(u8, &[u8])>; 3] {
     let headers = message.headers().encoded();
     [
-        message.key().map(|key| (KEY, &key[..])),
-        message.own_id().map(|id| (ID, &id[..])),
-        (!headers.is_empty()).then_some((HEADERS, headers)),
+        message.key().map(|key| (HAS_KEY, &key[..])),
+        message.own_id().map(|id| (HAS_ID, &id[..])),
+        (!headers.is_empty()).then_some((HAS_HEADERS, headers)),
     ]
 }
 

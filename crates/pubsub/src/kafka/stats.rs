@@ -1,0 +1,20 @@
+//! Counts what a Kafka bus has received from the brokers.
+
+use std::sync::atomic::AtomicU64;
+
+/// Counters of a [`KafkaBus`](crate::KafkaBus).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KafkaStats {
+    /// The number of records received from the brokers, whether or not a pattern matched them.
+    pub records: u64,
+    /// The total size of their keys and payloads, in bytes.
+    pub bytes: u64,
+}
+
+/// The live counters behind [`KafkaStats`]. Every thread that polls a consumer adds to them.
+#[derive(Debug, Default)]
+pub(super) struct ReceivedCounts {
+    pub(super) records: AtomicU64,
+    pub(super) bytes: AtomicU64,
+}
