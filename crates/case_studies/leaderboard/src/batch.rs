@@ -1,15 +1,21 @@
+//! The points that are reported in one step, and the limits for ids, names and points.
+//!
+//! A batch keeps its entries as they are stored: a byte each for the lengths of id and name, the points in 8
+//! bytes, the id, and the name.
+
 use backends::{Error, Result};
+use service::quote;
 
 /// The highest total of a participant, and the lowest with a minus sign: 2^53 - 1, which is exact in JSON and
 /// on Redis.
-pub const HIGHEST_TOTAL: i64 = (1 << 53) - 1;
+pub const MAX_POINTS: i64 = (1 << 53) - 1;
 
 /// Points for a participant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry<'a> {
     /// Identifies the participant on all boards: up to 128 bytes of text, such as a user name or a UUID.
     pub id: &'a str,
-    /// The points, up to [`HIGHEST_TOTAL`].
+    /// The points, up to [`MAX_POINTS`]. With [decimals](Batch::with_decimals), in units of the last digit.
     pub points: i64,
     /// The name to show, up to 200 bytes; `None` keeps the present one.
     pub name: Option<&'a str>,
@@ -29,33 +35,54 @@ pub struct Entry<'a> {
 /// ```
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Batch {
-    /// The entries as they are stored: the lengths of id and name, the points, id and name.
     bytes: Vec<u8>,
     len: usize,
+    decimals: u8,
 }
 
-const ID: usize = 128;
-const NAME: usize = 200;
+const MAX_ID_BYTES: usize = 128;
+const MAX_NAME_BYTES: usize = 200;
+const MAX_DECIMALS: u8 = 6;
 /// The bytes of an entry before its texts.
-const HEAD: usize = 10;
+const HEADER_BYTES: usize = 10;
 
 impl Batch {
-    /// The most entries.
-    pub const MOST: usize = 10_000;
+    /// The max number of entries.
+    pub const MAX_LEN: usize = 10_000;
+
+    /// An empty batch for a board with [decimals](crate::Options::decimals): with 2 of them, 958 points stand
+    /// for 9.58. A board refuses a batch with other decimals than its own.
+    #[must_use]
+    pub const fn with_decimals(decimals: u8) -> Self {
+        Self {
+            bytes: Vec::new(),
+            len: 0,
+            decimals,
+        }
+    }
+
+    /// The number of decimals that the points have.
+    #[must_use]
+    pub const fn decimals(&self) -> u8 {
+        self.decimals
+    }
 
     /// Adds an entry.
     ///
     /// # Errors
     ///
-    /// `Invalid` for an empty or long id, a long name, control characters in them, too many points, and an
-    /// entry beyond [`MOST`](Self::MOST).
+    /// [`Invalid`](backends::ErrorKind::Invalid) for an empty or long id, a long name, control characters in
+    /// them, too many points, and an entry beyond [`MAX_LEN`](Self::MAX_LEN).
     #[inline]
     pub fn push(&mut self, entry: Entry<'_>) -> Result<()> {
-        if self.len == Self::MOST {
-            return Err(Error::never(format!("a batch has up to {} entries", Self::MOST)));
+        if self.len == Self::MAX_LEN {
+            return Err(Error::never(format!(
+                "a batch has up to {} entries",
+                Self::MAX_LEN
+            )));
         }
-        check(&entry)?;
-        self.put(entry);
+        check_entry(&entry)?;
+        self.push_unchecked(entry);
         Ok(())
     }
 
@@ -81,10 +108,14 @@ impl Batch {
         &self.bytes
     }
 
-    /// Adds a valid entry, also beyond the most.
-    pub(super) fn put(&mut self, Entry { id, points, name }: Entry<'_>) {
+    pub(super) fn into_bytes(self) -> Vec<u8> {
+        self.bytes
+    }
+
+    /// Adds a valid entry, also beyond [`MAX_LEN`](Self::MAX_LEN).
+    pub(super) fn push_unchecked(&mut self, Entry { id, points, name }: Entry<'_>) {
         let name = name.unwrap_or_default();
-        // The texts are checked to be shorter.
+        // Valid ids and names have fewer than 256 bytes.
         self.bytes.extend_from_slice(&[id.len() as u8, name.len() as u8]);
         self.bytes.extend_from_slice(&points.to_le_bytes());
         self.bytes.extend_from_slice(id.as_bytes());
@@ -95,13 +126,13 @@ impl Batch {
 
 backends::impl_debug!(Batch { len });
 
-/// Reads entries up to the end, or to bytes that are none.
+/// Reads the entries in the bytes of a batch. Stops at the first damaged one.
 pub(super) fn entries(mut bytes: &[u8]) -> impl Iterator<Item = Entry<'_>> {
     std::iter::from_fn(move || {
-        let (head, rest) = bytes.split_first_chunk::<HEAD>()?;
-        let [id, name, points @ ..] = head;
-        let (id, rest) = rest.split_at_checked((*id).into())?;
-        let (name, rest) = rest.split_at_checked((*name).into())?;
+        let (header, rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
+        let [id_len, name_len, points @ ..] = header;
+        let (id, rest) = rest.split_at_checked((*id_len).into())?;
+        let (name, rest) = rest.split_at_checked((*name_len).into())?;
         bytes = rest;
 
         let name = str::from_utf8(name).ok()?;
@@ -116,28 +147,40 @@ pub(super) fn entries(mut bytes: &[u8]) -> impl Iterator<Item = Entry<'_>> {
 /// Checks the id of a participant.
 pub(super) fn check_id(id: &str) -> Result<()> {
     // Clients remove the segments . and .. from the path of a URL.
-    if (1..=ID).contains(&id.len()) && !has_control(id) && id != "." && id != ".." {
+    if (1..=MAX_ID_BYTES).contains(&id.len()) && !has_control(id) && id != "." && id != ".." {
         return Ok(());
     }
 
     Err(Error::never(format!(
-        "{id:?} is not a valid id of a participant: 1 to {ID} bytes without control characters"
+        "{} is not a valid id of a participant: 1 to {MAX_ID_BYTES} bytes without control characters",
+        quote(id)
     )))
 }
 
-fn check(entry: &Entry<'_>) -> Result<()> {
+pub(super) fn check_decimals(decimals: u8) -> Result<()> {
+    if decimals > MAX_DECIMALS {
+        return Err(Error::never(format!("points have up to {MAX_DECIMALS} decimals")));
+    }
+    Ok(())
+}
+
+fn check_entry(entry: &Entry<'_>) -> Result<()> {
     check_id(entry.id)?;
 
-    if let Some(name) = entry.name.filter(|name| name.len() > NAME || has_control(name)) {
+    if let Some(name) = entry
+        .name
+        .filter(|name| name.len() > MAX_NAME_BYTES || has_control(name))
+    {
         let text = format!(
-            "{name:?} is not a valid name of a participant: up to {NAME} bytes without control characters"
+            "{} is not a valid name of a participant: up to {MAX_NAME_BYTES} bytes without control characters",
+            quote(name)
         );
         return Err(Error::never(text));
     }
 
-    if !(-HIGHEST_TOTAL..=HIGHEST_TOTAL).contains(&entry.points) {
+    if !(-MAX_POINTS..=MAX_POINTS).contains(&entry.points) {
         return Err(Error::never(format!(
-            "{} points are too many: up to {HIGHEST_TOTAL}",
+            "{} points are too many: up to {MAX_POINTS}",
             entry.points
         )));
     }

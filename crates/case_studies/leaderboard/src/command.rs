@@ -1,81 +1,77 @@
-//! The commands that change boards, as they are stored.
-
-use std::time::Duration;
+//! The commands that change boards, as a journal or a topic stores them.
+//!
+//! A stored command consists of a byte for the version, a byte for its kind, the name of the board, the time,
+//! and the arguments of its kind. A release refuses kinds that it does not know; 0.1.0 knows the first four.
 
 use clock::Time;
-use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use super::{Batch, Scoring, Settings};
-
-/// A change of a board.
-#[derive(Debug)]
-pub(super) enum Command<'a> {
-    /// Creates a board, or changes its settings.
-    Save(Settings),
-    /// Removes a board.
-    Remove,
-    /// Reports points, as [`entries`](super::batch::entries) reads them.
-    Report {
-        request: Option<RequestId>,
-        points: &'a [u8],
-    },
-    /// Removes a participant from the present season.
-    RemoveParticipant(&'a str),
-}
-
-/// Hashes of the id and of the content of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct RequestId {
-    pub(super) id: u128,
-    pub(super) content: u64,
-}
-
-impl RequestId {
-    pub(super) fn new(id: &str, points: &Batch) -> Self {
-        Self {
-            id: xxh3_128(id.as_bytes()),
-            content: xxh3_64(points.as_bytes()),
-        }
-    }
-}
+use crate::{
+    Options, Settings,
+    codec::{Reader, Writer},
+    requests::RequestId,
+};
 
 const VERSION: u8 = 1;
 
+// The kinds.
+const SAVE: u8 = 0;
+const REMOVE: u8 = 1;
+const REPORT: u8 = 2;
+const REMOVE_PARTICIPANT: u8 = 3;
+const REPORT_WITH_DECIMALS: u8 = 4;
+const REMOVE_SEASON: u8 = 5;
+const REMOVE_PARTICIPANT_FROM: u8 = 6;
+
+/// A change of a board.
+#[derive(Debug)]
+pub(crate) enum Command<'a> {
+    /// Creates a board, or changes its settings.
+    Save(Settings, Options),
+    /// Removes a board.
+    Remove,
+    Report(Report<'a>),
+    /// Removes a participant from the present season.
+    RemoveParticipant(&'a str),
+    /// Removes the table of a season.
+    RemoveSeason(u32),
+    /// Removes a participant from one season, or else from all.
+    RemoveParticipantFrom {
+        season: Option<u32>,
+        id: &'a str,
+    },
+}
+
+/// Points for the present season.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Report<'a> {
+    pub(crate) request: Option<RequestId>,
+    pub(crate) decimals: u8,
+    /// The bytes of a [`Batch`](crate::Batch).
+    pub(crate) entries: &'a [u8],
+}
+
 impl<'a> Command<'a> {
     /// The stored form. `board` and ids have at most 255 bytes.
-    pub(super) fn write(&self, board: &str, now: Time) -> Vec<u8> {
-        let points = if let Self::Report { points, .. } = self {
-            points.len()
-        } else {
-            0
-        };
-
+    pub(crate) fn write(&self, board: &str, now: Time) -> Vec<u8> {
         let mut writer = Writer {
-            bytes: Vec::with_capacity(points + 256),
+            bytes: Vec::with_capacity(256),
         };
-
-        let kind = match self {
-            Self::Save(_) => 0,
-            Self::Remove => 1,
-            Self::Report { .. } => 2,
-            Self::RemoveParticipant(_) => 3,
-        };
-
-        writer.bytes.extend([VERSION, kind]);
-        writer.text(board).number(now.as_nanos());
+        writer.byte(VERSION);
+        writer.byte(self.kind());
+        writer.text(board);
+        writer.number(now.as_nanos());
 
         match self {
-            Self::Save(settings) => writer.settings(settings),
+            Self::Save(settings, options) => writer.settings(settings, options),
             Self::Remove => {}
-            Self::Report { request, points } => {
-                writer.bytes.push(request.is_some().into());
-                if let Some(request) = request {
-                    writer.request(*request);
-                }
-                writer.bytes.extend_from_slice(points);
-            }
-            Self::RemoveParticipant(id) => {
+            Self::Report(report) => report.write(&mut writer),
+            Self::RemoveParticipant(id) => writer.text(id),
+            Self::RemoveSeason(season) => writer.number((*season).into()),
+            Self::RemoveParticipantFrom { season, id } => {
                 writer.text(id);
+                if let Some(season) = season {
+                    writer.number((*season).into());
+                }
             }
         }
 
@@ -83,8 +79,8 @@ impl<'a> Command<'a> {
     }
 
     /// The command, its board and its time.
-    pub(super) fn read(bytes: &'a [u8]) -> Option<(Self, &'a str, Time)> {
-        let mut reader = Reader(bytes);
+    pub(crate) fn read(bytes: &'a [u8]) -> Option<(Self, &'a str, Time)> {
+        let mut reader = Reader::new(bytes);
         if reader.byte()? != VERSION {
             return None;
         }
@@ -94,114 +90,69 @@ impl<'a> Command<'a> {
         let now = Time::from_nanos(reader.number()?);
 
         let command = match kind {
-            0 => Self::Save(reader.settings()?),
-            1 => Self::Remove,
-            2 => {
-                let request = if reader.byte()? == 0 {
+            SAVE => {
+                let (settings, options) = reader.settings()?;
+                Self::Save(settings, options)
+            }
+            REMOVE => Self::Remove,
+            REPORT => Self::Report(Report::read(0, reader)?),
+            REPORT_WITH_DECIMALS => Self::Report(Report::read(reader.byte()?, reader)?),
+            REMOVE_PARTICIPANT => Self::RemoveParticipant(reader.text()?),
+            REMOVE_SEASON => Self::RemoveSeason(reader.season()?),
+            REMOVE_PARTICIPANT_FROM => {
+                let id = reader.text()?;
+                let season = if reader.rest.is_empty() {
                     None
                 } else {
-                    Some(reader.request()?)
+                    Some(reader.season()?)
                 };
-
-                Self::Report {
-                    request,
-                    points: reader.0,
-                }
+                Self::RemoveParticipantFrom { season, id }
             }
-            3 => Self::RemoveParticipant(reader.text()?),
             _ => return None,
         };
 
         Some((command, board, now))
     }
-}
 
-/// Writes values that a [`Reader`] reads.
-#[derive(Debug, Default)]
-pub(super) struct Writer {
-    pub(super) bytes: Vec<u8>,
-}
-
-impl Writer {
-    pub(super) fn number(&mut self, number: u64) -> &mut Self {
-        self.bytes.extend_from_slice(&number.to_le_bytes());
-        self
-    }
-
-    /// Writes up to 255 bytes of text.
-    pub(super) fn text(&mut self, text: &str) -> &mut Self {
-        self.bytes.push(text.len() as u8);
-        self.bytes.extend_from_slice(text.as_bytes());
-        self
-    }
-
-    pub(super) fn settings(&mut self, settings: &Settings) {
-        let Settings {
-            title,
-            scoring,
-            season_ends,
-            season_length,
-        } = settings;
-
-        self.text(title).bytes.push(u8::from(*scoring == Scoring::Sum));
-        let length = season_length.map_or(0, |length| u64::try_from(length.as_nanos()).unwrap_or(u64::MAX));
-        self.number(season_ends.map_or(0, Time::as_nanos)).number(length);
-    }
-
-    pub(super) fn request(&mut self, RequestId { id, content }: RequestId) {
-        self.bytes.extend_from_slice(&id.to_le_bytes());
-        self.number(content);
+    const fn kind(&self) -> u8 {
+        match self {
+            Self::Save(..) => SAVE,
+            Self::Remove => REMOVE,
+            Self::Report(Report { decimals: 0, .. }) => REPORT,
+            Self::Report(_) => REPORT_WITH_DECIMALS,
+            Self::RemoveParticipant(_) => REMOVE_PARTICIPANT,
+            Self::RemoveSeason(_) => REMOVE_SEASON,
+            Self::RemoveParticipantFrom { .. } => REMOVE_PARTICIPANT_FROM,
+        }
     }
 }
 
-#[derive(Debug)]
-pub(super) struct Reader<'a>(pub(super) &'a [u8]);
+impl<'a> Report<'a> {
+    fn write(&self, writer: &mut Writer) {
+        if self.decimals > 0 {
+            writer.byte(self.decimals);
+        }
 
-impl<'a> Reader<'a> {
-    fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (taken, rest) = self.0.split_first_chunk()?;
-        self.0 = rest;
-        Some(*taken)
+        writer.byte(self.request.is_some().into());
+        if let Some(request) = self.request {
+            request.write(writer);
+        }
+
+        writer.bytes.extend_from_slice(self.entries);
     }
 
-    fn byte(&mut self) -> Option<u8> {
-        self.take().map(|[byte]| byte)
-    }
-
-    pub(super) fn number(&mut self) -> Option<u64> {
-        self.take().map(u64::from_le_bytes)
-    }
-
-    pub(super) fn text(&mut self) -> Option<&'a str> {
-        let len = self.byte()?;
-        let (text, rest) = self.0.split_at_checked(len.into())?;
-        self.0 = rest;
-        str::from_utf8(text).ok()
-    }
-
-    pub(super) fn settings(&mut self) -> Option<Settings> {
-        let title = self.text()?.into();
-        let scoring = if self.byte()? == 0 {
-            Scoring::Highest
+    /// Reads what follows the decimals.
+    fn read(decimals: u8, mut reader: Reader<'a>) -> Option<Self> {
+        let has_request = reader.byte()? != 0;
+        let request = if has_request {
+            Some(RequestId::read(&mut reader)?)
         } else {
-            Scoring::Sum
+            None
         };
-
-        let ends = self.number()?;
-        let length = self.number()?;
-
-        Some(Settings {
-            title,
-            scoring,
-            season_ends: (ends > 0).then_some(Time::from_nanos(ends)),
-            season_length: (length > 0).then_some(Duration::from_nanos(length)),
-        })
-    }
-
-    pub(super) fn request(&mut self) -> Option<RequestId> {
-        Some(RequestId {
-            id: u128::from_le_bytes(self.take()?),
-            content: self.number()?,
+        Some(Self {
+            request,
+            decimals,
+            entries: reader.rest,
         })
     }
 }

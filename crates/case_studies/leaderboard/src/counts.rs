@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Each block sums 256 counters of the level below.
-const BITS: u32 = 8;
+const BLOCK_BITS: u32 = 8;
 
 /// A count takes at most a few hundred additions. A change of points updates two counters, or up to six if it
 /// crosses blocks.
@@ -19,21 +19,20 @@ impl Counts {
     /// Counters for up to `highest` points; `None` if there is not enough memory. The system allocates the
     /// memory as it is used.
     pub(super) fn new(highest: u32) -> Option<Self> {
-        let level = |number: u32| {
-            let len = (highest >> (BITS * number)) as usize + 1;
-            bytemuck::allocation::try_zeroed_slice_box(len).ok()
-        };
-
         Some(Self {
-            levels: [level(0)?, level(1)?, level(2)?],
+            levels: [
+                new_level(highest, 0)?,
+                new_level(highest, 1)?,
+                new_level(highest, 2)?,
+            ],
         })
     }
 
     /// Moves a participant from `from` points to `to` points; zero means none.
     pub(super) fn change(&self, from: u32, to: u32) {
-        for (number, level) in (0..).zip(&self.levels) {
-            let from_block = from >> (BITS * number);
-            let to_block = to >> (BITS * number);
+        for (depth, level) in (0..).zip(&self.levels) {
+            let from_block = from >> (BLOCK_BITS * depth);
+            let to_block = to >> (BLOCK_BITS * depth);
 
             if from > 0 {
                 if from_block == to_block {
@@ -51,10 +50,10 @@ impl Counts {
     pub(super) fn above(&self, points: u32) -> u64 {
         let mut sum = 0_u32;
         let mut from = points as usize + 1;
-        for (number, level) in self.levels.iter().enumerate() {
+        for (depth, level) in self.levels.iter().enumerate() {
             // Sums to the end of the block; the level above covers the rest.
-            let end = if number + 1 < self.levels.len() {
-                from.next_multiple_of(1 << BITS)
+            let end = if depth + 1 < self.levels.len() {
+                from.next_multiple_of(1 << BLOCK_BITS)
             } else {
                 level.len()
             };
@@ -63,10 +62,16 @@ impl Counts {
             sum = counted
                 .iter()
                 .fold(sum, |sum, count| sum.wrapping_add(count.load(Ordering::Relaxed)));
-            from = end >> BITS;
+            from = end >> BLOCK_BITS;
         }
 
         // A concurrent change can make the sum negative.
         u64::try_from(sum.cast_signed()).unwrap_or(0)
     }
+}
+
+/// The zeroed counters of one level; `None` if there is not enough memory.
+fn new_level(highest: u32, depth: u32) -> Option<Box<[AtomicU32]>> {
+    let len = (highest >> (BLOCK_BITS * depth)) as usize + 1;
+    bytemuck::allocation::try_zeroed_slice_box(len).ok()
 }

@@ -1,4 +1,8 @@
-//! Boards in a folder of this machine. Feature `disk`.
+//! Boards in a directory of this machine, in SQLite.
+//!
+//! Each command is appended to the table `leaderboard_journal`, and then applied to the [`State`] in memory.
+//! When the journal is long, a *checkpoint* saves the changed parts of the state in `leaderboard_parts`, and
+//! truncates the journal. A start loads the parts, and replays the journal.
 
 use std::{
     collections::VecDeque,
@@ -15,13 +19,13 @@ use rusqlite::{Connection, params};
 use service::ownership;
 
 use super::{
-    Capability,
     local::Journal,
-    state::{Outcome, Part, State},
+    state::{Outcome, Part, Removal, State},
+    store::Capability,
 };
 
 /// The migrations, in order. Append to them, and never change an earlier one.
-const STEPS: &[&str] = &["
+const MIGRATIONS: &[&str] = &["
 CREATE TABLE leaderboard_journal (number INTEGER PRIMARY KEY AUTOINCREMENT, command BLOB NOT NULL) STRICT;
 CREATE TABLE leaderboard_parts (
     board TEXT NOT NULL,
@@ -32,14 +36,13 @@ CREATE TABLE leaderboard_parts (
 ) STRICT;
 "];
 
-/// The length of the journal in bytes at which the tables are stored, so that it can be truncated. It takes
-/// about a second to read.
-const JOURNAL: u64 = 64 << 20;
+/// The length of the journal in bytes at which a checkpoint is made. It takes about a second to replay.
+const CHECKPOINT_BYTES: u64 = 64 << 20;
 
-/// Stores boards in a folder of this machine. Acknowledged points survive `kill -9` and a power cut.
+/// Stores boards in a directory of this machine. Acknowledged points survive `kill -9` and a power cut.
 ///
 /// Each change is written to a journal. The tables are in memory, from where they are read, so one process at
-/// a time can open the boards of a folder. Clones share them.
+/// a time can open the boards of a directory. Clones share them.
 #[derive(Clone)]
 pub struct DiskStore(Arc<Inner>);
 
@@ -47,47 +50,47 @@ struct Inner {
     disk: Disk,
     state: Mutex<State>,
     /// Commands that were written, and perhaps not committed. They are in the order of their numbers.
-    written: Mutex<VecDeque<Written>>,
-    /// The bytes in the journal.
-    journal: AtomicU64,
-    /// The number of the last command in the stored tables; 0 for those that were loaded. Held while tables
-    /// are stored.
-    saved: tokio::sync::Mutex<u64>,
+    pending: Mutex<VecDeque<PendingCommand>>,
+    journal_bytes: AtomicU64,
+    /// The number of the last command in the checkpoint; 0 for the one that was loaded. Locked while a
+    /// checkpoint is made.
+    checkpointed: tokio::sync::Mutex<u64>,
     /// Holds the lock until it is closed, which the system does when the process dies.
     _lock: File,
 }
 
-struct Written {
+struct PendingCommand {
     number: u64,
     command: Arc<[u8]>,
     outcome: Arc<OnceLock<Result<Outcome>>>,
 }
 
 impl DiskStore {
-    /// Opens the boards in a folder, which other patterns may use too.
+    /// Opens the boards in a directory, which other patterns may use too.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// `Unavailable` if another process has opened them; `Unsupported` if a newer release has written the
-    /// folder; `Corrupt` if a stored value is damaged; otherwise the errors of the disk.
+    /// [`Unavailable`](ErrorKind::Unavailable) if another process has opened them;
+    /// [`Unsupported`](ErrorKind::Unsupported) if a newer release has written the directory;
+    /// [`Corrupt`](ErrorKind::Corrupt) if a stored value is damaged; otherwise the errors of the disk.
     pub async fn open(disk: Disk) -> Result<Self> {
         let lock = ownership::lock(disk.folder(), "leaderboard.lock", "the boards")?;
-        disk.migrate("leaderboard", STEPS).await?;
-        let (state, journal) = disk.read("open", load).await??;
+        disk.migrate("leaderboard", MIGRATIONS).await?;
+        let (state, journal_bytes) = disk.read("open", load).await??;
 
         Ok(Self(Arc::new(Inner {
             disk,
             state: Mutex::new(state),
-            written: Mutex::default(),
-            journal: AtomicU64::new(journal),
-            saved: tokio::sync::Mutex::new(0),
+            pending: Mutex::default(),
+            journal_bytes: AtomicU64::new(journal_bytes),
+            checkpointed: tokio::sync::Mutex::new(0),
             _lock: lock,
         })))
     }
 
-    /// The same, but waits while another process has the boards.
+    /// Opens the boards in a directory, and waits while another process has them.
     ///
     /// Cancel safe.
     ///
@@ -104,15 +107,15 @@ impl Inner {
     fn apply(&self, number: u64) {
         let mut state = self.state.lock();
         loop {
-            let mut written = self.written.lock();
-            if written.front().is_none_or(|next| next.number > number) {
+            let mut pending = self.pending.lock();
+            if pending.front().is_none_or(|next| next.number > number) {
                 return;
             }
 
-            let next = written.pop_front();
-            drop(written);
+            let next = pending.pop_front();
+            drop(pending);
 
-            if let Some(Written {
+            if let Some(PendingCommand {
                 number,
                 command,
                 outcome,
@@ -123,28 +126,28 @@ impl Inner {
         }
     }
 
-    /// Stores the tables that have changed, and removes the journal up to there.
-    async fn store_tables(&self) -> Result<()> {
-        // Another task may be at it.
-        let Ok(mut saved) = self.saved.try_lock() else {
+    /// Saves the parts that have changed, and truncates the journal.
+    async fn checkpoint(&self) -> Result<()> {
+        // Another task may be making one.
+        let Ok(mut checkpointed) = self.checkpointed.try_lock() else {
             return Ok(());
         };
 
-        let (last, parts, removed, bytes) = {
+        let (last, parts, removals, bytes) = {
             let state = self.state.lock();
             (
-                state.last(),
-                state.parts(|changed| changed > *saved),
-                state.removed(),
-                self.journal.load(Ordering::Relaxed),
+                state.last_command(),
+                state.parts(|changed_by| changed_by > *checkpointed),
+                state.removals(),
+                self.journal_bytes.load(Ordering::Relaxed),
             )
         };
 
-        let write = move |connection: &_| replace(connection, last, &parts, &removed);
+        let write = move |connection: &_| write_checkpoint(connection, last, &parts, &removals);
         self.disk.write("store tables", write).await?;
-        *saved = last;
-        self.state.lock().saved(last);
-        self.journal.fetch_sub(bytes, Ordering::Relaxed);
+        *checkpointed = last;
+        self.state.lock().mark_saved(last);
+        self.journal_bytes.fetch_sub(bytes, Ordering::Relaxed);
         Ok(())
     }
 }
@@ -159,23 +162,25 @@ impl Journal for DiskStore {
         let command: Arc<[u8]> = command.into();
         let outcome = Arc::new(OnceLock::new());
         let bytes = command.len() as u64;
-        let set = Arc::clone(&outcome);
+        let outcome_slot = Arc::clone(&outcome);
 
+        // The task that wakes first applies all commands up to its own, so the outcome may come from another
+        // one.
         let write = move |connection: &Connection| {
             let sql = "INSERT INTO leaderboard_journal (command) VALUES (?1)";
             connection.prepare_cached(sql)?.execute([&*command])?;
             let number = connection.last_insert_rowid().cast_unsigned();
-            let mut written = inner.written.lock();
+            let mut pending = inner.pending.lock();
 
             // The numbers of a transaction that has failed are assigned again.
-            while written.back().is_some_and(|last| last.number >= number) {
-                written.pop_back();
+            while pending.back().is_some_and(|last| last.number >= number) {
+                pending.pop_back();
             }
 
-            written.push_back(Written {
+            pending.push_back(PendingCommand {
                 number,
                 command,
-                outcome: set,
+                outcome: outcome_slot,
             });
 
             Ok(number)
@@ -184,10 +189,10 @@ impl Journal for DiskStore {
         let number = self.0.disk.write(op, write).await?;
         self.0.apply(number);
 
-        if self.0.journal.fetch_add(bytes, Ordering::Relaxed) + bytes > JOURNAL {
+        if self.0.journal_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > CHECKPOINT_BYTES {
             let inner = Arc::clone(&self.0);
             // After an error the journal continues, and the next command tries again.
-            tokio::spawn(async move { inner.store_tables().await });
+            tokio::spawn(async move { inner.checkpoint().await });
         }
 
         let lost = || Error::new(ErrorKind::Corrupt, "disk", op, "the command was not applied");
@@ -212,7 +217,7 @@ impl Journal for DiskStore {
 
 backends::impl_debug!(DiskStore { disk: 0.disk });
 
-/// Loads the tables, applies the journal, and returns the bytes of the latter.
+/// Loads the checkpoint and replays the journal. Returns the state, and the length of the journal in bytes.
 fn load(connection: &Connection) -> rusqlite::Result<Result<(State, u64)>> {
     let mut state = State::default();
     let mut bytes = 0;
@@ -243,9 +248,16 @@ fn load(connection: &Connection) -> rusqlite::Result<Result<(State, u64)>> {
     Ok(Ok((state, bytes)))
 }
 
-fn replace(connection: &Connection, last: u64, parts: &[Part], removed: &[Box<str>]) -> rusqlite::Result<()> {
-    for board in removed {
-        connection.execute("DELETE FROM leaderboard_parts WHERE board = ?1", [board])?;
+fn write_checkpoint(
+    connection: &Connection,
+    last: u64,
+    parts: &[Part],
+    removals: &[Removal],
+) -> rusqlite::Result<()> {
+    // First, since a board or a season may have been created again after its removal.
+    for Removal { board, season } in removals {
+        let sql = "DELETE FROM leaderboard_parts WHERE board = ?1 AND (?2 IS NULL OR season = ?2)";
+        connection.execute(sql, params![board, season])?;
     }
 
     let mut remove =
@@ -269,4 +281,81 @@ fn replace(connection: &Connection, last: u64, parts: &[Part], removed: &[Box<st
         [last.cast_signed()],
     )?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use backends::{Backend, Storage};
+    use clock::Time;
+
+    use super::*;
+    use crate::{Batch, Entry, Options, Row, Scoring, Settings, Store, Ties};
+
+    async fn open(directory: &testkit::Scratch) -> DiskStore {
+        let backend = Backend::open(&directory.path().to_string_lossy()).await.unwrap();
+        let Storage::Disk(disk) = &backend.storages()[0] else {
+            panic!("not on disk")
+        };
+        DiskStore::stand_by(disk.clone()).await.unwrap()
+    }
+
+    async fn tables(boards: &DiskStore) -> [Vec<Row>; 2] {
+        [
+            boards.rows("race", 1, 0, 9).await.unwrap(),
+            boards.rows("race", 2, 0, 9).await.unwrap(),
+        ]
+    }
+
+    #[tokio::test]
+    async fn a_checkpoint_keeps_options_arrivals_and_removals() {
+        let directory = testkit::Scratch::new().unwrap();
+        let boards = open(&directory).await;
+        let settings = Settings {
+            scoring: Scoring::Lowest,
+            season_ends: Some(Time::from_nanos(2)),
+            ..Settings::default()
+        };
+        let options = Options {
+            decimals: 1,
+            ties: Ties::Earlier,
+            calendar: None,
+        };
+        boards
+            .save_with_options("race", &settings, &options, Time::from_nanos(1))
+            .await
+            .unwrap();
+
+        let mut batch = Batch::with_decimals(1);
+        for (id, points) in [("ann", 9), ("dan", 1), ("cem", 5), ("ben", 7), ("ann", 5)] {
+            batch
+                .push(Entry {
+                    id,
+                    points,
+                    name: None,
+                })
+                .unwrap();
+        }
+        for now in [1, 2] {
+            boards
+                .report("race", &batch, None, Time::from_nanos(now))
+                .await
+                .unwrap();
+        }
+        boards.0.checkpoint().await.unwrap();
+
+        boards.remove_participant_from("race", None, "dan").await.unwrap();
+        boards.remove_season("race", 1).await.unwrap();
+        // The settings are saved as season 0.
+        assert!(!boards.remove_season("race", 0).await.unwrap());
+        boards.0.checkpoint().await.unwrap();
+        drop(boards);
+
+        let [first, second] = tables(&open(&directory).await).await;
+        let second: Vec<_> = second
+            .iter()
+            .map(|row| (row.rank, &*row.id, row.points))
+            .collect();
+        assert_eq!(first, []);
+        assert_eq!(second, [(1, "cem", 5), (2, "ann", 5), (3, "ben", 7)]);
+    }
 }

@@ -1,4 +1,4 @@
-//! Named boards over HTTP: an API in JSON, and a live page for each board. Feature `http`.
+//! Named boards over HTTP: an API in JSON, and a live page for each board.
 //!
 //! `/openapi.json` describes the API. A browser gets a page under the same URL as a program gets JSON.
 //!
@@ -16,48 +16,46 @@
 //! # }
 //! ```
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc};
 
 use axum::{
     Router,
-    extract::Request,
-    http::{StatusCode, header},
-    response::{IntoResponse, Response},
-    routing::{get, post},
+    http::StatusCode,
+    middleware::from_fn_with_state,
+    routing::{delete, get, post},
 };
-use backends::{Error, ErrorKind, Result};
 use clock::{Clock, Time, WallClock};
 use parking_lot::Mutex;
-use service::{
-    Access, Problem, Role,
-    page::Live,
-    response::{Answer, with_header},
-};
+use service::{Access, Problem, Role, openapi::refuse_unknown_parameters, page::Live};
 
-use super::{BoardInfo, DynStore};
+use crate::{BoardDetails, DynStore};
 
 mod api;
+mod changes;
+mod format;
+mod html;
+mod json;
+mod live;
 mod pages;
 mod points;
+mod problems;
+
+/// The OpenAPI description.
+const DESCRIPTION: &str = include_str!("http/api.json");
 
 /// The service. Reading needs the role `read`, points need `write`, and all other changes `operate`.
+///
+/// With [`Access::public_reading`], reading needs no token, and the scripts of any site may do it.
 #[derive(Debug)]
 pub struct Service {
     boards: Arc<dyn DynStore>,
     access: Access,
     clock: Arc<dyn Clock>,
-    /// The pages that browsers have open, by board.
+    /// The event streams of the pages that browsers have open, by board.
     live: Mutex<HashMap<Box<str>, Live>>,
+    /// Held while settings are read, changed and saved, so that one change does not undo another.
+    settings_lock: tokio::sync::Mutex<()>,
 }
-
-type App = Arc<Service>;
-
-/// The interval at which open pages are brought up to date.
-const LIVE: Duration = Duration::from_millis(500);
 
 impl Service {
     /// Serves these boards.
@@ -68,6 +66,7 @@ impl Service {
             access,
             clock: Arc::new(WallClock),
             live: Mutex::default(),
+            settings_lock: tokio::sync::Mutex::default(),
         }
     }
 
@@ -83,24 +82,37 @@ impl Service {
     /// The router. It needs the addresses of clients: serve it with
     /// `into_make_service_with_connect_info::<SocketAddr>()`.
     pub fn router(self) -> Router {
-        let access = self.access.clone();
-        let operated = Router::new()
+        let service = Arc::new(self);
+        let access = &service.access;
+
+        let board_routes = Router::new()
             .route("/", get(pages::home).post(pages::create))
             .route("/boards", get(api::list))
             .route(
                 "/boards/{board}",
-                get(api::board).put(api::save).delete(api::remove),
+                get(api::board)
+                    .put(api::put)
+                    .patch(api::patch)
+                    .delete(api::remove),
             )
+            .route("/boards/{board}/events", get(live::events))
+            .route("/boards/{board}/seasons/{season}", delete(api::remove_season))
             .route(
                 "/boards/{board}/participants/{id}",
                 get(api::participant).delete(api::remove_participant),
             )
-            .route("/boards/{board}/events", get(pages::events));
+            .route("/participants/{id}", delete(api::remove_everywhere));
+        let point_routes = Router::new().route("/boards/{board}/points", post(api::report));
 
-        let written = Router::new().route("/boards/{board}/points", post(api::report));
-        access
-            .guard(operated, Role::Read, Role::Operate)
-            .merge(access.guard(written, Role::Read, Role::Write))
+        let guarded = access
+            .guard(board_routes, Role::Read, Role::Operate)
+            .merge(access.guard(point_routes, Role::Read, Role::Write))
+            .layer(from_fn_with_state(
+                Arc::clone(&service),
+                pages::login_after_expired_form,
+            ));
+
+        let router = guarded
             .route("/openapi.json", get(api::describe))
             .route("/boards.js", get(pages::script))
             .merge(access.login("Leaderboards"))
@@ -110,118 +122,29 @@ impl Service {
                     StatusCode::METHOD_NOT_ALLOWED,
                     "see /openapi.json for the methods of this path",
                 )
-            })
-            .with_state(Arc::new(self))
+            });
+
+        refuse_unknown_parameters(router, DESCRIPTION).with_state(service)
     }
 
     fn now(&self) -> Time {
         self.clock.now()
     }
 
-    async fn board(&self, name: &str) -> Result<BoardInfo, Problem> {
-        let board = self.boards.board(name, self.now()).await.map_err(problem)?;
-        board.ok_or_else(|| no_board(name))
+    /// The board with this name, or a 404.
+    async fn board(&self, name: &str) -> Result<BoardDetails, Problem> {
+        let board = self.boards.details(name, self.now()).await;
+        board
+            .map_err(problems::from_store)?
+            .ok_or_else(|| problems::no_board(name))
     }
 
-    /// The events of the page of a board. One task serves all browsers that have it open.
-    fn follow(self: &Arc<Self>, board: &BoardInfo) -> Response {
-        let mut open = self.live.lock();
-        if let Some(live) = open.get(&board.name) {
-            return live.events();
+    /// Waits until this process has read the changes of all others, which on Kafka arrive a moment later. A
+    /// change that depends on what it reads calls this first.
+    async fn catch_up(&self) -> Result<(), Problem> {
+        if self.boards.capability().shared {
+            self.boards.health().await?;
         }
-
-        let live = Live::new();
-        open.insert(board.name.clone(), live.clone());
-
-        // The first browser follows before the task looks for browsers.
-        let events = live.events();
-        tokio::spawn(keep_live(Arc::downgrade(self), board.name.clone(), live));
-        events
+        Ok(())
     }
-}
-
-/// Sends the leaders of a board to its open pages, until no page is open or the service ends.
-async fn keep_live(service: Weak<Service>, board: Box<str>, live: Live) {
-    let mut shown = String::new();
-    loop {
-        let Some(service) = service.upgrade() else { return };
-        match service.boards.board(&board, service.now()).await {
-            Ok(Some(info)) => {
-                if let Ok(state) = pages::state(&service, &info).await
-                    && let Ok(text) = serde_json::to_string(&state)
-                    && shown != text
-                    && live.publish(&state).is_ok()
-                {
-                    shown = text;
-                }
-            }
-            // The browsers ask for the board again, and learn that it is gone.
-            Ok(None) => {
-                service.live.lock().remove(&board);
-                return;
-            }
-            // The pages resume once the storage answers.
-            Err(_) => {}
-        }
-
-        {
-            let mut open = service.live.lock();
-            if live.viewers() == 0 {
-                open.remove(&board);
-                return;
-            }
-        }
-
-        drop(service);
-        tokio::time::sleep(LIVE).await;
-    }
-}
-
-/// Reads the body of a request.
-async fn body(request: Request) -> Result<axum::body::Bytes, Problem> {
-    const MOST: usize = 8 << 20;
-
-    let body = axum::body::to_bytes(request.into_body(), MOST).await;
-    body.map_err(|_| {
-        Problem::new(
-            StatusCode::PAYLOAD_TOO_LARGE,
-            "a request has at most 8 MiB, and must arrive completely",
-        )
-    })
-}
-
-fn no_board(name: &str) -> Problem {
-    let detail = format!("there is no board {name:?}; PUT /boards/NAME creates one");
-    Problem::not_found(detail)
-}
-
-/// The response to an error of the boards.
-fn problem(error: Error) -> Problem {
-    match error.kind() {
-        ErrorKind::Invalid => Problem::bad_request(reason(&error)),
-        _ => error.into(),
-    }
-}
-
-/// The text of an error without its kind.
-fn reason(error: &Error) -> String {
-    let text = error.to_string();
-    text.strip_suffix(" (invalid)").map(str::to_owned).unwrap_or(text)
-}
-
-/// Says that a response depends on the header `Accept`: the same URL is a page for browsers, and JSON for
-/// programs.
-fn negotiated(response: Response) -> Response {
-    with_header(response, header::VARY, "accept")
-}
-
-/// A page for a browser, and `application/problem+json` for a program.
-fn finish(is_page: bool, service: &Service, answer: Answer) -> Response {
-    answer.unwrap_or_else(|problem| {
-        if is_page {
-            pages::problem(service, &problem)
-        } else {
-            problem.into_response()
-        }
-    })
 }

@@ -1,18 +1,18 @@
 //! The ids of participants in memory.
 
-/// Bytes that are stored in place if they are few, so that comparing them needs no further access to memory.
+/// The bytes of an id. A short one is stored inline, so that comparing it follows no pointer.
 #[derive(Clone, Debug)]
 pub(super) enum Id {
-    Short { len: u8, bytes: [u8; SHORT] },
+    Short { len: u8, bytes: [u8; MAX_SHORT_LEN] },
     Long(Box<[u8]>),
 }
 
 /// With this length, an id takes 24 bytes.
-const SHORT: usize = 22;
+const MAX_SHORT_LEN: usize = 22;
 
 impl Id {
     pub(super) fn new(id: &str) -> Self {
-        let mut bytes = [0; SHORT];
+        let mut bytes = [0; MAX_SHORT_LEN];
         match bytes.get_mut(..id.len()) {
             Some(short) => {
                 short.copy_from_slice(id.as_bytes());
@@ -34,14 +34,14 @@ impl Id {
     }
 
     pub(super) fn as_str(&self) -> &str {
-        // They were a text.
+        // The bytes come from a `str`, so they are valid.
         str::from_utf8(self.as_bytes()).unwrap_or_default()
     }
 }
 
 #[test]
 fn ids_of_all_lengths_come_back() {
-    for len in [1, SHORT - 1, SHORT, SHORT + 1, 128] {
+    for len in [1, MAX_SHORT_LEN - 1, MAX_SHORT_LEN, MAX_SHORT_LEN + 1, 128] {
         let id = "é".repeat(len / 2) + &"x".repeat(len % 2);
         assert_eq!((Id::new(&id).as_str(), id.len()), (&*id, len));
     }

@@ -1,8 +1,9 @@
-//! Boards on Apache Kafka. Feature `kafka`.
+//! Boards on Apache Kafka.
 //!
 //! The boards called `shop` are the topic `shop.leaderboard1`, which has one partition. A record is a
 //! command, and every process applies all commands in their order. `log.rs` describes the records, and how
-//! old ones are deleted.
+//! a *snapshot* of all boards replaces old ones. A *call* stores a record, and waits until this process has
+//! read it back and applied it.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -31,22 +32,22 @@ use tokio::{
     time::timeout,
 };
 
-use self::log::{Answer, Key, Log, Progress};
+use self::log::{Key, Log, Progress, Response};
 use super::{
-    Capability,
     local::Journal,
     state::{Outcome, State},
+    store::Capability,
 };
 
 mod log;
 
 const BACKEND: &str = "kafka";
 /// The longest record in bytes: a batch with the longest ids and names has 3.4 MB.
-const LONGEST: usize = 4_000_000;
-/// The bytes in a part of a copy.
-const PART: usize = 1_000_000;
+const MAX_RECORD_BYTES: usize = 4_000_000;
+/// The bytes in a part of a snapshot.
+const PART_BYTES: usize = 1_000_000;
 /// The reader looks for records after this time, even if the driver reports none.
-const REST: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Stores boards on Kafka, for any number of processes. Each of them keeps all boards in memory. Clones share
 /// them.
@@ -55,9 +56,9 @@ const REST: Duration = Duration::from_millis(100);
 /// later. If the brokers are down, boards can be read, and reports fail.
 ///
 /// A new process reads the topic first. The processes keep it short: after 64 MB of reports, one of them adds
-/// a copy of all boards and deletes the records before it, for which it needs the right to delete records. A
-/// report whose record is deleted before its own process has read it ends with an ambiguous `Timeout`. Repeat
-/// it with the same request id.
+/// a snapshot of all boards and deletes the records before it, for which it needs the right to delete
+/// records. A report whose record is deleted before its own process has read it ends with an ambiguous
+/// [`Timeout`](ErrorKind::Timeout). Repeat it with the same request id.
 ///
 /// Acknowledged points survive what the replicas of the topic survive: use `min.insync.replicas=2`.
 #[derive(Clone)]
@@ -79,11 +80,13 @@ impl KafkaStore {
     ///
     /// # Errors
     ///
-    /// - `Invalid` if the name has characters other than letters, digits, dots, dashes and underscores.
-    /// - `Config` if the topic exists with several partitions, or with settings by which it would lose or
-    ///   refuse records.
-    /// - `Corrupt` for records of another origin or of a later release, and if records are missing.
-    /// - `Timeout` if no record arrives for the request time-out.
+    /// - [`Invalid`](ErrorKind::Invalid) if the name has characters other than letters, digits, dots, dashes
+    ///   and underscores.
+    /// - [`Config`](ErrorKind::Config) if the topic exists with several partitions, or with settings by which
+    ///   it would lose or refuse records.
+    /// - [`Corrupt`](ErrorKind::Corrupt) for records of another origin or of a later release, and if records
+    ///   are missing.
+    /// - [`Timeout`](ErrorKind::Timeout) if no record arrives for the request time-out.
     /// - The errors of the brokers.
     ///
     /// # Cancel safety
@@ -105,14 +108,14 @@ impl KafkaStore {
             op: "open",
             name: &topic,
         }
-        .open_log("boards", LONGEST)
+        .open_log("boards", MAX_RECORD_BYTES)
         .await?;
 
-        Self::on(kafka, topic).await
+        Self::open_topic(kafka, topic).await
     }
 
     /// Opens the boards in an existing topic.
-    async fn on(kafka: Kafka, topic: String) -> Result<Self> {
+    async fn open_topic(kafka: Kafka, topic: String) -> Result<Self> {
         let mut config = kafka.client_config();
         config
             .set("enable.idempotence", "true")
@@ -122,7 +125,7 @@ impl KafkaStore {
                 "message.timeout.ms",
                 kafka.request_deadline().as_millis().max(1).to_string(),
             )
-            .set("message.max.bytes", LONGEST.to_string())
+            .set("message.max.bytes", MAX_RECORD_BYTES.to_string())
             .set("linger.ms", "0")
             .set("reconnect.backoff.max.ms", "1000")
             // A deleted topic must not be created again without the settings that keep its records.
@@ -137,7 +140,7 @@ impl KafkaStore {
             topic: topic.into(),
         });
 
-        let (first, end) = inner.ends("open").await?;
+        let (first, end) = inner.watermarks("open").await?;
         if first > 0 && first == end {
             let text = format!("all records of the topic {} have been deleted", inner.topic);
             return Err(Error::new(ErrorKind::Corrupt, BACKEND, "open", text));
@@ -155,8 +158,8 @@ impl KafkaStore {
         Ok(Self(inner))
     }
 
-    /// Adds a copy of all boards to the topic, and deletes the records before it. The boards do this
-    /// themselves when the copy is smaller than these records.
+    /// Adds a snapshot of all boards to the topic, and deletes the records before it. The boards do this
+    /// themselves when the snapshot is smaller than these records.
     ///
     /// # Errors
     ///
@@ -193,7 +196,7 @@ impl Inner {
     }
 
     /// Fails if the topic cannot be read any further.
-    fn check(&self, op: &'static str) -> Result<()> {
+    fn check_readable(&self, op: &'static str) -> Result<()> {
         let failure = self.failure.get();
         failure.map_or(Ok(()), |text| {
             Err(Error::new(ErrorKind::Corrupt, BACKEND, op, &**text))
@@ -201,12 +204,12 @@ impl Inner {
     }
 
     /// The offset of the first record, and the one after the last.
-    async fn ends(&self, op: &'static str) -> Result<(u64, u64)> {
+    async fn watermarks(&self, op: &'static str) -> Result<(u64, u64)> {
         let driver = self.producer.driver(op)?;
         let deadline = self.kafka.request_deadline();
         let topic = self.topic.clone();
-        let ask = move || driver.client().fetch_watermarks(&topic, 0, deadline);
-        let (first, end) = blocking(op, ask).await.map_err(Error::of_read)?;
+        let fetch = move || driver.client().fetch_watermarks(&topic, 0, deadline);
+        let (first, end) = blocking(op, fetch).await.map_err(Error::of_read)?;
         Ok((first.cast_unsigned(), end.cast_unsigned()))
     }
 
@@ -215,17 +218,17 @@ impl Inner {
         let mut progress = self.progress.subscribe();
         loop {
             let before = *progress.borrow();
-            let (_, end) = self.ends(op).await?;
+            let (_, end) = self.watermarks(op).await?;
             if end < before.read {
                 let text = format!("the topic {} was created again, or has lost records", self.topic);
                 return Err(Error::new(ErrorKind::Corrupt, BACKEND, op, text));
             }
 
-            let now = loop {
-                self.check(op)?;
-                let now = *progress.borrow_and_update();
-                if now.read >= end {
-                    break now;
+            let current = loop {
+                self.check_readable(op)?;
+                let current = *progress.borrow_and_update();
+                if current.read >= end {
+                    break current;
                 }
 
                 if timeout(self.kafka.request_deadline(), progress.changed())
@@ -237,26 +240,27 @@ impl Inner {
                 }
             };
 
-            if now.gap.is_none() {
+            if current.gap.is_none() {
                 return Ok(());
             }
 
-            // Records are deleted only after a complete copy. If the gap was known before the request for the
-            // end, the copy precedes that end.
-            if now.gap == before.gap {
+            // Records are deleted only after a complete snapshot. If the gap was known before the request for
+            // the end, the snapshot precedes that end.
+            if current.gap == before.gap {
                 self.fail(format!("records of the topic {} have been deleted", self.topic));
             }
         }
     }
 
-    fn fail(&self, why: String) {
-        let _ = self.failure.set(why);
+    /// Stops reading the topic, and wakes all calls, which then fail.
+    fn fail(&self, reason: String) {
+        let _ = self.failure.set(reason);
         self.log.lock().waiting.clear();
         self.progress.send_modify(|_| {});
     }
 
-    /// Stores a record.
-    async fn store(&self, op: &'static str, key: Key, value: &[u8]) -> Result<()> {
+    /// Appends a record to the topic.
+    async fn append(&self, op: &'static str, key: Key, value: &[u8]) -> Result<()> {
         let key = key.write();
         let record = FutureRecord::to(&self.topic)
             .partition(0)
@@ -272,20 +276,21 @@ impl Inner {
         }
     }
 
-    /// Stores a record, and waits until this process has applied it. `key` gets the number of the call.
-    async fn call(&self, op: &'static str, key: fn(u64) -> Key, value: &[u8]) -> Result<Answer> {
+    /// Stores a record, and waits until this process has applied it. `key` makes the key of the record from
+    /// the random number by which the reader of the topic finds this call.
+    async fn call(&self, op: &'static str, key: fn(u64) -> Key, value: &[u8]) -> Result<Response> {
         let call = RandomState::new().hash_one(0_u64);
-        let (caller, answer) = oneshot::channel();
+        let (caller, response) = oneshot::channel();
         self.log.lock().waiting.insert(call, caller);
 
-        let _waiting = Waiting { inner: self, call };
-        self.check(op)?;
-        self.store(op, key(call), value).await?;
+        let _pending = PendingCall { inner: self, call };
+        self.check_readable(op)?;
+        self.append(op, key(call), value).await?;
 
-        match timeout(self.kafka.request_deadline(), answer).await {
-            Ok(Ok(answer)) => Ok(answer),
+        match timeout(self.kafka.request_deadline(), response).await {
+            Ok(Ok(response)) => Ok(response),
             Ok(Err(_)) => {
-                self.check(op)
+                self.check_readable(op)
                     .map_err(|error| error.with_retry(Retry::Ambiguous))?;
                 Err(closed(op))
             }
@@ -300,54 +305,57 @@ impl Inner {
 
     async fn compact(&self) -> Result<()> {
         let op = "compact";
-        let Answer::Copy { mark, boards } = self.call(op, |call| Key::Mark { call }, &[]).await? else {
+        let Response::Snapshot { mark, boards } = self.call(op, |call| Key::Mark { call }, &[]).await? else {
             return Err(Error::unlike(BACKEND, op));
         };
 
         let mut parts = 0;
-        for part in boards.chunks(PART) {
-            self.store(op, Key::Part { mark, number: parts }, part).await?;
+        for part in boards.chunks(PART_BYTES) {
+            self.append(op, Key::Part { mark, number: parts }, part).await?;
             parts += 1;
         }
 
         // All parts are stored.
-        self.store(op, Key::Whole { mark, parts }, &[]).await?;
+        self.append(op, Key::Complete { mark, parts }, &[]).await?;
         self.topic(op).cut_off(mark).await
     }
 
-    /// Applies the records that have arrived; returns `None` if there were none.
-    fn take(self: &Arc<Self>, fetched: &Fetched<DefaultConsumerContext>) -> Option<()> {
-        let taken = fetched.take(100);
-        for record in taken.iter() {
+    /// Applies the records that have arrived; returns whether to look for more at once.
+    fn apply_fetched(self: &Arc<Self>, fetched: &Fetched<DefaultConsumerContext>) -> bool {
+        let records = fetched.take(100);
+        for record in records.iter() {
             match record.error() {
                 None => {}
                 Some(Code::BadMessage) => {
                     self.fail(format!("the topic {} is damaged", self.topic));
-                    return None;
+                    return false;
                 }
                 // The driver tries again by itself.
                 Some(_) => continue,
             }
 
             let offset = record.offset().cast_unsigned();
-            let applied = self.log.lock().take(offset, record.key(), record.payload());
-            match applied {
+            let needs_snapshot = self
+                .log
+                .lock()
+                .read_record(offset, record.key(), record.payload());
+            match needs_snapshot {
                 Ok(false) => {}
                 Ok(true) => {
                     let inner = Arc::clone(self);
                     // After an error the topic grows on, and the next one tries again.
                     tokio::spawn(async move { inner.compact().await });
                 }
-                Err(why) => {
-                    self.fail(format!("record {offset} of the topic {} {why}", self.topic));
-                    return None;
+                Err(reason) => {
+                    self.fail(format!("record {offset} of the topic {} {reason}", self.topic));
+                    return false;
                 }
             }
         }
 
         let progress = self.log.lock().progress();
         self.progress.send_replace(progress);
-        (taken.iter().len() > 0).then_some(())
+        records.iter().len() > 0
     }
 }
 
@@ -360,24 +368,27 @@ impl Drop for Inner {
 /// Applies all records, until the store is dropped or the topic cannot be read any further.
 async fn follow(inner: Weak<Inner>, fetched: Fetched<DefaultConsumerContext>, arrived: Arc<Notify>) {
     while let Some(inner) = inner.upgrade().filter(|inner| inner.failure.get().is_none()) {
-        let taken = inner.take(&fetched);
+        let may_have_more = inner.apply_fetched(&fetched);
+        // The store may be dropped while this task waits.
         drop(inner);
-        match taken {
-            Some(()) => yield_now().await,
-            None => _ = timeout(REST, arrived.notified()).await,
+
+        if may_have_more {
+            yield_now().await;
+        } else {
+            let _ = timeout(POLL_INTERVAL, arrived.notified()).await;
         }
     }
 
     drop_later(fetched);
 }
 
-/// A call that waits until this is dropped.
-struct Waiting<'a> {
+/// Removes a call from those that wait when it is dropped, so that a cancelled call leaks nothing.
+struct PendingCall<'a> {
     inner: &'a Inner,
     call: u64,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for PendingCall<'_> {
     fn drop(&mut self) {
         self.inner.log.lock().waiting.remove(&self.call);
     }
@@ -395,17 +406,17 @@ impl Journal for KafkaStore {
 
     async fn execute(&self, op: &'static str, command: Vec<u8>) -> Result<Outcome> {
         match self.0.call(op, |call| Key::Command { call }, &command).await? {
-            Answer::Outcome(outcome) => Ok(outcome),
-            Answer::Copy { .. } => Err(Error::unlike(BACKEND, op)),
+            Response::Outcome(outcome) => Ok(outcome),
+            Response::Snapshot { .. } => Err(Error::unlike(BACKEND, op)),
         }
     }
 
     fn read<T>(&self, read: impl FnOnce(&mut State) -> T) -> Result<T> {
-        self.0.check("read")?;
+        self.0.check_readable("read")?;
         Ok(read(&mut self.0.log.lock().boards))
     }
 
-    /// Checks that the brokers answer, and waits until this process has applied what they have.
+    /// Checks that the brokers respond, and waits until this process has applied what they have.
     async fn health(&self) -> Result<()> {
         self.0.producer.health()?;
         self.0.catch_up("health").await

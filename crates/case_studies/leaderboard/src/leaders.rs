@@ -1,4 +1,4 @@
-//! The leaders of a board.
+//! The leaders of a [`Leaderboard`](crate::Leaderboard): a short sorted list of the best scores.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -9,26 +9,27 @@ use super::Score;
 /// The list is exact: points never decrease, so only a report of their own brings participants into it.
 #[derive(Debug)]
 pub(super) struct Leaders {
-    most: usize,
-    /// The first one first.
+    max_len: usize,
+    /// The best score comes first.
     best: Mutex<Vec<Score>>,
-    /// The last leader once the list is full: nearly every report ends at this comparison.
-    last: AtomicU64,
+    /// The [packed](pack) score of the last leader once the list is full. Nearly every report is below it,
+    /// and takes no lock.
+    threshold: AtomicU64,
 }
 
 impl Leaders {
-    pub(super) fn new(most: usize) -> Self {
+    pub(super) fn new(max_len: usize) -> Self {
         Self {
-            most,
-            best: Mutex::new(Vec::with_capacity(most + 1)),
-            last: AtomicU64::new(0),
+            max_len,
+            best: Mutex::new(Vec::with_capacity(max_len + 1)),
+            threshold: AtomicU64::new(0),
         }
     }
 
     /// Enters a score; returns whether the leaders changed.
     #[inline]
     pub(super) fn offer(&self, score: Score) -> bool {
-        pack(score) > self.last.load(Ordering::Relaxed) && self.enter(score)
+        pack(score) > self.threshold.load(Ordering::Relaxed) && self.insert(score)
     }
 
     pub(super) fn list(&self) -> Vec<Score> {
@@ -36,26 +37,28 @@ impl Leaders {
     }
 
     #[cold]
-    fn enter(&self, score: Score) -> bool {
+    fn insert(&self, score: Score) -> bool {
         let mut best = self.best.lock();
-        if let Some(place) = best
+
+        // A participant is listed once.
+        if let Some(index) = best
             .iter()
             .position(|known| known.participant == score.participant)
         {
-            if best[place] >= score {
+            if best[index] >= score {
                 return false;
             }
-            best.remove(place);
+            best.remove(index);
         }
 
-        let place = best.partition_point(|known| *known > score);
-        best.insert(place, score);
-        best.truncate(self.most);
+        let index = best.partition_point(|known| *known > score);
+        best.insert(index, score);
+        best.truncate(self.max_len);
 
-        if let Some(last) = best.get(self.most - 1) {
-            self.last.store(pack(*last), Ordering::Relaxed);
+        if let Some(last) = best.get(self.max_len - 1) {
+            self.threshold.store(pack(*last), Ordering::Relaxed);
         }
-        place < self.most
+        index < self.max_len
     }
 }
 

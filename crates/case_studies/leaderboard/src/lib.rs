@@ -1,46 +1,33 @@
-//! Leaderboards: the points of millions of participants, their ranks, and live lists of the leaders.
+//! [open]: crate::open
+//! [store]: crate::Store
+//! [settings]: crate::Settings
+//! [options]: crate::Options
+//! [search]: crate::search
+//! [single]: crate::Leaderboard
+//! [podium]: crate::Podium
+//! [backend]: crate::backend
+#![doc = include_str!("../README.md")]
 //!
-//! [`open`] opens **named boards** in memory, in a folder, on Redis or on Kafka. They have seasons,
-//! participants with names, and points that add up or of which the highest count. `http` serves them, and
-//! needs the feature `http`. The [`Store`] is the contract of their backends. A process that owns its boards
-//! applies commands to a state (`state.rs`), after it has written them to a journal.
+//! # How a report travels
 //!
-//! The rest of this page is about a **single board** of participants with numbers, which takes millions of
-//! updates a second in a process:
+//! The service reads the body of a request into a [`Batch`], and calls [`Store::report`]. A store in memory,
+//! on disk or on Kafka encodes the batch as a command, writes that to its journal or topic, and applies it to
+//! the boards in memory, which are a pure function of all commands. The table of the present season stores
+//! the points, and sorts them when it is read next. The store on Redis runs a script that does the same in a
+//! sorted set. All stores share the rules for seasons, settings and ranks.
 //!
-//! | | |
-//! |---|---|
-//! | [`Leaderboard`] | in the memory of a process; accepts reports from many threads |
-//! | `RedisBoard` | on one Redis server, or spread over a cluster; feature `redis` |
-//! | [`BusBoard`], [`Replica`] | a copy in each process, built from reports on a bus that keeps them, such as Kafka |
-//! | [`Podium`] | sends the leaders to followers: first all of them, then the changes |
-//! | `page` | the same in a browser; feature `http` |
-//!
-//! [`Leaderboard::raise`] stores the points of a participant, updates counters by points and by blocks of
-//! points, and compares the score with the last of the leaders, where nearly every report ends.
-//! [`Leaderboard::standing`] computes a rank from these counters.
-//!
-//! The highest points ever reported for a participant count. Reports may therefore be repeated and arrive in
-//! any order, and it is always safe to send them again after a time-out. To count points up, report the sum.
-//!
-//! Among equal points, the participant with the higher number is ahead, on every backend. Equal points share
-//! a rank, and the next rank is skipped: 1, 2, 2, 4.
-//!
-//! ```
-//! use leaderboard::{Leaderboard, Score, Shape, Standing};
-//!
-//! let board = Leaderboard::new(Shape { participants: 2_000_000, highest: 1_000_000, leaders: 20 })?;
-//! board.raise(Score { participant: 7, points: 300 })?;
-//! board.raise(Score { participant: 8, points: 500 })?;
-//! board.raise(Score { participant: 7, points: 200 })?; // a late report changes nothing
-//! assert_eq!(board.standing(7), Some(Standing { rank: 2, points: 300 }));
-//! assert_eq!(board.leaders()[0], Score { participant: 8, points: 500 });
-//! # Ok::<(), backends::Error>(())
-//! ```
+//! On the single board, [`Leaderboard::raise`] stores the points of a participant, updates counters by points
+//! and by blocks of points, and compares the score with the last of the leaders, where nearly every report
+//! ends. [`Leaderboard::standing`] computes a rank from these counters.
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
+pub mod backend;
 mod batch;
+mod calendar;
+mod codec;
 mod command;
 mod counts;
+mod deprecated;
 #[cfg(feature = "disk")]
 mod disk;
 #[cfg(feature = "http")]
@@ -56,15 +43,14 @@ mod order;
 #[cfg(feature = "http")]
 pub mod page;
 mod podium;
+mod ranking;
 #[cfg(feature = "redis")]
 mod redis;
 mod replica;
 mod requests;
+mod search;
 mod season;
-#[cfg_attr(
-    not(any(feature = "disk", feature = "kafka")),
-    expect(dead_code, reason = "boards with a journal use it")
-)]
+mod settings;
 mod state;
 mod store;
 mod stored_settings;
@@ -73,18 +59,26 @@ mod table;
 use std::fmt;
 
 use backends::Result;
-pub use batch::{Batch, Entry, HIGHEST_TOTAL};
+pub use batch::{Batch, Entry, MAX_POINTS};
+pub use calendar::{Calendar, Period};
+#[doc(hidden)]
+#[expect(deprecated, reason = "the former names stay at their paths")]
+pub use deprecated::{HIGHEST_TOTAL, Shape};
 #[cfg(feature = "disk")]
 pub use disk::DiskStore;
 #[cfg(feature = "kafka")]
 pub use kafka::KafkaStore;
 pub use local::MemoryStore;
-pub use memory::{Leaderboard, Shape};
+pub use memory::{Leaderboard, Limits};
 pub use open::open;
 pub use podium::{Place, Podium};
 pub use replica::{BusBoard, Replica};
-pub use season::{Scoring, Season, Settings};
-pub use store::{BoardInfo, Capability, DynStore, Reported, Row, Store};
+pub use search::{Matches, search};
+pub use season::Season;
+pub use settings::{Options, Scoring, Settings, Ties};
+#[doc(hidden)]
+pub use store::Capability;
+pub use store::{BoardDetails, BoardInfo, DynStore, Reported, Row, Store};
 
 #[cfg(feature = "redis")]
 pub use self::redis::{RedisBoard, RedisStore};
@@ -107,14 +101,17 @@ pub struct Standing {
     pub points: u32,
 }
 
-/// A leaderboard on any backend.
+/// A single board of participants with numbers, on any backend; [`Leaderboard`] has an example.
+///
+/// Among equal points, the participant with the higher number is listed first, and they share a rank.
 pub trait Board: fmt::Debug + Send + Sync {
     /// Reports scores. A score counts if it is higher than the previous one of the participant.
     ///
     /// # Errors
     ///
-    /// `Invalid` for a score that the board cannot hold, otherwise the error of the backend. It is safe to
-    /// report all scores again, also after an error that leaves the outcome open.
+    /// [`Invalid`](backends::ErrorKind::Invalid) for a score that the board cannot hold, otherwise the error
+    /// of the backend. It is safe to report all scores again, also after an error that leaves the outcome
+    /// open.
     ///
     /// # Cancel safety
     ///

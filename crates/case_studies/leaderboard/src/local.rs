@@ -1,4 +1,8 @@
-//! Boards in the memory of this process, from where they are read. A journal may keep the changes.
+//! The stores that keep all boards in the memory of this process: [`MemoryStore`], and those on disk and on
+//! Kafka.
+//!
+//! They differ only in how they keep commands, which is their [`Journal`]. This file makes a [`Store`] of
+//! every journal: a change becomes a command, and a read goes to the [`State`].
 
 use std::{
     fmt,
@@ -12,12 +16,13 @@ use backends::{Error, ErrorKind, Result};
 use clock::Time;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::{
-    Batch, BoardInfo, Capability, Reported, Row, Settings, Store,
+use crate::{
+    Batch, BoardDetails, BoardInfo, Options, Reported, Row, Settings,
     batch::check_id,
-    command::{Command, RequestId},
+    command::{Command, Report},
+    requests::RequestId,
     state::{Outcome, State},
-    store::check_board,
+    store::{Capability, Store, check_board},
 };
 
 /// Applies commands to a [`State`] in their order.
@@ -41,27 +46,39 @@ impl<J: Journal> Store for J {
     }
 
     async fn save(&self, board: &str, settings: &Settings, now: Time) -> Result<bool> {
-        check_board(board)?;
-        settings.check(now)?;
-        done(
-            self.execute("save", Command::Save(settings.clone()).write(board, now))
-                .await,
-        )
+        Store::save_with_options(self, board, settings, &Options::default(), now).await
+    }
+
+    async fn save_with_options(
+        &self,
+        board: &str,
+        settings: &Settings,
+        options: &Options,
+        now: Time,
+    ) -> Result<bool> {
+        settings.check(options, now)?;
+        let command = Command::Save(settings.clone(), options.clone());
+        change(self, "save", board, command, now).await
     }
 
     async fn remove(&self, board: &str) -> Result<bool> {
-        check_board(board)?;
-        done(
-            self.execute("remove", Command::Remove.write(board, Time::default()))
-                .await,
-        )
+        change(self, "remove", board, Command::Remove, Time::default()).await
     }
 
-    async fn boards(&self, after: &str, most: usize, now: Time) -> Result<Vec<BoardInfo>> {
-        self.read(|state| state.boards(after, most, now))
+    async fn boards(&self, after: &str, max: usize, now: Time) -> Result<Vec<BoardInfo>> {
+        let boards = self.read(|state| state.boards(after, max, now))?;
+        Ok(boards.into_iter().map(|board| board.info).collect())
+    }
+
+    async fn list_details(&self, after: &str, max: usize, now: Time) -> Result<Vec<BoardDetails>> {
+        self.read(|state| state.boards(after, max, now))
     }
 
     async fn board(&self, board: &str, now: Time) -> Result<Option<BoardInfo>> {
+        self.read(|state| state.board(board, now).map(|board| board.info))
+    }
+
+    async fn details(&self, board: &str, now: Time) -> Result<Option<BoardDetails>> {
         self.read(|state| state.board(board, now))
     }
 
@@ -72,40 +89,53 @@ impl<J: Journal> Store for J {
         request: Option<&str>,
         now: Time,
     ) -> Result<Reported> {
-        check_board(board)?;
-        let request = request.map(|id| RequestId::new(id, points));
+        let command = Command::Report(Report {
+            request: request.map(|id| RequestId::new(id, points)),
+            decimals: points.decimals(),
+            entries: points.as_bytes(),
+        });
 
-        let command = Command::Report {
-            request,
-            points: points.as_bytes(),
-        }
-        .write(board, now);
-
-        match self.execute("report", command).await? {
+        match run(self, "report", board, command, now).await? {
             Outcome::Reported(reported) => Ok(reported),
-            Outcome::Done(_) => Err(unlike()),
+            _ => Err(unexpected_outcome()),
         }
     }
 
     async fn remove_participant(&self, board: &str, id: &str, now: Time) -> Result<bool> {
-        check_board(board)?;
         check_id(id)?;
-
-        done(
-            self.execute(
-                "remove_participant",
-                Command::RemoveParticipant(id).write(board, now),
-            )
-            .await,
+        change(
+            self,
+            "remove_participant",
+            board,
+            Command::RemoveParticipant(id),
+            now,
         )
+        .await
     }
 
-    async fn rows(&self, board: &str, season: u32, after: u64, most: usize) -> Result<Vec<Row>> {
-        self.read(|state| state.rows(board, season, after, most))
+    async fn remove_participant_from(&self, board: &str, season: Option<u32>, id: &str) -> Result<bool> {
+        check_id(id)?;
+        let command = Command::RemoveParticipantFrom { season, id };
+        change(self, "remove_participant", board, command, Time::default()).await
     }
 
-    async fn around(&self, board: &str, season: u32, id: &str, near: usize) -> Result<Vec<Row>> {
-        self.read(|state| state.around(board, season, id, near))
+    async fn remove_season(&self, board: &str, season: u32) -> Result<bool> {
+        change(
+            self,
+            "remove_season",
+            board,
+            Command::RemoveSeason(season),
+            Time::default(),
+        )
+        .await
+    }
+
+    async fn rows(&self, board: &str, season: u32, after: u64, max: usize) -> Result<Vec<Row>> {
+        self.read(|state| state.rows(board, season, after, max))
+    }
+
+    async fn around(&self, board: &str, season: u32, id: &str, neighbours: usize) -> Result<Vec<Row>> {
+        self.read(|state| state.around(board, season, id, neighbours))
     }
 
     async fn health(&self) -> Result<()> {
@@ -117,15 +147,38 @@ impl<J: Journal> Store for J {
     }
 }
 
-fn done(outcome: Result<Outcome>) -> Result<bool> {
-    match outcome? {
-        Outcome::Done(is) => Ok(is),
-        Outcome::Reported(_) => Err(unlike()),
+/// Executes a command, and turns a refusal into an error.
+async fn run(
+    journal: &impl Journal,
+    op: &'static str,
+    board: &str,
+    command: Command<'_>,
+    now: Time,
+) -> Result<Outcome> {
+    check_board(board)?;
+
+    match journal.execute(op, command.write(board, now)).await? {
+        Outcome::Refused(conflict) => Err(conflict.into_error(Journal::capability(journal).backend, op)),
+        outcome => Ok(outcome),
+    }
+}
+
+/// Executes a command that creates or removes something, and returns whether it did.
+async fn change(
+    journal: &impl Journal,
+    op: &'static str,
+    board: &str,
+    command: Command<'_>,
+    now: Time,
+) -> Result<bool> {
+    match run(journal, op, board, command, now).await? {
+        Outcome::Done(has_changed) => Ok(has_changed),
+        _ => Err(unexpected_outcome()),
     }
 }
 
 #[cold]
-fn unlike() -> Error {
+fn unexpected_outcome() -> Error {
     Error::new(
         ErrorKind::Corrupt,
         "any",
@@ -163,8 +216,10 @@ impl Journal for MemoryStore {
 
     async fn execute(&self, op: &'static str, command: Vec<u8>) -> Result<Outcome> {
         let mut state = self.lock(op)?;
+
+        // Nothing is saved, so commands need no numbers, and removals need not be remembered.
         let outcome = state.apply(0, &command);
-        state.saved(0);
+        state.mark_saved(0);
         outcome
     }
 

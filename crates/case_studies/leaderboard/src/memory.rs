@@ -1,3 +1,8 @@
+//! The single board in the memory of a process.
+//!
+//! It has three parts: the points of each participant, [`Counts`] of the participants by their points, from
+//! which a rank follows, and the short list of [`Leaders`].
+
 use std::sync::{
     Arc,
     atomic::{AtomicU32, Ordering},
@@ -9,7 +14,7 @@ use super::{Board, Score, Standing, counts::Counts, leaders::Leaders};
 
 /// The limits of a board. It takes 4 bytes for each participant, and up to 4 for each number of points.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shape {
+pub struct Limits {
     /// The number of participants; they are numbered from 0.
     pub participants: u32,
     /// The highest number of points, up to 2^28.
@@ -22,31 +27,44 @@ pub struct Shape {
 /// leaders takes a lock.
 ///
 /// A rank may or may not include reports that are in progress.
+///
+/// ```
+/// use leaderboard::{Leaderboard, Limits, Score, Standing};
+///
+/// let board = Leaderboard::new(Limits { participants: 2_000_000, highest: 1_000_000, leaders: 20 })?;
+/// board.raise(Score { participant: 7, points: 300 })?;
+/// board.raise(Score { participant: 8, points: 500 })?;
+/// board.raise(Score { participant: 7, points: 200 })?; // a late report changes nothing
+/// assert_eq!(board.standing(7), Some(Standing { rank: 2, points: 300 }));
+/// assert_eq!(board.leaders()[0], Score { participant: 8, points: 500 });
+/// # Ok::<(), backends::Error>(())
+/// ```
 pub struct Leaderboard {
-    shape: Shape,
+    limits: Limits,
     points: Box<[AtomicU32]>,
     counts: Counts,
     leaders: Leaders,
 }
 
-const HIGHEST: u32 = 1 << 28;
-const LEADERS: usize = 1_000;
+const MAX_HIGHEST: u32 = 1 << 28;
+const MAX_LEADERS: usize = 1_000;
 
 impl Leaderboard {
     /// Creates an empty board.
     ///
     /// # Errors
     ///
-    /// `Invalid` if a limit is zero or too high, or if there is not enough memory.
-    pub fn new(shape: Shape) -> Result<Self> {
-        let Shape {
+    /// [`Invalid`](ErrorKind::Invalid) if a limit is zero or too high, or if there is not enough memory.
+    pub fn new(limits: Limits) -> Result<Self> {
+        let Limits {
             participants,
             highest,
             leaders,
-        } = shape;
+        } = limits;
 
         let error = |text: &str| Error::new(ErrorKind::Invalid, "memory", "new", text);
-        if participants == 0 || !(1..=HIGHEST).contains(&highest) || !(1..=LEADERS).contains(&leaders) {
+        if participants == 0 || !(1..=MAX_HIGHEST).contains(&highest) || !(1..=MAX_LEADERS).contains(&leaders)
+        {
             let text = "a board needs 1 participant or more, up to 2^28 points, and 1 to 1,000 leaders";
             return Err(error(text));
         }
@@ -57,7 +75,7 @@ impl Leaderboard {
         };
 
         Ok(Self {
-            shape,
+            limits,
             points,
             counts,
             leaders: Leaders::new(leaders),
@@ -69,15 +87,16 @@ impl Leaderboard {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a participant or a number of points beyond the limits of the board.
+    /// [`Invalid`](ErrorKind::Invalid) for a participant or a number of points beyond the limits of the
+    /// board.
     #[inline]
     pub fn raise(&self, score: Score) -> Result<bool> {
         let Some(points) = self.points.get(score.participant as usize) else {
-            return Err(self.misfit(score));
+            return Err(self.out_of_limits(score));
         };
 
-        if score.points > self.shape.highest {
-            return Err(self.misfit(score));
+        if score.points > self.limits.highest {
+            return Err(self.out_of_limits(score));
         }
 
         // Most reports do not raise the points, and need no write.
@@ -117,12 +136,12 @@ impl Leaderboard {
     }
 
     #[cold]
-    fn misfit(&self, score: Score) -> Error {
-        let Shape {
+    fn out_of_limits(&self, score: Score) -> Error {
+        let Limits {
             participants,
             highest,
             ..
-        } = self.shape;
+        } = self.limits;
 
         let Score { points, participant } = score;
         let text = format!(
@@ -170,4 +189,4 @@ impl<B: Board> Board for Arc<B> {
     }
 }
 
-backends::impl_debug!(Leaderboard { shape });
+backends::impl_debug!(Leaderboard { limits });

@@ -1,3 +1,5 @@
+//! Opens named boards on the storage that a [`Backend`] names.
+
 use std::sync::Arc;
 
 use backends::{Backend, BoxFuture, Result, Storage};
@@ -10,9 +12,9 @@ use super::KafkaStore;
 use super::RedisStore;
 use super::{DynStore, MemoryStore, Store};
 
-/// Opens the boards `name` where `backend` says: in memory, in a folder, on Redis, or on Kafka.
+/// Opens the boards `name` where `backend` says: in memory, in a directory, on Redis, or on Kafka.
 ///
-/// Any number of processes share the boards of a server. A folder has one set of boards, whatever the name
+/// Any number of processes share the boards of a server. A directory has one set of boards, whatever the name
 /// is, and one process at a time owns them: this call waits until no other process does. Call it once in a
 /// process.
 ///
@@ -40,8 +42,9 @@ use super::{DynStore, MemoryStore, Store};
 ///
 /// # Errors
 ///
-/// `Unsupported` if no storage can hold boards, or its feature of this crate is not enabled; `Invalid` for a
-/// name that the storage refuses; the errors of the storage.
+/// [`Unsupported`](backends::ErrorKind::Unsupported) if no storage can hold boards, or its feature of this
+/// crate is not enabled; [`Invalid`](backends::ErrorKind::Invalid) for a name that the storage refuses; the
+/// errors of the storage.
 ///
 /// # Cancel safety
 ///
@@ -72,7 +75,7 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSto
             Storage::Redis(redis) => Arc::new(RedisStore::new(redis.clone(), name)?),
             #[cfg(feature = "kafka")]
             Storage::Kafka(kafka) => Arc::new(KafkaStore::open(kafka.clone(), name).await?),
-            other => return Err(other.not_compiled("case_studies")),
+            other => return Err(other.not_compiled("leaderboard")),
         },
     )
 }

@@ -1,88 +1,97 @@
-//! An ordered list that finds and changes places among millions of keys.
+//! A sorted list of millions of keys, with fast access by offset.
+//!
+//! The keys are kept in short chunks, so an insertion or a removal shifts only the keys of one chunk. The
+//! list does not compare keys itself: a method takes a function `is_ahead`, which is true for the keys before
+//! the position that is meant, and false for all others.
 
-/// Keys in order, in short pieces: a change moves only the keys of one piece.
+/// The length of a new chunk. A chunk is split when it exceeds twice this length.
+const CHUNK_LEN: usize = 256;
+
 #[derive(Clone, Debug)]
-pub(super) struct Order<K> {
-    /// None is empty.
-    pieces: Vec<Vec<K>>,
+pub(crate) struct Order<K> {
+    /// No chunk is empty.
+    chunks: Vec<Vec<K>>,
 }
 
-/// The length of a new piece. Pieces grow to twice this length.
-const PIECE: usize = 256;
-
-/// The place of a key is given by a function that tells which keys are ahead of it.
 impl<K: Copy> Order<K> {
-    /// `keys` are in order.
-    pub(super) fn new(keys: &[K]) -> Self {
+    /// `keys` are sorted.
+    pub(crate) fn new(keys: &[K]) -> Self {
         Self {
-            pieces: keys.chunks(PIECE).map(<[K]>::to_vec).collect(),
+            chunks: keys.chunks(CHUNK_LEN).map(<[K]>::to_vec).collect(),
         }
     }
 
-    /// The number of keys ahead.
-    pub(super) fn count(&self, is_ahead: impl Fn(&K) -> bool) -> usize {
-        let (piece, place) = self.find(is_ahead);
-        self.pieces[..piece].iter().map(Vec::len).sum::<usize>() + place
+    pub(crate) fn count_ahead(&self, is_ahead: impl Fn(&K) -> bool) -> usize {
+        let (chunk_index, offset) = self.find(is_ahead);
+        let in_earlier_chunks: usize = self.chunks[..chunk_index].iter().map(Vec::len).sum();
+        in_earlier_chunks + offset
     }
 
-    /// The keys from a place on, which counts from 0.
-    pub(super) fn from(&self, mut place: usize) -> impl Iterator<Item = K> {
-        let mut first = 0;
-        while let Some(piece) = self.pieces.get(first).filter(|piece| piece.len() <= place) {
-            place -= piece.len();
-            first += 1;
+    /// The keys after the first `offset`.
+    pub(crate) fn iter_from(&self, mut offset: usize) -> impl Iterator<Item = K> {
+        let mut chunks = &self.chunks[..];
+        while let [first, rest @ ..] = chunks
+            && first.len() <= offset
+        {
+            offset -= first.len();
+            chunks = rest;
         }
-        self.pieces[first..].iter().flatten().skip(place).copied()
+
+        chunks.iter().flatten().skip(offset).copied()
     }
 
-    pub(super) fn insert(&mut self, key: K, is_ahead: impl Fn(&K) -> bool) {
-        let (mut at, mut place) = self.find(is_ahead);
-        if at == self.pieces.len() {
-            match self.pieces.last() {
-                None => self.pieces.push(Vec::with_capacity(PIECE)),
-                Some(last) => (at, place) = (at - 1, last.len()),
+    pub(crate) fn insert(&mut self, key: K, is_ahead: impl Fn(&K) -> bool) {
+        let (mut chunk_index, mut offset) = self.find(is_ahead);
+
+        // A key after all others joins the last chunk.
+        if chunk_index == self.chunks.len() {
+            match self.chunks.last() {
+                None => self.chunks.push(Vec::with_capacity(CHUNK_LEN)),
+                Some(last) => {
+                    chunk_index -= 1;
+                    offset = last.len();
+                }
             }
         }
 
-        let piece = &mut self.pieces[at];
-        piece.insert(place, key);
+        let chunk = &mut self.chunks[chunk_index];
+        chunk.insert(offset, key);
 
-        if piece.len() > 2 * PIECE {
-            let rest = piece.split_off(PIECE);
-            self.pieces.insert(at + 1, rest);
+        if chunk.len() > 2 * CHUNK_LEN {
+            let second_half = chunk.split_off(CHUNK_LEN);
+            self.chunks.insert(chunk_index + 1, second_half);
         }
     }
 
     /// Removes the first key that is not ahead.
-    pub(super) fn remove(&mut self, is_ahead: impl Fn(&K) -> bool) {
-        let (at, place) = self.find(is_ahead);
-        let Some(piece) = self.pieces.get_mut(at) else {
+    pub(crate) fn remove(&mut self, is_ahead: impl Fn(&K) -> bool) {
+        let (chunk_index, offset) = self.find(is_ahead);
+        let Some(chunk) = self.chunks.get_mut(chunk_index) else {
             return;
         };
 
-        piece.remove(place);
-        if piece.is_empty() {
-            self.pieces.remove(at);
+        chunk.remove(offset);
+        if chunk.is_empty() {
+            self.chunks.remove(chunk_index);
         }
     }
 
-    /// The piece of the first key that is not ahead, and its place there.
+    /// The index of the chunk with the first key that is not ahead, and the offset of the key in it. If all
+    /// keys are ahead, the index is the number of chunks.
     fn find(&self, is_ahead: impl Fn(&K) -> bool) -> (usize, usize) {
-        let at = self
-            .pieces
-            .partition_point(|piece| piece.last().is_some_and(&is_ahead));
-
-        (
-            at,
-            self.pieces
-                .get(at)
-                .map_or(0, |piece| piece.partition_point(is_ahead)),
-        )
+        let chunk_index = self
+            .chunks
+            .partition_point(|chunk| chunk.last().is_some_and(&is_ahead));
+        let offset = self
+            .chunks
+            .get(chunk_index)
+            .map_or(0, |chunk| chunk.partition_point(is_ahead));
+        (chunk_index, offset)
     }
 }
 
 impl<K> Default for Order<K> {
     fn default() -> Self {
-        Self { pieces: Vec::new() }
+        Self { chunks: Vec::new() }
     }
 }

@@ -1,4 +1,4 @@
-//! A web page with live leaders. Feature `http`.
+//! A web page with the live leaders of a single [`Board`].
 //!
 //! | path | what |
 //! |---|---|
@@ -22,28 +22,29 @@ pub struct Page(Arc<Inner>);
 struct Inner {
     live: Live,
     podium: Podium,
-    name: Box<Name>,
+    name: Box<NameOf>,
     /// Serializes updates, so that they are sent in order.
-    turn: Mutex<()>,
+    update_lock: Mutex<()>,
 }
 
-type Name = dyn Fn(u32) -> String + Send + Sync;
+type NameOf = dyn Fn(u32) -> String + Send + Sync;
 
 /// A figure above the leaders: its label, and its value with the unit.
 pub type Figure = (&'static str, String);
 
 /// A leader as the browser gets it.
 #[derive(Serialize)]
-struct Entry {
+struct Leader {
     place: usize,
     participant: u32,
     name: String,
     points: u32,
 }
 
+/// An event for browsers: all leaders, or those that changed.
 #[derive(Serialize)]
 struct Snapshot<'a> {
-    entries: Vec<Entry>,
+    entries: Vec<Leader>,
     figures: &'a [Figure],
 }
 
@@ -58,13 +59,13 @@ impl Page {
     /// Creates a page; `name` gives the name of a participant.
     #[must_use]
     pub fn new(name: impl Fn(u32) -> String + Send + Sync + 'static) -> Self {
-        let shared = Inner {
+        let inner = Inner {
             live: Live::new(),
             podium: Podium::default(),
             name: Box::new(name),
-            turn: Mutex::default(),
+            update_lock: Mutex::default(),
         };
-        Self(Arc::new(shared))
+        Self(Arc::new(inner))
     }
 
     /// Sends the leaders and the figures to all browsers. What has not changed is not sent again.
@@ -73,38 +74,31 @@ impl Page {
     ///
     /// Returns an error if they cannot be written as JSON.
     pub fn show(&self, leaders: Vec<Score>, figures: &[Figure]) -> serde_json::Result<()> {
-        let shared = &*self.0;
-        let _turn = shared.turn.lock();
+        let inner = &*self.0;
+        let _updating = inner.update_lock.lock();
 
-        let entry = |Place { place, score }: Place| {
-            let Score { points, participant } = score;
-            Entry {
-                place,
-                participant,
-                name: (shared.name)(participant),
-                points,
-            }
-        };
-
-        let all = leaders
+        let places = leaders
             .iter()
             .enumerate()
-            .map(|(place, score)| entry(Place { place, score: *score }))
-            .collect();
+            .map(|(place, score)| Place { place, score: *score });
+        let state = self.snapshot(places, figures);
+        let change = self.snapshot(inner.podium.show(leaders), figures);
 
-        let all = Snapshot {
-            entries: all,
+        inner.live.advance(&state, &change)
+    }
+
+    fn snapshot<'a>(&self, places: impl IntoIterator<Item = Place>, figures: &'a [Figure]) -> Snapshot<'a> {
+        let entries = places.into_iter().map(|Place { place, score }| Leader {
+            place,
+            participant: score.participant,
+            name: (self.0.name)(score.participant),
+            points: score.points,
+        });
+
+        Snapshot {
+            entries: entries.collect(),
             figures,
-        };
-        let changed = shared.podium.show(leaders).into_iter().map(entry).collect();
-
-        shared.live.advance(
-            &all,
-            &Snapshot {
-                entries: changed,
-                figures,
-            },
-        )
+        }
     }
 
     /// The leaders, for other followers.

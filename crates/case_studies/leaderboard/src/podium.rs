@@ -1,3 +1,5 @@
+//! Sends the leaders of a single board to followers, such as open pages.
+
 use service::{Followed, Follower};
 
 use super::Score;
@@ -7,17 +9,17 @@ use super::Score;
 /// ```
 /// # let runtime = tokio::runtime::Builder::new_current_thread().build()?;
 /// # runtime.block_on(async {
-/// use service::News;
+/// use service::Update;
 /// use leaderboard::{Place, Podium, Score};
 ///
 /// let (one, two) = (Score { participant: 1, points: 10 }, Score { participant: 2, points: 20 });
 /// let podium = Podium::default();
 /// let mut follower = podium.follow();
 /// podium.show(vec![one]);
-/// assert_eq!(follower.next().await, Some(News::State(vec![one].into())));
+/// assert_eq!(follower.next().await, Some(Update::State(vec![one].into())));
 /// podium.show(vec![two, one]);
 /// let places = vec![Place { place: 0, score: two }, Place { place: 1, score: one }];
-/// assert_eq!(follower.next().await, Some(News::Change(places.into())));
+/// assert_eq!(follower.next().await, Some(Update::Change(places.into())));
 /// # });
 /// # Ok::<(), std::io::Error>(())
 /// ```
@@ -27,7 +29,7 @@ pub struct Podium(Followed<Vec<Score>, Vec<Place>>);
 /// A place on the board, and the score that has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// From 0, which is the first.
+    /// The index in the list of leaders, from 0.
     pub place: usize,
     /// The participant there, with the points.
     pub score: Score,
@@ -39,11 +41,13 @@ impl Podium {
     /// The list may be longer than the previous one, but not shorter, as on a [`Board`](super::Board).
     pub fn show(&self, leaders: Vec<Score>) -> Vec<Place> {
         let before = self.0.state().unwrap_or_default();
-        let has_changed = |(place, score): &(usize, &Score)| before.get(*place) != Some(*score);
-        let places = leaders.iter().enumerate().filter(has_changed);
-        let places: Vec<_> = places
-            .map(|(place, score)| Place { place, score: *score })
-            .collect();
+
+        let mut places = Vec::new();
+        for (place, score) in leaders.iter().copied().enumerate() {
+            if before.get(place) != Some(&score) {
+                places.push(Place { place, score });
+            }
+        }
 
         if !places.is_empty() {
             self.0.advance(leaders, places.clone());

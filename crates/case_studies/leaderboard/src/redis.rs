@@ -1,3 +1,8 @@
+//! The single board on Redis; `redis/store.rs` has the named boards.
+//!
+//! The board is a sorted set whose members are the numbers of the participants. On a cluster it is split into
+//! *parts*: several sorted sets, whose hash tags spread them over the nodes.
+
 use backends::{
     Error, ErrorKind, Redis, Result, hash_slot,
     redis_1::{Batch, KeyedCommand, Reply},
@@ -6,6 +11,7 @@ use redis::Value;
 
 use super::{Board, Score, Standing};
 
+mod keys;
 mod store;
 
 pub use store::RedisStore;
@@ -37,10 +43,10 @@ pub struct RedisBoard {
 }
 
 /// The number of parts on a cluster.
-const PARTS: u32 = 20;
-const SLOTS: u32 = 16_384;
-/// The most scores in a command, since a command blocks other clients.
-const TOGETHER: usize = 256;
+const CLUSTER_PARTS: u32 = 20;
+const HASH_SLOTS: u32 = 16_384;
+/// Commands are short, since each blocks the other clients.
+const MAX_SCORES_PER_COMMAND: usize = 256;
 
 impl RedisBoard {
     /// Opens the board with this name, which may already exist. `leaders` is the length of the list of
@@ -48,7 +54,7 @@ impl RedisBoard {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the name contains a `{`.
+    /// [`Invalid`](ErrorKind::Invalid) if the name contains a `{`.
     pub fn new(redis: Redis, name: &str, leaders: usize) -> Result<Self> {
         if name.contains('{') {
             let text = "the name of a board cannot contain {, which would select its hash slot";
@@ -57,8 +63,8 @@ impl RedisBoard {
 
         let name = format!("leaderboard:1:{name}");
         let keys = if redis.backend() == "redis-cluster" {
-            (0..PARTS)
-                .map(|part| format!("{name}:{{{}}}", tag(part)))
+            (0..CLUSTER_PARTS)
+                .map(|part| format!("{name}:{{{}}}", hash_tag(part)))
                 .collect()
         } else {
             [name].into()
@@ -67,13 +73,15 @@ impl RedisBoard {
         Ok(Self { redis, keys, leaders })
     }
 
-    /// Removes the board from the server.
+    /// Removes the board from the server. A dropped call may have removed some of its parts.
     ///
     /// # Errors
     ///
     /// The error of the server.
     pub async fn remove(&self) -> Result<()> {
-        self.ask("remove", &KeyedCommand::new(["UNLINK"])).await.map(drop)
+        self.send_to_all_parts("remove", &KeyedCommand::new(["UNLINK"]))
+            .await
+            .map(drop)
     }
 
     fn part(&self, participant: u32) -> usize {
@@ -81,7 +89,7 @@ impl RedisBoard {
     }
 
     /// Sends the command to all parts.
-    async fn ask(&self, op: &'static str, command: &KeyedCommand) -> Result<Vec<Value>> {
+    async fn send_to_all_parts(&self, op: &'static str, command: &KeyedCommand) -> Result<Vec<Value>> {
         let mut batch = Batch::with_capacity(self.keys.len());
         for key in &self.keys {
             batch.push_keyed(command, key.as_bytes());
@@ -98,6 +106,7 @@ impl RedisBoard {
             .collect()
     }
 
+    /// Adds up the replies of the parts.
     fn sum(&self, op: &'static str, counts: &[Value]) -> Result<u64> {
         let count = |value: &Value| match value {
             Value::Int(count) => u64::try_from(*count).ok(),
@@ -108,10 +117,10 @@ impl RedisBoard {
             .iter()
             .map(count)
             .sum::<Option<u64>>()
-            .ok_or_else(|| self.unlike(op))
+            .ok_or_else(|| self.corrupt(op))
     }
 
-    fn unlike(&self, op: &'static str) -> Error {
+    fn corrupt(&self, op: &'static str) -> Error {
         Error::new(
             ErrorKind::Corrupt,
             self.redis.backend(),
@@ -123,23 +132,18 @@ impl RedisBoard {
 
 impl Board for RedisBoard {
     async fn report(&self, scores: &[Score]) -> Result<()> {
-        let raise = || {
-            let mut command = KeyedCommand::new(["ZADD"]);
-            command.arg("GT");
-            (command, 0)
-        };
-
-        let mut commands: Vec<_> = self.keys.iter().map(|_| raise()).collect();
-        let mut batch = Batch::with_capacity(self.keys.len() + scores.len() / TOGETHER);
+        // For each part, the command that is being filled and the number of its scores.
+        let mut commands: Vec<_> = self.keys.iter().map(|_| (raise_command(), 0)).collect();
+        let mut batch = Batch::with_capacity(self.keys.len() + scores.len() / MAX_SCORES_PER_COMMAND);
         for score in scores.iter().filter(|score| score.points > 0) {
             let part = self.part(score.participant);
             let (command, count) = &mut commands[part];
             command.number(score.points.into()).arg(member(score.participant));
             *count += 1;
 
-            if *count == TOGETHER {
+            if *count == MAX_SCORES_PER_COMMAND {
                 batch.push_keyed(command, self.keys[part].as_bytes());
-                commands[part] = raise();
+                commands[part] = (raise_command(), 0);
             }
         }
 
@@ -161,12 +165,12 @@ impl Board for RedisBoard {
             .arg("WITHSCORES");
 
         let mut leaders = Vec::new();
-        for part in self.ask("leaders", &command).await? {
+        for part in self.send_to_all_parts("leaders", &command).await? {
             let Value::Array(items) = part else {
-                return Err(self.unlike("leaders"));
+                return Err(self.corrupt("leaders"));
             };
             for pair in items.chunks(2) {
-                leaders.push(score(pair).ok_or_else(|| self.unlike("leaders"))?);
+                leaders.push(parse_score(pair).ok_or_else(|| self.corrupt("leaders"))?);
             }
         }
 
@@ -183,13 +187,15 @@ impl Board for RedisBoard {
 
         let points: u32 = match self.send("standing", &batch).await?.pop() {
             Some(Value::Nil) => return Ok(None),
-            Some(Value::BulkString(points)) => number(&points).ok_or_else(|| self.unlike("standing"))?,
-            _ => return Err(self.unlike("standing")),
+            Some(Value::BulkString(points)) => {
+                parse_number(&points).ok_or_else(|| self.corrupt("standing"))?
+            }
+            _ => return Err(self.corrupt("standing")),
         };
 
         let mut command = KeyedCommand::new(["ZCOUNT"]);
         command.arg(format!("({points}")).arg("+inf");
-        let above = self.ask("standing", &command).await?;
+        let above = self.send_to_all_parts("standing", &command).await?;
         Ok(Some(Standing {
             rank: self.sum("standing", &above)? + 1,
             points,
@@ -197,14 +203,23 @@ impl Board for RedisBoard {
     }
 
     async fn ranked(&self) -> Result<u64> {
-        let counts = self.ask("ranked", &KeyedCommand::new(["ZCARD"])).await?;
+        let counts = self
+            .send_to_all_parts("ranked", &KeyedCommand::new(["ZCARD"]))
+            .await?;
         self.sum("ranked", &counts)
     }
 }
 
 backends::impl_debug!(RedisBoard { redis, leaders });
 
-/// Ten digits, so that the server sorts them in the order of the numbers.
+/// The beginning of a command that stores each score only if it is higher than the present one.
+fn raise_command() -> KeyedCommand {
+    let mut command = KeyedCommand::new(["ZADD"]);
+    command.arg("GT");
+    command
+}
+
+/// The member for a participant: ten digits, so that the server sorts them in the order of the numbers.
 fn member(participant: u32) -> [u8; 10] {
     let mut digits = [b'0'; 10];
     let mut rest = participant;
@@ -216,25 +231,27 @@ fn member(participant: u32) -> [u8; 10] {
     digits
 }
 
-fn score(pair: &[Value]) -> Option<Score> {
+/// Parses a member and its score in a reply.
+fn parse_score(pair: &[Value]) -> Option<Score> {
     let [Value::BulkString(participant), Value::BulkString(points)] = pair else {
         return None;
     };
 
     Some(Score {
-        points: number(points)?,
-        participant: number(participant)?,
+        points: parse_number(points)?,
+        participant: parse_number(participant)?,
     })
 }
 
-fn number(text: &[u8]) -> Option<u32> {
+fn parse_number(text: &[u8]) -> Option<u32> {
     str::from_utf8(text).ok()?.parse().ok()
 }
 
 /// The first number whose hash slot lies in this part of all slots.
-fn tag(part: u32) -> u32 {
-    let is_there = |tag: &u32| u32::from(hash_slot(tag.to_string().as_bytes())) * PARTS / SLOTS == part;
-    (0..).find(is_there).unwrap_or_default()
+fn hash_tag(part: u32) -> u32 {
+    let is_in_part =
+        |tag: &u32| u32::from(hash_slot(tag.to_string().as_bytes())) * CLUSTER_PARTS / HASH_SLOTS == part;
+    (0..).find(is_in_part).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -245,13 +262,15 @@ mod tests {
     fn parts_lie_evenly_on_the_masters_of_a_cluster() {
         for masters in [1, 2, 4, 5, 10, 20] {
             let mut parts = vec![0; masters as usize];
-            for part in 0..PARTS {
-                let slot = u32::from(hash_slot(format!("leaderboard:1:x:{{{}}}", tag(part)).as_bytes()));
-                parts[(slot * masters / SLOTS) as usize] += 1;
+            for part in 0..CLUSTER_PARTS {
+                let slot = u32::from(hash_slot(
+                    format!("leaderboard:1:x:{{{}}}", hash_tag(part)).as_bytes(),
+                ));
+                parts[(slot * masters / HASH_SLOTS) as usize] += 1;
             }
 
             assert!(
-                parts.iter().all(|count| *count == PARTS / masters),
+                parts.iter().all(|count| *count == CLUSTER_PARTS / masters),
                 "{masters}: {parts:?}"
             );
         }

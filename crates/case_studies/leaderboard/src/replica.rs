@@ -1,9 +1,15 @@
+//! A single board that processes share over a bus. Each publishes its reports, and reads the reports of all
+//! into a [`Leaderboard`] of its own.
+//!
+//! A message has a byte for the version, and then the participant and the points of each score, in 4 bytes
+//! each.
+
 use std::sync::Arc;
 
 use backends::{Error, ErrorKind, Result};
 use pubsub::{Bus, Event, Message, Options, Overflow, Start, Subscription, Topic};
 
-use super::{Board, Leaderboard, Score, Shape, Standing};
+use super::{Board, Leaderboard, Limits, Score, Standing};
 
 /// A board that reports over a bus, and reads from a copy in this process.
 ///
@@ -28,18 +34,22 @@ pub struct Replica {
 /// The first byte of a message. Messages of other versions are rejected.
 const VERSION: u8 = 1;
 /// The encoded length of a score in bytes.
-const LEN: usize = 8;
-/// The most scores in a message.
-const MOST: usize = 8_192;
+const SCORE_BYTES: usize = 8;
+/// The max number of scores in a message.
+const MAX_SCORES: usize = 8_192;
 
 impl<B: Bus> BusBoard<B> {
     /// Joins the board on this topic, and reads every earlier report that the bus still has.
     ///
     /// # Errors
     ///
-    /// `Unsupported` on a bus that may lose reports, such as Redis; otherwise those of [`Leaderboard::new`]
-    /// and [`Bus::subscribe`].
-    pub async fn join(bus: B, topic: Topic, shape: Shape) -> Result<(Self, Replica)> {
+    /// [`Unsupported`](ErrorKind::Unsupported) on a bus that may lose reports, such as Redis; otherwise those
+    /// of [`Leaderboard::new`] and [`Bus::subscribe`].
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped call leaves no subscription.
+    pub async fn join(bus: B, topic: Topic, limits: Limits) -> Result<(Self, Replica)> {
         let capability = bus.capability();
         let backend = capability.backend;
 
@@ -48,7 +58,7 @@ impl<B: Bus> BusBoard<B> {
             return Err(Error::new(ErrorKind::Unsupported, backend, "join", text));
         }
 
-        let board = Arc::new(Leaderboard::new(shape)?);
+        let board = Arc::new(Leaderboard::new(limits)?);
         let start = if capability.replay {
             Start::Beginning
         } else {
@@ -71,7 +81,7 @@ impl<B: Bus> BusBoard<B> {
 impl<B: Bus> Board for BusBoard<B> {
     async fn report(&self, scores: &[Score]) -> Result<()> {
         let messages = scores
-            .chunks(MOST)
+            .chunks(MAX_SCORES)
             .map(|scores| Message::new(&self.topic, encode(scores)));
 
         self.bus
@@ -101,9 +111,10 @@ impl Replica {
     ///
     /// # Errors
     ///
-    /// `Unavailable` if reports are missing: some points may be too low until they are reported again.
-    /// `Corrupt` for a message that is not a report. `Invalid` for a report with scores beyond the limits of
-    /// the board; the other scores of the message count.
+    /// [`Unavailable`](ErrorKind::Unavailable) if reports are missing: some points may be too low until they
+    /// are reported again. [`Corrupt`](ErrorKind::Corrupt) for a message that is not a report.
+    /// [`Invalid`](ErrorKind::Invalid) for a report with scores beyond the limits of the board; the other
+    /// scores of the message count.
     pub async fn next(&mut self) -> Result<Option<&[Score]>> {
         let error = |kind, text: String| Err(Error::new(kind, self.backend, "next", text));
         match self.reports.next().await {
@@ -119,10 +130,14 @@ impl Replica {
                 };
 
                 self.scores.extend(scores);
-                let raised = self.scores.iter().map(|score| self.board.raise(*score).map(drop));
 
-                // Continue after a score that does not fit.
-                raised.fold(Ok(()), Result::and)?;
+                // The scores after one that does not fit count, too.
+                let mut result = Ok(());
+                for score in &self.scores {
+                    result = result.and(self.board.raise(*score).map(drop));
+                }
+                result?;
+
                 Ok(Some(&self.scores))
             }
             Some(Event::Lagged(lost)) => error(ErrorKind::Unavailable, format!("{lost} reports are missing")),
@@ -134,7 +149,7 @@ impl Replica {
 }
 
 fn encode(scores: &[Score]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(1 + scores.len() * LEN);
+    let mut bytes = Vec::with_capacity(1 + scores.len() * SCORE_BYTES);
     bytes.push(VERSION);
 
     for Score { points, participant } in scores {
@@ -146,7 +161,7 @@ fn encode(scores: &[Score]) -> Vec<u8> {
 
 fn decode(bytes: &[u8]) -> Option<impl Iterator<Item = Score>> {
     let scores = bytes.strip_prefix(&[VERSION])?;
-    let (scores, rest) = scores.as_chunks::<LEN>();
+    let (scores, rest) = scores.as_chunks::<SCORE_BYTES>();
     rest.is_empty().then(|| {
         scores.iter().map(|[a, b, c, d, points @ ..]| Score {
             participant: u32::from_le_bytes([*a, *b, *c, *d]),

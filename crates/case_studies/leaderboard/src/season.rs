@@ -1,35 +1,13 @@
-//! The settings of a board, and the rule that says which season a time is in.
+//! The rule that says which season a time is in.
+//!
+//! Nothing happens when a season ends. A board stores one season and a [`Schedule`], and every later season
+//! is computed from these two.
 
 use std::time::Duration;
 
-use backends::{Error, Result};
 use clock::Time;
 
-/// How the points of a participant add up.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Scoring {
-    /// The highest points ever reported count, as in a game with single runs.
-    #[default]
-    Highest,
-    /// All reported points are added up. Negative ones are subtracted.
-    Sum,
-}
-
-/// The settings of a board.
-///
-/// At the end of a season, its table becomes final, and the next season begins with an empty one.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Settings {
-    /// The title to show, up to 200 bytes; the name of the board if it is empty.
-    pub title: Box<str>,
-    /// How points add up. A change applies to later reports.
-    pub scoring: Scoring,
-    /// When the present season ends. If it is `None`, it ends after its length or, without a length, never.
-    pub season_ends: Option<Time>,
-    /// The length of the seasons after the present one. Without it, the next season has no end.
-    pub season_length: Option<Duration>,
-}
+use crate::Calendar;
 
 /// A season of a board.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,86 +20,81 @@ pub struct Season {
     pub ends: Option<Time>,
 }
 
-/// The shortest season.
-const SHORTEST: Duration = Duration::from_secs(1);
-const TITLE: usize = 200;
-
-impl Settings {
-    /// Checks settings that apply from `now` on.
-    pub(super) fn check(&self, now: Time) -> Result<()> {
-        if self.title.len() > TITLE || self.title.chars().any(char::is_control) {
-            return Err(Error::never(format!(
-                "a title has up to {TITLE} bytes and no control characters"
-            )));
-        }
-
-        if self.season_ends.is_some_and(|ends| ends <= now) {
-            return Err(Error::never("the end of the season has passed"));
-        }
-
-        if self.season_length.is_some_and(|length| length < SHORTEST) {
-            return Err(Error::never("a season must last for a second or more"));
-        }
-        Ok(())
-    }
+/// When seasons end, unless a time is given.
+#[derive(Clone, Debug)]
+pub(crate) enum Schedule {
+    /// They have no end.
+    Open,
+    Length(Duration),
+    Calendar(Calendar),
 }
 
 impl Season {
-    /// The season at `now` of a board that gets these settings. `present` is its season so far.
-    pub(super) fn set(present: Option<Self>, settings: &Settings, now: Time) -> Self {
-        let Self { number, began, .. } = present.unwrap_or(Self {
-            number: 1,
-            began: now,
-            ends: None,
-        });
+    /// The season of a board that gets new settings at `now`. `present` is its season so far, if the board
+    /// exists. It ends at `ends`, or else by the schedule.
+    pub(crate) fn reschedule(
+        present: Option<Self>,
+        ends: Option<Time>,
+        schedule: &Schedule,
+        now: Time,
+    ) -> Self {
+        let number = present.map_or(1, |present| present.number);
+        let began = present.map_or(now, |present| present.began);
 
-        let after_length = settings.season_length.map(|length| {
-            // A season that is older than this ends at a multiple of the length.
-            let lengths = now.since(began).as_nanos() / length.as_nanos().max(1);
-            later(began, length, lengths + 1)
-        });
+        let scheduled_end = match schedule {
+            Schedule::Open => None,
+            // A season that is older than the length ends at the next multiple of it.
+            Schedule::Length(length) => Some(add_lengths(
+                began,
+                *length,
+                count_lengths(began, now, *length) + 1,
+            )),
+            Schedule::Calendar(calendar) => Some(calendar.start_of(calendar.index_of(now) + 1)),
+        };
 
         Self {
             number,
             began,
-            ends: settings.season_ends.or(after_length),
+            ends: ends.or(scheduled_end),
         }
     }
 
-    /// The season at `now`, if this one is followed by seasons of this length.
-    pub(super) fn at(self, length: Option<Duration>, now: Time) -> Self {
-        let Some(ends) = self.ends.filter(|ends| *ends <= now) else {
+    /// The season at `now`, if those after this one follow the schedule.
+    pub(crate) fn at(self, schedule: &Schedule, now: Time) -> Self {
+        let Some(ended) = self.ends.filter(|ends| *ends <= now) else {
             return self;
         };
 
-        let Some(length) = length else {
-            return Self {
-                number: self.number.saturating_add(1),
-                began: ends,
-                ends: None,
-            };
+        // `skipped` counts the whole seasons between this one and that of `now`.
+        let (skipped, began, ends) = match schedule {
+            Schedule::Open => (0, ended, None),
+            Schedule::Length(length) => {
+                let skipped = count_lengths(ended, now, *length);
+                let began = add_lengths(ended, *length, skipped);
+                (skipped, began, Some(add_lengths(began, *length, 1)))
+            }
+            Schedule::Calendar(calendar) => {
+                let index = calendar.index_of(now);
+                let skipped = u128::try_from(index - calendar.index_of(ended)).unwrap_or(0);
+                // This season may have ended in the middle of a period.
+                let began = calendar.start_of(index).max(ended);
+                (skipped, began, Some(calendar.start_of(index + 1)))
+            }
         };
 
-        let passed = now.since(ends).as_nanos() / length.as_nanos().max(1);
-        let number = self
-            .number
-            .saturating_add(1)
-            .saturating_add(u32::try_from(passed).unwrap_or(u32::MAX));
-
-        Self {
-            number,
-            began: later(ends, length, passed),
-            ends: Some(later(ends, length, passed + 1)),
-        }
+        let number = u32::try_from(u128::from(self.number) + 1 + skipped).unwrap_or(u32::MAX);
+        Self { number, began, ends }
     }
 }
 
-fn later(from: Time, length: Duration, times: u128) -> Time {
-    let nanos = length.as_nanos().saturating_mul(times);
-    Time::from_nanos(
-        from.as_nanos()
-            .saturating_add(u64::try_from(nanos).unwrap_or(u64::MAX)),
-    )
+/// How many whole lengths fit between two times.
+fn count_lengths(from: Time, to: Time, length: Duration) -> u128 {
+    to.since(from).as_nanos() / length.as_nanos().max(1)
+}
+
+fn add_lengths(from: Time, length: Duration, count: u128) -> Time {
+    let nanos = u64::try_from(length.as_nanos().saturating_mul(count)).unwrap_or(u64::MAX);
+    Time::from_nanos(from.as_nanos().saturating_add(nanos))
 }
 
 #[cfg(test)]
@@ -156,17 +129,18 @@ mod tests {
                 began: at(began),
                 ends: ends.map(at),
             };
-            assert_eq!(first.at(length, at(now)), season, "{length:?} {now}");
+            assert_eq!(
+                first.at(&length.map_or(Schedule::Open, Schedule::Length), at(now)),
+                season,
+                "{length:?} {now}"
+            );
         }
     }
 
     #[test]
     fn the_same_settings_again_change_no_season() {
-        let settings = Settings {
-            season_length: Some(Duration::from_secs(WEEK)),
-            ..Settings::default()
-        };
-        let new = Season::set(None, &settings, at(50));
+        let weekly = Schedule::Length(Duration::from_secs(WEEK));
+        let new = Season::reschedule(None, None, &weekly, at(50));
 
         assert_eq!(
             new,
@@ -177,12 +151,91 @@ mod tests {
             }
         );
 
-        assert_eq!(Season::set(Some(new), &settings, at(40 + WEEK)), new);
+        assert_eq!(Season::reschedule(Some(new), None, &weekly, at(40 + WEEK)), new);
         // A season that has had no end so far does not end in the past.
         let old = Season { ends: None, ..new };
         assert_eq!(
-            Season::set(Some(old), &settings, at(60 + 2 * WEEK)).ends,
+            Season::reschedule(Some(old), None, &weekly, at(60 + 2 * WEEK)).ends,
             Some(at(50 + 3 * WEEK))
         );
+    }
+
+    #[test]
+    fn calendar_seasons_end_at_local_midnight() {
+        use crate::Period::{Day, Month, Week, Year};
+
+        let time = |text: &str| {
+            at(text
+                .parse::<jiff::Timestamp>()
+                .unwrap()
+                .as_second()
+                .cast_unsigned())
+        };
+        let created = time("2027-03-26T12:00Z");
+
+        for (period, zone, now, number, began, ends) in [
+            // The day on which the clocks go forward has 23 hours.
+            (
+                Day,
+                "Europe/Berlin",
+                "2027-03-28T12:00Z",
+                3,
+                "2027-03-27T23:00Z",
+                "2027-03-28T22:00Z",
+            ),
+            // This one has no midnight.
+            (
+                Day,
+                "Asia/Beirut",
+                "2027-03-27T22:00Z",
+                3,
+                "2027-03-27T22:00Z",
+                "2027-03-28T21:00Z",
+            ),
+            (
+                Week,
+                "UTC",
+                "2027-03-28T23:59Z",
+                1,
+                "2027-03-26T12:00Z",
+                "2027-03-29T00:00Z",
+            ),
+            (
+                Week,
+                "Asia/Tokyo",
+                "2027-03-28T15:00Z",
+                2,
+                "2027-03-28T15:00Z",
+                "2027-04-04T15:00Z",
+            ),
+            (
+                Month,
+                "America/New_York",
+                "2028-03-01T04:00Z",
+                12,
+                "2028-02-01T05:00Z",
+                "2028-03-01T05:00Z",
+            ),
+            (
+                Year,
+                "UTC",
+                "2030-01-01T00:00Z",
+                4,
+                "2030-01-01T00:00Z",
+                "2031-01-01T00:00Z",
+            ),
+        ] {
+            let schedule = Schedule::Calendar(Calendar::new(period, zone).unwrap());
+            let first = Season::reschedule(None, None, &schedule, created);
+            let expected = Season {
+                number,
+                began: time(began),
+                ends: Some(time(ends)),
+            };
+            assert_eq!(first.at(&schedule, time(now)), expected, "{period:?} {zone}");
+
+            // The last time that can be stored is in a season, too.
+            assert!(first.at(&schedule, Time::from_nanos(u64::MAX)).number > number);
+        }
     }
 }

@@ -1,231 +1,233 @@
 //! All boards of a service, as a pure function of the commands that changed them.
+//!
+//! Commands have increasing numbers. The state is saved in *parts*: the settings of a board, and the table of
+//! each of its seasons. Each part knows the number of the command that changed it last, so a store can save
+//! only those that have changed.
 
 use std::{collections::BTreeMap, ops::Bound};
 
 use backends::{Error, ErrorKind, Result};
 use clock::Time;
 
-use super::{
-    BoardInfo, Reported, Row, Scoring,
+use crate::{
+    BoardDetails, Options, Reported, Row, Scoring, Settings,
     batch::entries,
-    command::{Command, Reader, Writer},
+    codec::{Reader, Writer},
+    command::{Command, Report},
+    ranking::Conflict,
     requests::Requests,
     stored_settings::StoredSettings,
     table::Table,
 };
 
+/// Stands for the settings where a [`Part`] has a season. Seasons are numbered from 1.
+const SETTINGS_PART: u32 = 0;
+/// A table is saved in blocks of about this many bytes.
+const BLOCK_BYTES: usize = 8 << 20;
+
 /// The boards by their names. Commands that are applied in the same order give the same state.
 #[derive(Debug, Default)]
-pub(super) struct State {
+pub(crate) struct State {
     boards: BTreeMap<Box<str>, Board>,
-    /// The boards that were removed, each with the number of the command.
-    removed: BTreeMap<Box<str>, u64>,
-    /// The number of the last command.
-    last: u64,
+    /// What was removed and may still be saved, each with the number of the command that removed it.
+    removals: BTreeMap<Removal, u64>,
+    last_command: u64,
 }
 
 #[derive(Debug)]
 struct Board {
     settings: StoredSettings,
     requests: Requests,
-    tables: BTreeMap<u32, Tracked<Table>>,
-    /// The number of the command that changed it last, apart from the tables.
-    changed: u64,
+    /// The number of the command that changed the settings or the requests last.
+    changed_by: u64,
+    /// The seasons that have had points, by their numbers.
+    seasons: BTreeMap<u32, SeasonTable>,
 }
 
-#[derive(Debug, Default)]
-struct Tracked<T> {
-    value: T,
-    /// The number of the command that changed it last.
-    changed: u64,
+#[derive(Debug)]
+struct SeasonTable {
+    table: Table,
+    changed_by: u64,
 }
 
 /// The result of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(crate) enum Outcome {
     /// Whether a board was created, or whether something was there to remove.
     Done(bool),
     Reported(Reported),
+    Refused(Conflict),
 }
 
-/// A part of the state, as it is stored.
+/// A part of the state, as it is saved.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Part {
-    pub(super) board: Box<str>,
-    /// 0 for the settings, otherwise the season of the table.
-    pub(super) season: u32,
-    pub(super) blocks: Vec<Vec<u8>>,
+pub(crate) struct Part {
+    pub(crate) board: Box<str>,
+    /// The season of a table, or [`SETTINGS_PART`].
+    pub(crate) season: u32,
+    pub(crate) blocks: Vec<Vec<u8>>,
 }
 
-/// The bytes of a block of a table.
-const BLOCK: usize = 8 << 20;
+/// A season of a board, or else the whole board, that was removed.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Removal {
+    pub(crate) board: Box<str>,
+    pub(crate) season: Option<u32>,
+}
 
 impl State {
-    /// Applies the command with this number.
-    pub(super) fn apply(&mut self, number: u64, command: &[u8]) -> Result<Outcome> {
-        let (command, board, now) = Command::read(command).ok_or_else(corrupt)?;
-        self.last = number;
+    /// Applies the stored command with this number.
+    pub(crate) fn apply(&mut self, number: u64, command: &[u8]) -> Result<Outcome> {
+        let (command, name, now) = Command::read(command).ok_or_else(corrupt)?;
+        self.last_command = number;
 
-        match command {
-            Command::Save(settings) => {
-                let old = self.boards.get_mut(board);
-                let is_new = old.is_none();
-                let settings = StoredSettings::new(old.as_ref().map(|old| &old.settings), &settings, now);
-
-                if let Some(old) = old {
-                    old.settings = settings;
-                    old.changed = number;
-                } else {
-                    let new = Board {
-                        changed: number,
-                        ..Board::new(settings, Requests::default())
-                    };
-                    self.boards.insert(board.into(), new);
-                }
-
-                Ok(Outcome::Done(is_new))
+        let board = self.boards.get_mut(name);
+        Ok(match (command, board) {
+            (Command::Save(settings, options), Some(board)) => board.save(settings, options, now, number),
+            (Command::Save(settings, options), None) => {
+                let settings = StoredSettings::new(None, settings, options, now);
+                self.boards
+                    .insert(name.into(), Board::new(settings, Requests::default(), number));
+                Outcome::Done(true)
             }
-            Command::Remove => {
-                let is_there = self.boards.remove(board).is_some();
-                if is_there {
-                    self.removed.insert(board.into(), number);
-                }
-                Ok(Outcome::Done(is_there))
+
+            (Command::Report(report), Some(board)) => board.report(report, now, number),
+            (Command::Report(_), None) => Outcome::Reported(Reported::NoBoard),
+
+            // The other commands remove something.
+            (_, None) => Outcome::Done(false),
+            (Command::Remove, Some(_)) => {
+                self.boards.remove(name);
+                self.record_removal(name, None);
+                Outcome::Done(true)
             }
-            Command::Report { request, points } => {
-                let Some(board) = self.boards.get_mut(board) else {
-                    return Ok(Outcome::Reported(Reported::NoBoard));
-                };
-
-                if let Some(request) = request {
-                    if let Some(is_same) = board.requests.find(&request) {
-                        let reported = if is_same {
-                            Reported::Repeated
-                        } else {
-                            Reported::RequestDiffers
-                        };
-                        return Ok(Outcome::Reported(reported));
-                    }
-
-                    board.requests.add(request, now);
-                    board.changed = number;
+            (Command::RemoveSeason(season), Some(board)) => {
+                let existed = board.seasons.remove(&season).is_some();
+                if existed {
+                    self.record_removal(name, Some(season));
                 }
-
-                let season = board.settings.season(now).number;
-                let table = board.tables.entry(season).or_default();
-                table.changed = number;
-
-                for entry in entries(points) {
-                    table.value.report(entry, board.settings.scoring);
-                }
-                Ok(Outcome::Reported(Reported::Counted(season)))
+                Outcome::Done(existed)
             }
-            Command::RemoveParticipant(id) => {
-                let table = self.boards.get_mut(board).and_then(|board| {
-                    let season = board.settings.season(now).number;
-                    board.tables.get_mut(&season)
-                });
-
-                let Some(table) = table else {
-                    return Ok(Outcome::Done(false));
-                };
-
-                table.changed = number;
-                Ok(Outcome::Done(table.value.remove(id)))
+            (Command::RemoveParticipant(id), Some(board)) => {
+                let present = board.settings.season(now).number;
+                board.remove_participant(Some(present), id, number)
             }
-        }
+            (Command::RemoveParticipantFrom { season, id }, Some(board)) => {
+                board.remove_participant(season, id, number)
+            }
+        })
     }
 
-    /// The number of the last command.
-    pub(super) const fn last(&self) -> u64 {
-        self.last
+    pub(crate) fn board(&self, name: &str, now: Time) -> Option<BoardDetails> {
+        self.boards.get(name).map(|board| board.details(name, now))
     }
 
-    pub(super) fn board(&self, name: &str, now: Time) -> Option<BoardInfo> {
-        self.boards.get(name).map(|board| board.info(name, now))
-    }
-
-    pub(super) fn boards(&self, after: &str, most: usize, now: Time) -> Vec<BoardInfo> {
-        let boards = self
-            .boards
-            .range::<str, _>((Bound::Excluded(after), Bound::Unbounded));
-        boards
-            .take(most)
-            .map(|(name, board)| board.info(name, now))
+    pub(crate) fn boards(&self, after: &str, max: usize, now: Time) -> Vec<BoardDetails> {
+        self.boards
+            .range::<str, _>((Bound::Excluded(after), Bound::Unbounded))
+            .take(max)
+            .map(|(name, board)| board.details(name, now))
             .collect()
     }
 
-    pub(super) fn rows(&mut self, board: &str, season: u32, after: u64, most: usize) -> Vec<Row> {
+    pub(crate) fn rows(&mut self, board: &str, season: u32, offset: u64, max: usize) -> Vec<Row> {
         self.table(board, season)
-            .map_or_else(Vec::new, |table| table.rows(after, most))
+            .map_or_else(Vec::new, |table| table.rows(offset, max))
     }
 
-    pub(super) fn around(&mut self, board: &str, season: u32, id: &str, near: usize) -> Vec<Row> {
+    pub(crate) fn around(&mut self, board: &str, season: u32, id: &str, neighbours: usize) -> Vec<Row> {
         self.table(board, season)
-            .map_or_else(Vec::new, |table| table.around(id, near))
+            .map_or_else(Vec::new, |table| table.around(id, neighbours))
     }
 
     fn table(&mut self, board: &str, season: u32) -> Option<&mut Table> {
-        Some(&mut self.boards.get_mut(board)?.tables.get_mut(&season)?.value)
+        let board = self.boards.get_mut(board)?;
+        Some(&mut board.seasons.get_mut(&season)?.table)
+    }
+
+    fn record_removal(&mut self, board: &str, season: Option<u32>) {
+        let removal = Removal {
+            board: board.into(),
+            season,
+        };
+        self.removals.insert(removal, self.last_command);
+    }
+}
+
+/// Saving and restoring.
+#[cfg_attr(
+    not(feature = "disk"),
+    expect(dead_code, reason = "only the store on disk uses all of it")
+)]
+impl State {
+    pub(crate) const fn last_command(&self) -> u64 {
+        self.last_command
     }
 
     /// The parts for which `is_wanted` returns true. It gets the number of the command that changed a part
     /// last.
-    pub(super) fn parts(&self, is_wanted: impl Fn(u64) -> bool) -> Vec<Part> {
+    pub(crate) fn parts(&self, is_wanted: impl Fn(u64) -> bool) -> Vec<Part> {
         let mut parts = Vec::new();
         for (name, board) in &self.boards {
-            if is_wanted(board.changed) {
+            if is_wanted(board.changed_by) {
                 parts.push(Part {
                     board: name.clone(),
-                    season: 0,
+                    season: SETTINGS_PART,
                     blocks: vec![board.write()],
                 });
             }
 
-            for (season, table) in board.tables.iter().filter(|(_, table)| is_wanted(table.changed)) {
-                let blocks = table
-                    .value
-                    .batches(BLOCK)
-                    .into_iter()
-                    .map(|batch| batch.as_bytes().to_vec());
-
-                parts.push(Part {
-                    board: name.clone(),
-                    season: *season,
-                    blocks: blocks.collect(),
-                });
+            for (season, SeasonTable { table, changed_by }) in &board.seasons {
+                if is_wanted(*changed_by) {
+                    parts.push(Part {
+                        board: name.clone(),
+                        season: *season,
+                        blocks: table.blocks(BLOCK_BYTES),
+                    });
+                }
             }
         }
 
         parts
     }
 
-    /// The boards that were removed since the last call of [`saved`](Self::saved). A new one may have the
-    /// name.
-    pub(super) fn removed(&self) -> Vec<Box<str>> {
-        self.removed.keys().cloned().collect()
+    /// What was removed since the state was [saved](Self::mark_saved). It may have been created again since.
+    pub(crate) fn removals(&self) -> Vec<Removal> {
+        self.removals.keys().cloned().collect()
     }
 
-    /// The state is stored as it was after the command with this number.
-    pub(super) fn saved(&mut self, number: u64) {
-        self.removed.retain(|_, removed| *removed > number);
+    /// Notes that the state is saved as it was after the command with this number.
+    pub(crate) fn mark_saved(&mut self, number: u64) {
+        self.removals.retain(|_, removed_by| *removed_by > number);
     }
 
-    /// All boards in one piece.
+    /// Restores a block of a part. The settings of a board come before its tables, and the blocks of a table
+    /// in their order.
+    pub(crate) fn restore(&mut self, board: &str, season: u32, block: &[u8]) -> Result<()> {
+        if season == SETTINGS_PART {
+            self.boards
+                .insert(board.into(), Board::read(block).ok_or_else(corrupt)?);
+            return Ok(());
+        }
+
+        let board = self.boards.get_mut(board).ok_or_else(corrupt)?;
+        let table = board.table_to_change(season, 0);
+        for entry in entries(block) {
+            // Each participant occurs once, so every scoring gives the same total.
+            table.report(entry, Scoring::Sum);
+        }
+        Ok(())
+    }
+
+    /// All boards in one piece: the board, the season, the length and the bytes of each block.
     #[cfg(feature = "kafka")]
-    pub(super) fn copy(&self) -> Vec<u8> {
+    pub(crate) fn snapshot(&self) -> Vec<u8> {
         let mut writer = Writer::default();
-        for Part {
-            board,
-            season,
-            blocks,
-        } in self.parts(|_| true)
-        {
-            for block in blocks {
-                writer
-                    .text(&board)
-                    .number(season.into())
-                    .number(block.len() as u64);
+        for part in self.parts(|_| true) {
+            for block in part.blocks {
+                writer.text(&part.board);
+                writer.number(part.season.into());
+                writer.number(block.len() as u64);
                 writer.bytes.extend_from_slice(&block);
             }
         }
@@ -233,53 +235,105 @@ impl State {
         writer.bytes
     }
 
-    /// The boards in a [`copy`](Self::copy).
+    /// Restores the boards in a [`snapshot`](Self::snapshot).
     #[cfg(feature = "kafka")]
-    pub(super) fn of_copy(copy: &[u8]) -> Option<Self> {
+    pub(crate) fn from_snapshot(snapshot: &[u8]) -> Option<Self> {
         let mut state = Self::default();
-        let mut reader = Reader(copy);
-        while !reader.0.is_empty() {
+        let mut reader = Reader::new(snapshot);
+        while !reader.rest.is_empty() {
             let board = reader.text()?;
-            let season = u32::try_from(reader.number()?).ok()?;
-            let length = usize::try_from(reader.number()?).ok()?;
-            let (block, rest) = reader.0.split_at_checked(length)?;
-            reader.0 = rest;
-            state.restore(board, season, block).ok()?;
+            let season = reader.season()?;
+            let len = usize::try_from(reader.number()?).ok()?;
+            state.restore(board, season, reader.bytes(len)?).ok()?;
         }
 
         Some(state)
     }
-
-    /// Restores a block of a part. The settings of a board come first.
-    pub(super) fn restore(&mut self, board: &str, season: u32, block: &[u8]) -> Result<()> {
-        if season == 0 {
-            self.boards
-                .insert(board.into(), Board::read(block).ok_or_else(corrupt)?);
-            return Ok(());
-        }
-
-        let tables = &mut self.boards.get_mut(board).ok_or_else(corrupt)?.tables;
-        let table = &mut tables.entry(season).or_default().value;
-        entries(block).for_each(|entry| table.report(entry, Scoring::Highest));
-        Ok(())
-    }
 }
 
+/// In these methods, `command` is the number of the command that is being applied.
 impl Board {
-    fn new(settings: StoredSettings, requests: Requests) -> Self {
+    const fn new(settings: StoredSettings, requests: Requests, command: u64) -> Self {
         Self {
             settings,
             requests,
-            tables: BTreeMap::new(),
-            changed: 0,
+            changed_by: command,
+            seasons: BTreeMap::new(),
         }
     }
 
-    fn info(&self, name: &str, now: Time) -> BoardInfo {
-        let participants = |season| self.tables.get(&season).map_or(0, |table| table.value.ranked());
-        self.settings.info(name, now, participants)
+    fn save(&mut self, settings: Settings, options: Options, now: Time, command: u64) -> Outcome {
+        let settings = StoredSettings::new(Some(&self.settings), settings, options, now);
+        if settings.ranking() != self.settings.ranking() && !self.seasons.is_empty() {
+            return Outcome::Refused(Conflict::RankingIsFixed);
+        }
+
+        self.settings = settings;
+        self.changed_by = command;
+        Outcome::Done(false)
     }
 
+    fn report(&mut self, report: Report<'_>, now: Time, command: u64) -> Outcome {
+        let decimals = self.settings.ranking().decimals;
+        if report.decimals != decimals {
+            return Outcome::Refused(Conflict::Decimals(decimals));
+        }
+
+        if let Some(request) = report.request {
+            match self.requests.has_same_content(&request) {
+                Some(true) => return Outcome::Reported(Reported::Repeated),
+                Some(false) => return Outcome::Reported(Reported::RequestDiffers),
+                None => self.requests.add(request, now),
+            }
+            self.changed_by = command;
+        }
+
+        let season = self.settings.season(now).number;
+        let scoring = self.settings.scoring();
+        let table = self.table_to_change(season, command);
+        for entry in entries(report.entries) {
+            table.report(entry, scoring);
+        }
+
+        Outcome::Reported(Reported::Counted(season))
+    }
+
+    /// Removes a participant from one season, or else from all.
+    fn remove_participant(&mut self, season: Option<u32>, id: &str, command: u64) -> Outcome {
+        let seasons = season.map_or(0..=u32::MAX, |season| season..=season);
+
+        let mut existed = false;
+        for (_, season) in self.seasons.range_mut(seasons) {
+            if season.table.remove(id) {
+                season.changed_by = command;
+                existed = true;
+            }
+        }
+
+        Outcome::Done(existed)
+    }
+
+    /// The table of a season, which is created if necessary and marked as changed.
+    fn table_to_change(&mut self, season: u32, command: u64) -> &mut Table {
+        let season = self.seasons.entry(season).or_insert_with(|| SeasonTable {
+            table: Table::new(self.settings.ranking()),
+            changed_by: command,
+        });
+
+        season.changed_by = command;
+        &mut season.table
+    }
+
+    fn details(&self, name: &str, now: Time) -> BoardDetails {
+        let season = self.settings.season(now);
+        let participants = self
+            .seasons
+            .get(&season.number)
+            .map_or(0, |season| season.table.ranked());
+        self.settings.details(name, season, participants)
+    }
+
+    /// The block of the settings part.
     fn write(&self) -> Vec<u8> {
         let mut writer = Writer::default();
         self.settings.write(&mut writer);
@@ -287,12 +341,11 @@ impl Board {
         writer.bytes
     }
 
-    fn read(bytes: &[u8]) -> Option<Self> {
-        let mut reader = Reader(bytes);
-        Some(Self::new(
-            StoredSettings::read(&mut reader)?,
-            Requests::read(&mut reader)?,
-        ))
+    fn read(block: &[u8]) -> Option<Self> {
+        let mut reader = Reader::new(block);
+        let settings = StoredSettings::read(&mut reader)?;
+        let requests = Requests::read(&mut reader)?;
+        Some(Self::new(settings, requests, 0))
     }
 }
 

@@ -2,10 +2,11 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use backends::{BoxFuture, Error, Result};
+use backends::{BoxFuture, Error, ErrorKind, Result};
 use clock::Time;
+use service::quote;
 
-use super::{Batch, Scoring, Season, Settings};
+use crate::{Batch, Options, Scoring, Season, Settings};
 
 /// A board and its present season.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,18 +25,38 @@ pub struct BoardInfo {
     pub participants: u64,
 }
 
+/// A board with its [`Options`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BoardDetails {
+    /// The board and its present season.
+    pub info: BoardInfo,
+    /// Its options.
+    pub options: Options,
+}
+
+impl BoardDetails {
+    /// Joins the two parts.
+    #[must_use]
+    pub const fn new(info: BoardInfo, options: Options) -> Self {
+        Self { info, options }
+    }
+}
+
 /// A participant on a board.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
-    /// From 1, each once. Among equal points, the first id in the order of its bytes is ahead.
+    /// The position in the table, from 1. Each occurs once; [`Ties`](crate::Ties) orders equal points.
+    #[doc(alias = "position")]
     pub place: u64,
-    /// One more than the number of participants with more points, so equal points share a rank: 1, 2, 2, 4.
+    /// One more than the number of participants who are ahead. By default, equal points share a rank: 1, 2,
+    /// 2, 4.
     pub rank: u64,
     /// The id.
     pub id: Box<str>,
     /// The name, if one was reported.
     pub name: Option<Box<str>>,
-    /// The points.
+    /// The points, in units of the last [decimal](Options::decimals).
     pub points: i64,
 }
 
@@ -69,19 +90,29 @@ backends::contract! {
     /// Stores named boards.
     ///
     /// The name of a board is part of its URL: 1 to 64 letters, digits, dots, dashes or `_`, with a letter or
-    /// a digit first. All methods return the errors of the backend, and `Invalid` for arguments that no board
-    /// can have.
+    /// a digit first. Methods that change a board return [`Invalid`](ErrorKind::Invalid) for a name or an id
+    /// that cannot exist.
+    ///
+    /// *The errors of the backend* are [`Unavailable`](ErrorKind::Unavailable),
+    /// [`Timeout`](ErrorKind::Timeout) or [`Overloaded`](ErrorKind::Overloaded) if the storage does not
+    /// respond, [`Corrupt`](ErrorKind::Corrupt) for data that this release cannot read, and
+    /// [`Closed`](ErrorKind::Closed) after [`close`](Self::close).
+    ///
+    /// [`open`](crate::open) has an example.
     pub trait Store: fmt::Debug + Send + Sync + 'static {
         /// Describes how the backend differs from others.
         fn capability(&self) -> Capability;
 
-        /// Creates a board, or changes its settings; returns whether it is new.
+        /// Creates a board, or replaces its settings; returns whether it is new. The board then has the
+        /// default [`Options`].
         ///
         /// Not cancel safe, but safe to repeat.
         ///
         /// # Errors
         ///
-        /// `Invalid` for a wrong name, and for an end of the season before `now`; the errors of the backend.
+        /// [`Invalid`](ErrorKind::Invalid) for a wrong name, and for an end of the season before `now`;
+        /// [`Conflict`](ErrorKind::Conflict) if the board has had points, and their order or their decimals
+        /// would change; the errors of the backend.
         fn save(&self, board: &str, settings: &Settings, now: Time) -> impl Future<Output = Result<bool>> + Send;
 
         /// Removes a board with all its seasons; returns whether it was there.
@@ -93,7 +124,7 @@ backends::contract! {
         /// The errors of the backend.
         fn remove(&self, board: &str) -> impl Future<Output = Result<bool>> + Send;
 
-        /// Up to `most` boards in the order of their names, from the first one after `after`. Cancel safe.
+        /// Up to `max` boards in the order of their names, from the first one after `after`. Cancel safe.
         ///
         /// # Errors
         ///
@@ -101,7 +132,7 @@ backends::contract! {
         fn boards(
             &self,
             after: &str,
-            most: usize,
+            max: usize,
             now: Time,
         ) -> impl Future<Output = Result<Vec<BoardInfo>>> + Send;
 
@@ -122,7 +153,8 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// The errors of the backend.
+        /// [`Conflict`](ErrorKind::Conflict) if the batch has other decimals than the board; the errors of
+        /// the backend.
         fn report(
             &self,
             board: &str,
@@ -145,7 +177,7 @@ backends::contract! {
             now: Time,
         ) -> impl Future<Output = Result<bool>> + Send;
 
-        /// Up to `most` rows of the table of a season, from the first one after the place `after`. It is
+        /// Up to `max` rows of the table of a season, from the first one after the place `after`. It is
         /// empty for a season or a board that does not exist. Cancel safe.
         ///
         /// # Errors
@@ -156,11 +188,11 @@ backends::contract! {
             board: &str,
             season: u32,
             after: u64,
-            most: usize,
+            max: usize,
         ) -> impl Future<Output = Result<Vec<Row>>> + Send;
 
-        /// The row of a participant, between up to `near` rows before and after it; nothing without points.
-        /// Cancel safe.
+        /// The row of a participant, between up to `neighbours` rows before and after it; nothing without
+        /// points. Cancel safe.
         ///
         /// # Errors
         ///
@@ -170,8 +202,95 @@ backends::contract! {
             board: &str,
             season: u32,
             id: &str,
-            near: usize,
+            neighbours: usize,
         ) -> impl Future<Output = Result<Vec<Row>>> + Send;
+
+        /// Creates a board, or replaces its settings and options; returns whether it is new.
+        ///
+        /// Not cancel safe, but safe to repeat.
+        ///
+        /// # Errors
+        ///
+        /// Those of [`save`](Self::save); [`Invalid`](ErrorKind::Invalid) for too many decimals, and for both
+        /// a calendar and a length of seasons; [`Unsupported`](ErrorKind::Unsupported) from a backend without
+        /// options.
+        fn save_with_options(
+            &self,
+            board: &str,
+            settings: &Settings,
+            options: &Options,
+            now: Time,
+        ) -> impl Future<Output = Result<bool>> + Send {
+            async move {
+                if !settings.is_basic(options) {
+                    return Err(unsupported(self.capability(), "save_with_options"));
+                }
+                self.save(board, settings, now).await
+            }
+        }
+
+        /// A board with its options. Cancel safe.
+        ///
+        /// # Errors
+        ///
+        /// The errors of the backend.
+        fn details(&self, board: &str, now: Time) -> impl Future<Output = Result<Option<BoardDetails>>> + Send {
+            async move { Ok(self.board(board, now).await?.map(with_default_options)) }
+        }
+
+        /// Lists [`boards`](Self::boards) with their options. Cancel safe.
+        ///
+        /// # Errors
+        ///
+        /// The errors of the backend.
+        fn list_details(
+            &self,
+            after: &str,
+            max: usize,
+            now: Time,
+        ) -> impl Future<Output = Result<Vec<BoardDetails>>> + Send {
+            async move {
+                let boards = self.boards(after, max, now).await?;
+                Ok(boards.into_iter().map(with_default_options).collect())
+            }
+        }
+
+        /// Removes the table of a season; returns whether it has had points. All seasons keep their numbers,
+        /// and the present one goes on.
+        ///
+        /// Not cancel safe, but safe to repeat.
+        ///
+        /// # Errors
+        ///
+        /// [`Unsupported`](ErrorKind::Unsupported) from a backend that cannot do this; the errors of the
+        /// backend.
+        fn remove_season(&self, board: &str, season: u32) -> impl Future<Output = Result<bool>> + Send {
+            async move {
+                let _ = (board, season);
+                Err(unsupported(self.capability(), "remove_season"))
+            }
+        }
+
+        /// Removes the points and the name of a participant from one season or, with `None`, from all seasons
+        /// of a board; returns whether there were any.
+        ///
+        /// Not cancel safe, but safe to repeat.
+        ///
+        /// # Errors
+        ///
+        /// [`Unsupported`](ErrorKind::Unsupported) from a backend that cannot do this; the errors of the
+        /// backend.
+        fn remove_participant_from(
+            &self,
+            board: &str,
+            season: Option<u32>,
+            id: &str,
+        ) -> impl Future<Output = Result<bool>> + Send {
+            async move {
+                let _ = (board, season, id);
+                Err(unsupported(self.capability(), "remove_participant_from"))
+            }
+        }
 
         /// Checks that the backend answers. Cancel safe.
         ///
@@ -180,7 +299,7 @@ backends::contract! {
         /// Returns an error if the backend cannot serve requests now.
         fn health(&self) -> impl Future<Output = Result<()>> + Send;
 
-        /// Closes the store: later calls return `Closed`. Cancel safe.
+        /// Closes the store: later calls return [`Closed`](ErrorKind::Closed). Cancel safe.
         ///
         /// # Errors
         ///
@@ -205,14 +324,28 @@ impl Store for Arc<dyn DynStore> {
 
 /// Checks the name of a board.
 pub(super) fn check_board(name: &str) -> Result<()> {
-    let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
-    let begins_well = name.starts_with(|first: char| first.is_ascii_alphanumeric());
-    if begins_well && name.len() <= 64 && name.bytes().all(is_legal) {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
+    let begins_alphanumeric = name.starts_with(|first: char| first.is_ascii_alphanumeric());
+    if begins_alphanumeric && name.len() <= 64 && name.bytes().all(is_allowed) {
         return Ok(());
     }
 
     let text = format!(
-        "{name:?} is not a valid name of a board: 1 to 64 letters, digits, dots, dashes or _, with a letter or a digit first"
+        "{} is not a valid name of a board: 1 to 64 letters, digits, dots, dashes or _, with a letter or a digit first",
+        quote(name)
     );
     Err(Error::never(text))
+}
+
+fn with_default_options(info: BoardInfo) -> BoardDetails {
+    BoardDetails::new(info, Options::default())
+}
+
+fn unsupported(capability: Capability, op: &'static str) -> Error {
+    Error::new(
+        ErrorKind::Unsupported,
+        capability.backend,
+        op,
+        "this store lacks the operation",
+    )
 }

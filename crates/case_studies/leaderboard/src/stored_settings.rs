@@ -1,91 +1,94 @@
-use std::time::Duration;
+//! The settings of a board as every store keeps them: with the season in which they were saved.
 
 use clock::Time;
 
-use super::{
-    BoardInfo, Scoring, Season, Settings,
-    command::{Reader, Writer},
+use crate::{
+    BoardDetails, BoardInfo, Options, Scoring, Season, Settings,
+    codec::{Reader, Writer},
+    ranking::Ranking,
+    season::Schedule,
 };
 
-/// The settings of a board as they are stored.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct StoredSettings {
-    title: Box<str>,
-    pub(super) scoring: Scoring,
-    season_length: Option<Duration>,
-    /// The season when the settings were changed last; later ones follow from it.
+#[derive(Clone, Debug)]
+pub(crate) struct StoredSettings {
+    /// Its `season_ends` is always that of `season`.
+    settings: Settings,
+    options: Options,
+    schedule: Schedule,
+    /// The season when the settings were saved; later ones follow from it.
     season: Season,
 }
 
 impl StoredSettings {
-    /// The settings after a change at `now`.
-    pub(super) fn new(present: Option<&Self>, settings: &Settings, now: Time) -> Self {
-        let season = Season::set(present.map(|present| present.season(now)), settings, now);
-        let Settings {
-            title,
-            scoring,
-            season_length,
-            ..
-        } = settings.clone();
+    /// The settings after a change at `now`. `old` is `None` for a new board.
+    pub(crate) fn new(old: Option<&Self>, mut settings: Settings, options: Options, now: Time) -> Self {
+        let schedule = schedule(&settings, &options);
+        let present = old.map(|old| old.season(now));
+        let season = Season::reschedule(present, settings.season_ends, &schedule, now);
+        settings.season_ends = season.ends;
 
         Self {
-            title,
-            scoring,
-            season_length,
+            settings,
+            options,
+            schedule,
             season,
         }
     }
 
-    pub(super) fn season(&self, now: Time) -> Season {
-        self.season.at(self.season_length, now)
+    pub(crate) const fn scoring(&self) -> Scoring {
+        self.settings.scoring
     }
 
-    /// Describes the board. `participants` returns how many a season has.
-    pub(super) fn info(&self, name: &str, now: Time, participants: impl FnOnce(u32) -> u64) -> BoardInfo {
-        let season = self.season(now);
-        BoardInfo {
+    pub(crate) fn ranking(&self) -> Ranking {
+        Ranking::new(self.settings.scoring, &self.options)
+    }
+
+    pub(crate) fn season(&self, now: Time) -> Season {
+        self.season.at(&self.schedule, now)
+    }
+
+    /// Describes the board `name` in a season with this many participants.
+    pub(crate) fn details(&self, name: &str, season: Season, participants: u64) -> BoardDetails {
+        let info = BoardInfo {
             name: name.into(),
-            title: self.title.clone(),
-            scoring: self.scoring,
+            title: self.settings.title.clone(),
+            scoring: self.settings.scoring,
             season,
-            season_length: self.season_length,
-            participants: participants(season.number),
-        }
+            season_length: self.settings.season_length,
+            participants,
+        };
+
+        BoardDetails::new(info, self.options.clone())
     }
 
-    pub(super) fn write(&self, writer: &mut Writer) {
-        writer.settings(&Settings {
-            title: self.title.clone(),
-            scoring: self.scoring,
-            season_ends: self.season.ends,
-            season_length: self.season_length,
-        });
-
-        writer
-            .number(self.season.number.into())
-            .number(self.season.began.as_nanos());
+    pub(crate) fn write(&self, writer: &mut Writer) {
+        writer.settings(&self.settings, &self.options);
+        writer.number(self.season.number.into());
+        writer.number(self.season.began.as_nanos());
     }
 
-    pub(super) fn read(reader: &mut Reader<'_>) -> Option<Self> {
-        let Settings {
-            title,
-            scoring,
-            season_ends,
-            season_length,
-        } = reader.settings()?;
-
-        let number = u32::try_from(reader.number()?).ok()?;
+    pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        let (settings, options) = reader.settings()?;
+        let schedule = schedule(&settings, &options);
         let season = Season {
-            number,
+            number: reader.season()?,
             began: Time::from_nanos(reader.number()?),
-            ends: season_ends,
+            ends: settings.season_ends,
         };
 
         Some(Self {
-            title,
-            scoring,
-            season_length,
+            settings,
+            options,
+            schedule,
             season,
         })
+    }
+}
+
+fn schedule(settings: &Settings, options: &Options) -> Schedule {
+    match (&options.calendar, settings.season_length) {
+        (Some(calendar), _) => Schedule::Calendar(calendar.clone()),
+        (None, Some(length)) => Schedule::Length(length),
+        (None, None) => Schedule::Open,
     }
 }

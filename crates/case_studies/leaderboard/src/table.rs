@@ -1,26 +1,34 @@
-//! The participants of a season in order.
+//! The participants of one season, in the order of their places.
+//!
+//! Participants are sorted by their *merit*: the points, negated if the lowest points win. A report only
+//! stores the merit and marks the participant as *moved*. The next read brings the order up to date, so a
+//! participant who gets points many times in between is sorted in once.
 
 use std::{cmp::Ordering, hash::BuildHasher, mem};
 
 use hashbrown::{DefaultHashBuilder, HashTable, hash_table};
 
-use super::{
-    HIGHEST_TOTAL, Row, Scoring,
-    batch::{Batch, Entry},
-    id::Id,
-    order::Order,
-};
+use crate::{Batch, Entry, MAX_POINTS, Row, Scoring, Ties, id::Id, order::Order, ranking::Ranking};
 
-/// A report only stores the points. The order is brought up to date by the next read, so a participant who
-/// gets points many times in between is moved once.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Table {
+/// The merit before the first report and after a removal. It is below every other.
+const NO_MERIT: i64 = i64::MIN;
+/// If more than one in so many participants has moved, sorting is faster than moving each.
+const SORT_ALL_RATIO: usize = 16;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Table {
+    ranking: Ranking,
+    /// In the order of their first reports. A participant is referred to by the index in this list.
     participants: Vec<Participant>,
-    by_id: HashTable<u32>,
+    index_by_id: HashTable<u32>,
     hasher: DefaultHashBuilder,
+    /// One for each participant under [`Ties::Earlier`], and otherwise empty.
+    arrivals: Vec<Arrival>,
+    last_arrival: u64,
+    /// The number of participants with points.
     ranked: u64,
     order: Order<Key>,
-    /// Those whose points are not those in the order.
+    /// The participants whose keys in `order` are out of date.
     moved: Vec<u32>,
 }
 
@@ -28,244 +36,280 @@ pub(super) struct Table {
 struct Participant {
     id: Id,
     name: Option<Box<str>>,
-    /// [`NONE`] before the first report and after a removal.
-    points: i64,
-    /// The points in the order.
-    listed: i64,
+    merit: i64,
+    /// The merit of the participant's key in the order.
+    sorted_merit: i64,
     has_moved: bool,
+}
+
+/// When a participant reached the present merit, as a sequence number of the table.
+#[derive(Clone, Copy, Debug, Default)]
+struct Arrival {
+    latest: u64,
+    /// The one by which the participant's key is sorted in the order.
+    sorted: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Key {
-    points: i64,
-    participant: u32,
+    merit: i64,
+    index: u32,
 }
 
-/// Below all totals.
-const NONE: i64 = i64::MIN;
-
 impl Table {
+    pub(crate) fn new(ranking: Ranking) -> Self {
+        Self {
+            ranking,
+            participants: Vec::new(),
+            index_by_id: HashTable::new(),
+            hasher: DefaultHashBuilder::default(),
+            arrivals: Vec::new(),
+            last_arrival: 0,
+            ranked: 0,
+            order: Order::default(),
+            moved: Vec::new(),
+        }
+    }
+
     /// The number of participants with points.
-    pub(super) const fn ranked(&self) -> u64 {
+    pub(crate) const fn ranked(&self) -> u64 {
         self.ranked
     }
 
     #[inline]
-    pub(super) fn report(&mut self, Entry { id, points, name }: Entry<'_>, scoring: Scoring) {
-        let Self {
-            participants,
-            by_id,
-            hasher,
-            ..
-        } = self;
-
-        let entry = by_id.entry(
-            hasher.hash_one(id.as_bytes()),
-            |other| participants[*other as usize].id.as_bytes() == id.as_bytes(),
-            |other| hasher.hash_one(participants[*other as usize].id.as_bytes()),
-        );
-
-        let number = match entry {
-            hash_table::Entry::Occupied(found) => *found.get(),
-            hash_table::Entry::Vacant(place) => {
-                // The memory for more would exceed that of any machine.
-                let number = participants.len() as u32;
-                place.insert(number);
-
-                participants.push(Participant {
-                    id: Id::new(id),
-                    name: None,
-                    points: NONE,
-                    listed: NONE,
-                    has_moved: false,
-                });
-
-                number
-            }
-        };
-
-        let participant = &mut self.participants[number as usize];
-        if let Some(name) = name
+    pub(crate) fn report(&mut self, entry: Entry<'_>, scoring: Scoring) {
+        let index = self.find_or_add(entry.id);
+        let participant = &mut self.participants[index as usize];
+        if let Some(name) = entry.name
             && participant.name.as_deref() != Some(name)
         {
             participant.name = Some(name.into());
         }
 
-        let before = participant.points;
-        let total = match scoring {
-            Scoring::Highest => points.max(before),
-            Scoring::Sum if before == NONE => points,
-            Scoring::Sum => before.saturating_add(points).clamp(-HIGHEST_TOTAL, HIGHEST_TOTAL),
+        let before = participant.merit;
+        let reported = self.ranking.merit(entry.points);
+        let after = match scoring {
+            Scoring::Highest | Scoring::Lowest => reported.max(before),
+            Scoring::Sum if before == NO_MERIT => reported,
+            Scoring::Sum => before.saturating_add(reported).clamp(-MAX_POINTS, MAX_POINTS),
         };
 
-        if total != before {
-            self.ranked += u64::from(before == NONE);
-            self.set(number, total);
+        if after != before {
+            self.ranked += u64::from(before == NO_MERIT);
+            self.set_merit(index, after);
         }
     }
 
     /// Removes a participant; returns whether it had points.
-    pub(super) fn remove(&mut self, id: &str) -> bool {
-        let Some(number) = self.find(id) else { return false };
-        self.participants[number as usize].name = None;
+    pub(crate) fn remove(&mut self, id: &str) -> bool {
+        let Some(index) = self.find_ranked(id) else {
+            return false;
+        };
+
+        self.participants[index as usize].name = None;
         self.ranked -= 1;
-        self.set(number, NONE);
+        self.set_merit(index, NO_MERIT);
         true
     }
 
-    /// Up to `most` rows after this many places.
-    pub(super) fn rows(&mut self, after: u64, most: usize) -> Vec<Row> {
-        self.arrange();
-        let after = usize::try_from(after).unwrap_or(usize::MAX);
+    /// Up to `max` rows after the first `offset`.
+    pub(crate) fn rows(&mut self, offset: u64, max: usize) -> Vec<Row> {
+        self.update_order();
 
-        let mut last = None;
-        let rows = self
-            .order
-            .from(after)
-            .take(most)
-            .zip(after as u64 + 1..)
-            .map(|(key, place)| {
-                let rank = match last {
-                    Some((points, rank)) if points == key.points => rank,
-                    Some(_) => place,
-                    None => self.order.count(|other| other.points > key.points) as u64 + 1,
-                };
+        let skipped = usize::try_from(offset).unwrap_or(usize::MAX);
+        let mut keys = self.order.iter_from(skipped).take(max).peekable();
+        let Some(first) = keys.peek() else {
+            return Vec::new();
+        };
+        let better = self.order.count_ahead(|other| other.merit > first.merit);
+        let mut numbering = self.ranking.numbering(offset, better as u64);
 
-                last = Some((key.points, rank));
-                let Participant { id, name, .. } = &self.participants[key.participant as usize];
-
-                Row {
-                    place,
-                    rank,
-                    id: id.as_str().into(),
-                    name: name.clone(),
-                    points: key.points,
-                }
+        let mut rows = Vec::new();
+        for key in keys {
+            let (place, rank) = numbering.next(key.merit);
+            let participant = &self.participants[key.index as usize];
+            rows.push(Row {
+                place,
+                rank,
+                id: participant.id.as_str().into(),
+                name: participant.name.clone(),
+                points: self.ranking.points(key.merit),
             });
+        }
 
-        rows.collect()
+        rows
     }
 
-    /// The row of a participant, with up to `near` rows before and after it; nothing without points.
-    pub(super) fn around(&mut self, id: &str, near: usize) -> Vec<Row> {
-        self.arrange();
-        let Some(number) = self.find(id) else {
+    /// The row of a participant, with up to `neighbours` rows before and after it; nothing without points.
+    pub(crate) fn around(&mut self, id: &str, neighbours: usize) -> Vec<Row> {
+        self.update_order();
+        let Some(index) = self.find_ranked(id) else {
             return Vec::new();
         };
 
         let key = Key {
-            points: self.participants[number as usize].points,
-            participant: number,
+            merit: self.participants[index as usize].merit,
+            index,
         };
-        let place = self
-            .order
-            .count(|other| compare(&self.participants, other, &key).is_lt());
-        let first = place.saturating_sub(near);
+        let ahead = self.order.count_ahead(|other| self.compare(other, &key).is_lt());
+        let before = neighbours.min(ahead);
 
-        self.rows(first as u64, place - first + near + 1)
+        self.rows((ahead - before) as u64, (before + 1).saturating_add(neighbours))
     }
 
-    /// All participants, to be reported to an empty table.
-    pub(super) fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
-        let ranked = self
-            .participants
-            .iter()
-            .filter(|participant| participant.points != NONE);
+    /// All participants, as the bytes of batches of about `block_bytes` each. Reporting them to an empty
+    /// table restores this one.
+    pub(crate) fn blocks(&self, block_bytes: usize) -> Vec<Vec<u8>> {
+        let mut indexes: Vec<usize> = (0..self.participants.len()).collect();
+        if self.ranking.ties == Ties::Earlier {
+            // They arrive at the empty table in the same order.
+            indexes.sort_unstable_by_key(|index| self.arrivals[*index].latest);
+        }
 
-        ranked.map(|Participant { id, points, name, .. }| Entry {
-            id: id.as_str(),
-            points: *points,
-            name: name.as_deref(),
+        let mut blocks = Vec::new();
+        let mut batch = Batch::default();
+        for index in indexes {
+            let participant = &self.participants[index];
+            if participant.merit == NO_MERIT {
+                continue;
+            }
+
+            if batch.as_bytes().len() >= block_bytes {
+                blocks.push(mem::take(&mut batch).into_bytes());
+            }
+            batch.push_unchecked(Entry {
+                id: participant.id.as_str(),
+                points: self.ranking.points(participant.merit),
+                name: participant.name.as_deref(),
+            });
+        }
+
+        blocks.push(batch.into_bytes());
+        blocks
+    }
+
+    #[inline]
+    fn find_or_add(&mut self, id: &str) -> u32 {
+        let id_of = |index: &u32| self.participants[*index as usize].id.as_bytes();
+        let entry = self.index_by_id.entry(
+            self.hasher.hash_one(id.as_bytes()),
+            |other| id_of(other) == id.as_bytes(),
+            |other| self.hasher.hash_one(id_of(other)),
+        );
+
+        let vacant = match entry {
+            hash_table::Entry::Occupied(occupied) => return *occupied.get(),
+            hash_table::Entry::Vacant(vacant) => vacant,
+        };
+
+        // The memory for more participants than a `u32` counts would exceed that of any machine.
+        let index = self.participants.len() as u32;
+        vacant.insert(index);
+        self.participants.push(Participant {
+            id: Id::new(id),
+            name: None,
+            merit: NO_MERIT,
+            sorted_merit: NO_MERIT,
+            has_moved: false,
+        });
+        if self.ranking.ties == Ties::Earlier {
+            self.arrivals.push(Arrival::default());
+        }
+
+        index
+    }
+
+    /// The index of a participant with points.
+    fn find_ranked(&self, id: &str) -> Option<u32> {
+        let hash = self.hasher.hash_one(id.as_bytes());
+        let has_id = |index: &u32| self.participants[*index as usize].id.as_bytes() == id.as_bytes();
+        let index = *self.index_by_id.find(hash, has_id)?;
+
+        (self.participants[index as usize].merit != NO_MERIT).then_some(index)
+    }
+
+    fn set_merit(&mut self, index: u32, merit: i64) {
+        let participant = &mut self.participants[index as usize];
+        participant.merit = merit;
+        if !mem::replace(&mut participant.has_moved, true) {
+            self.moved.push(index);
+        }
+
+        if let Some(arrival) = self.arrivals.get_mut(index as usize) {
+            self.last_arrival += 1;
+            arrival.latest = self.last_arrival;
+        }
+    }
+
+    fn update_order(&mut self) {
+        let moved = mem::take(&mut self.moved);
+        // Taken out, so that it can change while its comparisons borrow the table.
+        let mut order = mem::take(&mut self.order);
+
+        if moved.len() > self.participants.len() / SORT_ALL_RATIO {
+            order = self.sort_all(&order, &moved);
+        } else {
+            for index in moved {
+                self.move_one(&mut order, index);
+            }
+        }
+
+        self.order = order;
+    }
+
+    fn sort_all(&mut self, old: &Order<Key>, moved: &[u32]) -> Order<Key> {
+        // The keys that stay are in order, which the sort makes use of.
+        let mut keys: Vec<Key> = old
+            .iter_from(0)
+            .filter(|key| !self.participants[key.index as usize].has_moved)
+            .collect();
+        keys.extend(moved.iter().filter_map(|index| self.renew_key(*index)));
+
+        keys.sort_by(|a, b| self.compare(a, b));
+        Order::new(&keys)
+    }
+
+    fn move_one(&mut self, order: &mut Order<Key>, index: u32) {
+        let old = Key {
+            merit: self.participants[index as usize].sorted_merit,
+            index,
+        };
+        if old.merit != NO_MERIT {
+            order.remove(|other| self.compare(other, &old).is_lt());
+        }
+
+        if let Some(new) = self.renew_key(index) {
+            order.insert(new, |other| self.compare(other, &new).is_lt());
+        }
+    }
+
+    /// Marks a moved participant as sorted by the latest values, and returns the key for them; `None` after a
+    /// removal.
+    fn renew_key(&mut self, index: u32) -> Option<Key> {
+        if let Some(arrival) = self.arrivals.get_mut(index as usize) {
+            arrival.sorted = arrival.latest;
+        }
+
+        let participant = &mut self.participants[index as usize];
+        participant.sorted_merit = participant.merit;
+        participant.has_moved = false;
+
+        let merit = participant.merit;
+        (merit != NO_MERIT).then_some(Key { merit, index })
+    }
+
+    /// `Less` if `a` is ahead of `b`.
+    fn compare(&self, a: &Key, b: &Key) -> Ordering {
+        let a_index = a.index as usize;
+        let b_index = b.index as usize;
+
+        b.merit.cmp(&a.merit).then_with(|| match self.ranking.ties {
+            Ties::Earlier => self.arrivals[a_index].sorted.cmp(&self.arrivals[b_index].sorted),
+            // By the bytes of the ids, as Redis does it.
+            Ties::Shared => self.participants[a_index]
+                .id
+                .as_bytes()
+                .cmp(self.participants[b_index].id.as_bytes()),
         })
     }
-
-    /// The same in batches of about this many bytes.
-    pub(super) fn batches(&self, bytes: usize) -> Vec<Batch> {
-        let mut batches = vec![Batch::default()];
-        for entry in self.entries() {
-            if batches
-                .last()
-                .is_some_and(|batch| batch.as_bytes().len() >= bytes)
-            {
-                batches.push(Batch::default());
-            }
-
-            if let Some(batch) = batches.last_mut() {
-                batch.put(entry);
-            }
-        }
-
-        batches
-    }
-
-    /// The number of a participant with points.
-    fn find(&self, id: &str) -> Option<u32> {
-        let is_it = |other: &u32| self.participants[*other as usize].id.as_bytes() == id.as_bytes();
-        let number = *self.by_id.find(self.hasher.hash_one(id.as_bytes()), is_it)?;
-        (self.participants[number as usize].points != NONE).then_some(number)
-    }
-
-    fn set(&mut self, number: u32, points: i64) {
-        let participant = &mut self.participants[number as usize];
-        participant.points = points;
-        if !mem::replace(&mut participant.has_moved, true) {
-            self.moved.push(number);
-        }
-    }
-
-    /// Brings the order up to date.
-    fn arrange(&mut self) {
-        let Self {
-            participants,
-            order,
-            moved,
-            ..
-        } = self;
-
-        let moved = mem::take(moved);
-        if moved.len() > participants.len() / 16 {
-            // The keys that stay are in order, which the sort makes use of.
-            let stay = order
-                .from(0)
-                .filter(|key| !participants[key.participant as usize].has_moved);
-            let new = moved
-                .iter()
-                .map(|number| (participants[*number as usize].points, *number));
-            let new = new.filter(|(points, _)| *points != NONE);
-            let mut keys: Vec<_> = stay
-                .chain(new.map(|(points, participant)| Key { points, participant }))
-                .collect();
-
-            keys.sort_by(|a, b| compare(participants, a, b));
-            *order = Order::new(&keys);
-        } else {
-            for participant in moved.iter().copied() {
-                let Participant { points, listed, .. } = participants[participant as usize];
-                if listed != NONE {
-                    let old = Key {
-                        points: listed,
-                        participant,
-                    };
-                    order.remove(|other| compare(participants, other, &old).is_lt());
-                }
-
-                if points != NONE {
-                    let new = Key { points, participant };
-                    order.insert(new, |other| compare(participants, other, &new).is_lt());
-                }
-            }
-        }
-
-        for number in moved {
-            let participant = &mut participants[number as usize];
-            participant.listed = participant.points;
-            participant.has_moved = false;
-        }
-    }
-}
-
-/// The most points first. Equal points are ordered by the bytes of the id, as on Redis.
-fn compare(participants: &[Participant], a: &Key, b: &Key) -> Ordering {
-    let id = |key: &Key| participants[key.participant as usize].id.as_bytes();
-    b.points.cmp(&a.points).then_with(|| id(a).cmp(id(b)))
 }

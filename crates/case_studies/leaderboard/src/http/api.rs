@@ -1,6 +1,6 @@
-//! The API in JSON.
+//! The handlers of the API, which `api.json` describes. Some send a browser a page in place of JSON.
 
-use std::time::Duration;
+use std::sync::Arc;
 
 use axum::{
     extract::{Request, State},
@@ -8,432 +8,463 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use backends::Retry;
-use clock::Time;
-use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use service::{
     Problem,
-    request::{Names, idempotency_key, number, parameter, text, wants_page},
-    response,
-    response::{Answer, answer},
+    request::{self, Names, idempotency_key, number, parameter, wants_page},
+    response::{self, HandlerResult, typed, with_header},
 };
 
-use super::{App, Service, body, finish, negotiated, no_board, pages, points::Format, problem};
-use crate::{Batch, BoardInfo, Reported, Row, Scoring, Settings};
+use super::{
+    DESCRIPTION, Service,
+    changes::Changes,
+    json::{BoardJson, RowJson},
+    pages::{self, Selection},
+    points::{Format, Layout},
+    problems::{from_store, no_board, no_points},
+};
+use crate::{BoardDetails, Reported, Row, batch::check_id, search};
 
-const DESCRIPTION: &str = include_str!("api.json");
+const MAX_BODY_BYTES: usize = 8 << 20;
+/// The boards that are listed at once, while a participant is removed from all.
+const BOARDS_PER_STEP: usize = 500;
 
-const SECOND: u64 = 1_000_000_000;
-/// The longest season in seconds: ten years.
-const LONGEST: u64 = 3_653 * 86_400;
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NewSettings {
-    #[serde(default)]
-    title: String,
-    #[serde(default)]
-    scoring: ScoringName,
-    season_ends: Option<String>,
-    season_length: Option<u64>,
+/// `GET /openapi.json`
+pub(super) async fn describe() -> Response {
+    typed(StatusCode::OK, "application/json", DESCRIPTION.into())
 }
 
-#[derive(Clone, Copy, Default, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum ScoringName {
-    #[default]
-    Highest,
-    Sum,
-}
-
-impl From<ScoringName> for Scoring {
-    fn from(name: ScoringName) -> Self {
-        match name {
-            ScoringName::Highest => Self::Highest,
-            ScoringName::Sum => Self::Sum,
-        }
-    }
-}
-
-#[derive(Serialize)]
-struct ShownSeason {
-    number: u32,
-    began: String,
-    ends: Option<String>,
-}
-
-#[derive(Serialize)]
-struct ShownBoard<'a> {
-    name: &'a str,
-    title: &'a str,
-    scoring: ScoringName,
-    season: ShownSeason,
-    season_length: Option<u64>,
-    participants: u64,
-}
-
-impl<'a> From<&'a BoardInfo> for ShownBoard<'a> {
-    fn from(board: &'a BoardInfo) -> Self {
-        Self {
-            name: &board.name,
-            title: title(board),
-            scoring: if board.scoring == Scoring::Sum {
-                ScoringName::Sum
-            } else {
-                ScoringName::Highest
-            },
-            season: ShownSeason {
-                number: board.season.number,
-                began: utc(board.season.began),
-                ends: board.season.ends.map(utc),
-            },
-            season_length: board.season_length.map(|length| length.as_secs()),
-            participants: board.participants,
-        }
-    }
-}
-
-#[derive(Serialize)]
-struct ShownRow<'a> {
-    place: u64,
-    rank: u64,
-    id: &'a str,
-    name: Option<&'a str>,
-    points: i64,
-}
-
-impl<'a> From<&'a Row> for ShownRow<'a> {
-    fn from(
-        Row {
-            place,
-            rank,
-            id,
-            name,
-            points,
-        }: &'a Row,
-    ) -> Self {
-        Self {
-            place: *place,
-            rank: *rank,
-            id,
-            name: name.as_deref(),
-            points: *points,
-        }
-    }
-}
-
-pub(super) async fn list(State(app): State<App>, headers: HeaderMap, uri: Uri) -> Answer {
+/// `GET /boards`
+pub(super) async fn list(State(service): State<Arc<Service>>, headers: HeaderMap, uri: Uri) -> HandlerResult {
     #[derive(Serialize)]
-    struct Page<'a> {
-        boards: Vec<ShownBoard<'a>>,
+    struct Body<'a> {
+        boards: Vec<BoardJson<'a>>,
         next: Option<&'a str>,
     }
 
     if wants_page(&headers) {
-        return Ok(pages::home(State(app), uri).await);
+        return Ok(pages::home(State(service), headers, uri).await);
     }
 
-    let most = number(&uri, "limit", 50, 1..=500)?;
+    let limit = number(&uri, "limit", 50, 1..=500)? as usize;
     let after = parameter(&uri, "after").unwrap_or_default();
 
-    let boards = app
+    // One more shows whether there is a next page.
+    let boards = service
         .boards
-        .boards(&after, most as usize, app.now())
+        .list_details(&after, limit + 1, service.now())
         .await
-        .map_err(problem)?;
-
-    let next = boards
-        .last()
-        .filter(|_| boards.len() as u64 == most)
-        .map(|board| &*board.name);
-
-    Ok(json(
-        StatusCode::OK,
-        &Page {
-            boards: boards.iter().map(ShownBoard::from).collect(),
-            next,
-        },
-    ))
+        .map_err(from_store)?;
+    let body = Body {
+        boards: boards.iter().take(limit).map(BoardJson::new).collect(),
+        next: (boards.len() > limit).then(|| &*boards[limit - 1].info.name),
+    };
+    Ok(json(StatusCode::OK, &body))
 }
 
+/// `GET /boards/NAME`
 pub(super) async fn board(
-    State(app): State<App>,
+    State(service): State<Arc<Service>>,
     Names(name): Names<String>,
     headers: HeaderMap,
     uri: Uri,
 ) -> Response {
+    let result = read_board(&service, &name, &headers, &uri).await;
+    or_error_page(&service, &headers, result)
+}
+
+async fn read_board(service: &Service, name: &str, headers: &HeaderMap, uri: &Uri) -> HandlerResult {
     #[derive(Serialize)]
-    struct Leaders<'a> {
-        board: ShownBoard<'a>,
+    struct Body<'a> {
+        board: BoardJson<'a>,
         season: u32,
-        leaders: Vec<ShownRow<'a>>,
+        leaders: Vec<RowJson<'a>>,
         next: Option<u64>,
     }
 
-    let is_page = wants_page(&headers);
-    let answer = async {
-        let info = app.board(&name).await?;
-        let season = season(&uri, &info)?;
-        let after = number(&uri, "after", 0, 0..=u64::from(u32::MAX))?;
+    let board = service.board(name).await?;
+    let season = requested_season(uri, &board)?;
+    let after = number(uri, "after", 0, 0..=u32::MAX.into())?;
+    let text = trimmed_parameter(uri, "q");
 
-        if is_page {
-            return pages::board(&app, &info, season, after, parameter(&uri, "participant")).await;
-        }
-
-        let most = number(&uri, "limit", 50, 1..=1_000)?;
-        let rows = app
-            .boards
-            .rows(&name, season, after, most as usize)
-            .await
-            .map_err(problem)?;
-
-        let next = rows
-            .last()
-            .filter(|_| rows.len() as u64 == most)
-            .map(|row| row.place);
-        let leaders = rows.iter().map(ShownRow::from).collect();
-
-        Ok(json(
-            StatusCode::OK,
-            &Leaders {
-                board: (&info).into(),
-                season,
-                leaders,
-                next,
-            },
-        ))
-    };
-
-    let answer = answer.await;
-    finish(is_page, &app, answer)
-}
-
-pub(super) async fn save(State(app): State<App>, Names(name): Names<String>, request: Request) -> Answer {
-    let body = body(request).await?;
-    let body = if body.trim_ascii().is_empty() {
-        b"{}"
-    } else {
-        &body[..]
-    };
-
-    let new: NewSettings = serde_json::from_slice(body)
-        .map_err(|error| Problem::bad_request(format!("these settings are not valid: {error}")))?;
-    if new
-        .season_length
-        .is_some_and(|length| !(1..=LONGEST).contains(&length))
-    {
-        return Err(Problem::bad_request(format!(
-            "season_length takes from 1 to {LONGEST} seconds"
-        )));
+    if wants_page(headers) {
+        let selection = match (trimmed_parameter(uri, "participant"), text) {
+            (Some(id), _) => Selection::Participant(id),
+            (None, Some(text)) => Selection::Search { text, after },
+            (None, None) => Selection::Leaders { after },
+        };
+        return pages::board(service, headers, &board, season, selection).await;
     }
 
-    let ends = new.season_ends.map(|ends| {
-        let ends = ends
-            .parse::<Timestamp>()
-            .ok()
-            .and_then(|ends| u64::try_from(ends.as_nanosecond()).ok());
-        ends.map(Time::from_nanos)
-            .ok_or_else(|| Problem::bad_request("season_ends takes a time like 2030-12-31T23:59:59Z"))
-    });
-
-    let settings = Settings {
-        title: new.title.into(),
-        scoring: new.scoring.into(),
-        season_ends: ends.transpose()?,
-        season_length: new.season_length.map(Duration::from_secs),
+    let limit = number(uri, "limit", 50, 1..=1_000)? as usize;
+    let page = match text {
+        Some(text) => {
+            let matches = search(&*service.boards, name, season, &text, after, limit).await;
+            matches.map(|matches| (matches.rows, matches.next))
+        }
+        None => read_rows(service, name, season, after, limit).await,
     };
+    let (rows, next) = page.map_err(from_store)?;
 
-    let is_new = app
+    let body = Body {
+        board: BoardJson::new(&board),
+        season,
+        leaders: rows.iter().map(|row| RowJson::new(row, &board)).collect(),
+        next,
+    };
+    Ok(json(StatusCode::OK, &body))
+}
+
+/// A page of rows, and the `after` of the next page if there is one.
+async fn read_rows(
+    service: &Service,
+    board: &str,
+    season: u32,
+    after: u64,
+    limit: usize,
+) -> backends::Result<(Vec<Row>, Option<u64>)> {
+    let mut rows = service.boards.rows(board, season, after, limit + 1).await?;
+    let next = (rows.len() > limit).then_some(after + limit as u64);
+    rows.truncate(limit);
+    Ok((rows, next))
+}
+
+/// `PUT /boards/NAME`: creates a board, or changes it.
+pub(super) async fn put(
+    State(service): State<Arc<Service>>,
+    Names(name): Names<String>,
+    request: Request,
+) -> HandlerResult {
+    save(&service, &name, request, IfMissing::Create).await
+}
+
+/// `PATCH /boards/NAME`: changes a board that exists.
+pub(super) async fn patch(
+    State(service): State<Arc<Service>>,
+    Names(name): Names<String>,
+    request: Request,
+) -> HandlerResult {
+    save(&service, &name, request, IfMissing::Refuse).await
+}
+
+#[derive(PartialEq)]
+enum IfMissing {
+    Create,
+    Refuse,
+}
+
+async fn save(service: &Service, name: &str, request: Request, if_missing: IfMissing) -> HandlerResult {
+    let changes = Changes::parse(&request::body(request, MAX_BODY_BYTES).await?)?;
+
+    let _changing = service.settings_lock.lock().await;
+    service.catch_up().await?;
+    let now = service.now();
+    let old = service.boards.details(name, now).await.map_err(from_store)?;
+    if old.is_none() && if_missing == IfMissing::Refuse {
+        return Err(no_board(name));
+    }
+
+    let (settings, options) = changes.apply(name, old.as_ref(), now)?;
+    let is_new = service
         .boards
-        .save(&name, &settings, app.now())
+        .save_with_options(name, &settings, &options, now)
         .await
-        .map_err(problem)?;
+        .map_err(from_store)?;
 
     let status = if is_new {
         StatusCode::CREATED
     } else {
         StatusCode::OK
     };
-
-    Ok(json(status, &ShownBoard::from(&app.board(&name).await?)))
+    Ok(json(status, &BoardJson::new(&service.board(name).await?)))
 }
 
-pub(super) async fn remove(State(app): State<App>, Names(name): Names<String>) -> Answer {
-    match app.boards.remove(&name).await.map_err(problem)? {
-        true => Ok(StatusCode::NO_CONTENT.into_response()),
-        false => Err(no_board(&name)),
+/// `DELETE /boards/NAME`
+pub(super) async fn remove(
+    State(service): State<Arc<Service>>,
+    Names(name): Names<String>,
+    request: Request,
+) -> HandlerResult {
+    refuse_body(request).await?;
+
+    let existed = service.boards.remove(&name).await.map_err(from_store)?;
+    existed.then(no_content).ok_or_else(|| no_board(&name))
+}
+
+/// `DELETE /boards/NAME/seasons/NUMBER`
+pub(super) async fn remove_season(
+    State(service): State<Arc<Service>>,
+    Names((name, season)): Names<(String, u32)>,
+    request: Request,
+) -> HandlerResult {
+    refuse_body(request).await?;
+    service.catch_up().await?;
+
+    let present = service.board(&name).await?.info.season.number;
+    if !(1..=present).contains(&season) {
+        return Err(Problem::not_found(format!(
+            "the board has the seasons 1 to {present}"
+        )));
     }
+
+    service
+        .boards
+        .remove_season(&name, season)
+        .await
+        .map_err(from_store)?;
+    Ok(no_content())
 }
 
+/// `POST /boards/NAME/points`
 pub(super) async fn report(
-    State(app): State<App>,
+    State(service): State<Arc<Service>>,
     Names(name): Names<String>,
     headers: HeaderMap,
     request: Request,
 ) -> Response {
-    let is_page = wants_page(&headers);
-    let answer = async {
-        let key = idempotency_key(&headers)?;
-        let body = body(request).await?;
-        let kind = text(&headers, header::CONTENT_TYPE).unwrap_or_default();
-        let batch = Format::new(kind, &body)?.read(&body)?;
-        drop(body);
-        app.report(&name, &batch, key).await
-    };
+    let mut result = receive_points(&service, &name, &headers, request).await;
+    if wants_page(&headers) {
+        result = result.map(|_| pages::redirect_to_board(&service, &name));
+    }
 
-    let answer = answer.await.map(|reported| {
-        if is_page {
-            pages::redirect(&app, &format!("boards/{name}"))
-        } else {
-            reported
-        }
-    });
-    finish(is_page, &app, answer)
+    or_error_page(&service, &headers, result)
 }
 
-impl Service {
-    async fn report(&self, board: &str, batch: &Batch, key: Option<&str>) -> Answer {
-        #[derive(Serialize)]
-        struct Body {
-            counted: usize,
-            repeated: bool,
-        }
+async fn receive_points(
+    service: &Service,
+    board: &str,
+    headers: &HeaderMap,
+    request: Request,
+) -> HandlerResult {
+    let key = idempotency_key(headers)?;
+    let body = request::body(request, MAX_BODY_BYTES).await?;
+    let content_type = request::text(headers, header::CONTENT_TYPE).unwrap_or_default();
+    let upload = Upload {
+        format: Format::detect(content_type, &body)?,
+        body: &body,
+        key,
+    };
 
-        let reported = self.boards.report(board, batch, key, self.now()).await;
-        let reported = reported.map_err(|error| match error.retry() {
-            Retry::Ambiguous if key.is_none() => Problem::unavailable(
-                "the store does not answer, and the points may or may not have been counted; a report with an Idempotency-Key can be repeated",
-            ),
-            _ => problem(error),
-        })?;
+    // Most boards have no decimals, and asking a server for them would cost every report a round trip. A
+    // board refuses points with other decimals than its own, so nothing is counted wrongly by trying.
+    let problem = match count_points(service, board, &upload, 0).await {
+        Err(problem) if matches!(problem.status(), StatusCode::BAD_REQUEST | StatusCode::CONFLICT) => problem,
+        result => return result,
+    };
 
-        match reported {
-            Reported::Counted(_) | Reported::Repeated => {
-                let repeated = reported == Reported::Repeated;
-                Ok(json(
-                    StatusCode::OK,
-                    &Body {
-                        counted: batch.len(),
-                        repeated,
-                    },
-                ))
-            }
-            Reported::RequestDiffers => {
-                let detail = "the Idempotency-Key belongs to a request with other points";
-                Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail))
-            }
-            Reported::NoBoard => Err(no_board(board)),
+    match service
+        .boards
+        .details(board, service.now())
+        .await
+        .map_err(from_store)?
+    {
+        Some(BoardDetails { options, .. }) if options.decimals > 0 => {
+            count_points(service, board, &upload, options.decimals).await
         }
+        _ => Err(problem),
     }
 }
 
+/// A request with points.
+struct Upload<'a> {
+    format: Format,
+    body: &'a [u8],
+    /// The header `Idempotency-Key`.
+    key: Option<&'a str>,
+}
+
+async fn count_points(service: &Service, board: &str, upload: &Upload<'_>, decimals: u8) -> HandlerResult {
+    #[derive(Serialize)]
+    struct Body {
+        counted: usize,
+        repeated: bool,
+        #[serde(flatten)]
+        layout: Option<Layout>,
+    }
+
+    let (batch, layout) = upload.format.read(upload.body, decimals)?;
+
+    let repeated = match service
+        .boards
+        .report(board, &batch, upload.key, service.now())
+        .await
+    {
+        Ok(Reported::Counted(_)) => false,
+        Ok(Reported::Repeated) => true,
+        Ok(Reported::RequestDiffers) => {
+            let detail = "the Idempotency-Key belongs to a request with other points";
+            return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail));
+        }
+        Ok(Reported::NoBoard) => return Err(no_board(board)),
+        Err(error) if error.retry() == Retry::Ambiguous && upload.key.is_none() => {
+            return Err(Problem::unavailable(
+                "the store does not answer, and the points may or may not have been counted; a report with an \
+                 Idempotency-Key can be repeated",
+            ));
+        }
+        Err(error) => return Err(from_store(error)),
+    };
+
+    Ok(json(
+        StatusCode::OK,
+        &Body {
+            counted: batch.len(),
+            repeated,
+            layout,
+        },
+    ))
+}
+
+/// `GET /boards/NAME/participants/ID`
 pub(super) async fn participant(
-    State(app): State<App>,
+    State(service): State<Arc<Service>>,
     Names((name, id)): Names<(String, String)>,
     headers: HeaderMap,
     uri: Uri,
 ) -> Response {
+    let result = read_participant(&service, &name, id, &headers, &uri).await;
+    or_error_page(&service, &headers, result)
+}
+
+async fn read_participant(
+    service: &Service,
+    name: &str,
+    id: String,
+    headers: &HeaderMap,
+    uri: &Uri,
+) -> HandlerResult {
     #[derive(Serialize)]
-    struct Participant<'a> {
+    struct Body<'a> {
         season: u32,
         #[serde(flatten)]
-        row: ShownRow<'a>,
-        neighbours: Vec<ShownRow<'a>>,
+        row: RowJson<'a>,
+        neighbours: Vec<RowJson<'a>>,
     }
 
-    let is_page = wants_page(&headers);
-    let answer = async {
-        let info = app.board(&name).await?;
-        let season = season(&uri, &info)?;
+    let board = service.board(name).await?;
+    let season = requested_season(uri, &board)?;
+    if wants_page(headers) {
+        return pages::board(service, headers, &board, season, Selection::Participant(id)).await;
+    }
 
-        if is_page {
-            return pages::board(&app, &info, season, 0, Some(id)).await;
+    let neighbours = number(uri, "neighbours", 2, 0..=100)? as usize;
+    let mut rows = service
+        .boards
+        .around(name, season, &id, neighbours)
+        .await
+        .map_err(from_store)?;
+    let index = rows
+        .iter()
+        .position(|row| *row.id == *id)
+        .ok_or_else(|| no_points(&id))?;
+    let own_row = rows.remove(index);
+
+    let body = Body {
+        season,
+        row: RowJson::new(&own_row, &board),
+        neighbours: rows.iter().map(|row| RowJson::new(row, &board)).collect(),
+    };
+    Ok(json(StatusCode::OK, &body))
+}
+
+/// `DELETE /boards/NAME/participants/ID`, from the present season or from those that `season` names.
+pub(super) async fn remove_participant(
+    State(service): State<Arc<Service>>,
+    Names((name, id)): Names<(String, String)>,
+    uri: Uri,
+    request: Request,
+) -> HandlerResult {
+    refuse_body(request).await?;
+
+    let boards = &service.boards;
+    let existed = match parameter(&uri, "season").as_deref() {
+        None => boards.remove_participant(&name, &id, service.now()).await,
+        Some("all") => boards.remove_participant_from(&name, None, &id).await,
+        Some(_) => {
+            let season = requested_season(&uri, &service.board(&name).await?)?;
+            boards.remove_participant_from(&name, Some(season), &id).await
         }
-
-        let near = number(&uri, "neighbours", 2, 0..=100)?;
-        let rows = app
-            .boards
-            .around(&name, season, &id, near as usize)
-            .await
-            .map_err(problem)?;
-
-        let row = rows
-            .iter()
-            .find(|row| *row.id == *id)
-            .ok_or_else(|| no_points(&id))?;
-
-        let neighbours = rows
-            .iter()
-            .filter(|row| *row.id != *id)
-            .map(ShownRow::from)
-            .collect();
-
-        Ok(json(
-            StatusCode::OK,
-            &Participant {
-                season,
-                row: row.into(),
-                neighbours,
-            },
-        ))
     };
 
-    let answer = answer.await;
-    finish(is_page, &app, answer)
+    existed
+        .map_err(from_store)?
+        .then(no_content)
+        .ok_or_else(|| no_points(&id))
 }
 
-pub(super) async fn remove_participant(
-    State(app): State<App>,
-    Names((name, id)): Names<(String, String)>,
-) -> Answer {
-    match app
-        .boards
-        .remove_participant(&name, &id, app.now())
+/// `DELETE /participants/ID`, from all seasons of all boards.
+pub(super) async fn remove_everywhere(
+    State(service): State<Arc<Service>>,
+    Names(id): Names<String>,
+    request: Request,
+) -> HandlerResult {
+    refuse_body(request).await?;
+    check_id(&id).map_err(from_store)?;
+    service.catch_up().await?;
+
+    let mut existed = false;
+    let mut after = Box::<str>::default();
+    loop {
+        let boards = service
+            .boards
+            .boards(&after, BOARDS_PER_STEP, service.now())
+            .await
+            .map_err(from_store)?;
+        if boards.is_empty() {
+            return existed.then(no_content).ok_or_else(|| no_points(&id));
+        }
+
+        for board in boards {
+            existed |= service
+                .boards
+                .remove_participant_from(&board.name, None, &id)
+                .await
+                .map_err(from_store)?;
+            after = board.name;
+        }
+    }
+}
+
+/// A client that sends `season=1` as the body of a removal means less than what would be removed.
+async fn refuse_body(request: Request) -> Result<(), Problem> {
+    const MAX_BYTES: usize = 64;
+
+    match request::body(request, MAX_BYTES)
         .await
-        .map_err(problem)?
+        .as_deref()
+        .map(<[u8]>::trim_ascii)
     {
-        true => Ok(StatusCode::NO_CONTENT.into_response()),
-        false => Err(no_points(&id)),
+        // Some libraries send these for no body.
+        Ok(b"" | b"{}" | b"null") => Ok(()),
+        _ => Err(Problem::bad_request("a removal takes no body")),
     }
 }
 
-pub(super) async fn describe() -> Response {
-    negotiated(answer(StatusCode::OK, "application/json", DESCRIPTION.into()))
+/// The season that the parameter `season` names, or else the present one.
+fn requested_season(uri: &Uri, board: &BoardDetails) -> Result<u32, Problem> {
+    let present = u64::from(board.info.season.number);
+    Ok(number(uri, "season", present, 1..=present)? as u32)
 }
 
-fn no_points(id: &str) -> Problem {
-    Problem::not_found(format!("{id:?} has no points on this board"))
+/// A parameter that a user has typed, unless it is blank.
+fn trimmed_parameter(uri: &Uri, name: &str) -> Option<String> {
+    let value = parameter(uri, name)?.trim().to_owned();
+    (!value.is_empty()).then_some(value)
 }
 
-/// The season whose table is asked for.
-fn season(uri: &Uri, board: &BoardInfo) -> Result<u32, Problem> {
-    let present = board.season.number;
-    Ok(number(uri, "season", present.into(), 1..=present.into())? as u32)
-}
-
-/// The title of a board, or its name if it has none.
-pub(super) fn title(board: &BoardInfo) -> &str {
-    if board.title.is_empty() {
-        &board.name
-    } else {
-        &board.title
+/// Sends an error as a page to a browser, and as `application/problem+json` to a program.
+fn or_error_page(service: &Service, headers: &HeaderMap, result: HandlerResult) -> Response {
+    match result {
+        Err(problem) if wants_page(headers) => pages::error_page(service, &problem),
+        result => result.into_response(),
     }
 }
 
-/// Formats a time as `2026-12-21T13:30:00Z`.
-fn utc(time: Time) -> String {
-    timestamp(time).to_string()
+fn json(status: StatusCode, body: &impl Serialize) -> Response {
+    // The same URL is a page for browsers.
+    with_header(response::json(status, body), header::VARY, "accept")
 }
 
-/// The time in whole seconds.
-pub(super) fn timestamp(time: Time) -> Timestamp {
-    // A time has fewer seconds than a timestamp may have.
-    i64::try_from(time.as_nanos() / SECOND)
-        .ok()
-        .and_then(|time| Timestamp::from_second(time).ok())
-        .unwrap_or_default()
-}
-
-fn json(status: StatusCode, value: &impl Serialize) -> Response {
-    negotiated(response::json(status, value))
+fn no_content() -> Response {
+    StatusCode::NO_CONTENT.into_response()
 }

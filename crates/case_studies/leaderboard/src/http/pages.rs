@@ -1,351 +1,362 @@
-//! The pages. They work without JavaScript; the script only brings the leaders up to date.
+//! The pages and their forms. They work without JavaScript; the script only keeps the leaders up to date.
+//!
+//! A page shows only the forms that the roles of its viewer permit.
 
-use std::fmt::Write;
+use std::{collections::HashMap, sync::Arc};
 
 use axum::{
     extract::{Request, State},
-    http::{StatusCode, Uri, header},
+    http::{HeaderMap, Method, StatusCode, Uri, header},
+    middleware::Next,
     response::{IntoResponse, Response},
 };
-use serde::Serialize;
+use serde_json::{Map, Value};
 use service::{
-    Problem,
-    page::{FOLLOW, Text, grouped},
-    request::{Names, parameter},
-    response,
-    response::{Answer, answer},
+    Problem, Role,
+    page::{FOLLOW, LOGOUT, Text},
+    request::{self, parameter, wants_page},
+    response::{self, HandlerResult, typed, with_header},
 };
 
-use super::{
-    App, Service,
-    api::{timestamp, title},
-    body, finish, negotiated, problem as refused,
-};
-use crate::{BoardInfo, Row, Scoring, Settings};
+use super::{Service, changes::Changes, format::title, html, problems::from_store};
+use crate::{BoardDetails, Row, search};
 
 const SCRIPT: &str = include_str!("script.js");
+const NEW_BOARD_FORM: &str = include_str!("new_board.html");
+const NEW_BOARD_FIELDS: [&str; 7] = [
+    "name",
+    "title",
+    "scoring",
+    "decimals",
+    "ties",
+    "length",
+    "time_zone",
+];
+const MAX_FORM_BYTES: usize = 16 << 10;
 
 /// Allows a page to run and load only what this service provides.
-const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'self'; connect-src 'self'; img-src data:; \
-                      form-action 'self'; base-uri 'self'; frame-ancestors 'none'";
+const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'self'; connect-src 'self'; \
+                      img-src data:; form-action 'self'; base-uri 'self'; frame-ancestors 'none'";
 
-/// The number of rows on a page.
-const ROWS: usize = 50;
-/// The number of rows before and after a participant who was looked for.
-const NEAR: usize = 5;
-/// The number of boards on a page.
-const BOARDS: usize = 100;
+/// The number of rows before and after a participant who was found.
+const NEIGHBOURS: usize = 5;
+const BOARDS_PER_PAGE: usize = 100;
 
-/// The lengths of seasons to choose from, in seconds.
-const LENGTHS: [(&str, &str); 4] = [
-    ("", "no end"),
-    ("86400", "a day"),
-    ("604800", "a week"),
-    ("2592000", "30 days"),
-];
-
-/// What open pages get.
-#[derive(Serialize)]
-pub(super) struct PageUpdate {
-    season: u32,
-    participants: String,
-    rows: String,
-    more: String,
+/// The rows that the page of a board shows.
+pub(super) enum Selection {
+    /// The rows after a place.
+    Leaders { after: u64 },
+    /// The participant with this id, between the neighbours.
+    Participant(String),
+    /// The participants after a place whose name or id contains a text.
+    Search { text: String, after: u64 },
 }
 
+/// The table on the page of a board.
+struct Listing {
+    heading: &'static str,
+    rows: Vec<Row>,
+    highlighted_id: Option<String>,
+    /// The HTML below the rows.
+    footer: String,
+}
+
+/// `GET /boards.js`
 pub(super) async fn script() -> Response {
-    negotiated(answer(
+    typed(
         StatusCode::OK,
         "text/javascript; charset=utf-8",
         format!("{FOLLOW}{SCRIPT}").into(),
-    ))
+    )
 }
 
-pub(super) async fn events(State(app): State<App>, Names(name): Names<String>) -> Answer {
-    Ok(app.follow(&app.board(&name).await?))
-}
-
-pub(super) async fn state(app: &Service, board: &BoardInfo) -> backends::Result<PageUpdate> {
-    let season = board.season.number;
-    let rows = app.boards.rows(&board.name, season, 0, ROWS).await?;
-
-    Ok(PageUpdate {
-        season,
-        participants: grouped(board.participants),
-        more: more(board, season, 0, &rows),
-        rows: table(&rows, None),
-    })
-}
-
-pub(super) async fn home(State(app): State<App>, uri: Uri) -> Response {
+/// `GET /`
+pub(super) async fn home(State(service): State<Arc<Service>>, headers: HeaderMap, uri: Uri) -> Response {
     let after = parameter(&uri, "after").unwrap_or_default();
-    let answer = list(&app, &after, "").await;
-    finish(true, &app, answer)
-}
-
-async fn list(app: &Service, after: &str, note: &str) -> Answer {
-    let boards = app
+    let boards = match service
         .boards
-        .boards(after, BOARDS, app.now())
+        .list_details(&after, BOARDS_PER_PAGE, service.now())
         .await
-        .map_err(refused)?;
-
-    let mut html = "<header><h1>Leaderboards</h1></header>\n".to_owned();
-    if !boards.is_empty() {
-        html += "<section class=\"card\"><div class=\"scroll\"><table>\n<tr><th>Board</th><th class=\"number\">Participants</th>\
-                 <th>Season</th><th>Ends</th></tr>\n";
-
-        for board in &boards {
-            let _ = writeln!(
-                html,
-                "<tr><td><a href=\"boards/{}\">{}</a></td><td class=\"number\">{}</td><td>{}</td><td>{}</td></tr>",
-                board.name,
-                Text(title(board)),
-                grouped(board.participants),
-                board.season.number,
-                ends(board),
-            );
-        }
-
-        html += "</table></div>";
-
-        if let Some(last) = boards.last().filter(|_| boards.len() == BOARDS) {
-            let _ = write!(
-                html,
-                "<p><a href=\"boards?after={}\">More boards</a></p>",
-                last.name
-            );
-        }
-
-        html += "</section>\n";
-    }
-
-    let options: String = LENGTHS
-        .iter()
-        .map(|(seconds, name)| format!("<option value=\"{seconds}\">{name}</option>"))
-        .collect();
-    let url = Text(app.access.public_url());
-
-    let _ = write!(
-        html,
-        "<div class=\"cards\">\n<form class=\"card\" method=\"post\" action=\"./\">\n<h2>New board</h2>\n{note}\
-         <label for=\"name\">Name in the URL</label>\
-         <input id=\"name\" name=\"name\" required maxlength=\"64\" pattern=\"[A-Za-z0-9][A-Za-z0-9._\\-]*\" autocomplete=\"off\">\n\
-         <label for=\"title\">Title</label><input id=\"title\" name=\"title\" maxlength=\"100\" autocomplete=\"off\">\n\
-         <label for=\"scoring\">Points of a participant</label><select id=\"scoring\" name=\"scoring\">\
-         <option value=\"highest\">the highest count</option><option value=\"sum\">are added up</option></select>\n\
-         <label for=\"length\">Seasons last</label><select id=\"length\" name=\"length\">{options}</select>\n\
-         <p><button>Create</button></p>\n</form>\n\
-         <section class=\"card\"><h2>From a program</h2>\n<pre class=\"scroll\">curl -X PUT {url}/boards/game\n\
-         curl {url}/boards/game/points \\\n  -d 'id=ann&amp;points=300'\ncurl {url}/boards/game</pre>\n\
-         <p><a href=\"openapi.json\">Description of the API</a></p></section>\n</div>"
-    );
-
-    Ok(page(app, "Leaderboards", &html))
-}
-
-pub(super) async fn create(State(app): State<App>, request: Request) -> Response {
-    let answer = async {
-        let mut name = String::new();
-        let mut settings = Settings::default();
-        for (field, value) in url::form_urlencoded::parse(&body(request).await?) {
-            match &*field {
-                "name" => value.trim().clone_into(&mut name),
-                "title" => settings.title = value.trim().into(),
-                "scoring" if value == "sum" => settings.scoring = Scoring::Sum,
-                "length" => {
-                    let listed = LENGTHS.iter().any(|(seconds, _)| *seconds == value);
-                    let seconds = value.parse().ok().filter(|_| listed);
-                    settings.season_length = seconds.map(std::time::Duration::from_secs);
-                }
-                _ => {}
-            }
-        }
-
-        let now = app.now();
-        if app.boards.board(&name, now).await.map_err(refused)?.is_some() {
-            let note = format!("<p class=\"bad\">There is a board {} already.</p>", Text(&name));
-            let mut page = list(&app, "", &note).await?;
-            *page.status_mut() = StatusCode::CONFLICT;
-            return Ok(page);
-        }
-
-        app.boards.save(&name, &settings, now).await.map_err(refused)?;
-        Ok(redirect(&app, &format!("boards/{name}")))
+    {
+        Ok(boards) => boards,
+        Err(error) => return error_page(&service, &from_store(error)),
     };
 
-    let answer = answer.await;
-    finish(true, &app, answer)
-}
-
-/// The page of a board: its leaders from a place on, or a participant with its neighbours.
-pub(super) async fn board(
-    app: &Service,
-    board: &BoardInfo,
-    season: u32,
-    after: u64,
-    participant: Option<String>,
-) -> Answer {
-    let name = &*board.name;
-    let sought = participant.as_deref().map(str::trim).filter(|id| !id.is_empty());
-    let rows = match sought {
-        Some(id) => app.boards.around(name, season, id, NEAR).await,
-        None => app.boards.rows(name, season, after, ROWS).await,
-    };
-
-    let rows = rows.map_err(refused)?;
-    let is_present = season == board.season.number;
-    let shown = Text(title(board));
-    let is_live = is_present && after == 0 && sought.is_none();
-    let mut html = format!(
-        "<header><h1>{shown}</h1><span id=\"link\" class=\"soft\" role=\"status\"></span><a href=\"./\">All boards</a></header>\n"
-    );
-
-    if is_present {
-        let _ = writeln!(
-            html,
-            "<dl class=\"figures\"><div><dt>Participants</dt><dd id=\"participants\">{}</dd></div>\
-             <div><dt>Season</dt><dd>{season}</dd></div><div><dt>Ends</dt><dd>{}</dd></div></dl>",
-            grouped(board.participants),
-            ends(board),
-        );
+    let session = session_control(&service, &headers);
+    let list = html::board_list(&boards, boards.len() == BOARDS_PER_PAGE);
+    let form = if service.access.may(&headers, Role::Operate) {
+        NEW_BOARD_FORM
     } else {
-        let _ = writeln!(
-            html,
-            "<p>Final table of season {season}. <a href=\"boards/{name}\">Present season</a></p>"
-        );
+        ""
+    };
+    let api = html::api_card(service.access.public_url());
+
+    let body = format!(
+        "<header><h1>Leaderboards</h1>{session}</header>\n{list}<div class=\"cards\">\n{form}{api}</div>\n\
+         <script src=\"boards.js\"></script>"
+    );
+    page(&service, "Leaderboards", &body)
+}
+
+/// `POST /`: the form for a new board.
+pub(super) async fn create(State(service): State<Arc<Service>>, request: Request) -> Response {
+    match create_board(&service, request).await {
+        Ok(name) => redirect_to_board(&service, &name),
+        Err(problem) => error_page(&service, &problem),
+    }
+}
+
+/// Returns the name of the new board.
+async fn create_board(service: &Service, request: Request) -> Result<String, Problem> {
+    let body = request::body(request, MAX_FORM_BYTES).await?;
+    let mut fields = request::form(&body, &NEW_BOARD_FIELDS)?;
+    let name = fields.remove("name").unwrap_or_default().trim().to_owned();
+    let changes = Changes::parse(form_as_json(fields).as_bytes())?;
+
+    let _changing = service.settings_lock.lock().await;
+    service.catch_up().await?;
+    let now = service.now();
+    if service
+        .boards
+        .board(&name, now)
+        .await
+        .map_err(from_store)?
+        .is_some()
+    {
+        return Err(Problem::new(
+            StatusCode::CONFLICT,
+            format!("There is a board {name} already."),
+        ));
     }
 
-    let live = if is_live {
+    let (settings, options) = changes.apply(&name, None, now)?;
+    service
+        .boards
+        .save_with_options(&name, &settings, &options, now)
+        .await
+        .map_err(from_store)?;
+    Ok(name)
+}
+
+/// Translates the form for a new board into the body of a `PUT`, so that both follow the same rules.
+fn form_as_json(fields: HashMap<String, String>) -> String {
+    let mut members = Map::new();
+    for (field, value) in fields {
+        let value = value.trim();
+        let (member, value) = match (&*field, value.parse::<u64>()) {
+            _ if value.is_empty() => continue,
+            ("length", Ok(seconds)) => ("season_length", Value::from(seconds)),
+            ("length", Err(_)) => ("season_period", Value::from(value)),
+            ("decimals", Ok(decimals)) => ("decimals", Value::from(decimals)),
+            (field, _) => (field, Value::from(value)),
+        };
+        members.insert(member.to_owned(), value);
+    }
+
+    // The form always sends a time zone.
+    if !members.contains_key("season_period") {
+        members.remove("time_zone");
+    }
+    Value::Object(members).to_string()
+}
+
+/// The page of a season of a board.
+pub(super) async fn board(
+    service: &Service,
+    headers: &HeaderMap,
+    board: &BoardDetails,
+    season: u32,
+    selection: Selection,
+) -> HandlerResult {
+    let name = &board.info.name;
+    let is_present = season == board.info.season.number;
+    let is_live = is_present && matches!(selection, Selection::Leaders { after: 0 });
+    let listing = read_listing(service, board, season, selection)
+        .await
+        .map_err(from_store)?;
+
+    let mut body = format!(
+        "<header><h1>{}</h1><span id=\"link\" class=\"soft\" role=\"status\"></span><a href=\"./\">All boards</a>{}</header>\n",
+        Text(title(&board.info)),
+        session_control(service, headers),
+    );
+    body += &html::season_summary(board, season);
+
+    // The script follows the events that this attribute names.
+    let events = if is_live {
         format!(" data-events=\"boards/{name}/events\"")
     } else {
         String::new()
     };
-
-    let heading = if sought.is_some() { "Neighbours" } else { "Leaders" };
-    let _ = write!(
-        html,
-        "<section class=\"card\"><h2>{heading}</h2>\n<div class=\"scroll\"><table>\n<thead><tr><th class=\"number\">Rank</th><th>Name</th>\
-         <th class=\"number\">Points</th></tr></thead>\n<tbody id=\"rows\" data-season=\"{season}\"{live}>{}</tbody>\n</table></div>\n",
-        table(&rows, sought)
+    let rows = html::rows(board, &listing.rows, listing.highlighted_id.as_deref());
+    let Listing { heading, footer, .. } = listing;
+    let table = format!(
+        "<section class=\"card\"><h2>{heading}</h2>\n<div class=\"scroll\"><table>\n\
+         <thead><tr><th class=\"number\">Rank</th><th>Name</th><th class=\"number\">Points</th></tr></thead>\n\
+         <tbody id=\"rows\" data-season=\"{season}\"{events}>{rows}</tbody>\n</table></div>\n\
+         <div id=\"more\">{footer}</div></section>\n"
     );
+    body += &table;
 
-    let more = match sought {
-        Some(id) if rows.is_empty() => format!("<p>{} has no points.</p>", Text(id)),
-        Some(_) => format!("<a href=\"boards/{name}?season={season}\">First page</a>"),
-        None => more(board, season, after, &rows),
+    body += "<div class=\"cards\">\n";
+    body += &html::search_form(board, season);
+    if is_present && service.access.may(headers, Role::Write) {
+        body += &html::report_form(board);
+    }
+    if season > 1 {
+        body += &html::earlier_season_card(board, season);
+    }
+    body += "</div>\n<script src=\"boards.js\"></script>";
+
+    Ok(page(service, title(&board.info), &body))
+}
+
+async fn read_listing(
+    service: &Service,
+    board: &BoardDetails,
+    season: u32,
+    selection: Selection,
+) -> backends::Result<Listing> {
+    let name = &board.info.name;
+
+    match selection {
+        Selection::Leaders { after } => {
+            let rows = service.boards.rows(name, season, after, html::PAGE_ROWS).await?;
+            let footer = html::paging(board, season, after, &rows);
+            Ok(Listing {
+                heading: "Leaders",
+                rows,
+                highlighted_id: None,
+                footer,
+            })
+        }
+        Selection::Participant(id) => read_neighbours(service, board, season, id).await,
+        Selection::Search { text, after } => read_matches(service, board, season, text, after).await,
+    }
+}
+
+async fn read_neighbours(
+    service: &Service,
+    board: &BoardDetails,
+    season: u32,
+    id: String,
+) -> backends::Result<Listing> {
+    let rows = service
+        .boards
+        .around(&board.info.name, season, &id, NEIGHBOURS)
+        .await?;
+    let footer = if rows.is_empty() {
+        format!("<p>{} has no points.</p>", Text(&id))
+    } else {
+        html::first_page_link(board, season)
     };
 
-    let _ = write!(html, "<div id=\"more\">{more}</div>");
-    let _ = write!(
-        html,
-        "</section>\n<div class=\"cards\">\n<form class=\"card\" action=\"boards/{name}\"><h2>Find a participant</h2>\
-         <input type=\"hidden\" name=\"season\" value=\"{season}\">\
-         <label for=\"participant\">Id</label><input id=\"participant\" name=\"participant\" required autocomplete=\"off\">\
-         <p><button>Find</button></p></form>\n"
-    );
-
-    if is_present {
-        let _ = writeln!(
-            html,
-            "<form class=\"card\" method=\"post\" action=\"boards/{name}/points\"><h2>Report points</h2>\
-             <label for=\"id\">Id</label><input id=\"id\" name=\"id\" required maxlength=\"128\" autocomplete=\"off\">\
-             <label for=\"points\">Points</label><input id=\"points\" name=\"points\" type=\"number\" required>\
-             <label for=\"shown\">Name</label><input id=\"shown\" name=\"name\" maxlength=\"100\" autocomplete=\"off\">\
-             <p><button>Report</button></p></form>"
-        );
-    }
-
-    if season > 1 {
-        let _ = writeln!(
-            html,
-            "<section class=\"card\"><h2>Earlier seasons</h2><p><a href=\"boards/{name}?season={0}\">Final table of season {0}</a></p></section>",
-            season - 1
-        );
-    }
-
-    html += "</div>\n<script src=\"boards.js\"></script>";
-    Ok(page(app, title(board), &html))
+    Ok(Listing {
+        heading: "Neighbours",
+        rows,
+        highlighted_id: Some(id),
+        footer,
+    })
 }
 
-/// What follows the rows after the place `after`: links to other pages, or a note that there are none.
-fn more(board: &BoardInfo, season: u32, after: u64, rows: &[Row]) -> String {
-    let mut html = String::new();
-    let name = &board.name;
+/// The participants who match a search. If it finds only one, the neighbours are shown too.
+async fn read_matches(
+    service: &Service,
+    board: &BoardDetails,
+    season: u32,
+    text: String,
+    after: u64,
+) -> backends::Result<Listing> {
+    let name = &board.info.name;
+    let mut matches = search(&*service.boards, name, season, &text, after, html::PAGE_ROWS).await?;
 
-    if after > 0 {
-        let _ = write!(html, "<a href=\"boards/{name}?season={season}\">First page</a> ");
+    // The participant with exactly this id is on the first page, however far down the table the row is.
+    if after == 0 && !matches.rows.iter().any(|row| *row.id == *text) {
+        matches
+            .rows
+            .extend(service.boards.around(name, season, &text, 0).await?);
     }
 
-    match rows.last() {
-        Some(last) if rows.len() == ROWS => {
-            let _ = write!(
-                html,
-                "<a href=\"boards/{name}?season={season}&amp;after={}\">Next page</a>",
-                last.place
-            );
-        }
-        None if after == 0 => {
-            let yet = if season == board.season.number { " yet" } else { "" };
-            let _ = write!(html, "<p class=\"soft\">No points{yet}.</p>");
-        }
-        _ => {}
+    if let ([only], 0, None) = (&matches.rows[..], after, matches.next) {
+        return read_neighbours(service, board, season, only.id.to_string()).await;
     }
 
-    html
-}
-
-/// The rows of a table, as HTML.
-fn table(rows: &[Row], sought: Option<&str>) -> String {
-    let mut html = String::new();
-    for Row {
-        rank,
-        id,
-        name,
-        points,
-        ..
-    } in rows
-    {
-        let (open, close) = if sought == Some(&**id) {
-            ("<strong>", "</strong>")
-        } else {
-            ("", "")
-        };
-
-        let _ = write!(
-            html,
-            "<tr><td class=\"number\">{}</td><td>{open}{}{close}</td><td class=\"number\">{}</td></tr>",
-            grouped(*rank),
-            Text(name.as_deref().unwrap_or(id)),
-            grouped(*points),
-        );
+    let mut footer = String::new();
+    if matches.rows.is_empty() {
+        let so_far = if matches.next.is_some() { " so far" } else { "" };
+        footer = format!("<p>No name or id{so_far} contains {}.</p>", Text(&text));
+    }
+    footer += &html::first_page_link(board, season);
+    if let Some(next) = matches.next {
+        footer += &html::search_link(board, season, &text, next);
     }
 
-    html
+    Ok(Listing {
+        heading: "Found",
+        rows: matches.rows,
+        highlighted_id: Some(text),
+        footer,
+    })
 }
 
-fn ends(board: &BoardInfo) -> String {
-    board.season.ends.map_or_else(
-        || "never".to_owned(),
-        |ends| timestamp(ends).strftime("%-d %b %Y, %H:%M UTC").to_string(),
-    )
+/// The button to log out or, for a visitor of public boards, the link to log in.
+fn session_control(service: &Service, headers: &HeaderMap) -> &'static str {
+    let roles = [Role::Read, Role::Write, Role::Operate];
+
+    if service.access.is_open() {
+        ""
+    } else if roles.into_iter().any(|role| service.access.may(headers, role)) {
+        LOGOUT
+    } else {
+        "<a class=\"login\" href=\"login\">Log in</a>"
+    }
 }
 
-pub(super) fn problem(app: &Service, problem: &Problem) -> Response {
+/// Middleware: sends a browser whose form was refused with 401 to the login, and from there back to the page
+/// of the form.
+pub(super) async fn login_after_expired_form(
+    State(service): State<Arc<Service>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if request.method() != Method::POST || !wants_page(request.headers()) {
+        return next.run(request).await;
+    }
+
+    let path = request.uri().path();
+    let page: Uri = path
+        .strip_suffix("/points")
+        .unwrap_or("/")
+        .parse()
+        .unwrap_or_default();
+
+    let response = next.run(request).await;
+    if response.status() == StatusCode::UNAUTHORIZED {
+        service.access.login_redirect(&page)
+    } else {
+        response
+    }
+}
+
+pub(super) fn error_page(service: &Service, problem: &Problem) -> Response {
     let body = format!(
         "<header><h1>{}</h1></header>\n<p class=\"card\">{}</p>\n<p><a href=\"./\">All boards</a></p>",
         problem.title(),
         Text(problem)
     );
-    problem.finish(page(app, problem.title(), &body))
+    problem.finish(page(service, problem.title(), &body))
 }
 
-fn page(app: &Service, title: &str, body: &str) -> Response {
-    negotiated(response::html(app.access.public_url(), POLICY, title, body))
-}
-
-/// Redirects to a page after a form, so that the page can be reloaded. `path` is relative to the public URL.
-pub(super) fn redirect(app: &Service, path: &str) -> Response {
-    let location = format!("{}{path}", app.access.public_url().base());
+/// The response to a form, so that the browser can reload the page without sending the form again.
+pub(super) fn redirect_to_board(service: &Service, name: &str) -> Response {
+    let location = format!("{}boards/{name}", service.access.public_url().base());
     (StatusCode::SEE_OTHER, [(header::LOCATION, location)]).into_response()
+}
+
+fn page(service: &Service, title: &str, body: &str) -> Response {
+    let body = format!("{}{body}", html::STYLE);
+    let page = response::html(service.access.public_url(), POLICY, title, &body);
+
+    // The same URL is JSON for programs.
+    with_header(page, header::VARY, "accept")
 }

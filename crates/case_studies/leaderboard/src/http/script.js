@@ -1,16 +1,21 @@
-const by = id => document.getElementById(id);
-const rows = by("rows");
+// Keeps the leaders on the page of a board up to date, and suggests the viewer's time zone for a new board.
+const byId = id => document.getElementById(id);
 
+const rows = byId("rows");
 if (rows?.dataset.events) follow(rows.dataset.events, {
-  state: shown => {
-    // The next season has begun, with another page.
-    if (String(shown.season) !== rows.dataset.season) return location.reload();
-    rows.innerHTML = shown.rows;
-    by("more").innerHTML = shown.more;
-    by("participants").textContent = shown.participants;
+  state: update => {
+    // The next season has begun, which has another page.
+    if (String(update.season) !== rows.dataset.season) return location.reload();
+
+    rows.innerHTML = update.rows;
+    byId("more").innerHTML = update.more;
+    byId("participants").textContent = update.participants;
   },
-  connected: is => {
-    by("link").textContent = is ? "live" : "not connected, trying again";
-    by("link").className = is ? "good" : "bad";
+  connected: isConnected => {
+    byId("link").textContent = isConnected ? "live" : "not connected, trying again";
+    byId("link").className = isConnected ? "good" : "bad";
   },
 });
+
+const timeZone = byId("time_zone");
+if (timeZone) timeZone.value = Intl.DateTimeFormat().resolvedOptions().timeZone ?? "UTC";

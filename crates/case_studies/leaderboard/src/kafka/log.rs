@@ -1,14 +1,15 @@
 //! The records of the topic, and the boards that follow from them.
 //!
-//! The key of a record says what it is, and its value has a command or a part of a copy.
+//! The key of a record says what it is, and its value has a command or a part of a snapshot.
 //!
 //! # Compaction
 //!
-//! A process writes a mark, then a copy of all boards as of the mark, in parts, and then a record that the
-//! copy is complete. After that, it deletes all records before the mark. Other processes write meanwhile. A
-//! reader that begins after a gap sets commands aside until it has read a complete copy, and continues from
-//! its mark: it gets the same boards as all others, since the copy has the effect of exactly the commands
-//! before the mark. An incomplete copy is ignored, and nothing was deleted for it.
+//! A process writes a mark, then a snapshot of all boards as of the mark, in parts, and then a record that
+//! the snapshot is complete. After that, it deletes all records before the mark. Other processes write
+//! meanwhile. A reader that finds records deleted (a *gap*) sets commands aside until it has read a complete
+//! snapshot, and continues from its mark: it gets the same boards as all others, since the snapshot has the
+//! effect of exactly the commands before the mark. An incomplete snapshot is ignored, and nothing was deleted
+//! for it.
 
 use std::{collections::BTreeMap, mem};
 
@@ -22,49 +23,50 @@ use crate::state::{Outcome, State};
 pub(super) enum Key {
     /// A command. The call with this number waits for its outcome.
     Command { call: u64 },
-    /// A copy of the boards as of this record follows. The call with this number gets it.
+    /// A snapshot of the boards as of this record follows. The call with this number gets it.
     Mark { call: u64 },
-    /// A part of the copy for the mark with this offset. Parts are counted from 0.
+    /// A part of the snapshot for the mark with this offset. Parts are counted from 0.
     Part { mark: u64, number: u64 },
-    /// The copy has this number of parts, and is complete.
-    Whole { mark: u64, parts: u64 },
+    /// The snapshot has this number of parts, and is complete.
+    Complete { mark: u64, parts: u64 },
 }
 
 /// What a call gets once its record was applied.
 #[derive(Debug)]
-pub(super) enum Answer {
+pub(super) enum Response {
     Outcome(Outcome),
     /// The boards as of the mark with this offset.
-    Copy {
+    Snapshot {
         mark: u64,
         boards: Vec<u8>,
     },
 }
 
+/// What this process has read of the topic.
 #[derive(Debug, Default)]
 pub(super) struct Log {
     /// The boards after all records that were applied.
     pub(super) boards: State,
     /// The calls that wait for their records, by their numbers.
-    pub(super) waiting: HashMap<u64, oneshot::Sender<Answer>>,
+    pub(super) waiting: HashMap<u64, oneshot::Sender<Response>>,
     /// The offset of the next record.
-    next: u64,
+    next_offset: u64,
     gap: Option<Gap>,
-    /// The bytes of the commands since the beginning, or since the mark of the last complete copy.
-    bytes: u64,
-    /// The last mark without a complete copy, and `bytes` at that point.
-    marked: Option<(u64, u64)>,
-    /// The bytes of the last copy.
-    copied: u64,
+    /// The bytes of the commands since the beginning, or since the mark of the last complete snapshot.
+    command_bytes: u64,
+    /// The offset of the last mark without a complete snapshot, and `command_bytes` at that point.
+    open_mark: Option<(u64, u64)>,
+    /// The bytes of the last snapshot.
+    snapshot_bytes: u64,
 }
 
-/// The records after a gap, until they contain a complete copy.
+/// The records after a gap, until they contain a complete snapshot.
 #[derive(Debug)]
 struct Gap {
     /// The offset of the first record after the gap.
     first: u64,
-    /// The copies by the offset of their mark: the number of their parts so far, and their bytes.
-    copies: BTreeMap<u64, (u64, Vec<u8>)>,
+    /// The snapshots by the offset of their mark: the number of their parts so far, and their bytes.
+    snapshots: BTreeMap<u64, (u64, Vec<u8>)>,
     /// The records since the first mark, with their offsets.
     later: Vec<(u64, Key, Box<[u8]>)>,
 }
@@ -74,104 +76,106 @@ struct Gap {
 pub(super) struct Progress {
     /// All records before this offset have been read.
     pub(super) read: u64,
-    /// The first offset after a gap, if no complete copy has followed yet.
+    /// The first offset after a gap, if no complete snapshot has followed yet.
     pub(super) gap: Option<u64>,
 }
 
-/// A copy is made each time when this many bytes of commands have been added, if it is smaller than the
+/// A snapshot is made each time when this many bytes of commands have been added, if it is smaller than the
 /// commands.
-const STEP: u64 = 64 << 20;
+const SNAPSHOT_INTERVAL_BYTES: u64 = 64 << 20;
 /// The approximate overhead of a record in the topic.
-const FRAME: u64 = 40;
+const RECORD_OVERHEAD_BYTES: u64 = 40;
 const UNREADABLE: &str = "is damaged, or from a later release";
 
 impl Log {
     pub(super) fn progress(&self) -> Progress {
         Progress {
-            read: self.next,
+            read: self.next_offset,
             gap: self.gap.as_ref().map(|gap| gap.first),
         }
     }
 
-    /// Takes the record at this offset. Returns whether this process has to make a copy.
+    /// Applies the record at this offset, or sets it aside after a gap. Returns whether this process has to
+    /// make a snapshot.
     ///
     /// # Errors
     ///
     /// Says what is wrong with the record.
-    pub(super) fn take(
+    pub(super) fn read_record(
         &mut self,
         offset: u64,
         key: Option<&[u8]>,
         value: &[u8],
     ) -> Result<bool, &'static str> {
-        if offset < self.next {
+        if offset < self.next_offset {
             return Err("comes again: the topic was created again, or has lost records");
         }
 
         let key = key.and_then(Key::read).ok_or(UNREADABLE)?;
-        if offset > self.next {
+        if offset > self.next_offset {
             self.gap = Some(Gap {
                 first: offset,
-                copies: BTreeMap::new(),
+                snapshots: BTreeMap::new(),
                 later: Vec::new(),
             });
         }
 
-        self.next = offset + 1;
+        self.next_offset = offset + 1;
         let Some(gap) = &mut self.gap else {
             return self.apply(offset, key, value);
         };
 
-        let Some((mark, copy)) = gap.take(offset, key, value) else {
+        let Some((mark, snapshot)) = gap.set_aside(offset, key, value) else {
             return Ok(false);
         };
 
         let later = mem::take(&mut gap.later);
         self.gap = None;
-        self.boards = State::of_copy(&copy).ok_or(UNREADABLE)?;
-        self.bytes = 0;
-        self.marked = None;
-        self.copied = copy.len() as u64;
+        self.boards = State::from_snapshot(&snapshot).ok_or(UNREADABLE)?;
+        self.command_bytes = 0;
+        self.open_mark = None;
+        self.snapshot_bytes = snapshot.len() as u64;
 
-        let mut is_long = false;
+        let mut needs_snapshot = false;
         for (offset, key, value) in later.into_iter().filter(|(offset, ..)| *offset > mark) {
-            is_long |= self.apply(offset, key, &value)?;
+            needs_snapshot |= self.apply(offset, key, &value)?;
         }
-        Ok(is_long)
+        Ok(needs_snapshot)
     }
 
     fn apply(&mut self, offset: u64, key: Key, value: &[u8]) -> Result<bool, &'static str> {
         match key {
             Key::Command { call } => {
-                let steps = self.bytes / STEP;
-                self.bytes += value.len() as u64 + FRAME;
+                let intervals = self.command_bytes / SNAPSHOT_INTERVAL_BYTES;
+                self.command_bytes += value.len() as u64 + RECORD_OVERHEAD_BYTES;
                 let outcome = self.boards.apply(offset, value).map_err(|_| UNREADABLE)?;
-                self.boards.saved(offset);
+                self.boards.mark_saved(offset);
 
-                // One process makes the copy: the one whose command was the last.
+                // One process makes the snapshot: the one whose command was the last.
                 if let Some(caller) = self.waiting.remove(&call) {
                     // The caller may be gone.
-                    let _ = caller.send(Answer::Outcome(outcome));
-                    return Ok(self.bytes / STEP > steps && self.bytes > self.copied);
+                    let _ = caller.send(Response::Outcome(outcome));
+                    return Ok(self.command_bytes / SNAPSHOT_INTERVAL_BYTES > intervals
+                        && self.command_bytes > self.snapshot_bytes);
                 }
             }
             Key::Mark { call } => {
-                self.marked = Some((offset, self.bytes));
+                self.open_mark = Some((offset, self.command_bytes));
 
                 if let Some(caller) = self.waiting.remove(&call) {
-                    let _ = caller.send(Answer::Copy {
+                    let _ = caller.send(Response::Snapshot {
                         mark: offset,
-                        boards: self.boards.copy(),
+                        boards: self.boards.snapshot(),
                     });
                 }
             }
             Key::Part { number, .. } => {
-                let before = if number == 0 { 0 } else { self.copied };
-                self.copied = before + value.len() as u64;
+                let before = if number == 0 { 0 } else { self.snapshot_bytes };
+                self.snapshot_bytes = before + value.len() as u64;
             }
-            Key::Whole { mark, .. } => {
-                if let Some((_, before)) = self.marked.take_if(|(last, _)| *last == mark) {
-                    self.bytes -= before;
+            Key::Complete { mark, .. } => {
+                if let Some((_, before)) = self.open_mark.take_if(|(last, _)| *last == mark) {
+                    self.command_bytes -= before;
                 }
             }
         }
@@ -181,28 +185,31 @@ impl Log {
 }
 
 impl Gap {
-    /// Returns the copy that this record completes, with the offset of its mark.
-    fn take(&mut self, offset: u64, key: Key, value: &[u8]) -> Option<(u64, Vec<u8>)> {
+    /// Keeps a record. If it completes a snapshot, returns the offset of its mark and its bytes.
+    fn set_aside(&mut self, offset: u64, key: Key, value: &[u8]) -> Option<(u64, Vec<u8>)> {
         match key {
             Key::Command { .. } => {}
-            Key::Mark { .. } => _ = self.copies.insert(offset, (0, Vec::new())),
+            Key::Mark { .. } => _ = self.snapshots.insert(offset, (0, Vec::new())),
             Key::Part { mark, number } => {
-                let (parts, copy) = self.copies.get_mut(&mark).filter(|(parts, _)| *parts == number)?;
+                let (parts, snapshot) = self
+                    .snapshots
+                    .get_mut(&mark)
+                    .filter(|(parts, _)| *parts == number)?;
                 *parts += 1;
-                copy.extend_from_slice(value);
+                snapshot.extend_from_slice(value);
                 return None;
             }
-            Key::Whole { mark, parts } => {
+            Key::Complete { mark, parts } => {
                 return self
-                    .copies
+                    .snapshots
                     .remove(&mark)
-                    .filter(|copy| copy.0 == parts)
-                    .map(|(_, copy)| (mark, copy));
+                    .filter(|snapshot| snapshot.0 == parts)
+                    .map(|(_, snapshot)| (mark, snapshot));
             }
         }
 
-        // Commands before the first mark are in every copy.
-        if !self.copies.is_empty() {
+        // Commands before the first mark are in every snapshot.
+        if !self.snapshots.is_empty() {
             self.later.push((offset, key, value.into()));
         }
         None
@@ -215,7 +222,7 @@ impl Key {
             Self::Command { call } => (0, call, 0),
             Self::Mark { call } => (1, call, 0),
             Self::Part { mark, number } => (2, mark, number),
-            Self::Whole { mark, parts } => (3, mark, parts),
+            Self::Complete { mark, parts } => (3, mark, parts),
         };
 
         let mut key = [kind; 17];
@@ -237,7 +244,7 @@ impl Key {
                 mark: first,
                 number: second,
             },
-            3 => Self::Whole {
+            3 => Self::Complete {
                 mark: first,
                 parts: second,
             },
@@ -252,8 +259,9 @@ mod tests {
 
     use super::*;
     use crate::{
-        Batch, Entry, Scoring, Settings,
-        command::{Command, RequestId},
+        Batch, Entry, Options, Scoring, Settings,
+        command::{Command, Report},
+        requests::RequestId,
     };
 
     const NOW: Time = Time::from_nanos(1);
@@ -280,18 +288,22 @@ mod tests {
         let points = batch(3, points);
         let request = Some(RequestId::new(request, &points));
 
-        Command::Report {
+        Command::Report(Report {
             request,
-            points: points.as_bytes(),
-        }
+            decimals: 0,
+            entries: points.as_bytes(),
+        })
         .write("game", NOW)
     }
 
     fn save(scoring: Scoring) -> Vec<u8> {
-        Command::Save(Settings {
-            scoring,
-            ..Settings::default()
-        })
+        Command::Save(
+            Settings {
+                scoring,
+                ..Settings::default()
+            },
+            Options::default(),
+        )
         .write("game", NOW)
     }
 
@@ -299,7 +311,7 @@ mod tests {
     fn records() -> Vec<(Key, Vec<u8>)> {
         let command = |value| (Key::Command { call: 0 }, value);
         let mut log = Log::default();
-        let (caller, mut copy) = oneshot::channel();
+        let (caller, mut snapshot) = oneshot::channel();
         log.waiting.insert(7, caller);
 
         let mut records = vec![
@@ -310,11 +322,11 @@ mod tests {
         ];
 
         for (offset, (key, value)) in (0..).zip(&records) {
-            assert_eq!(log.take(offset, Some(&key.write()), value), Ok(false));
+            assert_eq!(log.read_record(offset, Some(&key.write()), value), Ok(false));
         }
 
-        let Ok(Answer::Copy { mark: 3, boards }) = copy.try_recv() else {
-            panic!("no copy")
+        let Ok(Response::Snapshot { mark: 3, boards }) = snapshot.try_recv() else {
+            panic!("no snapshot")
         };
 
         let (one, other) = boards.split_at(boards.len() / 2);
@@ -322,8 +334,8 @@ mod tests {
             (Key::Part { mark: 3, number: 0 }, one.to_vec()),
             command(report("c", 7)),
             (Key::Part { mark: 3, number: 1 }, other.to_vec()),
-            (Key::Whole { mark: 3, parts: 2 }, Vec::new()),
-            // A request that the copy remembers.
+            (Key::Complete { mark: 3, parts: 2 }, Vec::new()),
+            // A request that the snapshot remembers.
             command(report("a", 5)),
             command(report("d", 8)),
         ]);
@@ -332,12 +344,12 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_from_any_record_before_the_copy_has_the_same_boards() {
+    fn a_reader_from_any_record_before_the_snapshot_has_the_same_boards() {
         let records = records();
         for first in 0..=3 {
             let mut log = Log::default();
             for (offset, (key, value)) in (0..).zip(&records).skip(first) {
-                assert_eq!(log.take(offset, Some(&key.write()), value), Ok(false));
+                assert_eq!(log.read_record(offset, Some(&key.write()), value), Ok(false));
                 let is_gap = first > 0 && offset < 7;
                 assert_eq!(log.progress().gap, is_gap.then_some(first as u64), "{offset}");
             }
@@ -352,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn an_incomplete_copy_is_ignored() {
+    fn an_incomplete_snapshot_is_ignored() {
         for lost in [4, 6] {
             let mut log = Log::default();
             for (offset, (key, value)) in (0..).zip(&records()).skip(1) {
@@ -363,7 +375,7 @@ mod tests {
                 };
 
                 let value = if offset == lost { &report("x", 1) } else { value };
-                assert_eq!(log.take(offset, Some(&key.write()), value), Ok(false));
+                assert_eq!(log.read_record(offset, Some(&key.write()), value), Ok(false));
             }
 
             assert_eq!(log.progress().gap, Some(1));
@@ -377,50 +389,51 @@ mod tests {
 
         let later = [4; 17];
         for key in [None, Some(&[][..]), Some(&key[..16]), Some(&later[..])] {
-            assert_eq!(log.take(0, key, &save(Scoring::Sum)), Err(UNREADABLE));
+            assert_eq!(log.read_record(0, key, &save(Scoring::Sum)), Err(UNREADABLE));
         }
 
         assert_eq!(
-            log.take(0, Some(&key), b"\x02 of a later release"),
+            log.read_record(0, Some(&key), b"\x02 of a later release"),
             Err(UNREADABLE)
         );
 
         assert!(
-            log.take(0, Some(&key), &save(Scoring::Sum))
+            log.read_record(0, Some(&key), &save(Scoring::Sum))
                 .unwrap_err()
                 .contains("comes again")
         );
     }
 
     #[test]
-    fn the_writer_of_the_last_command_copies_when_the_topic_is_long() {
+    fn the_writer_of_the_last_command_compacts_when_the_topic_is_long() {
         let mut logs = [Log::default(), Log::default()];
-        let points = batch(Batch::MOST, 1);
+        let points = batch(Batch::MAX_LEN, 1);
 
-        let command = Command::Report {
+        let command = Command::Report(Report {
             request: None,
-            points: points.as_bytes(),
-        }
+            decimals: 0,
+            entries: points.as_bytes(),
+        })
         .write("game", NOW);
 
-        let mut copies = Vec::new();
+        let mut snapshots = Vec::new();
         for offset in 0..50 {
             let writer = offset as usize % 2;
-            let (caller, _answer) = oneshot::channel();
+            let (caller, _response) = oneshot::channel();
             logs[writer].waiting.insert(offset, caller);
 
             let key = Key::Command { call: offset }.write();
-            let copy = logs
+            let snapshot = logs
                 .each_mut()
-                .map(|log| log.take(offset, Some(&key), &command).unwrap());
+                .map(|log| log.read_record(offset, Some(&key), &command).unwrap());
 
-            if copy != [false; 2] {
-                assert!(copy[writer] && !copy[1 - writer]);
-                copies.push(offset);
+            if snapshot != [false; 2] {
+                assert!(snapshot[writer] && !snapshot[1 - writer]);
+                snapshots.push(offset);
             }
         }
 
         // Each command has 3.4 MB.
-        assert_eq!(copies, [19, 39]);
+        assert_eq!(snapshots, [19, 39]);
     }
 }

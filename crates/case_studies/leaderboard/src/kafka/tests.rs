@@ -8,11 +8,11 @@ use super::*;
 use crate::{Batch, Entry, Reported, Settings, Store as _};
 
 /// A limit that also holds on a loaded machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn open(brokers: &str) -> KafkaStore {
     let config = Config::parse(&format!("kafka://{brokers}?timeout=4s")).unwrap();
-    KafkaStore::on(
+    KafkaStore::open_topic(
         Kafka::connect_later(&config).unwrap(),
         "shop.leaderboard1".to_owned(),
     )
@@ -48,7 +48,7 @@ async fn boards_are_read_without_brokers_and_go_on_with_them() {
     assert_eq!(boards.rows("game", 1, 0, 9).await.unwrap().len(), 1);
 
     brokers.broker_up(1).unwrap();
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
 
     while Journal::health(&boards).await.is_err() {
         assert!(Instant::now() < until, "the brokers are not found again");

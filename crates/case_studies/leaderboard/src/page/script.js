@@ -1,8 +1,8 @@
 const by = id => document.getElementById(id);
 const grouped = new Intl.NumberFormat("en").format;
-const calm = matchMedia("(prefers-reduced-motion: reduce)");
+const reducedMotion = matchMedia("(prefers-reduced-motion: reduce)");
 // The leaders by place, and the table row of each.
-let board = [], isDue = false;
+let board = [], isDrawScheduled = false;
 const rows = new Map();
 
 function show({ entries, figures }) {
@@ -14,12 +14,12 @@ function show({ entries, figures }) {
     figure.lastChild.textContent = value;
     return figure;
   }));
-  if (!isDue) requestAnimationFrame(draw);
-  isDue = true;
+  if (!isDrawScheduled) requestAnimationFrame(draw);
+  isDrawScheduled = true;
 }
 
 function draw() {
-  isDue = false;
+  isDrawScheduled = false;
   const list = by("board"), top = row => row.getBoundingClientRect().top;
   const before = new Map(Array.from(list.children, row => [row, top(row)]));
   const gone = new Set(rows.keys());
@@ -38,7 +38,7 @@ function draw() {
     rows.get(participant).remove();
     rows.delete(participant);
   }
-  for (const [row, was] of calm.matches ? [] : before) {
+  for (const [row, was] of reducedMotion.matches ? [] : before) {
     const by = row.isConnected ? was - top(row) : 0;
     if (by) row.animate([{ transform: `translateY(${by}px)` }, { transform: "none" }], { duration: 250, easing: "ease-out" });
   }
@@ -69,13 +69,13 @@ by("find").addEventListener("submit", async event => {
   event.preventDefault();
   const number = by("number").value.replace(/[\s,.]/g, "");
   try {
-    const answer = await fetch(`participants/${encodeURIComponent(number)}`);
-    const { name, rank, points } = answer.ok ? await answer.json() : {};
-    by("found").textContent = answer.ok ? `${name}: place ${grouped(rank)}, ${grouped(points)} points`
-      : answer.status === 404 ? `${number} has no points.`
-      : answer.status === 400 ? "That is not the number of a participant."
-      : "The board does not answer; try again.";
+    const response = await fetch(`participants/${encodeURIComponent(number)}`);
+    const { name, rank, points } = response.ok ? await response.json() : {};
+    by("found").textContent = response.ok ? `${name}: place ${grouped(rank)}, ${grouped(points)} points`
+      : response.status === 404 ? `${number} has no points.`
+      : response.status === 400 ? "That is not the number of a participant."
+      : "The board does not response; try again.";
   } catch {
-    by("found").textContent = "The server does not answer; try again.";
+    by("found").textContent = "The server does not response; try again.";
   }
 });

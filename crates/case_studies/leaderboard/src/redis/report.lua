@@ -1,32 +1,71 @@
--- Reports points: all of them count, or none. KEYS: the board, the points and the names of a season, and the request. ARGV: the
--- settings that the caller knows, the number of the season, 1 if points are added up, the highest total, the content of the request
--- or '', how many seconds it is remembered; and an id, points and a name or '' for each entry. The reply is 0 if the points count, 1
--- if the request was counted before, 2 if that one had another content, and 3 if the settings have changed.
+-- Reports points: all of them count, or none.
 --
--- Points are stored with the opposite sign, so that equal points are in the order of their ids.
-if redis.call('HGET', KEYS[1], 'settings') ~= ARGV[1] then
-    return 3
-end
-if ARGV[5] ~= '' then
-    local content = redis.call('GET', KEYS[4])
-    if content then
-        return content == ARGV[5] and 1 or 2
+-- The score of a member is the negative of its merit, so the leader comes first and equal scores are in the order of
+-- their members. A member is the id of a participant. If the earlier of equal scores is ahead, the id follows its
+-- arrival: a sequence number of 16 digits, which is renewed when the score changes.
+local points_key, names_key, arrivals_key, board_key, request_key = unpack(KEYS)
+local expected_settings, season, max_score = ARGV[1], ARGV[2], tonumber(ARGV[3])
+local is_sum, has_arrivals = ARGV[4] == '1', ARGV[5] == '1'
+-- The content is '' for a report without a request id.
+local request_content, request_seconds = ARGV[6], ARGV[7]
+-- Each entry has three arguments: the id, the score, and the name or ''.
+local FIRST_ENTRY = 8
+
+local COUNTED, REPEATED, REQUEST_DIFFERS, SETTINGS_CHANGED = 0, 1, 2, 3
+-- The field of the last arrival. No id is empty.
+local LAST_ARRIVAL = ''
+
+-- The score after a report. `before` is false for a new participant.
+local function combine(before, reported)
+    if not before then
+        return reported
+    elseif is_sum then
+        return math.max(-max_score, math.min(max_score, tonumber(before) + reported))
     end
-    redis.call('SET', KEYS[4], ARGV[5], 'EX', ARGV[6])
+    return math.min(tonumber(before), reported)
 end
-redis.call('HSET', KEYS[1], 'season ' .. ARGV[2], '')
-local is_sum, most = ARGV[3] == '1', tonumber(ARGV[4])
-for place = 7, #ARGV, 3 do
-    local id, points, name = ARGV[place], ARGV[place + 1], ARGV[place + 2]
-    if is_sum then
-        local before = redis.call('ZSCORE', KEYS[2], id)
-        local total = (before and tonumber(before) or 0) - tonumber(points)
-        redis.call('ZADD', KEYS[2], math.max(-most, math.min(most, total)), id)
+
+local function count_with_arrival(id, reported)
+    local arrival = redis.call('HGET', arrivals_key, id)
+    local before = arrival and redis.call('ZSCORE', points_key, arrival .. id)
+    local score = combine(before, reported)
+    if before and score == tonumber(before) then
+        return
+    end
+
+    if arrival then
+        redis.call('ZREM', points_key, arrival .. id)
+    end
+    arrival = string.format('%016.0f', redis.call('HINCRBY', arrivals_key, LAST_ARRIVAL, 1))
+    redis.call('HSET', arrivals_key, id, arrival)
+    redis.call('ZADD', points_key, score, arrival .. id)
+end
+
+if redis.call('HGET', board_key, 'settings') ~= expected_settings then
+    return SETTINGS_CHANGED
+end
+
+if request_content ~= '' then
+    local known_content = redis.call('GET', request_key)
+    if known_content then
+        return known_content == request_content and REPEATED or REQUEST_DIFFERS
+    end
+    redis.call('SET', request_key, request_content, 'EX', request_seconds)
+end
+
+redis.call('HSET', board_key, 'season ' .. season, '')
+for index = FIRST_ENTRY, #ARGV, 3 do
+    local id, score, name = ARGV[index], ARGV[index + 1], ARGV[index + 2]
+    if has_arrivals then
+        count_with_arrival(id, tonumber(score))
+    elseif is_sum then
+        redis.call('ZADD', points_key, combine(redis.call('ZSCORE', points_key, id), tonumber(score)), id)
     else
-        redis.call('ZADD', KEYS[2], 'LT', -tonumber(points), id)
+        redis.call('ZADD', points_key, 'LT', score, id)
     end
+
     if name ~= '' then
-        redis.call('HSET', KEYS[3], id, name)
+        redis.call('HSET', names_key, id, name)
     end
 end
-return 0
+return COUNTED

@@ -1,15 +1,8 @@
-//! Named boards on Redis and Valkey, single and cluster. Feature `redis`.
+//! Named boards on Redis and Valkey, single and cluster. `keys.rs` lists what is stored.
 //!
-//! The keys of a store named `shop`, for a board named `game`:
-//!
-//! | key | holds |
-//! |---|---|
-//! | `shop:boards1` | a sorted set: the names of the boards |
-//! | `{shop/game}:boards1` | a hash: the settings, and the seasons that have points |
-//! | `{shop/game}:boards1:ID:p:3`, `:n:3` | the points of season 3, a sorted set; the names of its participants, a hash |
-//! | `{shop/game}:boards1:ID:r:KEY` | the content of the request with this key |
-//!
-//! Each board has an ID of its own, so a new one with the same name knows nothing of the old one.
+//! Most operations take two round trips. The first loads the settings of the board, from which this process
+//! computes the present season and the keys. The second runs a script. The scripts that save settings and
+//! count points check that the settings are still the loaded ones; otherwise the operation starts again.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -22,18 +15,33 @@ use std::{
 use ::redis::{Cmd, FromRedisValue, Value, cmd};
 use backends::{
     Error, ErrorKind, Redis, Result,
-    redis_1::{Batch as Commands, Reply, Script},
+    redis_1::{Batch as Pipeline, Reply, Script},
     text::check_name,
 };
 use clock::Time;
 
+use super::keys::{self, BoardKeys};
 use crate::{
-    Batch, BoardInfo, Capability, Entry, HIGHEST_TOTAL, Reported, Row, Scoring, Settings, Store,
+    Batch, BoardDetails, BoardInfo, MAX_POINTS, Options, Reported, Row, Scoring, Settings, Ties,
     batch::check_id,
-    command::{Reader, RequestId, Writer},
-    store::check_board,
+    codec::{Reader, Writer},
+    ranking::{Conflict, Ranking},
+    requests::RequestId,
+    store::{Capability, Store, check_board},
     stored_settings::StoredSettings,
 };
+
+// The replies of `save.lua` and `report.lua`.
+const DONE: u8 = 0;
+const REPEATED: u8 = 1;
+const REQUEST_DIFFERS: u8 = 2;
+const SETTINGS_CHANGED: u8 = 3;
+const HAS_POINTS: u8 = 4;
+
+/// How long the id of a request is remembered.
+const REQUEST_TTL_SECONDS: u32 = 86_400;
+/// A sorted set has at most this many members. Offsets are cut to it, so that they are exact in Lua.
+const MAX_OFFSET: u64 = u32::MAX as u64;
 
 /// Stores boards on Redis or Valkey, single or cluster, for any number of processes. Clones share the
 /// connection.
@@ -47,193 +55,59 @@ pub struct RedisStore(Arc<Inner>);
 struct Inner {
     redis: Redis,
     name: Box<str>,
-    save: Script,
-    report: Script,
-    rows: Script,
+    scripts: Scripts,
     is_closed: AtomicBool,
 }
 
-/// A board that is on the server.
-struct Found {
-    id: u64,
-    settings: StoredSettings,
-    /// The settings as they are stored.
-    bytes: Vec<u8>,
+struct Scripts {
+    save: Script,
+    report: Script,
+    rows: Script,
+    remove_season: Script,
+    remove_participant: Script,
 }
 
-/// How long requests are remembered, in seconds.
-const DAY: u32 = 86_400;
+/// A board as it was loaded from the server.
+struct LoadedBoard {
+    keys: BoardKeys,
+    settings: StoredSettings,
+    /// The field `settings` as it is stored: the generation of the keys, and the settings.
+    encoded: Vec<u8>,
+}
+
+/// The rows that `rows.lua` reads: from `first` to `last`, which count from the top of the table or else from
+/// the row of a participant.
+struct RowRange<'a> {
+    first: i64,
+    last: i64,
+    around_id: Option<&'a str>,
+}
 
 impl RedisStore {
     /// The boards with this name.
     ///
     /// # Errors
     ///
-    /// `Invalid` if the name has characters other than letters, digits, dots, dashes, colons and underscores.
+    /// [`Invalid`](ErrorKind::Invalid) if the name has characters other than letters, digits, dots, dashes,
+    /// colons and underscores.
     pub fn new(redis: Redis, name: &str) -> Result<Self> {
         check_name("boards", name)
             .map_err(|text| Error::new(ErrorKind::Invalid, redis.backend(), "open", text))?;
 
-        Ok(Self(Arc::new(Inner {
-            name: name.into(),
+        let scripts = Scripts {
             save: Script::new("save", include_str!("save.lua")),
             report: Script::new("report", include_str!("report.lua")),
             rows: Script::new("rows", include_str!("rows.lua")),
-            is_closed: AtomicBool::new(false),
+            remove_season: Script::new("remove_season", include_str!("remove_season.lua")),
+            remove_participant: Script::new("remove_participant", include_str!("remove_participant.lua")),
+        };
+
+        Ok(Self(Arc::new(Inner {
             redis,
+            name: name.into(),
+            scripts,
+            is_closed: AtomicBool::new(false),
         })))
-    }
-}
-
-impl Inner {
-    fn all(&self) -> String {
-        format!("{}:boards1", self.name)
-    }
-
-    fn board(&self, board: &str) -> String {
-        format!("{{{}/{board}}}:boards1", self.name)
-    }
-
-    fn part(&self, board: &str, id: u64, part: &str) -> String {
-        format!("{}:{id:016x}:{part}", self.board(board))
-    }
-
-    fn check(&self, op: &'static str) -> Result<()> {
-        if self.is_closed.load(Ordering::Relaxed) {
-            return Err(Error::new(
-                ErrorKind::Closed,
-                self.redis.backend(),
-                op,
-                "the boards were closed",
-            ));
-        }
-
-        Ok(())
-    }
-
-    /// Sends commands in one round trip.
-    async fn ask(&self, op: &'static str, commands: &[Cmd]) -> Result<Vec<Value>> {
-        self.check(op)?;
-        let mut batch = Commands::with_capacity(commands.len());
-        commands.iter().for_each(|command| _ = batch.push(command));
-
-        let replies = self.redis.connection()?.send(op, &batch).await;
-        replies
-            .into_iter()
-            .map(|reply| reply.map(Reply::into_value))
-            .collect()
-    }
-
-    async fn one<T: FromRedisValue>(&self, op: &'static str, command: &mut Cmd) -> Result<T> {
-        let value = self.ask(op, &[command.take()]).await?.pop();
-        self.read(op, value.unwrap_or(Value::Nil))
-    }
-
-    fn read<T: FromRedisValue>(&self, op: &'static str, value: Value) -> Result<T> {
-        T::from_redis_value(value).map_err(|_| Error::unlike(self.redis.backend(), op))
-    }
-
-    /// Reads the stored settings of a board.
-    fn found(&self, value: Value) -> Result<Option<Found>> {
-        let Some(bytes) = self.read::<Option<Vec<u8>>>("board", value)? else {
-            return Ok(None);
-        };
-
-        let mut reader = Reader(&bytes);
-        let found = reader
-            .number()
-            .and_then(|id| Some((id, StoredSettings::read(&mut reader)?)));
-        let (id, settings) = found.ok_or_else(|| Error::unlike(self.redis.backend(), "board"))?;
-        Ok(Some(Found { id, settings, bytes }))
-    }
-
-    async fn find(&self, board: &str) -> Result<Option<Found>> {
-        let value = self
-            .one("board", cmd("HGET").arg(self.board(board)).arg("settings"))
-            .await;
-        self.found(value.map_err(Error::of_read)?)
-    }
-
-    async fn infos(&self, names: &[String], now: Time) -> Result<Vec<BoardInfo>> {
-        let get = |name: &String| cmd("HGET").arg(self.board(name)).arg("settings").take();
-        let settings = self
-            .ask("boards", &names.iter().map(get).collect::<Vec<_>>())
-            .await?;
-
-        let mut found = Vec::with_capacity(names.len());
-        for (name, settings) in names.iter().zip(settings) {
-            // A board may be removed meanwhile.
-            found.extend(self.found(settings)?.map(|board| (name, board)));
-        }
-
-        let count = |(name, Found { id, settings, .. }): &(&String, Found)| {
-            cmd("ZCARD")
-                .arg(self.part(name, *id, &format!("p:{}", settings.season(now).number)))
-                .take()
-        };
-
-        let counts = self
-            .ask("boards", &found.iter().map(count).collect::<Vec<_>>())
-            .await?;
-        let infos = found.iter().zip(counts).map(|((name, board), count)| {
-            let count = self.read("boards", count)?;
-            Ok(board.settings.info(name, now, |_| count))
-        });
-
-        infos.collect()
-    }
-
-    /// Runs the script `rows.lua`.
-    async fn rows(&self, board: &str, season: u32, skip: u64, most: usize, id: &str) -> Result<Vec<Row>> {
-        let Some(Found { id: own, .. }) = self.find(board).await? else {
-            return Ok(Vec::new());
-        };
-
-        let keys = ["p", "n"].map(|kind| self.part(board, own, &format!("{kind}:{season}")));
-        let arguments = [skip.to_string(), most.to_string(), id.to_owned()];
-
-        let reply = self
-            .rows
-            .run(&self.redis, &keys, &&arguments[..])
-            .await
-            .map_err(Error::of_read)?;
-
-        let reply: Vec<Value> = self.read("rows", reply)?;
-        let Some((head, rows)) = reply.split_first_chunk::<2>() else {
-            return Ok(Vec::new());
-        };
-
-        let [first, ahead] = head.clone().map(|number| self.read::<u64>("rows", number));
-        let mut place = first?;
-        let ahead = ahead?;
-
-        let mut last = None;
-        let rows = rows.as_chunks::<3>().0.iter().map(|row| {
-            let [id, points, name] = row.clone();
-            // Redis writes whole numbers up to 2^53 without an exponent.
-            let points = -self.read::<i64>("rows", points)?;
-            place += 1;
-
-            let rank = match last {
-                Some((points_before, rank)) if points_before == points => rank,
-                Some(_) => place,
-                None => ahead + 1,
-            };
-
-            last = Some((points, rank));
-            let name = self.read::<String>("rows", name)?;
-            let name = (!name.is_empty()).then(|| name.into());
-
-            Ok(Row {
-                place,
-                rank,
-                id: self.read::<String>("rows", id)?.into(),
-                name,
-                points,
-            })
-        });
-
-        rows.collect()
     }
 }
 
@@ -243,33 +117,55 @@ impl Store for RedisStore {
     }
 
     async fn save(&self, board: &str, settings: &Settings, now: Time) -> Result<bool> {
+        self.save_with_options(board, settings, &Options::default(), now)
+            .await
+    }
+
+    async fn save_with_options(
+        &self,
+        board: &str,
+        settings: &Settings,
+        options: &Options,
+        now: Time,
+    ) -> Result<bool> {
         check_board(board)?;
-        settings.check(now)?;
+        settings.check(options, now)?;
         let inner = &*self.0;
 
         loop {
-            let old = inner.find(board).await?;
+            let old = inner.load(board).await?;
+            let old_settings = old.as_ref().map(|old| &old.settings);
+            let new_settings = StoredSettings::new(old_settings, settings.clone(), options.clone(), now);
+            let changes_ranking = old_settings.is_some_and(|old| old.ranking() != new_settings.ranking());
+
             let mut writer = Writer::default();
             writer.number(
                 old.as_ref()
-                    .map_or_else(|| RandomState::new().hash_one(0), |old| old.id),
+                    .map_or_else(random_generation, |old| old.keys.generation),
             );
-            StoredSettings::new(old.as_ref().map(|old| &old.settings), settings, now).write(&mut writer);
+            new_settings.write(&mut writer);
 
-            // First, so that a board is always listed.
-            inner
-                .one::<u32>("save", cmd("ZADD").arg(inner.all()).arg(0).arg(board))
-                .await?;
+            // First, so that a board that exists is always listed.
+            inner.add_to_index("save", board).await?;
 
             let is_new = old.is_none();
-            let arguments = [old.map(|old| old.bytes).unwrap_or_default(), writer.bytes];
-            let saved = inner
+            let keys = [keys::board(&inner.name, board)];
+            let arguments = [
+                old.map(|old| old.encoded).unwrap_or_default(),
+                writer.bytes,
+                flag(changes_ranking),
+            ];
+            let reply = inner
+                .scripts
                 .save
-                .run(&inner.redis, &[inner.board(board)], &&arguments[..])
+                .run(&inner.redis, &keys, &&arguments[..])
                 .await?;
 
-            if inner.read("save", saved)? {
-                return Ok(is_new);
+            match inner.parse("save", reply)? {
+                DONE => return Ok(is_new),
+                HAS_POINTS => return Err(Conflict::RankingIsFixed.into_error(inner.redis.backend(), "save")),
+                SETTINGS_CHANGED => {}
+                _ => return Err(inner.unexpected_reply("save")),
             }
         }
     }
@@ -277,58 +173,65 @@ impl Store for RedisStore {
     async fn remove(&self, board: &str) -> Result<bool> {
         check_board(board)?;
         let inner = &*self.0;
-        let key = self.0.board(board);
-
-        let Some(Found { id, .. }) = inner.find(board).await? else {
+        let Some(LoadedBoard { keys, .. }) = inner.load(board).await? else {
             return Ok(false);
         };
 
-        let fields: Vec<String> = inner.one("remove", cmd("HKEYS").arg(&key)).await?;
-        let mut remove = cmd("UNLINK");
-        remove.arg(&key);
-
-        for season in fields.iter().filter_map(|field| field.strip_prefix("season ")) {
-            remove.arg(inner.part(board, id, &format!("p:{season}")));
-            remove.arg(inner.part(board, id, &format!("n:{season}")));
+        let mut unlink = cmd("UNLINK");
+        unlink.arg(&keys.board);
+        for season in inner.seasons("remove", &keys).await? {
+            unlink.arg(&keys.season(season)[..]);
         }
+        let removed_keys: u32 = inner.query("remove", &mut unlink).await?;
 
-        let removed: u32 = inner.one("remove", &mut remove).await?;
+        let index = keys::index(&inner.name);
         inner
-            .one::<u32>("remove", cmd("ZREM").arg(inner.all()).arg(board))
+            .query::<u32>("remove", cmd("ZREM").arg(index).arg(board))
             .await?;
-
-        if inner.find(board).await?.is_some() {
+        if inner.load(board).await?.is_some() {
             // It was created again meanwhile.
-            inner
-                .one::<u32>("remove", cmd("ZADD").arg(inner.all()).arg(0).arg(board))
-                .await?;
+            inner.add_to_index("remove", board).await?;
         }
 
-        Ok(removed > 0)
+        Ok(removed_keys > 0)
     }
 
-    async fn boards(&self, after: &str, most: usize, now: Time) -> Result<Vec<BoardInfo>> {
-        let after = if after.is_empty() {
-            "-".to_owned()
-        } else {
-            format!("({after}")
-        };
+    async fn boards(&self, after: &str, max: usize, now: Time) -> Result<Vec<BoardInfo>> {
+        let boards = self.list_details(after, max, now).await?;
+        Ok(boards.into_iter().map(|board| board.info).collect())
+    }
 
-        let mut list = cmd("ZRANGEBYLEX");
-        list.arg(self.0.all())
-            .arg(after)
-            .arg("+")
-            .arg("LIMIT")
-            .arg(0)
-            .arg(most);
+    async fn list_details(&self, after: &str, max: usize, now: Time) -> Result<Vec<BoardDetails>> {
+        let inner = &*self.0;
+        let mut boards = Vec::new();
+        let mut after = after.to_owned();
 
-        let names: Vec<String> = self.0.one("boards", &mut list).await.map_err(Error::of_read)?;
-        self.0.infos(&names, now).await.map_err(Error::of_read)
+        // The index may name boards that do not exist, which must not end the list early.
+        while boards.len() < max {
+            let wanted = max - boards.len();
+            let names = inner.names(&after, wanted).await.map_err(Error::of_read)?;
+            boards.extend(inner.describe(&names, now).await.map_err(Error::of_read)?);
+
+            match names.last() {
+                Some(last) if names.len() == wanted => after.clone_from(last),
+                _ => break,
+            }
+        }
+
+        Ok(boards)
     }
 
     async fn board(&self, board: &str, now: Time) -> Result<Option<BoardInfo>> {
-        let infos = self.0.infos(&[board.to_owned()], now).await;
-        infos.map(|mut infos| infos.pop()).map_err(Error::of_read)
+        Ok(self.details(board, now).await?.map(|board| board.info))
+    }
+
+    async fn details(&self, board: &str, now: Time) -> Result<Option<BoardDetails>> {
+        let mut boards = self
+            .0
+            .describe(&[board.to_owned()], now)
+            .await
+            .map_err(Error::of_read)?;
+        Ok(boards.pop())
     }
 
     async fn report(
@@ -343,46 +246,28 @@ impl Store for RedisStore {
         let request = request.map(|request| RequestId::new(request, points));
 
         loop {
-            let Some(Found { id, settings, bytes }) = inner.find(board).await? else {
+            let Some(board) = inner.load(board).await? else {
                 return Ok(Reported::NoBoard);
             };
-
-            let season = settings.season(now).number;
-            let key = request.map_or_else(String::new, |request| format!("{:032x}", request.id));
-
-            let keys = [
-                inner.board(board),
-                inner.part(board, id, &format!("p:{season}")),
-                inner.part(board, id, &format!("n:{season}")),
-                inner.part(board, id, &format!("r:{key}")),
-            ];
-
-            let content = request.map_or_else(String::new, |request| request.content.to_string());
-            let mut arguments = Vec::with_capacity(6 + 3 * points.len());
-            arguments.push(bytes);
-
-            arguments.extend(
-                [
-                    season.to_string(),
-                    u8::from(settings.scoring == Scoring::Sum).to_string(),
-                    HIGHEST_TOTAL.to_string(),
-                    content,
-                    DAY.to_string(),
-                ]
-                .map(String::into_bytes),
-            );
-
-            for Entry { id, points, name } in points.iter() {
-                let name = name.unwrap_or_default();
-                arguments.extend([id.into(), points.to_string().into_bytes(), name.into()]);
+            let decimals = board.settings.ranking().decimals;
+            if points.decimals() != decimals {
+                return Err(Conflict::Decimals(decimals).into_error(inner.redis.backend(), "report"));
             }
 
-            let reported = inner.report.run(&inner.redis, &keys, &arguments).await?;
-            match inner.read::<u8>("report", reported)? {
-                0 => return Ok(Reported::Counted(season)),
-                1 => return Ok(Reported::Repeated),
-                2 => return Ok(Reported::RequestDiffers),
-                _ => {}
+            let season = board.settings.season(now).number;
+            let mut keys = board.keys.season(season).to_vec();
+            keys.push(board.keys.board.clone());
+            keys.push(board.keys.request(request.map(|request| request.id)));
+
+            let arguments = report_arguments(board, season, request, points);
+            let reply = inner.scripts.report.run(&inner.redis, &keys, &arguments).await?;
+
+            match inner.parse("report", reply)? {
+                DONE => return Ok(Reported::Counted(season)),
+                REPEATED => return Ok(Reported::Repeated),
+                REQUEST_DIFFERS => return Ok(Reported::RequestDiffers),
+                SETTINGS_CHANGED => {}
+                _ => return Err(inner.unexpected_reply("report")),
             }
         }
     }
@@ -390,42 +275,81 @@ impl Store for RedisStore {
     async fn remove_participant(&self, board: &str, id: &str, now: Time) -> Result<bool> {
         check_board(board)?;
         check_id(id)?;
-        let inner = &*self.0;
-
-        let Some(Found {
-            id: own, settings, ..
-        }) = inner.find(board).await?
-        else {
+        let Some(board) = self.0.load(board).await? else {
             return Ok(false);
         };
 
-        let part = |kind| inner.part(board, own, &format!("{kind}:{}", settings.season(now).number));
-        let commands = [
-            cmd("HDEL").arg(part("n")).arg(id).take(),
-            cmd("ZREM").arg(part("p")).arg(id).take(),
-        ];
-        let removed = inner.ask("remove_participant", &commands).await?.pop();
-        inner.read("remove_participant", removed.unwrap_or(Value::Nil))
+        self.0
+            .remove_from_season(&board, board.settings.season(now).number, id)
+            .await
     }
 
-    async fn rows(&self, board: &str, season: u32, after: u64, most: usize) -> Result<Vec<Row>> {
-        if most == 0 {
-            Ok(Vec::new())
-        } else {
-            self.0.rows(board, season, after, most, "").await
+    async fn remove_participant_from(&self, board: &str, season: Option<u32>, id: &str) -> Result<bool> {
+        check_board(board)?;
+        check_id(id)?;
+        let Some(board) = self.0.load(board).await? else {
+            return Ok(false);
+        };
+
+        let seasons = match season {
+            Some(season) => vec![season],
+            None => self.0.seasons("remove_participant", &board.keys).await?,
+        };
+
+        let mut existed = false;
+        for season in seasons {
+            existed |= self.0.remove_from_season(&board, season, id).await?;
         }
+        Ok(existed)
     }
 
-    async fn around(&self, board: &str, season: u32, id: &str, near: usize) -> Result<Vec<Row>> {
+    async fn remove_season(&self, board: &str, season: u32) -> Result<bool> {
+        check_board(board)?;
+        let inner = &*self.0;
+        let Some(board) = inner.load(board).await? else {
+            return Ok(false);
+        };
+
+        let mut keys = board.keys.season(season).to_vec();
+        keys.push(board.keys.board);
+        let reply = inner
+            .scripts
+            .remove_season
+            .run(&inner.redis, &keys, &vec![decimal(season)])
+            .await?;
+        inner.parse("remove_season", reply)
+    }
+
+    async fn rows(&self, board: &str, season: u32, after: u64, max: usize) -> Result<Vec<Row>> {
+        if max == 0 {
+            return Ok(Vec::new());
+        }
+
+        let first = offset(after);
+        let range = RowRange {
+            first,
+            last: first + offset(max as u64) - 1,
+            around_id: None,
+        };
+        self.0.read_rows(board, season, range).await
+    }
+
+    async fn around(&self, board: &str, season: u32, id: &str, neighbours: usize) -> Result<Vec<Row>> {
         if id.is_empty() {
-            Ok(Vec::new())
-        } else {
-            self.0.rows(board, season, near as u64, near, id).await
+            return Ok(Vec::new());
         }
+
+        let distance = offset(neighbours as u64);
+        let range = RowRange {
+            first: -distance,
+            last: distance,
+            around_id: Some(id),
+        };
+        self.0.read_rows(board, season, range).await
     }
 
     async fn health(&self) -> Result<()> {
-        self.0.check("health")?;
+        self.0.check_open("health")?;
         self.0.redis.health().await
     }
 
@@ -439,3 +363,247 @@ backends::impl_debug!(RedisStore {
     redis: 0.redis,
     name: 0.name
 });
+
+/// The steps of the operations.
+impl Inner {
+    /// Loads the settings of a board, if it exists.
+    async fn load(&self, board: &str) -> Result<Option<LoadedBoard>> {
+        let reply = self.query("board", &mut self.get_settings(board)).await;
+        self.parse_board(board, reply.map_err(Error::of_read)?)
+    }
+
+    fn get_settings(&self, board: &str) -> Cmd {
+        cmd("HGET")
+            .arg(keys::board(&self.name, board))
+            .arg("settings")
+            .take()
+    }
+
+    /// Parses the reply to [`get_settings`](Self::get_settings).
+    fn parse_board(&self, board: &str, reply: Value) -> Result<Option<LoadedBoard>> {
+        let Some(encoded) = self.parse::<Option<Vec<u8>>>("board", reply)? else {
+            return Ok(None);
+        };
+
+        let mut reader = Reader::new(&encoded);
+        let (Some(generation), Some(settings)) = (reader.number(), StoredSettings::read(&mut reader)) else {
+            return Err(self.unexpected_reply("board"));
+        };
+
+        let keys = BoardKeys {
+            board: keys::board(&self.name, board),
+            generation,
+        };
+        Ok(Some(LoadedBoard {
+            keys,
+            settings,
+            encoded,
+        }))
+    }
+
+    async fn add_to_index(&self, op: &'static str, board: &str) -> Result<()> {
+        let index = keys::index(&self.name);
+        self.query::<u32>(op, cmd("ZADD").arg(index).arg(0).arg(board))
+            .await?;
+        Ok(())
+    }
+
+    /// Up to `max` names in the index that follow `after`.
+    async fn names(&self, after: &str, max: usize) -> Result<Vec<String>> {
+        let mut range = cmd("ZRANGEBYLEX");
+        range
+            .arg(keys::index(&self.name))
+            .arg(format!("({after}"))
+            .arg("+");
+        range.arg("LIMIT").arg(0).arg(offset(max as u64));
+        self.query("boards", &mut range).await
+    }
+
+    /// The details of those of the named boards that exist.
+    async fn describe(&self, names: &[String], now: Time) -> Result<Vec<BoardDetails>> {
+        let gets: Vec<Cmd> = names.iter().map(|name| self.get_settings(name)).collect();
+        let replies = self.pipeline("boards", &gets).await?;
+
+        let mut boards = Vec::with_capacity(names.len());
+        let mut counts = Vec::with_capacity(names.len());
+        for (name, reply) in names.iter().zip(replies) {
+            let Some(board) = self.parse_board(name, reply)? else {
+                continue;
+            };
+            let season = board.settings.season(now);
+            let [points_key, ..] = board.keys.season(season.number);
+            counts.push(cmd("ZCARD").arg(points_key).take());
+            boards.push(board.settings.details(name, season, 0));
+        }
+
+        for (board, count) in boards.iter_mut().zip(self.pipeline("boards", &counts).await?) {
+            board.info.participants = self.parse("boards", count)?;
+        }
+        Ok(boards)
+    }
+
+    /// The seasons of a board that have had points.
+    async fn seasons(&self, op: &'static str, keys: &BoardKeys) -> Result<Vec<u32>> {
+        let fields: Vec<String> = self.query(op, cmd("HKEYS").arg(&keys.board)).await?;
+        let seasons = fields
+            .iter()
+            .filter_map(|field| field.strip_prefix("season ")?.parse().ok());
+        Ok(seasons.collect())
+    }
+
+    async fn remove_from_season(&self, board: &LoadedBoard, season: u32, id: &str) -> Result<bool> {
+        let keys = board.keys.season(season);
+        let arguments = vec![id.into(), arrivals_flag(board.settings.ranking())];
+        let reply = self
+            .scripts
+            .remove_participant
+            .run(&self.redis, &keys, &arguments)
+            .await?;
+        self.parse("remove_participant", reply)
+    }
+
+    async fn read_rows(&self, board: &str, season: u32, range: RowRange<'_>) -> Result<Vec<Row>> {
+        let Some(board) = self.load(board).await? else {
+            return Ok(Vec::new());
+        };
+
+        let ranking = board.settings.ranking();
+        let keys = board.keys.season(season);
+        let arguments = vec![
+            decimal(range.first),
+            decimal(range.last),
+            range.around_id.unwrap_or_default().into(),
+            arrivals_flag(ranking),
+        ];
+
+        let reply = self.scripts.rows.run(&self.redis, &keys, &arguments).await;
+        self.parse_rows(reply.map_err(Error::of_read)?, ranking)
+    }
+
+    /// Parses the reply of `rows.lua`.
+    fn parse_rows(&self, reply: Value, ranking: Ranking) -> Result<Vec<Row>> {
+        let op = "rows";
+        let mut values = self.parse::<Vec<Value>>(op, reply)?.into_iter();
+        let (Some(offset), Some(better)) = (values.next(), values.next()) else {
+            return Ok(Vec::new());
+        };
+        let mut numbering = ranking.numbering(self.parse(op, offset)?, self.parse(op, better)?);
+
+        let mut rows = Vec::new();
+        while let (Some(id), Some(score), Some(name)) = (values.next(), values.next(), values.next()) {
+            // Redis writes whole numbers up to 2^53 without an exponent.
+            let merit = self.parse::<i64>(op, score)?.saturating_neg();
+            let (place, rank) = numbering.next(merit);
+            let name: String = self.parse(op, name)?;
+
+            rows.push(Row {
+                place,
+                rank,
+                id: self.parse::<String>(op, id)?.into(),
+                name: (!name.is_empty()).then(|| name.into()),
+                points: ranking.points(merit),
+            });
+        }
+
+        Ok(rows)
+    }
+}
+
+/// Commands and replies.
+impl Inner {
+    /// Sends one command, and parses its reply.
+    async fn query<T: FromRedisValue>(&self, op: &'static str, command: &mut Cmd) -> Result<T> {
+        let reply = self.pipeline(op, &[command.take()]).await?.pop();
+        self.parse(op, reply.unwrap_or(Value::Nil))
+    }
+
+    /// Sends commands in one round trip.
+    async fn pipeline(&self, op: &'static str, commands: &[Cmd]) -> Result<Vec<Value>> {
+        self.check_open(op)?;
+
+        let mut pipeline = Pipeline::with_capacity(commands.len());
+        for command in commands {
+            pipeline.push(command);
+        }
+
+        let replies = self.redis.connection()?.send(op, &pipeline).await;
+        replies
+            .into_iter()
+            .map(|reply| reply.map(Reply::into_value))
+            .collect()
+    }
+
+    fn parse<T: FromRedisValue>(&self, op: &'static str, reply: Value) -> Result<T> {
+        T::from_redis_value(reply).map_err(|_| self.unexpected_reply(op))
+    }
+
+    fn unexpected_reply(&self, op: &'static str) -> Error {
+        Error::unlike(self.redis.backend(), op)
+    }
+
+    fn check_open(&self, op: &'static str) -> Result<()> {
+        if self.is_closed.load(Ordering::Relaxed) {
+            return Err(Error::new(
+                ErrorKind::Closed,
+                self.redis.backend(),
+                op,
+                "the boards were closed",
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// The arguments of `report.lua`.
+fn report_arguments(
+    board: LoadedBoard,
+    season: u32,
+    request: Option<RequestId>,
+    points: &Batch,
+) -> Vec<Vec<u8>> {
+    let ranking = board.settings.ranking();
+    let mut arguments = vec![
+        board.encoded,
+        decimal(season),
+        decimal(MAX_POINTS),
+        flag(board.settings.scoring() == Scoring::Sum),
+        arrivals_flag(ranking),
+        request.map_or_else(Vec::new, |request| decimal(request.content)),
+        decimal(REQUEST_TTL_SECONDS),
+    ];
+
+    arguments.reserve(3 * points.len());
+    for entry in points.iter() {
+        // A sorted set has its lowest score first.
+        let score = -ranking.merit(entry.points);
+        arguments.extend([
+            entry.id.into(),
+            decimal(score),
+            entry.name.unwrap_or_default().into(),
+        ]);
+    }
+
+    arguments
+}
+
+fn random_generation() -> u64 {
+    RandomState::new().hash_one(0)
+}
+
+fn offset(count: u64) -> i64 {
+    count.min(MAX_OFFSET).cast_signed()
+}
+
+/// A number as the argument of a script.
+fn decimal(number: impl Into<i128>) -> Vec<u8> {
+    number.into().to_string().into_bytes()
+}
+
+fn flag(is_set: bool) -> Vec<u8> {
+    decimal(u8::from(is_set))
+}
+
+/// Says whether the members of a table begin with their arrival; see `report.lua`.
+fn arrivals_flag(ranking: Ranking) -> Vec<u8> {
+    flag(ranking.ties == Ties::Earlier)
+}

@@ -21,7 +21,7 @@ struct Site {
 }
 
 #[derive(Debug)]
-struct Answer {
+struct Reply {
     status: u16,
     headers: HeaderMap,
     text: String,
@@ -29,6 +29,10 @@ struct Answer {
 
 impl Site {
     fn new(tokens: Option<&str>) -> Self {
+        Self::with(tokens, |access| access)
+    }
+
+    fn with(tokens: Option<&str>, configure: fn(Access) -> Access) -> Self {
         let clock = ManualClock::at(Time::from_nanos(1_800_000_000_000_000_000));
         let mut access = Access::new(
             PublicUrl::parse("https://example.com/play").unwrap(),
@@ -39,7 +43,8 @@ impl Site {
             access = access.tokens(Tokens::parse(tokens).unwrap());
         }
 
-        let service = Service::new(std::sync::Arc::new(MemoryStore::default()), access).clock(clock.clone());
+        let service =
+            Service::new(std::sync::Arc::new(MemoryStore::default()), configure(access)).clock(clock.clone());
         Self {
             router: service.router(),
             clock,
@@ -47,8 +52,8 @@ impl Site {
     }
 
     /// Sends a request such as `GET /boards`, with headers as `name: value`.
-    async fn ask(&self, what: &str, headers: &[&str], body: &str) -> Answer {
-        let (method, path) = what.split_once(' ').unwrap();
+    async fn send(&self, line: &str, headers: &[&str], body: &str) -> Reply {
+        let (method, path) = line.split_once(' ').unwrap();
         let mut request = Request::builder()
             .method(method)
             .uri(path)
@@ -63,7 +68,7 @@ impl Site {
         let (parts, body) = self.router.clone().call(request).await.unwrap().into_parts();
         let text = String::from_utf8(to_bytes(body, 1 << 20).await.unwrap().to_vec()).unwrap();
 
-        Answer {
+        Reply {
             status: parts.status.as_u16(),
             headers: parts.headers,
             text,
@@ -71,16 +76,16 @@ impl Site {
     }
 
     /// Sends JSON, and expects a success.
-    async fn json(&self, what: &str, body: &Value) -> Value {
-        let answer = self
-            .ask(what, &["content-type: application/json"], &body.to_string())
+    async fn json(&self, line: &str, body: &Value) -> Value {
+        let reply = self
+            .send(line, &["content-type: application/json"], &body.to_string())
             .await;
-        assert!(answer.status < 300, "{what}: {}", answer.text);
-        answer.json()
+        assert!(reply.status < 300, "{line}: {}", reply.text);
+        reply.json()
     }
 }
 
-impl Answer {
+impl Reply {
     fn json(&self) -> Value {
         serde_json::from_str(&self.text).unwrap_or_default()
     }
@@ -123,6 +128,161 @@ async fn a_season_ends_and_its_table_stays() {
 }
 
 #[tokio::test]
+async fn a_change_keeps_the_other_settings() {
+    let site = Site::new(None);
+    let settings = json!({"scoring": "sum", "season_ends": "2027-02-01T00:00:00Z", "season_length": 60.0});
+    let mut expected = site.json("PUT /boards/game", &settings).await;
+    let returned = site.json("GET /boards/game", &json!(null)).await;
+
+    assert_eq!(site.send("PUT /boards/game", &[], "").await.json(), expected);
+    assert_eq!(site.json("PUT /boards/game", &returned).await, expected);
+    assert_eq!(
+        site.json("PUT /boards/game", &json!({"season_length": 60})).await,
+        expected
+    );
+
+    expected["title"] = json!("Cup");
+    assert_eq!(
+        site.json("PATCH /boards/game", &json!({"title": "Cup"})).await,
+        expected
+    );
+    expected["season"]["ends"] = json!("2027-03-01T00:00:00Z");
+    assert_eq!(site.json("PUT /boards/game", &expected).await, expected);
+
+    for (change, ends) in [
+        (json!({"season_period": "month"}), json!("2027-02-01T00:00:00Z")),
+        (
+            json!({"time_zone": "Europe/Berlin"}),
+            json!("2027-01-31T23:00:00Z"),
+        ),
+        (json!({"season_period": null}), json!(null)),
+    ] {
+        assert_eq!(
+            site.json("PATCH /boards/game", &change).await["season"]["ends"],
+            ends,
+            "{change}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn what_is_not_understood_changes_nothing() {
+    let site = Site::new(None);
+    site.json("PUT /boards/game", &json!({})).await;
+    site.json("POST /boards/game/points", &json!({"id": "ann", "points": 3}))
+        .await;
+    let before = site.json("GET /boards/game", &json!(null)).await;
+
+    for (line, body, status) in [
+        ("DELETE /boards/game?season=1", "", 400),
+        ("DELETE /boards/game", "season=1", 400),
+        ("DELETE /boards/game/seasons/2", "", 404),
+        ("DELETE /boards/game/participants/ann?season=", "", 400),
+        ("DELETE /participants/ann?board=cup", "", 400),
+        ("POST /boards/game/points?season=1", "id=ben&points=1", 400),
+        ("PATCH /boards/cup", "{}", 404),
+        ("PATCH /boards/game", r#"{"titel": "Cup"}"#, 400),
+        ("PATCH /boards/game", r#"{"name": "cup"}"#, 400),
+        ("PATCH /boards/game", r#"{"time_zone": "UTC"}"#, 400),
+        (
+            "PATCH /boards/game",
+            r#"{"season_period": "day", "time_zone": "Mars"}"#,
+            400,
+        ),
+        (
+            "PATCH /boards/game",
+            r#"{"season_period": "day", "season_length": 60}"#,
+            400,
+        ),
+        ("PATCH /boards/game", r#"{"scoring": "lowest"}"#, 409),
+        ("POST /", "name=cup&scoring=most", 400),
+    ] {
+        let reply = site.send(line, &[], body).await;
+        assert_eq!(reply.status, status, "{line} {body}: {}", reply.text);
+        assert_eq!(site.json("GET /boards/game", &json!(null)).await, before);
+    }
+}
+
+#[tokio::test]
+async fn a_table_of_times_is_counted_and_a_participant_removed_everywhere() {
+    let site = Site::new(None);
+    for board in ["race", "relay"] {
+        let settings = json!({"scoring": "lowest", "decimals": 2, "season_length": 60});
+        site.json(&format!("PUT /boards/{board}"), &settings).await;
+
+        let file = "Club;Player;Score\nA;ann;10,5\nB;ben;9,58\n";
+        let reply = site
+            .send(
+                &format!("POST /boards/{board}/points"),
+                &["content-type: text/csv"],
+                file,
+            )
+            .await
+            .json();
+        assert_eq!(reply["columns"], json!({"id": "Player", "points": "Score"}));
+        assert_eq!(reply["ignored_columns"], json!(["Club"]));
+    }
+
+    // A whole number is not taken for hundredths.
+    site.json("POST /boards/race/points", &json!({"id": "cem", "points": 11}))
+        .await;
+    let cem = site.json("GET /boards/race/participants/cem", &json!(null)).await;
+    assert_eq!((&cem["rank"], &cem["points"]), (&json!(3), &json!(11.0)));
+    let found = site.json("GET /boards/race?q=AN", &json!(null)).await;
+    assert_eq!(found["leaders"][0]["points"], 10.5);
+
+    site.clock.advance(Duration::from_secs(60));
+    assert_eq!(site.send("DELETE /participants/ann", &[], "").await.status, 204);
+    assert_eq!(
+        site.send("DELETE /boards/race/participants/cem?season=1", &[], "")
+            .await
+            .status,
+        204
+    );
+
+    for board in ["race", "relay"] {
+        let page = site
+            .json(&format!("GET /boards/{board}?season=1&limit=1"), &json!(null))
+            .await;
+        assert_eq!(
+            (&page["leaders"][0]["points"], &page["next"]),
+            (&json!(9.58), &json!(null))
+        );
+    }
+}
+
+#[tokio::test]
+async fn public_boards_are_read_by_all_and_show_forms_by_role() {
+    let tokens = "ben 0123456789abcdeg write\ncem 0123456789abcdeh operate";
+    let site = Site::with(Some(tokens), Access::public_reading);
+    let writer = "authorization: Bearer 0123456789abcdeg";
+    let operator = "authorization: Bearer 0123456789abcdeh";
+    assert_eq!(site.send("PUT /boards/game", &[], "").await.status, 401);
+    assert_eq!(site.send("PUT /boards/game", &[operator], "").await.status, 201);
+
+    let read = site
+        .send("GET /boards/game", &["origin: https://other.example"], "")
+        .await;
+    assert_eq!(
+        (read.status, read.header("access-control-allow-origin")),
+        (200, "*")
+    );
+
+    for (viewer, may_create, may_report) in [
+        ("dnt: 1", false, false),
+        (writer, false, true),
+        (operator, true, false),
+    ] {
+        let home = site.send("GET /", &["accept: text/html", viewer], "").await;
+        let board = site
+            .send("GET /boards/game", &["accept: text/html", viewer], "")
+            .await;
+        assert_eq!(home.text.contains("New board"), may_create);
+        assert_eq!(board.text.contains("Report points"), may_report);
+    }
+}
+
+#[tokio::test]
 async fn a_repeated_request_counts_once() {
     let site = Site::new(None);
     site.json("PUT /boards/game", &json!({"scoring": "sum"})).await;
@@ -134,15 +294,15 @@ async fn a_repeated_request_counts_once() {
         ("two", "id=ann&points=4", 200, 7),
         ("", "id=ann&points=4", 400, 7),
     ] {
-        let answer = site
-            .ask(
+        let reply = site
+            .send(
                 "POST /boards/game/points",
                 &[&format!("idempotency-key: {key}")],
                 body,
             )
             .await;
 
-        assert_eq!(answer.status, status, "{}", answer.text);
+        assert_eq!(reply.status, status, "{}", reply.text);
         let ann = site.json("GET /boards/game/participants/ann", &json!(null)).await;
         assert_eq!(ann["points"], points, "{key} {body}");
     }
@@ -154,15 +314,18 @@ async fn each_change_needs_its_role() {
     let site = Site::new(Some(tokens));
 
     // In the order of the roles read, write and operate.
-    for (what, statuses) in [
+    for (line, statuses) in [
         ("PUT /boards/game", [403, 403, 201]),
         ("POST /boards/game/points", [403, 200, 403]),
         ("GET /boards/game", [200, 403, 403]),
         ("GET /boards/game/participants/ann", [200, 403, 403]),
         ("DELETE /boards/game/participants/ann", [403, 403, 204]),
+        ("PATCH /boards/game", [403, 403, 200]),
+        ("DELETE /participants/ann", [403, 403, 404]),
+        ("DELETE /boards/game/seasons/1", [403, 403, 204]),
         ("DELETE /boards/game", [403, 403, 204]),
     ] {
-        let body = if what.starts_with("POST") {
+        let body = if line.starts_with("POST") {
             "id=ann&points=3"
         } else {
             ""
@@ -170,14 +333,14 @@ async fn each_change_needs_its_role() {
 
         for (last, status) in ["f", "g", "h"].into_iter().zip(statuses) {
             let token = format!("authorization: Bearer 0123456789abcde{last}");
-            let answer = site.ask(what, &[&token], body).await;
-            assert_eq!(answer.status, status, "{what}: {}", answer.text);
+            let reply = site.send(line, &[&token], body).await;
+            assert_eq!(reply.status, status, "{line}: {}", reply.text);
         }
 
-        assert_eq!(site.ask(what, &[], body).await.status, 401);
+        assert_eq!(site.send(line, &[], body).await.status, 401);
     }
 
-    let page = site.ask("GET /boards/game", &["accept: text/html"], "").await;
+    let page = site.send("GET /boards/game", &["accept: text/html"], "").await;
     assert_eq!(
         (page.status, page.header("location")),
         (303, "/play/login?next=%2Fplay%2Fboards%2Fgame")
@@ -193,7 +356,7 @@ async fn pages_are_for_browsers_and_show_text_as_text() {
     ];
 
     let created = site
-        .ask(
+        .send(
             "POST /",
             &html,
             "name=game&title=%3Cb%3ECup&scoring=sum&length=604800",
@@ -208,7 +371,7 @@ async fn pages_are_for_browsers_and_show_text_as_text() {
     );
 
     let reported = site
-        .ask("POST /boards/game/points", &html, "id=%3Ci%3E&points=12345&name=")
+        .send("POST /boards/game/points", &html, "id=%3Ci%3E&points=12345&name=")
         .await;
 
     assert_eq!(
@@ -236,7 +399,7 @@ async fn pages_are_for_browsers_and_show_text_as_text() {
         ("/boards/game?season=7", 400, "season takes a number from 1 to 1"),
         ("/boards/none", 404, "there is no board"),
     ] {
-        let page = site.ask(&format!("GET {path}"), &html, "").await;
+        let page = site.send(&format!("GET {path}"), &html, "").await;
         assert_eq!(page.status, status, "{path}");
 
         assert!(
@@ -251,7 +414,7 @@ async fn pages_are_for_browsers_and_show_text_as_text() {
         );
     }
 
-    let taken = site.ask("POST /", &html, "name=game").await;
+    let taken = site.send("POST /", &html, "name=game").await;
     assert!(
         taken.status == 409 && taken.text.contains("There is a board game already"),
         "{}",
@@ -259,29 +422,32 @@ async fn pages_are_for_browsers_and_show_text_as_text() {
     );
 }
 
-/// Checks that `operation` describes the status and the body of the answer.
-fn check(description: &Value, operation: &Value, answer: &Answer) {
-    let response = &operation["responses"][answer.status.to_string()];
+/// Checks that `operation` describes the status and the body of the reply.
+fn check(description: &Value, operation: &Value, reply: &Reply) {
+    let mut response = &operation["responses"][reply.status.to_string()];
+    if let Some(reference) = response["$ref"].as_str() {
+        response = description.pointer(&reference[1..]).unwrap();
+    }
     assert!(
         response.is_object(),
         "{} is not described: {}",
-        answer.status,
-        answer.text
+        reply.status,
+        reply.text
     );
 
     let Some(content) = response.get("content") else {
-        return assert_eq!(answer.text, "");
+        return assert_eq!(reply.text, "");
     };
 
-    let mut schema = content[answer.header("content-type")]["schema"].clone();
+    let mut schema = content[reply.header("content-type")]["schema"].clone();
     assert!(
         schema.is_object(),
         "{} is not described",
-        answer.header("content-type")
+        reply.header("content-type")
     );
 
     schema["components"] = description["components"].clone();
-    let body = answer.json();
+    let body = reply.json();
     let validator = jsonschema::validator_for(&schema).unwrap();
     let errors: Vec<_> = validator
         .iter_errors(&body)
@@ -305,9 +471,10 @@ async fn every_operation_answers_as_it_is_described() {
 
     let mut operations = BTreeSet::new();
     for (path, methods) in description["paths"].as_object().unwrap() {
+        let path = &path.replace("{season}", "1");
         let own = path.replace("{board}", "game").replace("{id}", "ann");
         // The refusal of an unknown method lists the supported ones.
-        let refused = site.ask(&format!("PATCH {own}"), &[], "").await;
+        let refused = site.send(&format!("TRACE {own}"), &[], "").await;
         assert_eq!(refused.status, 405, "{path}");
 
         let allowed = refused
@@ -319,7 +486,7 @@ async fn every_operation_answers_as_it_is_described() {
         assert_eq!(allowed, described, "{path}");
 
         // Removals come last.
-        for method in ["get", "put", "post", "delete"]
+        for method in ["get", "patch", "put", "post", "delete"]
             .into_iter()
             .filter(|method| described.contains(*method))
         {
@@ -327,7 +494,9 @@ async fn every_operation_answers_as_it_is_described() {
             operations.insert(operation["operationId"].as_str().unwrap().to_owned());
 
             let bodies: &[Value] = match method {
-                "put" => &[
+                "put" | "patch" => &[
+                    json!({"season_period": "week", "time_zone": "Asia/Tokyo"}),
+                    json!({"decimals": 2}),
                     json!({}),
                     json!({"scoring": "sum", "season_ends": "2030-01-01T00:00:00Z"}),
                     json!(7),
@@ -352,36 +521,36 @@ async fn every_operation_answers_as_it_is_described() {
 
             for path in paths {
                 for body in bodies {
-                    let what = format!("{} {path}", method.to_uppercase());
-                    let answer = site
-                        .ask(&what, &["content-type: application/json"], &body.to_string())
+                    let line = format!("{} {path}", method.to_uppercase());
+                    let reply = site
+                        .send(&line, &["content-type: application/json"], &body.to_string())
                         .await;
-                    check(&description, operation, &answer);
+                    check(&description, operation, &reply);
                 }
             }
         }
     }
 
-    assert_eq!(operations.len(), 7, "{operations:?}");
+    assert_eq!(operations.len(), 10, "{operations:?}");
 }
 
 #[tokio::test]
 async fn what_is_not_there_is_a_problem_in_json() {
     let site = Site::new(None);
-    for (what, status) in [
+    for (line, status) in [
         ("GET /nothing", StatusCode::NOT_FOUND),
         ("POST /openapi.json", StatusCode::METHOD_NOT_ALLOWED),
         ("GET /boards/%FF", StatusCode::BAD_REQUEST),
         ("PUT /boards/a%2Fb", StatusCode::BAD_REQUEST),
     ] {
-        let answer = site.ask(what, &[], "").await;
-        let kind = answer.header("content-type");
+        let reply = site.send(line, &[], "").await;
+        let kind = reply.header("content-type");
 
         assert_eq!(
-            (answer.status, kind),
+            (reply.status, kind),
             (status.as_u16(), "application/problem+json"),
-            "{what}: {}",
-            answer.text
+            "{line}: {}",
+            reply.text
         );
     }
 }

@@ -3,11 +3,11 @@
 use std::{collections::BTreeMap, thread};
 
 use backends::ErrorKind;
-use leaderboard::{BusBoard, Leaderboard, Place, Podium, Score, Shape, Standing};
-use service::News;
+use leaderboard::{BusBoard, Leaderboard, Limits, Place, Podium, Score, Standing};
+use service::Update;
 use testkit::SplitMix64;
 
-const SHAPE: Shape = Shape {
+const LIMITS: Limits = Limits {
     participants: 5_000,
     highest: 100_000,
     leaders: 20,
@@ -36,7 +36,7 @@ impl Oracle {
     #[track_caller]
     fn equals(&self, board: &Leaderboard) {
         let sorted = self.sorted();
-        assert_eq!(board.leaders(), sorted[..sorted.len().min(SHAPE.leaders)]);
+        assert_eq!(board.leaders(), sorted[..sorted.len().min(LIMITS.leaders)]);
         assert_eq!(board.ranked(), sorted.len() as u64);
 
         let mut rank = 0;
@@ -59,7 +59,7 @@ impl Oracle {
 fn score(random: &mut SplitMix64, spread: u64) -> Score {
     Score {
         points: random.below(spread) as u32,
-        participant: random.below(SHAPE.participants.into()) as u32,
+        participant: random.below(LIMITS.participants.into()) as u32,
     }
 }
 
@@ -67,7 +67,7 @@ fn score(random: &mut SplitMix64, spread: u64) -> Score {
 fn leaders_are_those_of_a_sort_after_every_report() {
     // A small range first, so that many scores are equal.
     for spread in [8, 1_000, 100_001] {
-        let board = Leaderboard::new(SHAPE).unwrap();
+        let board = Leaderboard::new(LIMITS).unwrap();
         let mut oracle = Oracle::default();
 
         let mut random = SplitMix64(7);
@@ -88,7 +88,7 @@ fn leaders_are_those_of_a_sort_after_every_report() {
 
 #[test]
 fn reports_of_many_threads_leave_the_same_board_as_a_sort() {
-    let board = Leaderboard::new(SHAPE).unwrap();
+    let board = Leaderboard::new(LIMITS).unwrap();
     let work = |thread: u64| {
         let mut random = SplitMix64(thread);
         let scores: Vec<_> = (0..50_000).map(|_| score(&mut random, 100_001)).collect();
@@ -114,7 +114,7 @@ fn reports_of_many_threads_leave_the_same_board_as_a_sort() {
 
 #[test]
 fn what_does_not_fit_is_refused_and_changes_nothing() {
-    let board = Leaderboard::new(SHAPE).unwrap();
+    let board = Leaderboard::new(LIMITS).unwrap();
     for score in [
         Score {
             points: 1,
@@ -161,16 +161,16 @@ fn what_does_not_fit_is_refused_and_changes_nothing() {
     );
 
     for shape in [
-        Shape {
+        Limits {
             participants: 0,
-            ..SHAPE
+            ..LIMITS
         },
-        Shape { highest: 0, ..SHAPE },
-        Shape {
+        Limits { highest: 0, ..LIMITS },
+        Limits {
             highest: u32::MAX,
-            ..SHAPE
+            ..LIMITS
         },
-        Shape { leaders: 0, ..SHAPE },
+        Limits { leaders: 0, ..LIMITS },
     ] {
         assert_eq!(
             Leaderboard::new(shape).unwrap_err().kind(),
@@ -182,7 +182,7 @@ fn what_does_not_fit_is_refused_and_changes_nothing() {
 
 #[tokio::test]
 async fn a_follower_of_the_podium_has_the_same_leaders_at_any_pace() {
-    let board = Leaderboard::new(SHAPE).unwrap();
+    let board = Leaderboard::new(LIMITS).unwrap();
     let podium = Podium::default();
     let mut random = SplitMix64(3);
     let mut eager = podium.follow();
@@ -190,9 +190,9 @@ async fn a_follower_of_the_podium_has_the_same_leaders_at_any_pace() {
     let mut of_eager = Vec::new();
     let mut of_slow = Vec::new();
 
-    let take = |news: News<Vec<Score>, Vec<Place>>, leaders: &mut Vec<Score>| match news {
-        News::State(state) => *leaders = Vec::clone(&state),
-        News::Change(places) => {
+    let take = |news: Update<Vec<Score>, Vec<Place>>, leaders: &mut Vec<Score>| match news {
+        Update::State(state) => *leaders = Vec::clone(&state),
+        Update::Change(places) => {
             for place in places.iter() {
                 if place.place == leaders.len() {
                     leaders.push(place.score);
@@ -209,13 +209,13 @@ async fn a_follower_of_the_podium_has_the_same_leaders_at_any_pace() {
         let _ = board.raise(score(&mut random, 100_001)).unwrap();
         if !podium.show(board.leaders()).is_empty() {
             let news = eager.next().await.unwrap();
-            changes += u32::from(matches!(news, News::Change(_)));
+            changes += u32::from(matches!(news, Update::Change(_)));
             take(news, &mut of_eager);
             assert_eq!(of_eager, board.leaders());
 
             if round % 7 == 0 {
                 let news = slow.next().await.unwrap();
-                wholes += u32::from(matches!(news, News::State(_)));
+                wholes += u32::from(matches!(news, Update::State(_)));
                 take(news, &mut of_slow);
                 assert_eq!(of_slow, board.leaders());
             }
@@ -231,7 +231,7 @@ async fn a_replica_has_what_was_reported_on_the_bus() {
 
     let bus = pubsub::Memory::new();
     let topic: pubsub::Topic = "season".parse().unwrap();
-    let (board, mut replica) = BusBoard::join(bus.clone(), topic.clone(), SHAPE).await.unwrap();
+    let (board, mut replica) = BusBoard::join(bus.clone(), topic.clone(), LIMITS).await.unwrap();
     let mut oracle = Oracle::default();
 
     let mut random = SplitMix64(5);

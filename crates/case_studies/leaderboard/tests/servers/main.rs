@@ -5,16 +5,17 @@
 use std::process::ExitCode;
 
 use backends::Result;
-use leaderboard::{Board, Leaderboard, Score, Shape, Standing};
+use leaderboard::{Board, Leaderboard, Limits, Score, Standing};
 use testkit::{Backend, Scratch, Setup, SplitMix64, Suite, Trials, on_storages, unique};
 
 mod named;
+mod options;
 #[cfg(feature = "http")]
 mod pages;
 #[cfg(feature = "kafka")]
 mod topics;
 
-const SHAPE: Shape = Shape {
+const LIMITS: Limits = Limits {
     participants: 3_000,
     highest: 100_000,
     leaders: 20,
@@ -44,7 +45,7 @@ fn boards_trials() -> Trials {
     Suite::new(CASES.to_vec(), |case| case)
         .on(
             Backend::Memory,
-            Setup::asynchronous(async |case: &&str, _url| Ok(run(case, &Leaderboard::new(SHAPE)?).await?)),
+            Setup::asynchronous(async |case: &&str, _url| Ok(run(case, &Leaderboard::new(LIMITS)?).await?)),
         )
         .on(Backend::Redis, redis())
         .on(Backend::Valkey, redis())
@@ -82,7 +83,7 @@ async fn run(case: &str, board: &impl Board) -> Result<()> {
     match case {
         "it_is_that_of_a_sort" => {
             let mut random = SplitMix64(9);
-            let mut points = vec![0; SHAPE.participants as usize];
+            let mut points = vec![0; LIMITS.participants as usize];
             for _ in 0..10 {
                 // More than fit in one command.
                 let scores: Vec<_> = (0..700)
@@ -171,7 +172,7 @@ fn boards(storage: Backend, is_compiled: bool) -> Setup<&'static str> {
 fn redis() -> Setup<&'static str> {
     Setup::asynchronous(async |case: &&str, url| {
         let redis = backends::Redis::connect(&backends::Config::parse(url)?).await?;
-        let board = leaderboard::RedisBoard::new(redis, &unique("test"), SHAPE.leaders)?;
+        let board = leaderboard::RedisBoard::new(redis, &unique("test"), LIMITS.leaders)?;
         run(case, &board).await?;
         Ok(board.remove().await?)
     })
@@ -230,7 +231,7 @@ fn kafka() -> Setup<&'static str> {
         let bus = pubsub::KafkaBus::builder()
             .prefix(&prefix)
             .build(backends::Kafka::connect(&config).await?)?;
-        let (board, replica) = BusBoard::join(bus.clone(), "season".parse()?, SHAPE).await?;
+        let (board, replica) = BusBoard::join(bus.clone(), "season".parse()?, LIMITS).await?;
         let board = Read {
             board,
             replica: replica.into(),
@@ -238,7 +239,7 @@ fn kafka() -> Setup<&'static str> {
 
         run(case, &board).await?;
         // A later member reads all reports.
-        let (again, mut replica) = BusBoard::join(bus.clone(), "season".parse()?, SHAPE).await?;
+        let (again, mut replica) = BusBoard::join(bus.clone(), "season".parse()?, LIMITS).await?;
         while again.leaders().await? != board.leaders().await? {
             replica.next().await?;
         }
@@ -262,9 +263,4 @@ fn topics() -> Suite<&'static str> {
 #[cfg(not(feature = "kafka"))]
 fn topics() -> Suite<&'static str> {
     Suite::new(Vec::new(), |case| case)
-}
-
-#[cfg(not(feature = "http"))]
-fn pages() -> Setup<&'static str> {
-    Setup::not_compiled("http")
 }

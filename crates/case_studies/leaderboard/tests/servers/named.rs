@@ -8,12 +8,12 @@ use backends::{Backend, Error, ErrorKind, Result};
 use clock::Time;
 #[cfg(feature = "kafka")]
 use leaderboard::KafkaStore;
-use leaderboard::{
-    Batch, BoardInfo, DynStore, Entry, HIGHEST_TOTAL, Reported, Row, Scoring, Season, Settings,
-};
+use leaderboard::{Batch, BoardInfo, DynStore, Entry, MAX_POINTS, Reported, Row, Scoring, Season, Settings};
 use testkit::{SplitMix64, unique};
 
-pub(crate) const CASES: [&str; 8] = [
+use crate::options;
+
+pub(crate) const CASES: [&str; 12] = [
     "tables_are_those_of_a_sort",
     "a_repeated_request_counts_once",
     "a_final_table_stays_and_the_next_season_begins_empty",
@@ -22,6 +22,10 @@ pub(crate) const CASES: [&str; 8] = [
     "totals_stay_within_their_limits",
     "what_no_board_can_have_is_refused",
     "concurrent_reports_all_count",
+    "lowest_and_earlier_points_are_ahead",
+    "stored_points_keep_their_meaning",
+    "calendar_seasons_and_their_participants_can_be_removed",
+    "names_are_found",
 ];
 
 type Boards = Arc<dyn DynStore>;
@@ -48,7 +52,7 @@ pub(crate) fn batch(points: &[(&str, i64)]) -> Batch {
 }
 
 /// The places, ranks, ids and points of rows.
-fn short(rows: &[Row]) -> Vec<(u64, u64, &str, i64)> {
+pub(crate) fn short(rows: &[Row]) -> Vec<(u64, u64, &str, i64)> {
     rows.iter()
         .map(|row| (row.place, row.rank, &*row.id, row.points))
         .collect()
@@ -73,6 +77,12 @@ pub(crate) async fn run(case: &str, boards: Boards) -> Result<()> {
         "participants_have_names_and_can_be_removed" => named(&boards).await?,
         "totals_stay_within_their_limits" => limits(&boards).await?,
         "what_no_board_can_have_is_refused" => refused(&boards).await?,
+        "lowest_and_earlier_points_are_ahead" => options::orders(&boards).await?,
+        "stored_points_keep_their_meaning" => options::fixed_meaning(&boards).await?,
+        "calendar_seasons_and_their_participants_can_be_removed" => {
+            options::calendar_and_removals(&boards).await?
+        }
+        "names_are_found" => options::searched(&boards).await?,
         _ => concurrent(&boards).await?,
     }
 
@@ -277,8 +287,8 @@ async fn listed(boards: &Boards) -> Result<()> {
             .await?;
     }
 
-    let names = async |after: &str, most| {
-        let list = boards.boards(after, most, at(0)).await?;
+    let names = async |after: &str, max| {
+        let list = boards.boards(after, max, at(0)).await?;
         Ok::<_, Error>(
             list.into_iter()
                 .map(|board| (board.name.into_string(), board.participants))
@@ -350,13 +360,13 @@ async fn named(boards: &Boards) -> Result<()> {
 
 async fn limits(boards: &Boards) -> Result<()> {
     create(boards, Scoring::Sum).await?;
-    let most = HIGHEST_TOTAL;
+    let max = MAX_POINTS;
 
     for _ in 0..2 {
         boards
             .report(
                 "game",
-                &batch(&[("ann", most), ("ben", -most), ("cem", most - 1)]),
+                &batch(&[("ann", max), ("ben", -max), ("cem", max - 1)]),
                 None,
                 at(1),
             )
@@ -369,10 +379,10 @@ async fn limits(boards: &Boards) -> Result<()> {
 
     let rows = boards.rows("game", 1, 0, 10).await?;
     let expected = [
-        (1, 1, "ann", most),
-        (2, 2, "cem", most - 1),
+        (1, 1, "ann", max),
+        (2, 2, "cem", max - 1),
         (3, 3, "dan", 0),
-        (4, 4, "ben", -most),
+        (4, 4, "ben", -max),
     ];
 
     assert_eq!(short(&rows), expected);
@@ -414,7 +424,7 @@ async fn refused(boards: &Boards) -> Result<()> {
         ("..", 1, None),
         ("a\n", 1, None),
         (&*long, 1, None),
-        ("a", HIGHEST_TOTAL + 1, None),
+        ("a", MAX_POINTS + 1, None),
     ]
     .into_iter()
     .chain([("a", i64::MIN, None), ("a", 1, Some("\t"))])
@@ -425,7 +435,7 @@ async fn refused(boards: &Boards) -> Result<()> {
 
     assert!(batch.is_empty());
 
-    (0..Batch::MOST).try_for_each(|_| {
+    (0..Batch::MAX_LEN).try_for_each(|_| {
         batch.push(Entry {
             id: "ann",
             points: 1,
@@ -444,7 +454,10 @@ async fn refused(boards: &Boards) -> Result<()> {
     );
 
     boards.report("game", &batch, None, at(5)).await?;
-    assert_eq!(boards.rows("game", 1, 0, 1).await?[0].points, Batch::MOST as i64);
+    assert_eq!(
+        boards.rows("game", 1, 0, 1).await?[0].points,
+        Batch::MAX_LEN as i64
+    );
     Ok(())
 }
 

@@ -4,20 +4,24 @@ use std::{sync::Arc, time::Duration};
 
 use clock::{ManualClock, Time};
 use leaderboard::{Board, Leaderboard, Score};
-use service::{Access, PublicUrl};
+use service::{Access, PublicUrl, Tokens};
 use testkit::{
     Browser, Failed, Trials,
     pages::{self, below, look, serve, settled},
 };
 
-use crate::SHAPE;
+use crate::LIMITS;
 
 pub(crate) fn trials() -> Trials {
-    pages::trials(&[("leaderboard", leaderboard), ("named_boards", named_boards)])
+    pages::trials(&[
+        ("leaderboard", leaderboard),
+        ("named_boards", named_boards),
+        ("public_race", public_race),
+    ])
 }
 
 fn leaderboard(browser: &mut Browser, width: u32) -> Result<(), Failed> {
-    let board = Arc::new(Leaderboard::new(SHAPE)?);
+    let board = Arc::new(Leaderboard::new(LIMITS)?);
     let page = leaderboard::page::Page::new(|participant| format!("Player {participant}"));
     let address = serve(|_| page.router(Arc::clone(&board)))?;
 
@@ -87,7 +91,7 @@ fn named_boards(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     page.write("#id", "ann")?;
     page.write("#points", "12345")?;
     page.write("#shown", "Ann <b>")?;
-    page.click("form[method=post] button")?;
+    page.click("#report button")?;
     page.until("document.querySelector('#rows')?.innerText.includes('Ann <b>')")?;
     page.until("document.querySelector('#link').textContent === 'live'")?;
     page.value(&report("player-", 120))?;
@@ -113,5 +117,57 @@ fn named_boards(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     look(&mut page)?;
     page.click("header a")?;
     page.until("location.pathname === '/play/' && document.body.innerText.includes('Summer <Cup>')")?;
+    look(&mut page)
+}
+
+/// A board with options that everyone may read, and only the owner of a token may change.
+fn public_race(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    const TOKEN: &str = "0123456789abcdef";
+    const POINTS_ARE_VISIBLE: &str = "[...document.querySelectorAll('.scroll:has(table)')].every(box => box.scrollWidth <= box.clientWidth)";
+
+    let address = serve(|address| {
+        let tokens = Tokens::parse(&format!("ann {TOKEN}")).unwrap();
+        let access = Access::new(PublicUrl::parse(address).unwrap(), "boards-token").tokens(tokens);
+        let boards = Arc::new(leaderboard::MemoryStore::default());
+        leaderboard::http::Service::new(boards, access.public_reading()).router()
+    })?;
+
+    let mut page = browser.open(&address, width)?;
+    page.until("document.querySelector('.login') && !document.querySelector('form')")?;
+    page.click(".login")?;
+    page.until("!!document.querySelector('[type=password]')")?;
+    page.write("[type=password]", TOKEN)?;
+    page.click("form button")?;
+
+    page.until("!!document.querySelector('#create') && document.readyState === 'complete'")?;
+    page.write("#name", "race")?;
+    page.value(
+        "Object.entries({scoring: 'lowest', decimals: 2, ties: 'earlier', length: 'month', time_zone: 'Asia/Tokyo'})
+            .forEach(([id, value]) => document.getElementById(id).value = value) ?? 1",
+    )?;
+    page.click("#create button")?;
+    page.until("document.querySelector('#link')?.textContent === 'live' && document.body.innerText.includes('00:00 JST')")?;
+
+    page.write("#id", "long")?;
+    page.write("#points", "1234.5")?;
+    page.write("#shown", &"W".repeat(100))?;
+    page.click("#report button")?;
+    page.until("document.querySelector('#rows')?.innerText.includes('1,234.50')")?;
+    assert_eq!(page.value(POINTS_ARE_VISIBLE)?, true);
+    look(&mut page)?;
+
+    // The session ends while the form is open: the login leads back to the board.
+    page.value("fetch('logout', {method: 'POST', redirect: 'manual'}).then(() => 1)")?;
+    page.write("#id", "late")?;
+    page.write("#points", "1")?;
+    page.click("#report button")?;
+    page.until("location.pathname === '/login' && !!document.querySelector('[type=password]')")?;
+    page.write("[type=password]", TOKEN)?;
+    page.click("form button")?;
+    page.until("location.pathname === '/boards/race' && !!document.querySelector('#participant')")?;
+
+    page.write("#participant", "www")?;
+    page.click("form:not([method]) button")?;
+    page.until("document.querySelector('#rows strong')?.textContent.length === 100")?;
     look(&mut page)
 }

@@ -1,0 +1,226 @@
+//! Writes and reads the values of which stored commands and boards consist.
+//!
+//! | value | bytes |
+//! |---|---|
+//! | number | 8, little endian |
+//! | text | its length in one byte, then UTF-8 |
+//! | basic settings | title, scoring in one byte, end and length of the season in nanoseconds or 0 |
+//! | other settings | [`EXTENDED`], basic settings, a byte each for decimals, ties and period, the time zone if there is a period |
+
+use std::time::Duration;
+
+use clock::Time;
+
+use crate::{Calendar, Options, Period, Scoring, Settings, Ties};
+
+/// Precedes settings that release 0.1.0 would misread. To that release the first two bytes are a title that
+/// is not UTF-8, so it refuses the board. The third byte is the version of the format.
+const EXTENDED: [u8; 3] = [1, 0xff, 2];
+
+// The byte for a value is its index in these lists.
+const SCORINGS: [Scoring; 3] = [Scoring::Highest, Scoring::Sum, Scoring::Lowest];
+const TIES: [Ties; 2] = [Ties::Shared, Ties::Earlier];
+const PERIODS: [Option<Period>; 5] = [
+    None,
+    Some(Period::Day),
+    Some(Period::Week),
+    Some(Period::Month),
+    Some(Period::Year),
+];
+
+/// Writes values that a [`Reader`] reads.
+#[derive(Debug, Default)]
+pub(crate) struct Writer {
+    pub(crate) bytes: Vec<u8>,
+}
+
+impl Writer {
+    pub(crate) fn byte(&mut self, byte: u8) {
+        self.bytes.push(byte);
+    }
+
+    pub(crate) fn number(&mut self, number: u64) {
+        self.bytes.extend_from_slice(&number.to_le_bytes());
+    }
+
+    /// Writes a text, which has at most 255 bytes.
+    pub(crate) fn text(&mut self, text: &str) {
+        self.byte(text.len() as u8);
+        self.bytes.extend_from_slice(text.as_bytes());
+    }
+
+    pub(crate) fn settings(&mut self, settings: &Settings, options: &Options) {
+        let is_extended = !settings.is_basic(options);
+        if is_extended {
+            self.bytes.extend(EXTENDED);
+        }
+
+        let length = settings.season_length.unwrap_or_default();
+        self.text(&settings.title);
+        self.one_of(&SCORINGS, &settings.scoring);
+        self.number(settings.season_ends.map_or(0, Time::as_nanos));
+        self.number(u64::try_from(length.as_nanos()).unwrap_or(u64::MAX));
+
+        if is_extended {
+            self.options(options);
+        }
+    }
+
+    fn options(&mut self, options: &Options) {
+        self.byte(options.decimals);
+        self.one_of(&TIES, &options.ties);
+        self.one_of(&PERIODS, &options.calendar.as_ref().map(Calendar::period));
+
+        if let Some(calendar) = &options.calendar {
+            self.text(calendar.time_zone());
+        }
+    }
+
+    /// Writes the index of `value` among all `values` of its type.
+    fn one_of<T: PartialEq>(&mut self, values: &[T], value: &T) {
+        let index = values.iter().position(|other| other == value);
+        self.byte(index.map_or(u8::MAX, |index| index as u8));
+    }
+}
+
+/// Reads values from the front of its bytes. Each method returns `None` if the bytes are not such a value.
+#[derive(Debug)]
+pub(crate) struct Reader<'a> {
+    pub(crate) rest: &'a [u8],
+}
+
+impl<'a> Reader<'a> {
+    pub(crate) const fn new(bytes: &'a [u8]) -> Self {
+        Self { rest: bytes }
+    }
+
+    pub(crate) fn bytes(&mut self, len: usize) -> Option<&'a [u8]> {
+        let (bytes, rest) = self.rest.split_at_checked(len)?;
+        self.rest = rest;
+        Some(bytes)
+    }
+
+    pub(crate) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+        self.bytes(N)?.try_into().ok()
+    }
+
+    pub(crate) fn byte(&mut self) -> Option<u8> {
+        self.array().map(|[byte]| byte)
+    }
+
+    pub(crate) fn number(&mut self) -> Option<u64> {
+        self.array().map(u64::from_le_bytes)
+    }
+
+    /// Reads a number that is that of a season.
+    pub(crate) fn season(&mut self) -> Option<u32> {
+        u32::try_from(self.number()?).ok()
+    }
+
+    pub(crate) fn text(&mut self) -> Option<&'a str> {
+        let len = self.byte()?;
+        str::from_utf8(self.bytes(len.into())?).ok()
+    }
+
+    pub(crate) fn settings(&mut self) -> Option<(Settings, Options)> {
+        let is_extended = self.rest.starts_with(&EXTENDED);
+        if is_extended {
+            self.bytes(EXTENDED.len())?;
+        }
+
+        let title = self.text()?.into();
+        let scoring = self.one_of(&SCORINGS)?;
+        let ends = self.number()?;
+        let length = self.number()?;
+        let settings = Settings {
+            title,
+            scoring,
+            season_ends: (ends > 0).then_some(Time::from_nanos(ends)),
+            season_length: (length > 0).then_some(Duration::from_nanos(length)),
+        };
+
+        let options = if is_extended {
+            self.options()?
+        } else {
+            Options::default()
+        };
+        Some((settings, options))
+    }
+
+    fn options(&mut self) -> Option<Options> {
+        let decimals = self.byte()?;
+        let ties = self.one_of(&TIES)?;
+        let calendar = match self.one_of(&PERIODS)? {
+            Some(period) => Some(Calendar::new(period, self.text()?).ok()?),
+            None => None,
+        };
+
+        Some(Options {
+            decimals,
+            ties,
+            calendar,
+        })
+    }
+
+    fn one_of<T: Copy>(&mut self, values: &[T]) -> Option<T> {
+        values.get(usize::from(self.byte()?)).copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn write(settings: &Settings, options: &Options) -> Vec<u8> {
+        let mut writer = Writer::default();
+        writer.settings(settings, options);
+
+        let read = Reader::new(&writer.bytes).settings().unwrap();
+        assert_eq!((&read.0, &read.1), (settings, options));
+        writer.bytes
+    }
+
+    #[test]
+    fn the_first_release_reads_basic_settings_and_no_others() {
+        let basic = Settings {
+            title: "A".into(),
+            scoring: Scoring::Sum,
+            ..Settings::default()
+        };
+        let none = Options::default();
+        assert_eq!(write(&basic, &none), [&[1, b'A', 1][..], &[0; 16]].concat());
+
+        let lowest = Settings {
+            scoring: Scoring::Lowest,
+            ..Settings::default()
+        };
+        let calendar = Calendar::new(Period::Week, "Asia/Tokyo").ok();
+        for bytes in [
+            write(&lowest, &none),
+            write(
+                &basic,
+                &Options {
+                    decimals: 2,
+                    ..none.clone()
+                },
+            ),
+            write(
+                &basic,
+                &Options {
+                    ties: Ties::Earlier,
+                    ..none.clone()
+                },
+            ),
+            write(
+                &basic,
+                &Options {
+                    calendar,
+                    ..none.clone()
+                },
+            ),
+        ] {
+            // That release begins by reading the title.
+            assert_eq!(Reader::new(&bytes).text(), None);
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Keeps the open pages of a board up to date, by server-sent events.
+//!
+//! One task for each board that is being watched reads its leaders regularly, and sends them to all its
+//! browsers when they have changed.
+
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use axum::extract::State;
+use serde::Serialize;
+use service::{
+    page::{Live, grouped},
+    request::Names,
+    response::HandlerResult,
+};
+
+use super::{Service, html};
+
+const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
+
+/// What `script.js` puts into an open page. `rows` and `more` are HTML.
+#[derive(PartialEq, Serialize)]
+struct Update {
+    season: u32,
+    participants: String,
+    rows: String,
+    more: String,
+}
+
+/// `GET /boards/NAME/events`
+pub(super) async fn events(State(service): State<Arc<Service>>, Names(name): Names<String>) -> HandlerResult {
+    let name = service.board(&name).await?.info.name;
+
+    let mut watched = service.live.lock();
+    if let Some(live) = watched.get(&name) {
+        return Ok(live.events());
+    }
+
+    let live = Live::new();
+    watched.insert(name.clone(), live.clone());
+
+    // This browser must follow before the task starts, which ends as soon as none does.
+    let events = live.events();
+    tokio::spawn(refresh(Arc::downgrade(&service), name, live));
+    Ok(events)
+}
+
+/// Sends the leaders of a board to its open pages, until no page is open or the service ends.
+async fn refresh(service: Weak<Service>, board: Box<str>, live: Live) {
+    let mut sent = None;
+
+    while let Some(service) = service.upgrade() {
+        let update = read_update(&service, &board).await;
+        let is_removed = matches!(update, Ok(None));
+
+        // After an error of the store, the pages stay as they are until it responds again.
+        if let Ok(Some(update)) = update
+            && sent.as_ref() != Some(&update)
+            && live.publish(&update).is_ok()
+        {
+            sent = Some(update);
+        }
+
+        {
+            // Under the lock, so that no browser joins a stream that is about to end.
+            let mut watched = service.live.lock();
+            if is_removed || live.viewers() == 0 {
+                watched.remove(&board);
+                return;
+            }
+        }
+
+        drop(service);
+        tokio::time::sleep(REFRESH_INTERVAL).await;
+    }
+}
+
+/// `None` if the board does not exist.
+async fn read_update(service: &Service, name: &str) -> backends::Result<Option<Update>> {
+    let Some(board) = service.boards.details(name, service.now()).await? else {
+        return Ok(None);
+    };
+    let season = board.info.season.number;
+    let rows = service.boards.rows(name, season, 0, html::PAGE_ROWS).await?;
+
+    Ok(Some(Update {
+        season,
+        participants: grouped(board.info.participants),
+        rows: html::rows(&board, &rows, None),
+        more: html::paging(&board, season, 0, &rows),
+    }))
+}

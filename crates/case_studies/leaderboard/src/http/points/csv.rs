@@ -1,0 +1,221 @@
+//! Reads points from a table. [`Table`] finds its encoding, its separator and its header, and reads its
+//! numbers. This file decides which columns are the id, the points and the name.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use service::{
+    quote,
+    table::{Column, Errors, LineError, Row, Table},
+};
+
+use super::entry;
+use crate::{Batch, Entry};
+
+/// The labels by which columns are recognized. Of `id` and `player` in one file, the latter is the name.
+const COLUMNS: &[Column] = &[
+    Column::new(
+        "id",
+        &[
+            "participant id",
+            "player id",
+            "user id",
+            "team id",
+            "uuid",
+            "participant",
+            "player",
+            "user",
+            "username",
+            "member",
+            "team",
+        ],
+    ),
+    Column::new("points", &["score", "pts", "total points", "high score", "total"]),
+    Column::new(
+        "name",
+        &[
+            "display name",
+            "player name",
+            "full name",
+            "nickname",
+            "player",
+            "username",
+        ],
+    ),
+];
+/// The columns of a table without a header.
+const POSITIONS: [&str; 3] = ["id", "points", "name"];
+/// Labels of a first column that numbers the rows, and so is no id.
+const RANK_LABELS: [&str; 8] = ["", "#", "rank", "ranking", "place", "position", "pos", "no"];
+/// What a spreadsheet calls a row that adds up the others.
+const TOTAL_LABELS: [&str; 4] = ["total", "totals", "sum", "grand total"];
+
+const MAX_COLUMNS: usize = 200;
+/// Every number of so many digits is within the range of points.
+const MAX_PLAIN_DIGITS: usize = 15;
+
+/// How a table was read.
+#[derive(Debug, PartialEq, Serialize)]
+pub(in crate::http) struct Layout {
+    /// The labels of the columns that were taken for `id`, `points` and `name`.
+    columns: BTreeMap<&'static str, String>,
+    ignored_columns: Vec<String>,
+    /// The lines above the header that were skipped.
+    title_lines: usize,
+}
+
+/// Reads all rows into an empty batch, or returns all wrong lines.
+pub(super) fn read(file: &[u8], batch: &mut Batch) -> Result<Layout, Errors> {
+    if batch.decimals() == 0
+        && let Some(plain) = read_plain(file)
+    {
+        *batch = plain;
+        let columns = [("id", "column 1".to_owned()), ("points", "column 2".to_owned())];
+        return Ok(Layout {
+            columns: columns.into(),
+            ignored_columns: Vec::new(),
+            title_lines: 0,
+        });
+    }
+
+    read_table(file, batch)
+}
+
+/// A shortcut for what programs send at millions of rows a second: lines like `ann,300` and nothing else.
+/// Such a file has only one reading, which is also that of [`read_table`]. Returns `None` for every other
+/// file.
+pub(super) fn read_plain(file: &[u8]) -> Option<Batch> {
+    let is_id_byte = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
+
+    let mut batch = Batch::default();
+    for line in str::from_utf8(file).ok()?.lines() {
+        let (id, points) = line.split_once(',')?;
+        if !id.bytes().all(is_id_byte) || points.len() > MAX_PLAIN_DIGITS {
+            return None;
+        }
+        batch
+            .push(Entry {
+                id,
+                points: points.parse().ok()?,
+                name: None,
+            })
+            .ok()?;
+    }
+
+    Some(batch)
+}
+
+pub(super) fn read_table(file: &[u8], batch: &mut Batch) -> Result<Layout, Errors> {
+    let mut errors = Errors::new();
+    let Some(table) = errors.check(open_table(file)) else {
+        return Err(errors);
+    };
+
+    let has_commas = file.contains(&b',');
+    for (index, row) in table.rows().enumerate() {
+        if index == Batch::MAX_LEN {
+            let line = row.map_or_else(|error| error.line(), |row| row.line());
+            errors.push(LineError::new(
+                line,
+                format!("a request has up to {index} rows; split the file"),
+            ));
+            break;
+        }
+
+        let Some(row) = errors.check(row) else { continue };
+        if has_commas && errors.check(check_split_number(&table, &row)).is_none() {
+            continue;
+        }
+        errors.check(read_row(&table, &row, batch));
+    }
+    errors.into_result()?;
+
+    Ok(Layout {
+        columns: table
+            .used()
+            .into_iter()
+            .map(|(label, name)| (name, label))
+            .collect(),
+        ignored_columns: table.ignored(),
+        title_lines: table.title_lines(),
+    })
+}
+
+/// Opens a table, and makes sure that it has the columns `id` and `points`.
+fn open_table(file: &[u8]) -> Result<Table<'_>, LineError> {
+    let mut table = Table::read(file, COLUMNS)?;
+    if table.width() > MAX_COLUMNS {
+        return Err(LineError::new(
+            1,
+            format!("a table has up to {MAX_COLUMNS} columns"),
+        ));
+    }
+
+    if !table.has_header() {
+        for (position, name) in POSITIONS.into_iter().enumerate() {
+            table.assign(position, name);
+        }
+    } else if table.position("id").is_none() && first_column_is_id(&table) {
+        table.assign(0, "id");
+    }
+
+    table.require(&["id", "points"])?;
+    Ok(table)
+}
+
+/// Whether the header is like `name,points`, so that the first column is all that identifies a participant.
+fn first_column_is_id(table: &Table<'_>) -> bool {
+    let [first, _] = table.header() else { return false };
+    let first = first.trim_end_matches('.').to_lowercase();
+    table.position("points") == Some(1) && !RANK_LABELS.contains(&&*first)
+}
+
+/// Refuses `ann,1,234`, whose second and third cell may be one number, or else points and a name.
+fn check_split_number(table: &Table<'_>, row: &Row<'_>) -> Result<(), LineError> {
+    let name_follows_points = table.position("points").map(|points| points + 1) == table.position("name");
+    let points = row.get("points");
+    let name = row.get("name");
+
+    let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    let could_be_thousands = name.len() == 3 && points.trim_start_matches('-').len() <= 3;
+    let could_be_fraction = !table.has_header() && name.len() <= 3;
+
+    if name_follows_points && is_digits(name) && (could_be_thousands || could_be_fraction) {
+        return Err(row.error(format!(
+            "{} may be one number, or points and a name; write the number without a comma, or use the header \
+             id,name,points",
+            quote(&format!("{points},{name}"))
+        )));
+    }
+    Ok(())
+}
+
+fn read_row(table: &Table<'_>, row: &Row<'_>, batch: &mut Batch) -> Result<(), LineError> {
+    let has_extra_cell = (POSITIONS.len()..row.width()).any(|position| !row.cell(position).is_empty());
+    if has_extra_cell && !table.has_header() {
+        return Err(
+            row.error("this row has more than id, points and name; add a header that names the columns")
+        );
+    }
+
+    let Some(number) = row.decimal("points")? else {
+        return Err(row.error("there are no points"));
+    };
+    let points = entry::scale_points(number, batch.decimals()).map_err(|reason| row.error(reason))?;
+
+    let id = row.get("id");
+    if table.has_header() && is_total(id, points, batch) {
+        return Err(row.error("this row adds up those above it; remove it"));
+    }
+
+    entry::push(batch, id, points, row.value("name")).map_err(|reason| row.error(reason))
+}
+
+/// Whether a row is the total of the rows that are in the batch so far.
+fn is_total(id: &str, points: i64, batch: &Batch) -> bool {
+    let id = id.trim_end_matches(':');
+    let has_label = TOTAL_LABELS.iter().any(|label| label.eq_ignore_ascii_case(id));
+    has_label
+        && batch.len() > 1
+        && batch.iter().map(|entry| i128::from(entry.points)).sum::<i128>() == i128::from(points)
+}

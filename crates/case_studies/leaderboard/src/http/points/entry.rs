@@ -1,0 +1,45 @@
+//! Turns the values that a format has read into an entry of a batch. Errors are sentences for the client.
+
+use service::{quote, table::Decimal};
+
+use crate::{
+    Batch, Entry, MAX_POINTS,
+    http::{format::plain_points, problems::reason},
+};
+
+pub(super) fn push(batch: &mut Batch, id: &str, points: i64, name: Option<&str>) -> Result<(), String> {
+    batch
+        .push(Entry { id, points, name })
+        .map_err(|error| reason(&error))
+}
+
+/// Parses a number as programs write it, and [scales](scale_points) it.
+pub(super) fn parse_points(text: &str, decimals: u8) -> Result<i64, String> {
+    // The common case needs no arithmetic; `push` checks the range.
+    if decimals == 0
+        && let Ok(points) = text.parse()
+    {
+        return Ok(points);
+    }
+
+    match Decimal::parse(text) {
+        Some(number) => scale_points(number, decimals),
+        None => Err(format!("{} is not a number like 1234 or 1234.5", quote(text))),
+    }
+}
+
+/// The points that a board with this many decimals stores for a number. Nothing is rounded.
+pub(super) fn scale_points(number: Decimal, decimals: u8) -> Result<i64, String> {
+    let text = || number.to_string();
+
+    match number.scaled(decimals.into()) {
+        Some(points) if points.unsigned_abs() <= MAX_POINTS as u128 => Ok(points as i64),
+        None if text().contains('.') => Err(format!(
+            "{number} has more decimals than the board, which has {decimals}"
+        )),
+        _ => Err(format!(
+            "{number} points are too many: up to {}",
+            plain_points(MAX_POINTS, decimals)
+        )),
+    }
+}

@@ -1,0 +1,172 @@
+//! Bodies in every format, and the points or the errors that they give.
+
+use proptest::prelude::*;
+
+use super::*;
+
+const JSON: &str = "application/json";
+const LINES: &str = "application/x-ndjson";
+const CSV: &str = "text/csv";
+const FORM: &str = "application/x-www-form-urlencoded";
+
+/// The entries as `id=points(name)`, or the error.
+fn read(content_type: &str, body: &[u8], decimals: u8) -> Result<String, String> {
+    let result = Format::detect(content_type, body).and_then(|format| format.read(body, decimals));
+    let (batch, _) = result.map_err(|problem| problem.detail().to_owned())?;
+
+    let entries = batch.iter().map(|entry| {
+        let name = entry.name.map(|name| format!("({name})")).unwrap_or_default();
+        format!("{}={}{name}", entry.id, entry.points)
+    });
+    Ok(entries.collect::<Vec<_>>().join(" "))
+}
+
+#[test]
+fn all_formats_and_layouts_are_understood() {
+    let both = "ann=3(Ann \"A\", x) ben=-4";
+    let cases: &[(&str, &[u8], &str)] = &[
+        (
+            JSON,
+            br#"[{"id":"ann","points":3,"name":"Ann \"A\", x"},{"id":"ben","points":-4}]"#,
+            both,
+        ),
+        (
+            LINES,
+            b"{\"id\":\"ann\",\"points\":3}\n \n{\"id\":\"b\\u0065n\",\"points\":-4}\r\n",
+            "ann=3 ben=-4",
+        ),
+        (
+            "text/csv; charset=utf-8",
+            b"id,points,name\r\nann,3,\"Ann \"\"A\"\", x\"\r\nben,-4\r\n",
+            both,
+        ),
+        ("TEXT/CSV", b"ann,3,\"Ann \"\"A\"\", x\"\n\"ben\", -4,", both),
+        ("", br#"{"id":"ben","points":-4}"#, "ben=-4"),
+        (FORM, b" {\"points\":-4,\"id\":\"ben\"}", "ben=-4"),
+        (FORM, b"id=+ben+&points=-4&name=", "ben=-4"),
+        (
+            JSON,
+            b"\xef\xbb\xbf{\"id\": 1042 ,\"points\": 300.0 }",
+            "1042=300",
+        ),
+        (
+            CSV,
+            b"name,points,id\nAnn,3,u1\nAnn,4,u2\n",
+            "u1=3(Ann) u2=4(Ann)",
+        ),
+        (CSV, b"id,points,level\nann,300,7\n", "ann=300"),
+        (CSV, b"ann, 3, Ann\nann ,4\n", "ann=3(Ann) ann=4"),
+        (
+            CSV,
+            b"Results\r\n\r\nID;Player;Score\r\n7;J\xfcrgen;1 234\r\n",
+            "7=1234(Jürgen)",
+        ),
+        (CSV, b"name,points\nAnn,\"1,234\"\n", "Ann=1234"),
+        (CSV, b"\xff\xfea\0,\x003\0\r\0\n\0", "a=3"),
+    ];
+
+    for (content_type, body, expected) in cases {
+        assert_eq!(read(content_type, body, 0).as_deref(), Ok(*expected));
+    }
+}
+
+#[test]
+fn decimals_are_exact() {
+    for (content_type, body, expected) in [
+        (
+            JSON,
+            r#"{"id":"a","points":90071992547409.91}"#,
+            Ok("a=9007199254740991"),
+        ),
+        (FORM, "id=a&points=-0.5", Ok("a=-50")),
+        (CSV, "a,7", Ok("a=700")),
+        (CSV, "id;points\na;9,58", Ok("a=958")),
+        (
+            FORM,
+            "id=a&points=9.581",
+            Err("9.581 has more decimals than the board, which has 2"),
+        ),
+        (
+            FORM,
+            "id=a&points=90071992547409.92",
+            Err("too many: up to 90071992547409.91"),
+        ),
+    ] {
+        let result = read(content_type, body.as_bytes(), 2);
+        match expected {
+            Ok(entries) => assert_eq!(result.as_deref(), Ok(entries)),
+            Err(reason) => assert!(result.as_ref().unwrap_err().contains(reason), "{result:?}"),
+        }
+    }
+}
+
+#[test]
+fn what_is_wrong_is_named_with_its_line() {
+    let too_many_rows = "a,1\n".repeat(Batch::MAX_LEN + 1);
+    let too_many_lines = "{\"id\":\"a\",\"points\":1}\n".repeat(Batch::MAX_LEN + 1);
+    let long_id = format!("id={}&points=1", "a+".repeat(100_000));
+
+    for (content_type, body, reason) in [
+        (JSON, "[]", "contains no points"),
+        (JSON, "7", "an object with id and points"),
+        (JSON, r#"[{"id":"ann","points":3.5}]"#, "line 1 column"),
+        (
+            JSON,
+            r#"[{"id":"ann","points":3},{"id":"","points":3}]"#,
+            "not a valid id",
+        ),
+        (JSON, r#"{"id":1.5,"points":3}"#, "a string or a whole number"),
+        (
+            JSON,
+            r#"{"id":"ann","points":3,"score":1}"#,
+            "unknown field `score`",
+        ),
+        (LINES, "{}\n{\"id\":\"ann\"}", "line 2: missing field `points`"),
+        (LINES, &too_many_lines, "line 10001: a request has up to 10000"),
+        (CSV, "ann,x\nben", "line 2: there are no points"),
+        (CSV, "ann,3\nben,4,Ben,x", "line 2: this row has more"),
+        (CSV, "ann,3,\"Ann\"x", "line 1"),
+        (CSV, "\"ann,3", "line 1"),
+        (
+            CSV,
+            "ann,3\nben,99999999999999999",
+            "line 2: 99999999999999999 points are too many",
+        ),
+        (CSV, "rank,points,name\n1,30,Ann", "there is no column id"),
+        (CSV, "rank,points\n1,30", "there is no column id"),
+        (CSV, "ann,1,234", "may be one number"),
+        (CSV, "id,points,name\nann,1,234", "may be one number"),
+        (CSV, "id,points\nann,1,234", "more cells than the header"),
+        (CSV, "id,points\nann,1.5", "more decimals than the board"),
+        (
+            CSV,
+            "id,points\nann,1\nben,2\nTotal,3",
+            "line 4: this row adds up",
+        ),
+        (CSV, &too_many_rows, "line 10001: a request has up to 10000"),
+        (FORM, "id=ann", "a form needs id and points"),
+        (FORM, "id=ann&points=1&score=2", "\"score\" is unknown"),
+        (FORM, "id=a&points=1&id=b&points=2", "is given twice"),
+        (FORM, &long_id, "not a valid id"),
+        ("application/xml", "<a/>", "send application/json"),
+    ] {
+        let error = read(content_type, body.as_bytes(), 0).unwrap_err();
+        assert!(error.contains(reason) && error.len() < 400, "{reason}: {error}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(49), ..ProptestConfig::default() })]
+
+    #[test]
+    fn the_shortcut_reads_what_the_table_reader_reads(
+        file in "((id|user|points|total|NULL|-|[a-c0-9._-]{1,4}),[+-]?[0-9]{1,15}\r?\n){1,5}",
+    ) {
+        if let Some(plain) = csv::read_plain(file.as_bytes()) {
+            let mut batch = Batch::default();
+            let layout = csv::read_table(file.as_bytes(), &mut batch).unwrap();
+            prop_assert!(plain.iter().eq(batch.iter()));
+            prop_assert_eq!(layout, csv::read(file.as_bytes(), &mut Batch::default()).unwrap());
+        }
+    }
+}

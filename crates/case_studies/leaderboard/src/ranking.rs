@@ -1,0 +1,98 @@
+//! The rules for the order and the ranks of a table, which all stores share.
+//!
+//! A store sorts by *merit*: the points, or their negative on a board where the lowest points win. So a
+//! higher merit is always ahead. A *place* is a position in that order, from 1; a *rank* may be shared.
+
+use backends::{Error, ErrorKind, Retry};
+
+use crate::{Options, Scoring, Ties};
+
+/// The settings that give stored points their meaning and their order. They cannot change while a board has
+/// points.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Ranking {
+    is_lowest_ahead: bool,
+    pub(crate) ties: Ties,
+    pub(crate) decimals: u8,
+}
+
+impl Ranking {
+    pub(crate) fn new(scoring: Scoring, options: &Options) -> Self {
+        Self {
+            is_lowest_ahead: scoring == Scoring::Lowest,
+            ties: options.ties,
+            decimals: options.decimals,
+        }
+    }
+
+    pub(crate) const fn merit(self, points: i64) -> i64 {
+        if self.is_lowest_ahead {
+            points.saturating_neg()
+        } else {
+            points
+        }
+    }
+
+    pub(crate) const fn points(self, merit: i64) -> i64 {
+        // The conversion is its own inverse.
+        self.merit(merit)
+    }
+
+    /// Begins to number consecutive rows. `offset` rows precede them, of which `better` have more merit than
+    /// the first.
+    pub(crate) const fn numbering(self, offset: u64, better: u64) -> Numbering {
+        Numbering {
+            ties: self.ties,
+            place: offset,
+            rank: better + 1,
+            merit: None,
+        }
+    }
+}
+
+/// Gives consecutive rows their places and ranks.
+pub(crate) struct Numbering {
+    ties: Ties,
+    /// The place, the rank and the merit of the previous row. Before the first row, `rank` is that row's.
+    place: u64,
+    rank: u64,
+    merit: Option<i64>,
+}
+
+impl Numbering {
+    /// The place and the rank of the next row.
+    pub(crate) fn next(&mut self, merit: i64) -> (u64, u64) {
+        self.place += 1;
+
+        let previous = self.merit.replace(merit);
+        if self.ties == Ties::Earlier || previous.is_some_and(|previous| previous != merit) {
+            self.rank = self.place;
+        }
+
+        (self.place, self.rank)
+    }
+}
+
+/// A change that would give points another meaning than they had, and is therefore refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Conflict {
+    /// New settings have another [`Ranking`], and the board has points.
+    RankingIsFixed,
+    /// A batch has other decimals than the board, which has these.
+    Decimals(u8),
+}
+
+impl Conflict {
+    pub(crate) fn into_error(self, backend: &'static str, op: &'static str) -> Error {
+        let message = match self {
+            Self::RankingIsFixed => {
+                "decimals, ties and whether the lowest points win cannot change once a board \
+                                     has had points; remove its seasons first, or create another board"
+                    .to_owned()
+            }
+            Self::Decimals(decimals) => format!("the board takes points with {decimals} decimals"),
+        };
+
+        Error::new(ErrorKind::Conflict, backend, op, message).with_retry(Retry::Never)
+    }
+}
