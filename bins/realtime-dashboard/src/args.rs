@@ -1,3 +1,5 @@
+//! The flags of the command. Without a subcommand, they describe a load test of a single board.
+
 use std::{net::SocketAddr, time::Duration};
 
 use bench::{
@@ -7,13 +9,13 @@ use bench::{
 use binkit::{Backend, count_in};
 use clap::{Parser, Subcommand};
 
-use crate::{load::LoadArgs, serve::ServeArgs};
+use crate::{bench_service::BenchArgs, serve::ServeArgs};
 
 const EXAMPLES: &str = "\
 Examples:
   realtime-dashboard serve                    a leaderboard service on http://127.0.0.1:8090; its data is in
                                               out/realtime-dashboard
-  realtime-dashboard load --duration 20s      report points to this service at full speed
+  realtime-dashboard bench --duration 20s     report points to this service at full speed
   realtime-dashboard --serve 127.0.0.1:8090   the live page of a load run, until Ctrl-C
   realtime-dashboard --duration 20s           2M participants in memory, at full speed
   realtime-dashboard --backend redis --duration 20s --concurrency 4
@@ -26,7 +28,7 @@ Examples:
                                               time until an update reaches a hundred open pages
 
 Times:
-  to open page  from the look at the board before, so that no update took longer, to when a page has the next one;
+  to open page  from the previous read of the board until a page has the next one, so no update took longer;
                 on Kafka, updates are on their way to the board before that";
 
 /// Real-time leaderboard of millions, with a live page
@@ -57,7 +59,7 @@ pub struct Args {
     #[arg(long, default_value = "uniform")]
     pub(crate) distribution: KeyDistribution,
     /// Interval at which the leaders are shown, at least 50 ms
-    #[arg(long, default_value = "50ms", value_name = "TIME", value_parser = every)]
+    #[arg(long, default_value = "50ms", value_name = "TIME", value_parser = parse_interval)]
     pub(crate) every: Duration,
     /// Serve the live page at this address, until Ctrl-C or for --duration
     #[arg(long, value_name = "ADDRESS", value_parser = servicekit::http::parse_address)]
@@ -78,13 +80,14 @@ pub(crate) enum Command {
     /// Run the leaderboard service until Ctrl-C
     Serve(ServeArgs),
     /// Report points to a running service at full speed, and check that each counts once
-    Load(Box<LoadArgs>),
+    #[command(alias = "load")]
+    Bench(Box<BenchArgs>),
 }
 
 /// The default of `--requests`.
-const REQUESTS: u64 = 10_000_000;
-/// The longest run.
-const EVER: Duration = Duration::from_secs(30 * 24 * 3600);
+const DEFAULT_REQUESTS: u64 = 10_000_000;
+/// The duration of a run without an end.
+const UNTIL_INTERRUPTED: Duration = Duration::from_secs(30 * 24 * 3600);
 
 impl Args {
     /// Fails if the flags contradict each other.
@@ -101,9 +104,9 @@ impl Args {
     /// The settings of the run. A run with `--serve` lasts until it is interrupted, unless the flags limit
     /// it.
     pub(crate) fn run(&self) -> RunArgs {
-        let is_open = self.serve.is_some() && self.run.requests == REQUESTS;
+        let is_unlimited = self.serve.is_some() && self.run.requests == DEFAULT_REQUESTS;
         RunArgs {
-            duration: self.run.duration.or(is_open.then_some(EVER)),
+            duration: self.run.duration.or(is_unlimited.then_some(UNTIL_INTERRUPTED)),
             ..self.run.clone()
         }
     }
@@ -129,7 +132,7 @@ impl Args {
     }
 }
 
-fn every(text: &str) -> Result<Duration, String> {
+fn parse_interval(text: &str) -> Result<Duration, String> {
     match parse_duration(text)? {
         every if every < Duration::from_millis(50) => {
             Err("at most 20 times a second: use 50ms or more".to_owned())

@@ -1,4 +1,4 @@
-//! A connection to a service over HTTP/1.1, which costs as little as possible.
+//! A minimal client for HTTP/1.1, so that a load test spends its CPU time in the service.
 
 use std::io::{self, ErrorKind};
 
@@ -48,9 +48,11 @@ impl Target {
         })
     }
 
-    /// Sends a request over a connection of its own; fails for a response other than 2xx.
-    pub(crate) async fn ask(&self, what: &str, body: &str) -> anyhow::Result<Value> {
-        let sent = Client::new(self.clone()).send(what, "", body.as_bytes()).await;
+    /// Sends a request such as `GET /path` over a connection of its own; fails for a response other than 2xx.
+    pub(crate) async fn request_json(&self, request_line: &str, body: &str) -> anyhow::Result<Value> {
+        let sent = Client::new(self.clone())
+            .send(request_line, "", body.as_bytes())
+            .await;
         let (status, text) = sent.with_context(|| {
             format!(
                 "--url: {} does not answer; start a service there by `realtime-dashboard serve`",
@@ -59,11 +61,11 @@ impl Target {
         })?;
 
         // Errors of the service are JSON, and have one line for the user.
-        let answer: Option<Value> = serde_json::from_slice(&text).ok();
-        match answer {
-            Some(answer) if status / 100 == 2 => Ok(answer),
-            Some(answer) if answer["detail"].is_string() => {
-                anyhow::bail!("{what}: {}", answer["detail"].as_str().unwrap_or_default())
+        let json: Option<Value> = serde_json::from_slice(&text).ok();
+        match json {
+            Some(json) if status / 100 == 2 => Ok(json),
+            Some(json) if json["detail"].is_string() => {
+                anyhow::bail!("{request_line}: {}", json["detail"].as_str().unwrap_or_default())
             }
             _ => anyhow::bail!(
                 "--url: the server at {} is not a leaderboard service (status {status})",
@@ -73,6 +75,7 @@ impl Target {
     }
 }
 
+/// A connection that is opened when it is needed.
 #[derive(Debug)]
 pub(crate) struct Client {
     target: Target,
@@ -89,7 +92,7 @@ impl Client {
     /// with a line break.
     pub(crate) async fn send(
         &mut self,
-        what: &str,
+        request_line: &str,
         headers: &str,
         body: &[u8],
     ) -> io::Result<(u16, Vec<u8>)> {
@@ -108,53 +111,56 @@ impl Client {
             authorization,
         } = &self.target;
 
-        let (method, own) = what.split_once(' ').unwrap_or(("GET", what));
+        let (method, subpath) = request_line.split_once(' ').unwrap_or(("GET", request_line));
         let len = body.len();
         let head = format!(
-            "{method} {path}{own} HTTP/1.1\r\nhost: {address}\r\n{authorization}{headers}content-length: {len}\r\n\r\n"
+            "{method} {path}{subpath} HTTP/1.1\r\nhost: {address}\r\n{authorization}{headers}content-length: {len}\r\n\r\n"
         );
 
         stream.write_all(head.as_bytes()).await?;
         stream.write_all(body).await?;
-        let (status, body) = receive(&mut stream).await?;
+        let (status, body) = read_response(&mut stream).await?;
         self.stream = Some(stream);
         Ok((status, body))
     }
 }
 
-async fn receive(stream: &mut BufReader<TcpStream>) -> io::Result<(u16, Vec<u8>)> {
-    let unknown = || io::Error::new(ErrorKind::InvalidData, "the response is not from this service");
-    let mut line = String::new();
-    let mut status = None;
+/// Reads the status and the body of a response.
+async fn read_response(stream: &mut BufReader<TcpStream>) -> io::Result<(u16, Vec<u8>)> {
+    let status_line = read_line(stream).await?;
+    let status = status_line
+        .split(' ')
+        .nth(1)
+        .and_then(|status| status.parse().ok());
+    let status = status.ok_or_else(foreign_response)?;
 
-    let mut len = 0;
+    let mut content_length = 0;
     loop {
-        line.clear();
-        if stream.read_line(&mut line).await? == 0 {
-            return Err(ErrorKind::UnexpectedEof.into());
-        }
-
-        if status.is_none() {
-            status = Some(
-                line.split(' ')
-                    .nth(1)
-                    .and_then(|status| status.parse().ok())
-                    .ok_or_else(unknown)?,
-            );
-        }
-
-        if line.trim_end().is_empty() {
+        let header = read_line(stream).await?;
+        if header.trim_end().is_empty() {
             break;
         }
 
-        if let Some((name, value)) = line.split_once(':')
+        if let Some((name, value)) = header.split_once(':')
             && name.eq_ignore_ascii_case("content-length")
         {
-            len = value.trim().parse().map_err(|_| unknown())?;
+            content_length = value.trim().parse().map_err(|_| foreign_response())?;
         }
     }
 
-    let mut body = vec![0; len];
+    let mut body = vec![0; content_length];
     stream.read_exact(&mut body).await?;
-    Ok((status.ok_or_else(unknown)?, body))
+    Ok((status, body))
+}
+
+async fn read_line(stream: &mut BufReader<TcpStream>) -> io::Result<String> {
+    let mut line = String::new();
+    match stream.read_line(&mut line).await? {
+        0 => Err(ErrorKind::UnexpectedEof.into()),
+        _ => Ok(line),
+    }
+}
+
+fn foreign_response() -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, "the response is not from this service")
 }

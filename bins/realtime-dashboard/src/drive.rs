@@ -1,3 +1,6 @@
+//! Starts a subcommand, or sets up the load test of a single board: the board on its backend, the workers
+//! that report to it, the watcher that checks its leaders, and the pages that show them.
+
 use std::{
     net::{Ipv4Addr, SocketAddr},
     sync::{
@@ -9,7 +12,7 @@ use std::{
 use backends::Redis;
 use bench::{Ceiling, Config, ExitStatus, Fact, Report, Rng, RunArgs, Usage, format::grouped};
 use binkit::{Backend, Part, Runtime, alone, servers};
-use leaderboard::{Board, Leaderboard, RedisBoard, Shape, page::Page};
+use leaderboard::{Board, Leaderboard, Limits, RedisBoard, page::Page};
 use parking_lot::Mutex;
 use servicekit::http;
 use tokio::sync::watch;
@@ -17,11 +20,16 @@ use tokio::sync::watch;
 use crate::{
     Args,
     args::Command,
-    game::{Game, HIGHEST},
+    bench_service,
+    game::{Game, MAX_POINTS},
     gate::Gate,
-    load, names, pages, serve,
-    watch::{BusReplica, Watcher, WatcherState},
-    workload::{RunState, ScoreWorkload},
+    names,
+    page_times::PageTimes,
+    pages,
+    run_state::RunState,
+    serve,
+    watcher::{BusReplica, Watcher},
+    workload::ScoreWorkload,
 };
 
 /// Runs the service or the load test that the flags describe.
@@ -32,7 +40,7 @@ use crate::{
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     match &args.command {
         Some(Command::Serve(args)) => return serve::serve(args),
-        Some(Command::Load(args)) => return load::load(args),
+        Some(Command::Bench(args)) => return bench_service::run(args),
         None => args.check().map_err(Usage)?,
     }
 
@@ -46,75 +54,81 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
 
     // Connections and pages outlive the run.
     let runtime = Runtime::with_threads(1)?;
-    let setting = RunSettings {
+    let test = LoadTest {
         args,
         run,
         config,
         runtime,
     };
 
-    let shape = Shape {
+    let limits = Limits {
         participants: args.participants,
-        highest: HIGHEST,
+        highest: MAX_POINTS,
         leaders: args.k,
     };
 
     let url = args.url.as_deref().unwrap_or_else(|| args.backend.url());
     match args.backend {
         Backend::Memory => {
-            let points = Points((0..args.participants).map(|_| AtomicU32::new(0)).collect());
-            let ceiling = alone(&setting.config, "points alone, without ranks and leaders", points)?;
+            let points = BarePoints((0..args.participants).map(|_| AtomicU32::new(0)).collect());
+            let ceiling = alone(&test.config, "points alone, without ranks and leaders", points)?;
             let ceiling = binkit::in_batches(ceiling, args.batch());
-            setting.measure(&Arc::new(Leaderboard::new(shape)?), None, vec![ceiling], Vec::new)
+            test.measure(
+                &Arc::new(Leaderboard::new(limits)?),
+                None,
+                vec![ceiling],
+                Vec::new,
+            )
         }
         Backend::Redis | Backend::RedisCluster => {
             let config = servers::config("--url", url)?;
-            let redis = setting.runtime.block_on(Redis::connect(&config))?;
+            let redis = test.runtime.block_on(Redis::connect(&config))?;
             let board = Arc::new(RedisBoard::new(redis, &servers::run_name("dashboard"), args.k)?);
-            let memory = || setting.runtime.block_on(servers::memory(&config));
-            let ceiling = servers::redis_ceiling(&config, setting.config.concurrency, args.batch());
-            let status = setting.measure(&board, None, Vec::from_iter(ceiling), memory);
-            let removed = setting.runtime.block_on(board.remove());
+            let memory = || test.runtime.block_on(servers::memory(&config));
+            let ceiling = servers::redis_ceiling(&config, test.config.concurrency, args.batch());
+            let status = test.measure(&board, None, Vec::from_iter(ceiling), memory);
+            let removed = test.runtime.block_on(board.remove());
             status.and_then(|status| Ok(removed.map(|()| status)?))
         }
         #[cfg(feature = "kafka")]
         Backend::Kafka | Backend::KafkaCluster => {
-            let bus = setting.runtime.block_on(binkit::kafka::bus(url, "dashboard"))?;
-            let join = leaderboard::BusBoard::join(bus.clone(), "reports".parse()?, shape);
-            let (board, replica) = setting.runtime.block_on(join)?;
+            let bus = test.runtime.block_on(binkit::kafka::bus(url, "dashboard"))?;
+            let join = leaderboard::BusBoard::join(bus.clone(), "reports".parse()?, limits);
+            let (board, replica) = test.runtime.block_on(join)?;
 
-            let log = BusReplica {
+            let bus_replica = BusReplica {
                 replica,
                 points: vec![0; args.participants as usize],
                 scores: 0,
             };
 
-            let status = setting.measure(&board, Some(log), Vec::new(), Vec::new);
-            let removed = setting.runtime.block_on(bus.remove_topics());
+            let status = test.measure(&board, Some(bus_replica), Vec::new(), Vec::new);
+            let removed = test.runtime.block_on(bus.remove_topics());
             status.and_then(|status| Ok(removed.map(|()| status)?))
         }
         _ => unreachable!("checked before"),
     }
 }
 
-/// The settings of a run.
-struct RunSettings<'a> {
+/// A load test, apart from its board.
+struct LoadTest<'a> {
     args: &'a Args,
     run: RunArgs,
     config: Config,
     runtime: Runtime,
 }
 
-impl RunSettings<'_> {
+impl LoadTest<'_> {
+    /// Runs the test on a board, and reports it. `server_facts` is called after the run.
     fn measure<B: Board + Clone + 'static>(
         &self,
         board: &B,
-        log: Option<BusReplica>,
+        bus_replica: Option<BusReplica>,
         ceilings: Vec<Ceiling>,
-        more: impl FnOnce() -> Vec<Fact>,
+        server_facts: impl FnOnce() -> Vec<Fact>,
     ) -> anyhow::Result<ExitStatus> {
         let args = self.args;
-        let seen = Arc::new(WatcherState::new().map_err(anyhow::Error::from_boxed)?);
+        let page_times = Arc::new(PageTimes::new().map_err(anyhow::Error::from_boxed)?);
 
         let shared = Arc::new(RunState {
             board: board.clone(),
@@ -125,8 +139,9 @@ impl RunSettings<'_> {
             reads: args.reads,
             is_remote: args.backend != Backend::Memory,
             is_over: watch::Sender::new(false),
-            watching: Mutex::default(),
-            seen: Arc::clone(&seen),
+            watcher: Mutex::default(),
+            observations: Mutex::default(),
+            page_times: Arc::clone(&page_times),
             pages: Mutex::default(),
         });
 
@@ -136,28 +151,32 @@ impl RunSettings<'_> {
         let watcher = Watcher {
             shared: Arc::clone(&shared),
             page,
-            every: args.every,
+            interval: args.every,
             leaders: args.k,
-            log,
+            bus: bus_replica,
         };
 
-        *shared.watching.lock() = Some(self.runtime.spawn(watcher.watch()));
+        *shared.watcher.lock() = Some(self.runtime.spawn(watcher.watch()));
 
         let complete = |report: &mut Report| {
             args.describe(report);
             report.ceilings.extend(ceilings);
-            let watched = seen.watched.lock();
+            let observations = shared.observations.lock();
             report.add_fact("updates on the board", grouped(shared.gate.updates()));
 
-            let shown = format!("{}, {} changed", grouped(watched.shown), grouped(watched.changed));
+            let shown = format!(
+                "{}, {} changed",
+                grouped(observations.shown),
+                grouped(observations.changed)
+            );
             report.add_fact("boards shown", shown);
 
-            if watched.skipped > 0 {
-                report.add_fact("looks while reports were open", grouped(watched.skipped));
+            if observations.skipped > 0 {
+                report.add_fact("looks while reports were open", grouped(observations.skipped));
             }
 
-            report.stages.extend(seen.to_page.report("to open page"));
-            report.facts.extend(more());
+            report.stages.extend(page_times.to_page.report("to open page"));
+            report.facts.extend(server_facts());
         };
 
         let workload = ScoreWorkload(Arc::clone(&shared));
@@ -173,8 +192,9 @@ impl RunSettings<'_> {
         shared: &Arc<RunState<B>>,
     ) -> anyhow::Result<Option<tokio::net::TcpStream>> {
         let args = self.args;
-        let own = (args.pages > 0 || args.stall_page).then_some(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
-        let Some(address) = args.serve.or(own) else {
+        let any_port =
+            (args.pages > 0 || args.stall_page).then_some(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+        let Some(address) = args.serve.or(any_port) else {
             return Ok(None);
         };
 
@@ -182,35 +202,37 @@ impl RunSettings<'_> {
         let address = listener.local_addr()?;
 
         if args.serve.is_some() {
-            bench::complain(&format!("the page is at http://{address}"));
+            bench::print_error(&format!("the page is at http://{address}"));
         }
 
-        let mut is_over = shared.seen.last.subscribe();
+        let mut is_over = shared.page_times.last_board.subscribe();
         let ended = async move { drop(is_over.wait_for(Option::is_some).await) };
         self.runtime
             .spawn(http::serve(listener, page.router(board.clone()), Box::pin(ended)));
 
-        let pages =
-            (0..args.pages).map(|_| self.runtime.spawn(pages::read(address, Arc::clone(&shared.seen))));
+        let pages = (0..args.pages).map(|_| {
+            self.runtime
+                .spawn(pages::read(address, Arc::clone(&shared.page_times)))
+        });
         shared.pages.lock().extend(pages);
 
         let stalled = args
             .stall_page
-            .then(|| self.runtime.block_on(pages::ask(address)));
+            .then(|| self.runtime.block_on(pages::open_feed(address)));
         stalled.transpose()
     }
 }
 
-/// The least that every board has to do: to store points.
-struct Points(Box<[AtomicU32]>);
+/// The ceiling for a board in memory: it only stores points, which every board has to do.
+struct BarePoints(Box<[AtomicU32]>);
 
-impl Part for Points {
+impl Part for BarePoints {
     type Input = (u32, u32);
 
     fn input(&self, rng: &mut Rng) -> (u32, u32) {
         (
             rng.below(self.0.len() as u64) as u32,
-            rng.below(HIGHEST.into()) as u32,
+            rng.below(MAX_POINTS.into()) as u32,
         )
     }
 

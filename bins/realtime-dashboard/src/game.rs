@@ -11,8 +11,8 @@ use leaderboard::Score;
 /// The points of all participants.
 pub(crate) struct Game(Box<[AtomicU32]>);
 
-/// The most points that a participant can have.
-pub(crate) const HIGHEST: u32 = 1 << 26;
+/// The max points that a participant can have.
+pub(crate) const MAX_POINTS: u32 = 1 << 26;
 
 impl Game {
     pub(crate) fn new(participants: u32) -> Self {
@@ -22,9 +22,9 @@ impl Game {
     /// Adds points to a participant, and returns the new score.
     pub(crate) fn win(&self, participant: u32, points: u32) -> Score {
         let before = self.0[participant as usize].fetch_add(points, Ordering::Relaxed);
-        let points = before.saturating_add(points).min(HIGHEST);
-        if points == HIGHEST {
-            self.0[participant as usize].store(HIGHEST, Ordering::Relaxed);
+        let points = before.saturating_add(points).min(MAX_POINTS);
+        if points == MAX_POINTS {
+            self.0[participant as usize].store(MAX_POINTS, Ordering::Relaxed);
         }
         Score { points, participant }
     }
@@ -36,11 +36,12 @@ impl Game {
 
 /// The best scores, found by looking at each participant.
 pub(crate) fn leaders(points: impl Iterator<Item = u32>, count: usize) -> Vec<Score> {
+    // A heap with the worst of the best scores on top.
     let mut best = BinaryHeap::with_capacity(count + 1);
-    let mut least = Score::default();
+    let mut worst_of_best = Score::default();
     for (participant, points) in (0..).zip(points) {
         let score = Score { points, participant };
-        if points == 0 || best.len() == count && score < least {
+        if points == 0 || (best.len() == count && score < worst_of_best) {
             continue;
         }
 
@@ -48,7 +49,7 @@ pub(crate) fn leaders(points: impl Iterator<Item = u32>, count: usize) -> Vec<Sc
         if best.len() > count {
             best.pop();
         }
-        least = best.peek().map_or(least, |Reverse(score)| *score);
+        worst_of_best = best.peek().map_or(worst_of_best, |Reverse(score)| *score);
     }
 
     best.into_sorted_vec()

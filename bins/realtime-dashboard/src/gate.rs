@@ -20,8 +20,8 @@ pub(crate) struct WorkerState {
     is_inside: AtomicBool,
     /// Updates that are on the board.
     pub(crate) updates: AtomicU64,
-    /// Updates that may or may not be on the board.
-    pub(crate) owed: Mutex<Vec<Score>>,
+    /// Updates whose report has failed, so they may or may not be on the board.
+    pub(crate) unconfirmed: Mutex<Vec<Score>>,
 }
 
 /// The worker is inside the gate until this is dropped.
@@ -72,7 +72,7 @@ impl Gate {
             .iter()
             .any(|state| state.is_inside.load(Ordering::SeqCst))
         {
-            // The workers need the processor, and their connections need this runtime.
+            // The workers need the CPU, and their connections need this runtime.
             std::thread::yield_now();
             tokio::task::yield_now().await;
         }
@@ -81,8 +81,10 @@ impl Gate {
     }
 
     /// Whether all updates are on the board.
-    pub(crate) fn is_settled(&self) -> bool {
-        self.workers.iter().all(|state| state.owed.lock().is_empty())
+    pub(crate) fn is_all_confirmed(&self) -> bool {
+        self.workers
+            .iter()
+            .all(|state| state.unconfirmed.lock().is_empty())
     }
 
     pub(crate) fn updates(&self) -> u64 {

@@ -2,18 +2,22 @@
 //! that change. Each list of leaders that is shown is compared with a count of all points. `--serve` shows
 //! the leaders in a browser.
 //!
-//! `serve` runs a leaderboard service, and `load` reports points to it over HTTP.
+//! `serve` runs a leaderboard service, and `bench` reports points to it over HTTP.
 
 mod args;
+mod bench_service;
+mod checks;
 mod client;
 mod drive;
 mod game;
 mod gate;
-mod load;
 mod names;
+mod observations;
+mod page_times;
 mod pages;
+mod run_state;
 mod serve;
-mod watch;
+mod watcher;
 mod workload;
 
 pub use args::Args;

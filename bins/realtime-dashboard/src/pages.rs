@@ -10,21 +10,22 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::watch::WatcherState;
+use crate::page_times::PageTimes;
 
-/// Follows the feed of the page until it has the last board; returns the leaders that the page shows then.
-pub(crate) async fn read(address: SocketAddr, seen: Arc<WatcherState>) -> anyhow::Result<Vec<Score>> {
-    let mut lines = BufReader::new(ask(address).await?).lines();
+/// Follows the event stream of the page until it has the last board of the run; returns the leaders that the
+/// page shows then.
+pub(crate) async fn read(address: SocketAddr, times: Arc<PageTimes>) -> anyhow::Result<Vec<Score>> {
+    let mut lines = BufReader::new(open_feed(address).await?).lines();
     let mut leaders = Vec::new();
     let mut is_change = false;
-    let mut number = None;
+    let mut board_number = None;
 
-    let mut last = seen.last.subscribe();
+    let mut last = times.last_board.subscribe();
     loop {
         let line = tokio::select! {
             line = lines.next_line() => line?.context("the feed ended")?,
-            has_it = last.wait_for(|last| last.is_some() && number >= *last) => {
-                has_it?;
+            has_last_board = last.wait_for(|last| last.is_some() && board_number >= *last) => {
+                has_last_board?;
                 return Ok(leaders);
             }
         };
@@ -38,32 +39,37 @@ pub(crate) async fn read(address: SocketAddr, seen: Arc<WatcherState>) -> anyhow
         };
 
         let shown: Value = serde_json::from_str(data)?;
+        // An event that is not a change has all leaders.
         if !std::mem::take(&mut is_change) {
             leaders.clear();
         }
 
         for entry in shown["entries"].as_array().into_iter().flatten() {
-            let number = |name: &str| entry[name].as_u64().unwrap_or_default();
-            let score = Score {
-                points: number("points") as u32,
-                participant: number("participant") as u32,
-            };
-
-            match leaders.get_mut(number("place") as usize) {
-                Some(place) => *place = score,
-                None => leaders.push(score),
-            }
+            apply_entry(&mut leaders, entry);
         }
-
-        number = seen.arrived(&shown["figures"]);
+        board_number = times.record_arrival(&shown["figures"]);
     }
 }
 
 /// Opens the feed. If the connection is not read, the page is a stalled one.
-pub(crate) async fn ask(address: SocketAddr) -> anyhow::Result<TcpStream> {
+pub(crate) async fn open_feed(address: SocketAddr) -> anyhow::Result<TcpStream> {
     let mut stream = TcpStream::connect(address).await?;
     stream
         .write_all(format!("GET /events HTTP/1.0\r\nhost: {address}\r\n\r\n").as_bytes())
         .await?;
     Ok(stream)
+}
+
+/// Puts a leader of an event at its place in the list.
+fn apply_entry(leaders: &mut Vec<Score>, entry: &Value) {
+    let member = |name: &str| entry[name].as_u64().unwrap_or_default();
+    let score = Score {
+        points: member("points") as u32,
+        participant: member("participant") as u32,
+    };
+
+    match leaders.get_mut(member("place") as usize) {
+        Some(leader) => *leader = score,
+        None => leaders.push(score),
+    }
 }

@@ -37,17 +37,20 @@ const SERVICE: servicekit::Service = servicekit::Service {
 pub(crate) struct ServeArgs {
     #[command(flatten)]
     service: ServiceArgs,
+    /// Let everyone read all boards without a token, also the scripts of other sites (CORS)
+    #[arg(long)]
+    public_reading: bool,
 }
 
 /// After this time the service says that it stands by.
-const STANDBY: Duration = Duration::from_secs(2);
+const STANDBY_NOTICE_DELAY: Duration = Duration::from_secs(2);
 
 pub(crate) fn serve(args: &ServeArgs) -> anyhow::Result<ExitStatus> {
-    Runtime::new()?.block_on(run(&args.service))?;
+    Runtime::new()?.block_on(run(&args.service, args.public_reading))?;
     Ok(ExitStatus::Ok)
 }
 
-async fn run(args: &ServiceArgs) -> anyhow::Result<()> {
+async fn run(args: &ServiceArgs, public_reading: bool) -> anyhow::Result<()> {
     let name = args.checked_name(&SERVICE, "boards")?;
     let server = Server::start(args, &SERVICE).await?;
     let Some(boards) = server
@@ -58,14 +61,16 @@ async fn run(args: &ServiceArgs) -> anyhow::Result<()> {
         return server.close().await;
     };
 
+    let mut access = server.access().clone();
+    if public_reading {
+        access = access.public_reading();
+    }
+
     let health = boards.clone();
-    server.serve(
-        Service::new(boards.clone(), server.access().clone()).router(),
-        move || {
-            let boards = health.clone();
-            async move { boards.health().await }
-        },
-    );
+    server.serve(Service::new(boards.clone(), access).router(), move || {
+        let boards = health.clone();
+        async move { boards.health().await }
+    });
 
     server.until_asked().await?;
     Ok(boards.close().await?)
@@ -81,7 +86,7 @@ async fn open(
     let opening = leaderboard::open(&backend, name);
     pin!(opening);
 
-    let boards = match timeout(STANDBY, &mut opening).await {
+    let boards = match timeout(STANDBY_NOTICE_DELAY, &mut opening).await {
         Ok(boards) => boards,
         Err(_) => {
             server.wait_for("standing by: another process has the boards, or they are still being read");

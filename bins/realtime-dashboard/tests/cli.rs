@@ -27,7 +27,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--serve nowhere", "invalid"),
         ("--k 3 serve", "cannot be used"),
         ("serve --name a/b", "--name"),
-        ("load --batch 0", "use from 1 to"),
+        ("bench --batch 0", "use from 1 to"),
         ("load --url ftp://127.0.0.1", "begins neither with http"),
     ] {
         BINARY.refuses(args, 2, why);
@@ -57,8 +57,8 @@ fn boards_ranks_and_open_pages_are_those_of_a_count() {
         "--distribution zipf",
         "--batch 16 --reads 20% --pages 5 --stall-page",
     ] {
-        let (code, report, said) = BINARY.report(&format!("--participants 20k --duration 500ms {flags}"));
-        assert_eq!(code, 0, "{flags}: {said}{report:#}");
+        let (code, report, output) = BINARY.report(&format!("--participants 20k --duration 500ms {flags}"));
+        assert_eq!(code, 0, "{flags}: {output}{report:#}");
 
         let invariants = report["invariants"].as_array().unwrap();
         assert_eq!(
@@ -95,10 +95,10 @@ fn an_interrupted_run_gives_the_partial_report() {
 }
 
 /// Starts the service with its own port, and with its own folder unless one is given.
-fn serve(folder: Option<&Path>, ready: fn(SocketAddr) -> io::Result<()>) -> io::Result<Server> {
+fn serve(directory: Option<&Path>, ready: fn(SocketAddr) -> io::Result<()>) -> io::Result<Server> {
     let flags = |port: u16, own: &Path| {
         let listen = format!("127.0.0.1:{port}");
-        let data = folder.unwrap_or(own);
+        let data = directory.unwrap_or(own);
         ["serve", "--listen", &listen, "--data", &data.to_string_lossy()]
             .map(str::to_owned)
             .to_vec()
@@ -109,11 +109,11 @@ fn serve(folder: Option<&Path>, ready: fn(SocketAddr) -> io::Result<()>) -> io::
 
 /// Whether the service has its boards.
 fn is_ready(address: SocketAddr) -> io::Result<()> {
-    let answer = get(address, "/readyz")?;
-    if answer.starts_with("HTTP/1.1 200") {
+    let response = get(address, "/readyz")?;
+    if response.starts_with("HTTP/1.1 200") {
         Ok(())
     } else {
-        Err(io::Error::other(answer))
+        Err(io::Error::other(response))
     }
 }
 
@@ -124,9 +124,9 @@ fn get(address: SocketAddr, path: &str) -> io::Result<String> {
         "GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n"
     )?;
 
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    Ok(response)
 }
 
 /// The number of successful responses since the start of the service.
@@ -146,7 +146,7 @@ fn acknowledged_points_survive_kills_and_count_once() {
     let mut random = SplitMix64(35);
     let address = server.addr();
     let flags =
-        format!("load --url http://{address} --batch 50 --participants 500 --concurrency 8 --duration 1h");
+        format!("bench --url http://{address} --batch 50 --participants 500 --concurrency 8 --duration 1h");
     let running = BINARY.start(&flags).under_way();
 
     for _ in 0..kills {
@@ -177,11 +177,11 @@ fn acknowledged_points_survive_kills_and_count_once() {
 #[test]
 fn a_second_service_stands_by_and_takes_over() {
     let mut first = serve(None, is_ready).unwrap();
-    let folder = first.log().with_file_name("data");
-    let second = serve(Some(&folder), |address| get(address, "/healthz").map(drop)).unwrap();
+    let directory = first.log().with_file_name("data");
+    let second = serve(Some(&directory), |address| get(address, "/healthz").map(drop)).unwrap();
 
     let says = |text: &str| {
-        let is_said = || get(second.addr(), "/readyz").is_ok_and(|answer| answer.contains(text));
+        let is_said = || get(second.addr(), "/readyz").is_ok_and(|response| response.contains(text));
         eventually(Duration::from_secs(60), text, is_said);
     };
 

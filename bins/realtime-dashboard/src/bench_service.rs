@@ -1,4 +1,8 @@
-//! Reports points to a running service over HTTP, and compares its board with a count.
+//! The subcommand `bench`: reports points to a running service over HTTP, and then compares its board with
+//! the points that were sent.
+//!
+//! The entries of a request follow from its seed, which is also its `Idempotency-Key`. So a request can be
+//! repeated, and its points can be added up later without keeping its body.
 
 use std::{
     fmt::Write,
@@ -20,17 +24,17 @@ use crate::client::{Client, Target};
 
 const EXAMPLES: &str = "\
 Examples:
-  realtime-dashboard load --duration 20s       to the service on http://127.0.0.1:8090
-  realtime-dashboard load --batch 1 --concurrency 64
+  realtime-dashboard bench --duration 20s      to the service on http://127.0.0.1:8090
+  realtime-dashboard bench --batch 1 --concurrency 64
                                                a request for each participant
-  realtime-dashboard load --url http://10.0.0.7:8090 --token 6fd1c0a8f1e94d0b
+  realtime-dashboard bench --url http://10.0.0.7:8090 --token 6fd1c0a8f1e94d0b
 
 The board is new, and is removed after the run. A request without an answer is repeated for up to 30 s, so the service \
 may be restarted during a run.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
-pub(crate) struct LoadArgs {
+pub(crate) struct BenchArgs {
     /// URL of the service
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8090")]
     url: String,
@@ -50,7 +54,7 @@ pub(crate) struct LoadArgs {
     run: RunArgs,
 }
 
-impl LoadArgs {
+impl BenchArgs {
     fn check(&self) -> Result<(), String> {
         if !(1..=10_000_000).contains(&self.participants) {
             return Err("--participants: use from 1 to 10,000,000".to_owned());
@@ -65,23 +69,23 @@ impl LoadArgs {
     }
 }
 
-pub(crate) fn load(args: &LoadArgs) -> anyhow::Result<ExitStatus> {
+pub(crate) fn run(args: &BenchArgs) -> anyhow::Result<ExitStatus> {
     args.check().map_err(Usage)?;
     let target = Target::new(&args.url, args.token.as_deref())?;
     let board = format!("/boards/{}", servers::run_name("load").replace(':', "-"));
     let runtime = Runtime::new()?;
-    runtime.block_on(target.ask(&format!("PUT {board}"), r#"{"scoring": "sum"}"#))?;
+    runtime.block_on(target.request_json(&format!("PUT {board}"), r#"{"scoring": "sum"}"#))?;
 
     let config = args.run.config(None).in_batches(args.batch as usize);
     let counts = || (0..args.participants).map(|_| AtomicI64::new(0)).collect();
 
-    let workload = Points {
+    let workload = ServiceWorkload {
         target: target.clone(),
         board: board.clone(),
         keys: binkit::keys(args.participants, args.distribution)?,
         batch: args.batch,
-        counted: counts(),
-        open: counts(),
+        acknowledged: counts(),
+        unanswered: counts(),
         in_flight: (0..config.concurrency).map(|_| Mutex::default()).collect(),
     };
 
@@ -105,16 +109,16 @@ pub(crate) fn load(args: &LoadArgs) -> anyhow::Result<ExitStatus> {
 }
 
 /// Reports points of random participants.
-struct Points {
+struct ServiceWorkload {
     target: Target,
     /// The path of the board.
     board: String,
     keys: Keys,
     batch: u64,
     /// The points of each participant that the service has acknowledged.
-    counted: Box<[AtomicI64]>,
-    /// Those of requests that were not answered, which may count.
-    open: Box<[AtomicI64]>,
+    acknowledged: Box<[AtomicI64]>,
+    /// The points of requests without a response, which may or may not count.
+    unanswered: Box<[AtomicI64]>,
     /// The seed of each worker's request that has no result yet. An interrupted run drops it.
     in_flight: Box<[Mutex<Option<u64>>]>,
 }
@@ -142,18 +146,19 @@ const REFUSED: u8 = 1;
 const UNANSWERED: u8 = 2;
 
 /// How long a request is repeated while the service does not answer.
-const PATIENCE: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// The rows of a page when the board is compared.
-const ROWS: u64 = 1_000;
+const PAGE_ROWS: u64 = 1_000;
 
-impl Points {
+impl ServiceWorkload {
     /// The participants and points of a request.
     fn entries(&self, seed: u64) -> impl Iterator<Item = (u64, u64)> {
         let mut rng = Rng::new(seed, 0);
         (0..self.batch).map(move |_| (self.keys.choose(&mut rng), 1 + rng.below(100)))
     }
 
+    /// Adds the points of the request with this seed to `counts`.
     fn add(&self, counts: &[AtomicI64], seed: u64) {
         for (participant, points) in self.entries(seed) {
             counts[participant as usize].fetch_add(points.cast_signed(), Ordering::Relaxed);
@@ -164,18 +169,23 @@ impl Points {
     async fn compare(&self) -> anyhow::Result<Invariant> {
         for request in &self.in_flight {
             if let Some(seed) = request.lock().take() {
-                self.add(&self.open, seed);
+                self.add(&self.unanswered, seed);
             }
         }
 
-        let mut wrong = None;
-        let mut found = vec![0; self.counted.len()];
+        let mut mismatch = None;
+
+        // The points on the board, by the number of the participant.
+        let mut found = vec![0; self.acknowledged.len()];
 
         let mut after = Some(0);
-        while let Some(place) = after {
+        while let Some(offset) = after {
             let page = self
                 .target
-                .ask(&format!("GET {}?limit={ROWS}&after={place}", self.board), "")
+                .request_json(
+                    &format!("GET {}?limit={PAGE_ROWS}&after={offset}", self.board),
+                    "",
+                )
                 .await?;
 
             for row in page["leaders"].as_array().into_iter().flatten() {
@@ -185,7 +195,7 @@ impl Points {
 
                 match number.and_then(|number| found.get_mut(number)) {
                     Some(found) => *found = row["points"].as_i64().unwrap_or_default(),
-                    None => wrong = Some(format!("; {} is not a participant", row["id"])),
+                    None => mismatch = Some(format!("; {} is not a participant", row["id"])),
                 }
             }
 
@@ -194,27 +204,27 @@ impl Points {
 
         let mut points = 0;
         for (number, found) in found.iter().enumerate() {
-            let least = self.counted[number].load(Ordering::Relaxed);
-            let most = least + self.open[number].load(Ordering::Relaxed);
-            if !(least..=most).contains(found) && wrong.is_none() {
-                wrong = Some(format!("; p{number} has {found}, not {least}"));
+            let min = self.acknowledged[number].load(Ordering::Relaxed);
+            let max = min + self.unanswered[number].load(Ordering::Relaxed);
+            if !(min..=max).contains(found) && mismatch.is_none() {
+                mismatch = Some(format!("; p{number} has {found}, not {min}"));
             }
-            points += least;
+            points += min;
         }
 
         Ok(Invariant {
             name: "each acknowledged point is on the board once".to_owned(),
-            held: wrong.is_none(),
+            held: mismatch.is_none(),
             detail: format!(
                 "{} compared{}",
                 grouped(points.unsigned_abs()),
-                wrong.unwrap_or_default()
+                mismatch.unwrap_or_default()
             ),
         })
     }
 }
 
-impl Workload for Points {
+impl Workload for ServiceWorkload {
     type Worker = Worker;
     type Input = Request;
     type Output = Result<(), (u8, Box<str>)>;
@@ -257,39 +267,39 @@ impl Workload for Points {
     }
 
     async fn op(&self, Worker { id, client }: &mut Worker, Request { seed, body }: &Request) -> Self::Output {
-        let what = format!("POST {}/points", self.board);
+        let request_line = format!("POST {}/points", self.board);
         let began = Instant::now();
         let headers = format!("content-type: text/csv\r\nidempotency-key: {seed:016x}\r\n");
         *self.in_flight[*id].lock() = Some(*seed);
 
         loop {
-            let why = match client.send(&what, &headers, body.as_bytes()).await {
+            let reason = match client.send(&request_line, &headers, body.as_bytes()).await {
                 Ok((200, _)) => return Ok(()),
                 Ok((503, text)) => String::from_utf8_lossy(&text).into(),
                 Ok((_, text)) => return Err((REFUSED, String::from_utf8_lossy(&text).into())),
                 Err(error) => error.to_string().into(),
             };
 
-            if began.elapsed() > PATIENCE {
-                return Err((UNANSWERED, why));
+            if began.elapsed() > RETRY_TIMEOUT {
+                return Err((UNANSWERED, reason));
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
-    fn settle(&self, worker: &mut Worker, request: Request, done: Self::Output) -> Outcome {
+    fn settle(&self, worker: &mut Worker, request: Request, result: Self::Output) -> Outcome {
         *self.in_flight[worker.id].lock() = None;
 
-        match done {
+        match result {
             Ok(()) => {
-                self.add(&self.counted, request.seed);
+                self.add(&self.acknowledged, request.seed);
                 Outcome::Class(COUNTED)
             }
-            Err((class, why)) => {
+            Err((class, reason)) => {
                 if class == UNANSWERED {
-                    self.add(&self.open, request.seed);
+                    self.add(&self.unanswered, request.seed);
                 }
-                Outcome::Error(class, why)
+                Outcome::Error(class, reason)
             }
         }
     }

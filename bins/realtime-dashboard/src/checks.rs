@@ -1,0 +1,133 @@
+//! Ends a load test of a single board, and checks its invariants: the leaders that were shown, the open
+//! pages, and the final ranks.
+
+use std::{mem, time::Duration};
+
+use backends::Result;
+use bench::{Invariant, format::grouped};
+use leaderboard::{Board, Score, Standing};
+use tokio::time::{sleep, timeout};
+
+use crate::{observations::Observations, run_state::RunState};
+
+/// The number of ranks that are compared.
+const COMPARED_RANKS: u32 = 100;
+/// How long failed reports are repeated, and how long a page may take to get the last leaders.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Call it after the last operation.
+pub(crate) async fn finish<B: Board>(run: &RunState<B>) -> Vec<Invariant> {
+    let flushed = flush_reports(run).await;
+    let observations = stop_watcher(run).await;
+
+    let mut invariants = vec![observations.invariant()];
+    invariants.extend(check_pages(run, &observations.leaders).await);
+    *run.observations.lock() = observations;
+
+    let ranks = match flushed {
+        Ok(()) => check_ranks(run).await,
+        Err(error) => Err(error),
+    };
+    invariants.push(ranks.unwrap_or_else(|error| Invariant {
+        name: "in the end, everything that was won is on the board".to_owned(),
+        held: false,
+        detail: error.to_string(),
+    }));
+
+    invariants
+}
+
+/// Repeats the reports that have failed, until they succeed or the time is up.
+async fn flush_reports<B: Board>(run: &RunState<B>) -> Result<()> {
+    let workers = 0..run.gate.workers.len();
+    let repeat_all = async {
+        for worker in workers.clone() {
+            while run.report_with_unconfirmed(worker, Vec::new()).await.is_err() {
+                sleep(RETRY_INTERVAL).await;
+            }
+        }
+    };
+
+    if timeout(FINISH_TIMEOUT, repeat_all).await.is_err() {
+        // One more attempt gives the error to show.
+        for worker in workers {
+            run.report_with_unconfirmed(worker, Vec::new()).await?;
+        }
+    }
+
+    Ok(())
+}
+
+/// Lets the watcher show the leaders a last time, and signals to the pages which list is the last.
+async fn stop_watcher<B>(run: &RunState<B>) -> Observations {
+    run.is_over.send_replace(true);
+
+    let watcher = run.watcher.lock().take();
+    let observations = match watcher {
+        Some(watcher) => watcher.await.unwrap_or_default(),
+        None => Observations::default(),
+    };
+
+    run.page_times.last_board.send_replace(Some(observations.shown));
+    observations
+}
+
+/// Whether all pages show the last leaders; `None` without pages.
+async fn check_pages<B>(run: &RunState<B>, leaders: &[Score]) -> Option<Invariant> {
+    let pages = mem::take(&mut *run.pages.lock());
+    let open = pages.len();
+
+    let mut up_to_date = 0;
+    for page in pages {
+        // The page may time out, its task may panic, and its connection may fail.
+        if let Ok(Ok(Ok(shown))) = timeout(FINISH_TIMEOUT, page).await {
+            up_to_date += usize::from(shown == leaders);
+        }
+    }
+
+    (open > 0).then(|| Invariant {
+        name: "each page shows the last board in the end".to_owned(),
+        held: up_to_date == open,
+        detail: format!("{up_to_date} of {open}"),
+    })
+}
+
+/// Compares some of the ranks, and the number of participants that have one.
+async fn check_ranks<B: Board>(run: &RunState<B>) -> Result<Invariant> {
+    let participants = run.keys.count() as u32;
+    let all_points: Vec<u32> = run.game.points().collect();
+    let step = (participants / COMPARED_RANKS).max(1) as usize;
+
+    let mut mismatch = None;
+    let mut compared = 0;
+    for participant in (0..participants).step_by(step) {
+        let points = all_points[participant as usize];
+        let rank = all_points.iter().filter(|other| **other > points).count() as u64 + 1;
+        let expected = (points > 0).then_some(Standing { rank, points });
+
+        let found = run.board.standing(participant).await?;
+        if found != expected {
+            mismatch.get_or_insert_with(|| {
+                format!("; participant {participant} has {found:?}, not {expected:?}")
+            });
+        }
+        compared += 1;
+    }
+
+    let ranked = run.board.ranked().await?;
+    let expected = all_points.iter().filter(|points| **points > 0).count() as u64;
+    if ranked != expected {
+        mismatch.get_or_insert_with(|| format!("; {} are on the board", grouped(ranked)));
+    }
+
+    Ok(Invariant {
+        name: "the final ranks and points equal a recount".to_owned(),
+        held: mismatch.is_none(),
+        detail: format!(
+            "{compared} of {} compared{}",
+            grouped(expected),
+            mismatch.unwrap_or_default()
+        ),
+    })
+}

@@ -1,0 +1,58 @@
+//! What the watcher of a load test has seen: how many lists of leaders (*boards*) it has shown, and whether
+//! each was equal to a recount of all points.
+
+use bench::{Invariant, format::grouped};
+use leaderboard::Score;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Observations {
+    /// The number of boards that were shown.
+    pub(crate) shown: u64,
+    /// The number of boards that differed from the one before.
+    pub(crate) changed: u64,
+    /// Reads without a result, since a report or the read had failed.
+    pub(crate) skipped: u64,
+    /// The last board.
+    pub(crate) leaders: Vec<Score>,
+    /// Describes the first board that was wrong, or could not be read.
+    first_failure: Option<String>,
+}
+
+impl Observations {
+    /// Records a board that was shown, and compares it with the recount.
+    pub(crate) fn record(&mut self, leaders: Vec<Score>, expected: &[Score]) {
+        self.shown += 1;
+        self.changed += u64::from(self.leaders != leaders);
+
+        if leaders != expected {
+            let index = leaders.iter().zip(expected).take_while(|(a, b)| a == b).count();
+            self.fail(format!(
+                "board {} has {:?} at place {}, not {:?}",
+                self.shown,
+                leaders.get(index),
+                index + 1,
+                expected.get(index)
+            ));
+        }
+
+        self.leaders = leaders;
+    }
+
+    pub(crate) fn fail(&mut self, reason: String) {
+        self.first_failure.get_or_insert(reason);
+    }
+
+    pub(crate) fn invariant(&self) -> Invariant {
+        let failure = self.first_failure.as_ref().map(|reason| format!("; {reason}"));
+
+        Invariant {
+            name: "each board that was shown equals a recount at that moment".to_owned(),
+            held: failure.is_none() && self.shown > 0,
+            detail: format!(
+                "{} were shown{}",
+                grouped(self.shown),
+                failure.unwrap_or_default()
+            ),
+        }
+    }
+}

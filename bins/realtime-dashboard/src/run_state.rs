@@ -1,0 +1,57 @@
+//! What the workers, the watcher and the final checks of a load test share.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use backends::Result;
+use bench::Keys;
+use leaderboard::{Board, Score};
+use parking_lot::Mutex;
+use tokio::{sync::watch, task::JoinHandle};
+
+use crate::{game::Game, gate::Gate, observations::Observations, page_times::PageTimes};
+
+pub(crate) struct RunState<B> {
+    /// The board under test.
+    pub(crate) board: B,
+    /// The true points of all participants.
+    pub(crate) game: Game,
+    pub(crate) gate: Gate,
+    /// Chooses the participant of an operation.
+    pub(crate) keys: Keys,
+    /// The updates of one operation.
+    pub(crate) batch: usize,
+    /// The share of operations that read a rank.
+    pub(crate) reads: f64,
+    /// Whether reports go over a network.
+    pub(crate) is_remote: bool,
+    pub(crate) is_over: watch::Sender<bool>,
+    /// The task that reads the leaders during the run.
+    pub(crate) watcher: Mutex<Option<JoinHandle<Observations>>>,
+    /// The result of that task, once the run is over.
+    pub(crate) observations: Mutex<Observations>,
+    pub(crate) page_times: Arc<PageTimes>,
+    /// The tasks of the open pages. Each returns the leaders that its page shows at the end.
+    pub(crate) pages: Mutex<Vec<JoinHandle<anyhow::Result<Vec<Score>>>>>,
+}
+
+impl<B: Board> RunState<B> {
+    /// Reports new scores of a worker, together with those of its earlier reports that failed. It does no
+    /// harm if the board has some of them already.
+    pub(crate) async fn report_with_unconfirmed(&self, worker: usize, scores: Vec<Score>) -> Result<()> {
+        let state = &self.gate.workers[worker];
+        let scores = {
+            let mut unconfirmed = state.unconfirmed.lock();
+            unconfirmed.extend(scores);
+            unconfirmed.clone()
+        };
+        if scores.is_empty() {
+            return Ok(());
+        }
+
+        self.board.report(&scores).await?;
+
+        state.unconfirmed.lock().clear();
+        state.updates.fetch_add(scores.len() as u64, Ordering::Relaxed);
+        Ok(())
+    }
+}
