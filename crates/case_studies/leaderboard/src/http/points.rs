@@ -84,6 +84,10 @@ fn without_byte_order_mark(body: &[u8]) -> &[u8] {
 }
 
 fn invalid(reason: impl std::fmt::Display) -> Problem {
+    // The parser of JSON repeats an unknown member, however long it is.
+    const MAX_CHARS: usize = 300;
+
+    let reason: String = reason.to_string().chars().take(MAX_CHARS).collect();
     Problem::bad_request(format!("these points are not valid: {reason}"))
 }
 

@@ -51,6 +51,9 @@ const RANK_LABELS: [&str; 8] = ["", "#", "rank", "ranking", "place", "position",
 const TOTAL_LABELS: [&str; 4] = ["total", "totals", "sum", "grand total"];
 
 const MAX_COLUMNS: usize = 200;
+/// More than the rows of a batch, since titles and cells with line breaks take lines too.
+const MAX_LINES: usize = 10 * Batch::MAX_LEN;
+const MAX_LINE_BYTES: usize = 64 << 10;
 /// Every number of so many digits is within the range of points.
 const MAX_PLAIN_DIGITS: usize = 15;
 
@@ -143,6 +146,8 @@ pub(super) fn read_table(file: &[u8], batch: &mut Batch) -> Result<Layout, Error
 
 /// Opens a table, and makes sure that it has the columns `id` and `points`.
 fn open_table(file: &[u8]) -> Result<Table<'_>, LineError> {
+    check_size(file)?;
+
     let mut table = Table::read(file, COLUMNS)?;
     if table.width() > MAX_COLUMNS {
         return Err(LineError::new(
@@ -161,6 +166,29 @@ fn open_table(file: &[u8]) -> Result<Table<'_>, LineError> {
 
     table.require(&["id", "points"])?;
     Ok(table)
+}
+
+/// Refuses a file that is far beyond the limits, before the table reader spends several passes on it.
+fn check_size(file: &[u8]) -> Result<(), LineError> {
+    let lines = file.split(|byte| matches!(byte, b'\n' | b'\r'));
+    let filled_lines = lines.filter(|line| line.iter().any(u8::is_ascii_alphanumeric));
+
+    for (index, line) in filled_lines.enumerate() {
+        if index == MAX_LINES {
+            return Err(LineError::new(
+                1,
+                format!("a request has up to {} rows; split the file", Batch::MAX_LEN),
+            ));
+        }
+        if line.len() > MAX_LINE_BYTES {
+            return Err(LineError::new(
+                1,
+                format!("a line of the file has more than {MAX_LINE_BYTES} bytes"),
+            ));
+        }
+    }
+
+    Ok(())
 }
 
 /// Whether the header is like `name,points`, so that the first column is all that identifies a participant.

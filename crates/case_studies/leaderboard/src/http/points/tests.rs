@@ -144,6 +144,12 @@ fn what_is_wrong_is_named_with_its_line() {
             "line 4: this row adds up",
         ),
         (CSV, &too_many_rows, "line 10001: a request has up to 10000"),
+        (
+            CSV,
+            &too_many_rows.repeat(11),
+            "line 1: a request has up to 10000",
+        ),
+        (CSV, &long_id, "has more than 65536 bytes"),
         (FORM, "id=ann", "a form needs id and points"),
         (FORM, "id=ann&points=1&score=2", "\"score\" is unknown"),
         (FORM, "id=a&points=1&id=b&points=2", "is given twice"),
