@@ -29,7 +29,7 @@ fn run(backend: &str, _: &&str, url: &str) -> Result<(), Failed> {
 /// acknowledged.
 fn killed(program: &str) -> Result<(), Failed> {
     let mut server = RedisServer::builder(program).start()?;
-    server.ask(&["CONFIG", "SET", "appendfsync", "always"])?;
+    server.command(&["CONFIG", "SET", "appendfsync", "always"])?;
     let flags = format!(
         "--backend redis --url {} --participants 5k --duration 3s",
         server.url()

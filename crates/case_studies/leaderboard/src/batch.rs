@@ -76,7 +76,7 @@ impl Batch {
     #[inline]
     pub fn push(&mut self, entry: Entry<'_>) -> Result<()> {
         if self.len == Self::MAX_LEN {
-            return Err(Error::never(format!(
+            return Err(Error::permanent(format!(
                 "a batch has up to {} entries",
                 Self::MAX_LEN
             )));
@@ -151,7 +151,7 @@ pub(super) fn check_id(id: &str) -> Result<()> {
         return Ok(());
     }
 
-    Err(Error::never(format!(
+    Err(Error::permanent(format!(
         "{} is not a valid id of a participant: 1 to {MAX_ID_BYTES} bytes without control characters",
         quote(id)
     )))
@@ -159,7 +159,9 @@ pub(super) fn check_id(id: &str) -> Result<()> {
 
 pub(super) fn check_decimals(decimals: u8) -> Result<()> {
     if decimals > MAX_DECIMALS {
-        return Err(Error::never(format!("points have up to {MAX_DECIMALS} decimals")));
+        return Err(Error::permanent(format!(
+            "points have up to {MAX_DECIMALS} decimals"
+        )));
     }
     Ok(())
 }
@@ -175,11 +177,11 @@ fn check_entry(entry: &Entry<'_>) -> Result<()> {
             "{} is not a valid name of a participant: up to {MAX_NAME_BYTES} bytes without control characters",
             quote(name)
         );
-        return Err(Error::never(text));
+        return Err(Error::permanent(text));
     }
 
     if !(-MAX_POINTS..=MAX_POINTS).contains(&entry.points) {
-        return Err(Error::never(format!(
+        return Err(Error::permanent(format!(
             "{} points are too many: up to {MAX_POINTS}",
             entry.points
         )));

@@ -47,7 +47,7 @@ impl Calendar {
                 "{} is not a time zone like Europe/Berlin or UTC",
                 quote(time_zone)
             );
-            return Err(Error::never(message));
+            return Err(Error::permanent(message));
         };
 
         Ok(Self { period, zone })

@@ -76,7 +76,7 @@ impl DiskStore {
     /// [`Unsupported`](ErrorKind::Unsupported) if a newer release has written the directory;
     /// [`Corrupt`](ErrorKind::Corrupt) if a stored value is damaged; otherwise the errors of the disk.
     pub async fn open(disk: Disk) -> Result<Self> {
-        let lock = ownership::lock(disk.folder(), "leaderboard.lock", "the boards")?;
+        let lock = ownership::lock(disk.directory(), "leaderboard.lock", "the boards")?;
         disk.migrate("leaderboard", MIGRATIONS).await?;
         let (state, journal_bytes) = disk.read("open", load).await??;
 

@@ -14,7 +14,7 @@ use std::{
 use backends::{
     Error, ErrorKind, Kafka, Result, Retry,
     rdkafka_0_39::{
-        Fetched, Producer, confirmed, kafka_error,
+        Producer, RecordQueue, confirmed_offset, kafka_error,
         kit::{Topic, blocking, drop_later},
     },
     text::check_name,
@@ -123,7 +123,7 @@ impl KafkaStore {
             .set("max.in.flight.requests.per.connection", "1")
             .set(
                 "message.timeout.ms",
-                kafka.request_deadline().as_millis().max(1).to_string(),
+                kafka.request_timeout().as_millis().max(1).to_string(),
             )
             .set("message.max.bytes", MAX_RECORD_BYTES.to_string())
             .set("linger.ms", "0")
@@ -206,10 +206,10 @@ impl Inner {
     /// The offset of the first record, and the one after the last.
     async fn watermarks(&self, op: &'static str) -> Result<(u64, u64)> {
         let driver = self.producer.driver(op)?;
-        let deadline = self.kafka.request_deadline();
+        let deadline = self.kafka.request_timeout();
         let topic = self.topic.clone();
         let fetch = move || driver.client().fetch_watermarks(&topic, 0, deadline);
-        let (first, end) = blocking(op, fetch).await.map_err(Error::of_read)?;
+        let (first, end) = blocking(op, fetch).await.map_err(Error::mark_idempotent)?;
         Ok((first.cast_unsigned(), end.cast_unsigned()))
     }
 
@@ -231,12 +231,12 @@ impl Inner {
                     break current;
                 }
 
-                if timeout(self.kafka.request_deadline(), progress.changed())
+                if timeout(self.kafka.request_timeout(), progress.changed())
                     .await
                     .is_err()
                 {
                     let error = Error::new(ErrorKind::Timeout, BACKEND, op, "no record arrives");
-                    return Err(error.of_read());
+                    return Err(error.mark_idempotent());
                 }
             };
 
@@ -268,7 +268,7 @@ impl Inner {
             .payload(value);
 
         match self.producer.send(op, record).await?.await {
-            Ok(Ok(delivery)) => confirmed(delivery.offset)
+            Ok(Ok(delivery)) => confirmed_offset(delivery.offset)
                 .map(drop)
                 .map_err(|error| kafka_error(op, error)),
             Ok(Err((error, _))) => Err(kafka_error(op, error)),
@@ -287,7 +287,7 @@ impl Inner {
         self.check_readable(op)?;
         self.append(op, key(call), value).await?;
 
-        match timeout(self.kafka.request_deadline(), response).await {
+        match timeout(self.kafka.request_timeout(), response).await {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(_)) => {
                 self.check_readable(op)
@@ -306,7 +306,7 @@ impl Inner {
     async fn compact(&self) -> Result<()> {
         let op = "compact";
         let Response::Snapshot { mark, boards } = self.call(op, |call| Key::Mark { call }, &[]).await? else {
-            return Err(Error::unlike(BACKEND, op));
+            return Err(Error::unexpected_reply(BACKEND, op));
         };
 
         let mut parts = 0;
@@ -317,11 +317,11 @@ impl Inner {
 
         // All parts are stored.
         self.append(op, Key::Complete { mark, parts }, &[]).await?;
-        self.topic(op).cut_off(mark).await
+        self.topic(op).delete_records_before(mark).await
     }
 
     /// Applies the records that have arrived; returns whether to look for more at once.
-    fn apply_fetched(self: &Arc<Self>, fetched: &Fetched<DefaultConsumerContext>) -> bool {
+    fn apply_fetched(self: &Arc<Self>, fetched: &RecordQueue<DefaultConsumerContext>) -> bool {
         let records = fetched.take(100);
         for record in records.iter() {
             match record.error() {
@@ -366,7 +366,7 @@ impl Drop for Inner {
 }
 
 /// Applies all records, until the store is dropped or the topic cannot be read any further.
-async fn follow(inner: Weak<Inner>, fetched: Fetched<DefaultConsumerContext>, arrived: Arc<Notify>) {
+async fn follow(inner: Weak<Inner>, fetched: RecordQueue<DefaultConsumerContext>, arrived: Arc<Notify>) {
     while let Some(inner) = inner.upgrade().filter(|inner| inner.failure.get().is_none()) {
         let may_have_more = inner.apply_fetched(&fetched);
         // The store may be dropped while this task waits.
@@ -407,7 +407,7 @@ impl Journal for KafkaStore {
     async fn execute(&self, op: &'static str, command: Vec<u8>) -> Result<Outcome> {
         match self.0.call(op, |call| Key::Command { call }, &command).await? {
             Response::Outcome(outcome) => Ok(outcome),
-            Response::Snapshot { .. } => Err(Error::unlike(BACKEND, op)),
+            Response::Snapshot { .. } => Err(Error::unexpected_reply(BACKEND, op)),
         }
     }
 

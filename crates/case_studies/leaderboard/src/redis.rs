@@ -102,7 +102,7 @@ impl RedisBoard {
         // Reports can be repeated as safely as reads, so an open outcome does not matter.
         replies
             .into_iter()
-            .map(|reply| reply.map(Reply::into_value).map_err(Error::of_read))
+            .map(|reply| reply.map(Reply::into_value).map_err(Error::mark_idempotent))
             .collect()
     }
 

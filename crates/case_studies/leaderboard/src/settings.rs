@@ -89,20 +89,20 @@ impl Settings {
     pub(crate) fn check(&self, options: &Options, now: Time) -> Result<()> {
         if self.title.len() > MAX_TITLE_BYTES || self.title.chars().any(char::is_control) {
             let message = format!("a title has up to {MAX_TITLE_BYTES} bytes and no control characters");
-            return Err(Error::never(message));
+            return Err(Error::permanent(message));
         }
 
         if self.season_ends.is_some_and(|ends| ends <= now) {
-            return Err(Error::never("the end of the season has passed"));
+            return Err(Error::permanent("the end of the season has passed"));
         }
         if self
             .season_length
             .is_some_and(|length| length < MIN_SEASON_LENGTH)
         {
-            return Err(Error::never("a season must last for a second or more"));
+            return Err(Error::permanent("a season must last for a second or more"));
         }
         if self.season_length.is_some() && options.calendar.is_some() {
-            return Err(Error::never(
+            return Err(Error::permanent(
                 "seasons have a length or follow the calendar, not both",
             ));
         }

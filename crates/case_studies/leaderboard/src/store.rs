@@ -334,7 +334,7 @@ pub(super) fn check_board(name: &str) -> Result<()> {
         "{} is not a valid name of a board: 1 to 64 letters, digits, dots, dashes or _, with a letter or a digit first",
         quote(name)
     );
-    Err(Error::never(text))
+    Err(Error::permanent(text))
 }
 
 fn with_default_options(info: BoardInfo) -> BoardDetails {

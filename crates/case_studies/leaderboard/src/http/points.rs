@@ -55,7 +55,7 @@ impl Format {
         match self {
             Self::Json => json::read(without_byte_order_mark(body), &mut batch).map_err(invalid)?,
             Self::JsonLines => {
-                json::read_lines(without_byte_order_mark(body), &mut batch).map_err(wrong_lines)?
+                json::read_lines(without_byte_order_mark(body), &mut batch).map_err(wrong_lines)?;
             }
             Self::Csv => layout = Some(csv::read(body, &mut batch).map_err(wrong_lines)?),
             Self::Form => read_form(body, &mut batch)?,

@@ -209,8 +209,16 @@ impl Store for RedisStore {
         // The index may name boards that do not exist, which must not end the list early.
         while boards.len() < max {
             let wanted = max - boards.len();
-            let names = inner.names(&after, wanted).await.map_err(Error::of_read)?;
-            boards.extend(inner.describe(&names, now).await.map_err(Error::of_read)?);
+            let names = inner
+                .names(&after, wanted)
+                .await
+                .map_err(Error::mark_idempotent)?;
+            boards.extend(
+                inner
+                    .describe(&names, now)
+                    .await
+                    .map_err(Error::mark_idempotent)?,
+            );
 
             match names.last() {
                 Some(last) if names.len() == wanted => after.clone_from(last),
@@ -230,7 +238,7 @@ impl Store for RedisStore {
             .0
             .describe(&[board.to_owned()], now)
             .await
-            .map_err(Error::of_read)?;
+            .map_err(Error::mark_idempotent)?;
         Ok(boards.pop())
     }
 
@@ -369,7 +377,7 @@ impl Inner {
     /// Loads the settings of a board, if it exists.
     async fn load(&self, board: &str) -> Result<Option<LoadedBoard>> {
         let reply = self.query("board", &mut self.get_settings(board)).await;
-        self.parse_board(board, reply.map_err(Error::of_read)?)
+        self.parse_board(board, reply.map_err(Error::mark_idempotent)?)
     }
 
     fn get_settings(&self, board: &str) -> Cmd {
@@ -477,7 +485,7 @@ impl Inner {
         ];
 
         let reply = self.scripts.rows.run(&self.redis, &keys, &arguments).await;
-        self.parse_rows(reply.map_err(Error::of_read)?, ranking)
+        self.parse_rows(reply.map_err(Error::mark_idempotent)?, ranking)
     }
 
     /// Parses the reply of `rows.lua`.
@@ -538,7 +546,7 @@ impl Inner {
     }
 
     fn unexpected_reply(&self, op: &'static str) -> Error {
-        Error::unlike(self.redis.backend(), op)
+        Error::unexpected_reply(self.redis.backend(), op)
     }
 
     fn check_open(&self, op: &'static str) -> Result<()> {

@@ -80,7 +80,7 @@ pub(crate) async fn run(case: &str, boards: Boards) -> Result<()> {
         "lowest_and_earlier_points_are_ahead" => options::orders(&boards).await?,
         "stored_points_keep_their_meaning" => options::fixed_meaning(&boards).await?,
         "calendar_seasons_and_their_participants_can_be_removed" => {
-            options::calendar_and_removals(&boards).await?
+            options::calendar_and_removals(&boards).await?;
         }
         "names_are_found" => options::searched(&boards).await?,
         _ => concurrent(&boards).await?,

@@ -2,7 +2,7 @@
 
 use backends::{
     Backend, ErrorKind, Kafka, Result, Retry, Storage,
-    rdkafka_0_39::kit::{Shape, Topic},
+    rdkafka_0_39::kit::{Topic, TopicSpec},
 };
 use leaderboard::{KafkaStore, Reported, Row, Scoring, Settings, Store as _};
 use testkit::{Failed, unique};
@@ -154,7 +154,7 @@ async fn refused(kafka: &Kafka) -> Result<()> {
         };
 
         topic
-            .open(&Shape {
+            .open(&TopicSpec {
                 partitions,
                 replicas: -1,
                 settings,
@@ -190,7 +190,7 @@ async fn missing(kafka: &Kafka, name: &str) -> Result<()> {
     };
 
     for (before, text) in [(1, "records of the topic"), (2, "all records of the topic")] {
-        topic.cut_off(before).await?;
+        topic.delete_records_before(before).await?;
         let error = KafkaStore::open(kafka.clone(), name).await.unwrap_err();
         assert!(
             error.kind() == ErrorKind::Corrupt && error.to_string().contains(text),
