@@ -311,24 +311,26 @@ impl Access {
         format!("{name}={token}; Path={path}; Max-Age={age}; HttpOnly; SameSite=Strict{secure}")
     }
 
-    /// The token in the header `Authorization` or, without that header, in the cookie.
+    /// The bearer token in the header `Authorization` or, without one, the token in the cookie.
     fn token<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
-        if let Some(value) = text(headers, header::AUTHORIZATION) {
-            let (scheme, token) = value.split_once(' ')?;
-            return scheme.eq_ignore_ascii_case("bearer").then_some(token.trim());
-        }
-
-        let lines = headers
-            .get_all(header::COOKIE)
-            .iter()
-            .filter_map(|line| line.to_str().ok());
-        let mut cookies = lines
-            .flat_map(|line| line.split(';'))
-            .filter_map(|cookie| cookie.trim().split_once('='));
-        cookies
-            .find(|(name, _)| *name == self.cookie)
-            .map(|(_, token)| token)
+        bearer_token(headers).or_else(|| cookie_value(headers, self.cookie))
     }
+}
+
+/// Other schemes are not meant for this service: a browser sends `Basic` to a proxy that asks for a password.
+fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+    let value = text(headers, header::AUTHORIZATION)?;
+    let (scheme, token) = value.split_once(' ').unwrap_or((value, ""));
+    scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
+}
+
+/// Splits the header as bytes, since the cookies of other sites of the domain need not be ASCII.
+fn cookie_value<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    let lines = headers.get_all(header::COOKIE).iter();
+    lines
+        .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'))
+        .filter_map(|cookie| str::from_utf8(cookie).ok()?.trim().split_once('='))
+        .find_map(|(key, value)| (key == name).then_some(value))
 }
 
 fn unauthorized() -> Problem {

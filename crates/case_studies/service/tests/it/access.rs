@@ -109,6 +109,22 @@ async fn the_login_returns_to_the_page_and_never_to_another_site() {
 }
 
 #[tokio::test]
+async fn the_cookie_holds_beside_the_password_of_a_proxy_and_the_cookies_of_other_sites() {
+    const COOKIE: &str = "cookie: token=ann-0123456789abcdef";
+
+    for (headers, status) in [
+        (&["authorization: Basic YW5uOnB3", COOKIE][..], 200),
+        (&["cookie: city=Köln; token=ann-0123456789abcdef"], 200),
+        (&["authorization: Basic YW5uOnB3"], 401),
+        (&["authorization: Bearer wrong", COOKIE], 401),
+        (&["authorization: Bearer", COOKIE], 401),
+    ] {
+        let response = send(&router(), "GET /boards/a", headers, "").await;
+        assert_eq!(response.status(), status, "{headers:?}");
+    }
+}
+
+#[tokio::test]
 async fn another_site_cannot_log_a_user_in_or_out() {
     let router = router();
     for line in ["POST /login", "POST /logout"] {
