@@ -5,11 +5,15 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
+    ops::ControlFlow,
     sync::Arc,
 };
 
-use ::scylla::value::CqlTimestamp;
-use backends::{Error, Result};
+use ::scylla::{response::PagingState, value::CqlTimestamp};
+use backends::{
+    Error, Result,
+    scylla_1::{self, cql_error},
+};
 
 use super::client::{BACKEND, Client, from_timestamp};
 use crate::{Code, DetailedLink, Details, Link};
@@ -188,12 +192,24 @@ impl Client {
 
     /// The owners that have ever had a list. No partition names them all, so this scans the table of parts.
     pub(super) async fn owners(&self) -> Result<Vec<Box<str>>> {
-        let rows = self.cql.rows::<(String,)>(
-            "owners",
-            &self.statements.select_part_keys,
-            (&*self.name, LIST_PARTS),
-        );
-        let owners: BTreeSet<Box<str>> = rows.await?.into_iter().map(|(owner,)| owner.into()).collect();
+        let session = self.cql.session()?;
+        let key = (&*self.name, LIST_PARTS);
+
+        // The table also has a row for each link that was clicked, which is too much for one request. A page
+        // may be empty without being the last one.
+        let mut owners = BTreeSet::new();
+        let mut next_page = ControlFlow::Continue(PagingState::start());
+        while let ControlFlow::Continue(position) = next_page {
+            let reply = session
+                .execute_single_page(&self.statements.select_part_keys, key, position)
+                .await;
+            let (page, paging) = reply.map_err(|error| cql_error("owners", error).of_read())?;
+
+            let rows = scylla_1::rows::<(String,)>("owners", Ok(page))?;
+            owners.extend(rows.into_iter().map(|(owner,)| Box::<str>::from(owner)));
+            next_page = paging.into_paging_control_flow();
+        }
+
         Ok(owners.into_iter().collect())
     }
 }
