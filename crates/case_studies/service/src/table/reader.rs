@@ -137,6 +137,12 @@ impl<'a> Table<'a> {
         !self.header.labels.is_empty()
     }
 
+    /// The character between the cells of a row.
+    #[must_use]
+    pub const fn separator(&self) -> char {
+        self.separator as char
+    }
+
     /// The labels of the columns; empty without a header.
     #[must_use]
     pub fn header(&self) -> &[String] {
@@ -271,7 +277,7 @@ impl<'a> Table<'a> {
             if record.cells().skip(self.width()).any(|cell| !cell.is_empty()) {
                 let message = format!(
                     "this row has more cells than the header; put a cell that contains {:?} in quotation marks",
-                    char::from(self.separator)
+                    self.separator()
                 );
                 return Err(LineError::new(record.line, message));
             }
@@ -321,7 +327,7 @@ impl<'a> Table<'a> {
 impl fmt::Debug for Table<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Table")
-            .field("separator", &char::from(self.separator))
+            .field("separator", &self.separator())
             .field("header", &self.header.labels)
             .finish_non_exhaustive()
     }

@@ -65,6 +65,9 @@ const COLUMNS: &[Column] = &[
     Column::new("name", &[]),
 ];
 
+/// The number of rows or cells that decide what is usual in a file.
+const SAMPLE: usize = 1_000;
+
 /// Opens a file, and assigns its columns. The column of owners is used only if `keep_owners` is set.
 pub(super) fn open_table(file: &[u8], keep_owners: bool) -> Result<Table<'_>, LineError> {
     let mut table = Table::read(file, COLUMNS)?;
@@ -87,6 +90,19 @@ pub(super) fn open_table(file: &[u8], keep_owners: bool) -> Result<Table<'_>, Li
 /// Whether this service has exported the file: no other one has these two columns.
 pub(super) fn is_own_export(table: &Table<'_>) -> bool {
     table.position(PASSES_QUERY).is_some() && table.position(BOTS).is_some()
+}
+
+/// The median number of cells in a row, if the file has commas between its cells and no header. A wider row
+/// of such a file may have a URL with a comma, and no quotation marks around it.
+pub(super) fn usual_width(table: &Table<'_>) -> Option<usize> {
+    if table.has_header() || table.separator() != ',' {
+        return None;
+    }
+
+    let rows = table.rows().take(SAMPLE).flatten();
+    let mut widths: Vec<usize> = rows.map(|row| row.width()).collect();
+    widths.sort_unstable();
+    widths.get(widths.len().checked_sub(1)? / 2).copied()
 }
 
 /// Assigns the columns named `url`, `link` and `name`.
@@ -195,9 +211,6 @@ fn assign_code_or_title(table: &mut Table<'_>, position: usize) {
 
 /// Whether more than half of the filled cells of a column pass a test. The others become wrong lines.
 fn is_mostly(table: &Table<'_>, position: usize, test: fn(&str) -> bool) -> bool {
-    /// The number of cells that decide.
-    const SAMPLE: usize = 1_000;
-
     let results: Vec<bool> = table
         .column(position)
         .take(SAMPLE)

@@ -9,7 +9,7 @@ use service::{Problem, table::LineError};
 
 use super::{
     ImportOptions, ImportReport, UsedColumn,
-    columns::{OWNER, is_own_export, open_table},
+    columns::{OWNER, TARGET, is_own_export, open_table, usual_width},
     row::{LinkRow, MAX_IMPORTED_CLICKS, RowReader},
 };
 use crate::{Code, Link, http::Service};
@@ -104,6 +104,8 @@ impl Plan {
             now: service.shortener.now(),
             is_own_export: plan.is_own_export,
             has_owners: table.position(OWNER).is_some(),
+            usual_width: usual_width(&table),
+            target_position: table.position(TARGET).unwrap_or_default(),
         };
 
         for row in table.rows() {

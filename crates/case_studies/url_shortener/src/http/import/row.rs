@@ -64,16 +64,22 @@ pub(super) struct RowReader<'a> {
     /// In an export of this service, `NULL` is a name or a title like any other. Elsewhere it means "empty".
     pub(super) is_own_export: bool,
     pub(super) has_owners: bool,
+    /// The number of cells in most rows, if a row with more may have been split within its URL.
+    pub(super) usual_width: Option<usize>,
+    /// The position of the column of URLs, from 0.
+    pub(super) target_position: usize,
 }
 
 impl RowReader<'_> {
     /// Reads a row, or says why it cannot be imported.
     pub(super) fn read(&self, row: &Row<'_>) -> Result<LinkRow, LineError> {
+        let mut warnings = Vec::new();
+        self.check_split_url(row, &mut warnings)?;
+
         let url = self.url(row)?;
         let names = self.names(row)?;
         self.check_restrictions(row)?;
 
-        let mut warnings = Vec::new();
         if let Some(status) = row.value(STATUS)
             && !ACTIVE_STATUSES.contains(&&*status.to_lowercase())
         {
@@ -95,6 +101,33 @@ impl RowReader<'_> {
             bots: click_count(row, BOTS)?,
             warnings,
         })
+    }
+
+    /// Notices a comma in a URL without quotation marks, as in `https://example.com/@52.5,13.4`. The link
+    /// would lead to the part before it.
+    fn check_split_url(&self, row: &Row<'_>, warnings: &mut Vec<String>) -> Result<(), LineError> {
+        const REMEDY: &str = "put a URL with a comma in quotation marks, or add a header";
+
+        let Some(usual_width) = self.usual_width else {
+            return Ok(());
+        };
+        if (usual_width..row.width()).all(|position| row.cell(position).is_empty()) {
+            return Ok(());
+        }
+
+        if usual_width == self.target_position + 1 {
+            return Err(row.error(format!(
+                "this row goes on after its URL, unlike most others; {REMEDY}"
+            )));
+        }
+
+        // The last cell may be a title, or the name that the other rows end with.
+        if Code::new(row.cell(row.width() - 1)).is_some() {
+            warnings.push(format!(
+                "this row has more cells than most others, and its URL may be cut; {REMEDY}"
+            ));
+        }
+        Ok(())
     }
 
     fn url(&self, row: &Row<'_>) -> Result<String, LineError> {

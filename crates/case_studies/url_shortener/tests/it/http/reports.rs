@@ -52,6 +52,48 @@ fn lines(messages: &Value) -> Vec<u64> {
 }
 
 #[tokio::test]
+async fn a_comma_in_a_url_does_not_cut_it_without_a_word() {
+    const NONE: [u64; 0] = [];
+
+    for (file, errors, warnings) in [
+        (
+            "https://x.example/a\nhttps://x.example/@52.5,13.4,15z\n",
+            &[2][..],
+            &NONE[..],
+        ),
+        (
+            "a,https://x.example/a\nb,https://x.example/Bath,_Maine\n",
+            &[2],
+            &NONE,
+        ),
+        (
+            "https://x.example/a,a\nhttps://x.example/?ids=1,2,b\n",
+            &NONE,
+            &[2],
+        ),
+        (
+            "https://x.example/a\n\"https://x.example/@52.5,13.4\"\n",
+            &NONE,
+            &NONE,
+        ),
+        (
+            "https://x.example/a,\nhttps://x.example/b,\nhttps://x.example/c,c\n",
+            &NONE,
+            &NONE,
+        ),
+        (
+            "https://x.example/a,a\nhttps://x.example/b,b,Our jobs\n",
+            &NONE,
+            &NONE,
+        ),
+    ] {
+        let (_, report) = import(&site(), "?skip_invalid=true", file).await;
+        assert_eq!(lines(&report["errors"]), errors, "{file}");
+        assert_eq!(lines(&report["warnings"]), warnings, "{file}");
+    }
+}
+
+#[tokio::test]
 async fn names_are_kept_in_every_layout() {
     for (file, expected) in [
         (
