@@ -7,6 +7,7 @@ use backends::Result;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use lettre::{
     Address, Message,
+    address::Envelope,
     message::{
         Mailbox, MultiPart,
         header::{HeaderName, HeaderValue},
@@ -64,7 +65,7 @@ impl Email {
     /// | URL | encryption | default port |
     /// |---|---|---|
     /// | `smtps://..` | TLS from the start | 465 |
-    /// | `smtp://user:password@host` | STARTTLS before the password; to this machine, only if the server offers it | 25 |
+    /// | `smtp://user:password@host` | STARTTLS before the password; to this machine, only if the server offers it, and with any certificate | 25 |
     /// | `smtp://host` | none | 25 |
     /// | `smtp://..?tls=required` | STARTTLS | 587 |
     /// | `smtp://..?tls=opportunistic` | STARTTLS if the server offers it | 587 |
@@ -142,8 +143,13 @@ impl Email {
             mut html,
         } = self.templates.render_outgoing(message)?;
 
+        // Otherwise `lettre` parses the header `To` for it, and fails for addresses like `"a b"@example.com`.
+        let envelope = Envelope::new(Some(self.from.email.clone()), vec![address.clone()])
+            .map_err(|error| not_composed(&error))?;
+
         let message_id = format!("<{}@{}>", message.name(), self.from.email.domain());
         let mut mail = Message::builder()
+            .envelope(envelope)
             .from(self.from.clone())
             .to(Mailbox::new(None, address))
             .raw_header(subject_header(subject))
@@ -177,10 +183,14 @@ impl Email {
                 ));
         }
 
-        let mail = mail.multipart(MultiPart::alternative_plain_html(text, html));
-        mail.map_err(|error| Outcome::Refused {
-            why: error.to_string().into(),
-        })
+        mail.multipart(MultiPart::alternative_plain_html(text, html))
+            .map_err(|error| not_composed(&error))
+    }
+}
+
+fn not_composed(error: &lettre::error::Error) -> Outcome {
+    Outcome::Refused {
+        why: error.to_string().into(),
     }
 }
 

@@ -22,6 +22,7 @@ use url::Url;
 use crate::idn;
 
 const NOT_A_URL: &str = "this is not a URL like smtp://127.0.0.1:25";
+const NO_TLS: &str = "TLS cannot be set up for the mail server";
 
 pub(super) struct Server {
     host: String,
@@ -73,16 +74,18 @@ impl Server {
     /// Reads a URL as [`Email::new`](crate::Email::new) describes it. Its path is the name for the greeting.
     /// An error does not repeat the URL, which may have a password.
     pub(super) fn parse(url: &str) -> Result<Self, &'static str> {
+        // The rest of a password with such a character would be read as the path or the query.
+        let user_info = url.split_once("://").and_then(|(_, rest)| rest.rsplit_once('@'));
+        if user_info.is_some_and(|(user_info, _)| user_info.contains(['/', '?', '#'])) {
+            return Err("write / ? # in the password of the mail server as %2F %3F %23");
+        }
+
         let url = idn::url(url)
             .and_then(|url| Url::parse(&url).ok())
+            .filter(|url| url.fragment().is_none())
             .ok_or(NOT_A_URL)?;
         let host = url.host_str().filter(|host| !host.is_empty()).ok_or(NOT_A_URL)?;
         let host = host.trim_start_matches('[').trim_end_matches(']');
-
-        // The rest of a password with such a character would be read as the path or the query.
-        if url.path().contains('@') || url.fragment().is_some() {
-            return Err("write / ? # in the password of the mail server as %2F %3F %23");
-        }
 
         let credentials = match url.password() {
             Some(password) => {
@@ -208,8 +211,7 @@ fn choose_encryption(url: &Url, host: &str) -> Result<(u16, Tls), &'static str> 
     const WRONG_QUERY: &str =
         "the URL of the mail server takes only ?tls=required, ?tls=opportunistic or ?tls=none";
 
-    let parameters =
-        || TlsParameters::new(host.to_owned()).map_err(|_| "TLS cannot be set up for the mail server");
+    let parameters = || TlsParameters::new(host.to_owned()).map_err(|_| NO_TLS);
     let has_password = url.password().is_some();
     let is_this_machine =
         host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
@@ -219,12 +221,22 @@ fn choose_encryption(url: &Url, host: &str) -> Result<(u16, Tls), &'static str> 
         ("smtps", _) => return Err("smtps:// is always encrypted, and takes no parameters"),
         ("smtp", "tls=required") => (587, Tls::Required(parameters()?)),
         ("smtp", "tls=opportunistic") => (587, Tls::Opportunistic(parameters()?)),
-        ("smtp", "") if has_password && is_this_machine => (25, Tls::Opportunistic(parameters()?)),
+        ("smtp", "") if has_password && is_this_machine => (25, Tls::Opportunistic(unverified_tls(host)?)),
         ("smtp", "") if has_password => (25, Tls::Required(parameters()?)),
         ("smtp", "" | "tls=none") => (25, Tls::None),
         ("smtp", _) => return Err(WRONG_QUERY),
         _ => return Err(NOT_A_URL),
     })
+}
+
+/// TLS that accepts any certificate, for a server on this machine, to which plain text is allowed as well.
+/// Its certificate is usually self-signed, or has the public name of the machine.
+fn unverified_tls(host: &str) -> Result<TlsParameters, &'static str> {
+    TlsParameters::builder(host.to_owned())
+        .dangerous_accept_invalid_certs(true)
+        .dangerous_accept_invalid_hostnames(true)
+        .build()
+        .map_err(|_| NO_TLS)
 }
 
 /// Sends one mail over a connection that is ready.
@@ -312,6 +324,14 @@ mod tests {
             "smtp://me:12/secret@a",
         ] {
             assert!(!Server::parse(wrong).unwrap_err().contains("secret"), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_password_that_needs_escapes_is_refused_with_that_cause() {
+        for password in ["a+b/c", "12/c", "a?b", "a#b", "a@b?c"] {
+            let error = Server::parse(&format!("smtp://me:{password}@mail.example:587")).unwrap_err();
+            assert!(error.contains("%2F"), "{password}: {error}");
         }
     }
 

@@ -277,10 +277,49 @@ async fn a_password_waits_for_starttls_unless_the_url_says_otherwise() {
     }
 }
 
+#[tokio::test]
+async fn a_server_on_this_machine_needs_a_valid_certificate_only_if_the_url_asks_for_tls() {
+    for (query, mails) in [("", 1), ("?tls=required", 0), ("?tls=opportunistic", 0)] {
+        let sink = Sink::start(0).await;
+        sink.enable_tls();
+        sink.refuse("EHLO", "250-sink\r\n250 STARTTLS");
+        let (center, ada) = mail_center(&(sink.url().replace("//", "//shop:made-up@") + query)).await;
+
+        let outcome = center
+            .send_test(Email, ada, 0, Content::message("", "Hi"))
+            .await
+            .unwrap();
+        assert_eq!(
+            (sink.logins(), sink.mails().len()),
+            (mails, mails),
+            "{query}: {outcome:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn rare_forms_of_addresses_get_their_mail() {
+    for address in ["\"ada l\"@example.com", "ada@[192.0.2.1]"] {
+        let sink = Sink::start(0).await;
+        let (center, ada) = mail_center_for(&sink.url(), address).await;
+
+        let outcome = center
+            .send_test(Email, ada, 0, Content::message("", "Hi"))
+            .await
+            .unwrap();
+        let recipients: Vec<String> = sink.mails().iter().map(|mail| header(mail, "To")).collect();
+        assert_eq!(recipients, [address], "{outcome:?}");
+    }
+}
+
 /// A center that sends mails over the server at `url`, and a recipient with an address.
 async fn mail_center(url: &str) -> (Center, RecipientId) {
+    mail_center_for(url, "Ada <ada@example.com> ").await
+}
+
+async fn mail_center_for(url: &str, address: &str) -> (Center, RecipientId) {
     let profile = Profile {
-        email: Some("Ada <ada@example.com> ".into()),
+        email: Some(address.into()),
         ..Profile::default()
     };
     let (recipients, ada) = recipients(profile).await;

@@ -4,13 +4,17 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
 
 use tokio::{
-    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream},
+};
+use tokio_rustls::{
+    TlsAcceptor,
+    rustls::{ServerConfig, crypto::ring, pki_types::PrivateKeyDer},
 };
 
 /// Runs on loopback until the end of the test.
@@ -24,6 +28,7 @@ struct State {
     refused: AtomicUsize,
     logins: AtomicUsize,
     connections: AtomicUsize,
+    has_tls: AtomicBool,
     mails: Mutex<Vec<String>>,
     /// The answer to the next command of a kind, which is given once.
     refusal: Mutex<Option<(&'static str, &'static str)>>,
@@ -46,7 +51,7 @@ impl Sink {
 
                 tokio::spawn(async move {
                     // A client may close the connection without a command.
-                    let _ = state.talk(stream).await;
+                    let _ = state.serve(stream).await;
                     state.connections.fetch_sub(1, Ordering::SeqCst);
                 });
             }
@@ -62,6 +67,11 @@ impl Sink {
     /// Answers the next `command` with `reply`.
     pub(super) fn refuse(&self, command: &'static str, reply: &'static str) {
         *self.0.refusal.lock().unwrap() = Some((command, reply));
+    }
+
+    /// Accepts `STARTTLS` from now on, with a self-signed certificate for another name.
+    pub(super) fn enable_tls(&self) {
+        self.0.has_tls.store(true, Ordering::SeqCst);
     }
 
     pub(super) fn mails(&self) -> Vec<String> {
@@ -82,15 +92,24 @@ impl Sink {
 }
 
 impl State {
-    async fn talk(&self, stream: TcpStream) -> std::io::Result<()> {
-        let mut stream = BufReader::new(stream);
+    async fn serve(&self, mut stream: TcpStream) -> std::io::Result<()> {
         stream.write_all(b"220 sink ESMTP\r\n").await?;
 
+        let starts_tls = self.talk(&mut stream).await?;
+        if starts_tls {
+            self.talk(self_signed_tls().accept(stream).await?).await?;
+        }
+        Ok(())
+    }
+
+    /// Answers commands, and returns whether the last one has started TLS.
+    async fn talk(&self, stream: impl AsyncRead + AsyncWrite + Unpin) -> std::io::Result<bool> {
+        let mut stream = BufReader::new(stream);
         let mut line = String::new();
         loop {
             line.clear();
             if stream.read_line(&mut line).await? == 0 {
-                return Ok(());
+                return Ok(false);
             }
 
             let command = line.get(..4).unwrap_or_default();
@@ -102,8 +121,8 @@ impl State {
 
             let answer = match command {
                 _ if refusal.is_some() => refusal.unwrap().1.to_owned(),
-                "EHLO" => "250-sink\r\n250 8BITMIME".to_owned(),
-                "STAR" => "454 4.7.0 TLS is not available now".to_owned(),
+                "EHLO" => "250-sink\r\n250-AUTH PLAIN\r\n250 8BITMIME".to_owned(),
+                "STAR" => self.starttls_reply().to_owned(),
                 "AUTH" => {
                     self.logins.fetch_add(1, Ordering::SeqCst);
                     "235 2.7.0 welcome".to_owned()
@@ -117,12 +136,23 @@ impl State {
                 }
                 "QUIT" => {
                     stream.write_all(b"221 bye\r\n").await?;
-                    return Ok(());
+                    return Ok(false);
                 }
                 _ => "250 2.0.0 ok".to_owned(),
             };
 
             stream.write_all(format!("{answer}\r\n").as_bytes()).await?;
+            if command == "STAR" && answer.starts_with("220") {
+                return Ok(true);
+            }
+        }
+    }
+
+    fn starttls_reply(&self) -> &'static str {
+        if self.has_tls.load(Ordering::SeqCst) {
+            "220 2.0.0 go on"
+        } else {
+            "454 4.7.0 TLS is not available now"
         }
     }
 
@@ -143,7 +173,19 @@ impl State {
     }
 }
 
-async fn read_mail(stream: &mut BufReader<TcpStream>) -> std::io::Result<String> {
+fn self_signed_tls() -> TlsAcceptor {
+    let made = rcgen::generate_simple_self_signed(["mail.example".to_owned()]).unwrap();
+    let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![made.cert.der().clone()], key)
+        .unwrap();
+    TlsAcceptor::from(Arc::new(config))
+}
+
+async fn read_mail(stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<String> {
     let mut mail = Vec::new();
     while !mail.ends_with(b"\r\n.\r\n") {
         mail.push(stream.read_u8().await?);
