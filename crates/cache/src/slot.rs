@@ -33,6 +33,25 @@ pub struct Slot<V> {
     leased_until: u64,
 }
 
+/// The part of a [`Slot`] that decides which fills are admitted: its floor and its lease. A hit needs
+/// neither, so the store in memory keeps this apart from the content.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Admission {
+    floor: Version,
+    floor_until: u64,
+    lease: Option<LeaseToken>,
+    leased_until: u64,
+}
+
+impl Admission {
+    /// Returns the time at which both the lease and the floor have ended.
+    #[inline]
+    pub(crate) fn ends_at(&self) -> u64 {
+        let lease = self.lease.map_or(0, |_| self.leased_until);
+        lease.max(self.floor_until)
+    }
+}
+
 /// The content of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Content<V> {
@@ -183,6 +202,30 @@ impl<V> Slot<V> {
                 .expires_at
                 .max(content.fresh_until.min(now.saturating_add(ms)));
         }
+    }
+
+    /// Creates a slot from the results of [`into_parts`](Self::into_parts).
+    #[inline]
+    pub(crate) fn from_parts(content: Option<Content<V>>, admission: Admission) -> Self {
+        Self {
+            content,
+            floor: admission.floor,
+            floor_until: admission.floor_until,
+            lease: admission.lease,
+            leased_until: admission.leased_until,
+        }
+    }
+
+    /// Splits the slot into its content and the rest.
+    #[inline]
+    pub(crate) fn into_parts(self) -> (Option<Content<V>>, Admission) {
+        let admission = Admission {
+            floor: self.floor,
+            floor_until: self.floor_until,
+            lease: self.lease,
+            leased_until: self.leased_until,
+        };
+        (self.content, admission)
     }
 
     /// Revokes the lease, whoever holds it.

@@ -1,9 +1,10 @@
 //! One shard of the store in memory: a hash table of indices, the nodes that they refer to, and the eviction
 //! queues.
 //!
-//! A node holds a key and its [`Slot`]: the content, the lease (the right to fill the key) and the floor (the
-//! version that a fill must exceed). A node has *ended* when all three have expired. Nodes without content
-//! are in the queue `Bare`. The others are in `Small` or `Main` under S3-FIFO, and in `Main` under LRU.
+//! A node holds a key and its content. Its lease (the right to fill the key) and its floor (the version that
+//! a fill must exceed) are in a second vector, so that more nodes fit in the CPU cache. Together they form a
+//! [`Slot`]. A node has *ended* when all three have expired. Nodes without content are in the queue `Bare`.
+//! The others are in `Small` or `Main` under S3-FIFO, and in `Main` under LRU.
 
 use std::{
     borrow::Borrow,
@@ -21,7 +22,7 @@ use super::{
 };
 use crate::{
     Entry, Floor,
-    slot::{Content, FillResponse, LeaseResponse, LeaseToken, Slot},
+    slot::{Admission, Content, FillResponse, LeaseResponse, LeaseToken, Slot},
 };
 
 /// The table and the queues refer to nodes by their index.
@@ -32,6 +33,8 @@ pub(super) struct Shard<K, V> {
     table: HashTable<u32>,
     nodes: Vec<Option<Node<K, V>>>,
     links: LinkedQueues,
+    /// The lease and the floor of the node at the same index.
+    admissions: Vec<Admission>,
     ghost: Ghost,
     capacity: usize,
     policy: Policy,
@@ -40,7 +43,7 @@ pub(super) struct Shard<K, V> {
 
 pub(super) struct Node<K, V> {
     key: K,
-    slot: Slot<V>,
+    content: Option<Content<V>>,
 }
 
 /// An evicted node. The caller must drop it after unlocking the shard, because dropping a value may take
@@ -63,6 +66,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         Self {
             table: HashTable::new(),
             nodes: Vec::new(),
+            admissions: Vec::new(),
             links: LinkedQueues::new(),
             ghost,
             capacity,
@@ -98,14 +102,11 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         Q: Eq + ?Sized,
     {
         let index = self.find(lookup.hash, key).ok_or(None)?;
-        let content = self
-            .slot(index)
-            .and_then(|slot| slot.get(lookup.now))
-            .ok_or(Some(index))?;
+        let content = self.content(index, lookup.now).ok_or(Some(index))?;
         let entry = entry(content, lookup.now);
 
         if idle_ms > 0 {
-            self.slot_mut(index).touch(lookup.now, idle_ms);
+            self.with_slot(index, |slot| slot.touch(lookup.now, idle_ms));
         }
 
         self.counts.hits += 1;
@@ -129,11 +130,11 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         seen: Option<u64>,
     ) -> (LeaseResponse<Entry<V>>, Evicted<K, V>) {
         let (index, evicted) = self.find_or_insert(lookup, key);
-        let leased = match self.slot_mut(index).lease(lookup.now, token, ms, seen) {
+        let leased = self.with_slot(index, |slot| match slot.lease(lookup.now, token, ms, seen) {
             LeaseResponse::Granted => LeaseResponse::Granted,
             LeaseResponse::Held { for_ms } => LeaseResponse::Held { for_ms },
             LeaseResponse::Filled(content) => LeaseResponse::Filled(entry(content, lookup.now)),
-        };
+        });
 
         match leased {
             LeaseResponse::Filled(_) => self.record_use(index),
@@ -170,18 +171,18 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
 
     pub(super) fn renew(&mut self, lookup: Lookup<'_>, key: &K, token: LeaseToken, ms: u64) -> bool {
         let index = self.find(lookup.hash, key);
-        index.is_some_and(|index| self.slot_mut(index).renew(lookup.now, token, ms))
+        index.is_some_and(|index| self.with_slot(index, |slot| slot.renew(lookup.now, token, ms)))
     }
 
     pub(super) fn revoke(&mut self, lookup: Lookup<'_>, key: &K) {
         if let Some(index) = self.find(lookup.hash, key) {
-            self.slot_mut(index).revoke();
+            self.with_slot(index, Slot::revoke);
         }
     }
 
     pub(super) fn release(&mut self, lookup: Lookup<'_>, key: &K, token: LeaseToken) -> Evicted<K, V> {
         let index = self.find(lookup.hash, key)?;
-        self.slot_mut(index).release(token);
+        self.with_slot(index, |slot| slot.release(token));
         self.remove_if_ended(lookup, index)
     }
 
@@ -228,7 +229,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
             self.change(index, |slot| slot.invalidate(lookup.now, Floor::UNKNOWN, 0));
             let ended = self.nodes[index as usize]
                 .as_ref()
-                .filter(|node| node.slot.ends_at() <= lookup.now);
+                .filter(|_| self.has_ended(lookup.now, index));
 
             if let Some(hash) = ended.map(|node| lookup.hasher.hash_one(&node.key)) {
                 drop(self.remove_node(hash, index));
@@ -251,24 +252,32 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         self.table.find(hash, has_key).copied()
     }
 
+    /// Returns the content at `index`, unless it has expired.
     #[inline]
-    fn slot(&self, index: u32) -> Option<&Slot<V>> {
-        self.nodes[index as usize].as_ref().map(|node| &node.slot)
+    fn content(&self, index: u32, now: u64) -> Option<&Content<V>> {
+        let content = self.nodes[index as usize].as_ref()?.content.as_ref()?;
+        (now < content.expires_at).then_some(content)
     }
 
+    /// Puts the slot at `index` together, applies `operation` to it, and stores its parts again.
     #[inline]
-    fn slot_mut(&mut self, index: u32) -> &mut Slot<V> {
-        match &mut self.nodes[index as usize] {
-            Some(node) => &mut node.slot,
-            None => unreachable!("an index in the table has a node"),
-        }
+    fn with_slot<T>(&mut self, index: u32, operation: impl FnOnce(&mut Slot<V>) -> T) -> T {
+        let Some(node) = &mut self.nodes[index as usize] else {
+            unreachable!("an index in the table has a node");
+        };
+        let admission = &mut self.admissions[index as usize];
+
+        let mut slot = Slot::from_parts(node.content.take(), *admission);
+        let result = operation(&mut slot);
+        (node.content, *admission) = slot.into_parts();
+        result
     }
 
     /// Changes a slot, and updates the total weight.
     #[inline]
     fn change<T>(&mut self, index: u32, operation: impl FnOnce(&mut Slot<V>) -> T) -> T {
         let before = self.weight(index);
-        let result = operation(self.slot_mut(index));
+        let result = self.with_slot(index, operation);
         if let Some(weight_limit) = &self.weight_limit {
             weight_limit.changed(before, self.weight(index));
         }
@@ -281,9 +290,10 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         let Some(weight_limit) = &self.weight_limit else {
             return 0;
         };
-        self.nodes[index as usize]
-            .as_ref()
-            .map_or(0, |node| weight_limit.weigh_slot(&node.key, &node.slot))
+        self.nodes[index as usize].as_ref().map_or(0, |node| {
+            let value = node.content.as_ref().and_then(|content| content.value.as_ref());
+            weight_limit.weigh_value(&node.key, value)
+        })
     }
 
     /// Returns the index of the node of `key`. A missing one is created without content, and may evict
@@ -295,7 +305,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
 
         let node = Node {
             key: key.clone(),
-            slot: Slot::default(),
+            content: None,
         };
 
         let evicted = if self.len() >= self.capacity {
@@ -308,13 +318,17 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
             // Double the capacity, but never beyond the maximum.
             let additional = self.nodes.len().max(8).min(self.capacity - self.nodes.len());
             self.nodes.reserve_exact(additional);
+            self.admissions.reserve_exact(additional);
             self.links.reserve_exact(additional);
         }
 
         let index = self.links.allocate(Queue::Bare);
-        match self.nodes.get_mut(index as usize) {
-            Some(vacant) => *vacant = Some(node),
-            None => self.nodes.push(Some(node)),
+        if let Some(vacant) = self.nodes.get_mut(index as usize) {
+            *vacant = Some(node);
+            self.admissions[index as usize] = Admission::default();
+        } else {
+            self.nodes.push(Some(node));
+            self.admissions.push(Admission::default());
         }
 
         let nodes = &self.nodes;
@@ -356,7 +370,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
     }
 
     fn has_ended(&self, now: u64, index: u32) -> bool {
-        self.slot(index).is_none_or(|slot| slot.ends_at() <= now)
+        self.content(index, now).is_none() && self.admissions[index as usize].ends_at() <= now
     }
 
     fn remove_if_ended(&mut self, lookup: Lookup<'_>, index: u32) -> Evicted<K, V> {

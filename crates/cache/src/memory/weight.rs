@@ -2,8 +2,6 @@
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
-use crate::slot::Slot;
-
 type Weigh<K, V> = Box<dyn Fn(&K, &V) -> usize + Send + Sync>;
 
 /// The weight limit that all shards of a store share.
@@ -26,11 +24,6 @@ impl<K, V> WeightLimit<K, V> {
 
     pub(super) fn weigh_value(&self, key: &K, value: Option<&V>) -> u64 {
         value.map_or(0, |value| (self.weigh)(key, value) as u64)
-    }
-
-    /// Returns the weight of the content in a slot, even if it has expired.
-    pub(super) fn weigh_slot(&self, key: &K, slot: &Slot<V>) -> u64 {
-        self.weigh_value(key, slot.get(0).and_then(|content| content.value.as_ref()))
     }
 
     /// Records that the weight of an entry has changed.
