@@ -12,10 +12,10 @@ use cache::{Fill, Version};
 use filters::{Answer, Bloom, Keyed, Local, Membership as _, Plan, Xxh3};
 use pubsub::{Bus as _, Event, Message, Topic};
 use rate_limiter::Limit;
-use saga::{Call, Ended, Engine, Saga, StepResult, no_undo, step};
+use saga::{Call, SagaOutcome, Engine, Saga, StepResult, no_undo, step};
 use streams::{Consumer, Record};
 use tokio::runtime::{Builder, Runtime};
-use url_shortener::{Key, Numbering, Shortener, Wish};
+use url_shortener::{Key, Numbering, Shortener, CreateRequest};
 
 use crate::{
     Error,
@@ -196,7 +196,7 @@ fn sagas(items: u64) -> Result<Cost, Error> {
     runtime.block_on(async {
         for n in 0..items {
             let ended = engine.execute(n, n).await?;
-            expect(matches!(ended, Ended::Completed(_)), "a saga did not complete")?;
+            expect(matches!(ended, SagaOutcome::Completed(_)), "a saga did not complete")?;
         }
         meter.cost(items)
     })
@@ -211,10 +211,10 @@ fn links(items: u64) -> Result<Cost, Error> {
         for n in 0..items {
             let url = format!("https://example.com/articles/{n}");
             let created = shortener
-                .create(Wish {
+                .create(CreateRequest {
                     owner: "ann",
                     url: &url,
-                    ..Wish::default()
+                    ..CreateRequest::default()
                 })
                 .await?;
             let code = created.code().ok_or("no code")?;

@@ -95,7 +95,7 @@ pub(crate) async fn open(
                     let items = args.rows.items;
                     let bits = plan.total_bits();
                     let positions = plan.positions();
-                    builder.folder(folder.join(format!("{kind}-{items}-{bits}-{positions}")))
+                    builder.directory(folder.join(format!("{kind}-{items}-{bits}-{positions}")))
                 }
                 None => builder,
             };

@@ -69,7 +69,7 @@ fn main() -> ExitCode {
 fn failed_early((_, flags): &(&str, &str), program: &str) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     BINARY.refuses(&format!("{flags} --url {}", server.url()), 1, "capacity is");
-    assert_eq!(server.ask(&["DBSIZE"])?.integer(), Some(0), "keys are left");
+    assert_eq!(server.command(&["DBSIZE"])?.integer(), Some(0), "keys are left");
     Ok(())
 }
 

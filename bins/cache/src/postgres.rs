@@ -192,7 +192,7 @@ fn from_hex(text: &str) -> Result<Vec<u8>> {
     let digits = text.strip_prefix("\\x").unwrap_or_default().as_bytes();
     let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
     let bytes: Option<Vec<u8>> = digits.chunks(2).map(byte).collect();
-    bytes.ok_or_else(|| Error::unlike("postgres", "load"))
+    bytes.ok_or_else(|| Error::unexpected_reply("postgres", "load"))
 }
 
 #[test]

@@ -219,7 +219,7 @@ impl ServerStore {
                 stats.hits,
                 stats.misses,
                 stats.evicted,
-                copies.links_lost()
+                copies.subscriptions_lost()
             );
 
             Fact::new("copies in memory", value)

@@ -193,9 +193,9 @@ impl<T: Store<u64, Value>> RunState<T> {
             stats.store_errors > 0
         };
 
-        let gaps = self.cache.gaps().into_iter();
+        let gaps = self.cache.stale_risks().into_iter();
         let gaps = gaps
-            .filter(|gap| failed || *gap != cache::Gap::Failover)
+            .filter(|gap| failed || *gap != cache::StaleRisk::Failover)
             .map(|gap| gap.to_string());
         let lost = self.cache.store().lost();
         let lost = (lost > 0).then(|| format!("{lost} invalidations were lost on purpose"));

@@ -176,7 +176,7 @@ fn end(case: &str, program: &str) -> Result<(), Failed> {
                 .arg("--appendonly")
                 .arg("yes")
                 .start()?;
-            let version = server.ask(&["INFO", "server"])?.text();
+            let version = server.command(&["INFO", "server"])?.text();
             let flags = format!("--backend redis --url {} --ack fsync:local", server.url());
 
             if !version.contains("valkey_version:9.") {

@@ -8,7 +8,7 @@ use bench::{
 };
 use binkit::{Backend, count_in, positive};
 use clap::Args;
-use cqrs::{Memory, Token};
+use cqrs::{Checkpoint, Memory};
 
 const BACKENDS: [&str; 6] = [
     "memory",
@@ -41,7 +41,7 @@ pub(crate) struct ShopArgs {
     #[arg(long, value_name = "DISTRIBUTION", default_value = "uniform")]
     pub(crate) distribution: KeyDistribution,
     /// Number of event logs, in memory and on a server; with one, all events have one order
-    #[arg(long, value_name = "N", default_value_t = Memory::SHARDS, value_parser = clap::value_parser!(u32).range(1..=i64::from(Token::MOST_SHARDS)), conflicts_with = "folder")]
+    #[arg(long, value_name = "N", default_value_t = Memory::SHARDS, value_parser = clap::value_parser!(u32).range(1..=i64::from(Checkpoint::MOST_SHARDS)), conflicts_with = "folder")]
     pub(crate) shards: u32,
     /// Rebuild the read models at this interval, while commands continue
     #[arg(long, value_name = "TIME", value_parser = interval)]

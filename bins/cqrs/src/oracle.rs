@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use cqrs::{Feed, Recorded, Token};
+use cqrs::{Checkpoint, Feed, Recorded};
 use hashbrown::HashMap;
 
 use crate::{
@@ -26,7 +26,7 @@ pub(crate) struct Tally {
 #[derive(Debug, Default)]
 pub(crate) struct Logs {
     pub(crate) tally: Tally,
-    pub(crate) end: Token,
+    pub(crate) end: Checkpoint,
     pub(crate) streams: usize,
     /// The first inconsistency, if there is one.
     pub(crate) fault: Option<String>,
@@ -130,7 +130,7 @@ impl LogReader {
                 .get_or_insert_with(|| format!("{event:?} after version {last}"));
         }
         *last = event.version();
-        self.logs.end.see(event.position());
+        self.logs.end.advance(event.position());
 
         if is_account && let Ok(change) = event.decode::<AccountEvent>() {
             self.add_to_account(key as usize, change);

@@ -24,7 +24,11 @@ pub(crate) fn drive(settings: &RunSettings<'_>) -> anyhow::Result<ExitStatus> {
         .request_timeout(REQUEST_TIMEOUT);
     let postgres = runtime.block_on(Postgres::connect(&config))?;
     let name = servers::run_name("cqrs");
-    let store = runtime.block_on(PostgresStore::sized(postgres.clone(), &name, shop.shards))?;
+    let store = runtime.block_on(PostgresStore::open_with_shards(
+        postgres.clone(),
+        &name,
+        shop.shards,
+    ))?;
 
     let status = ceiling(settings, &postgres, &name)
         .and_then(|ceiling| settings.measure_stored(store.clone(), ceiling, &Vec::new));

@@ -19,7 +19,7 @@ pub(crate) fn drive(settings: &RunSettings<'_>) -> anyhow::Result<ExitStatus> {
     let redis = Arc::new(runtime.block_on(Redis::connect(&config))?);
     let name = servers::run_name("cqrs");
     let ceiling = ceiling(settings, &redis, &name)?;
-    let store = runtime.block_on(RedisStore::sized(redis, &name, shop.shards))?;
+    let store = runtime.block_on(RedisStore::open_with_shards(redis, &name, shop.shards))?;
     let memory = || runtime.block_on(servers::memory(&config));
     let status = settings.measure_stored(store.clone(), ceiling, &memory);
 

@@ -26,7 +26,7 @@ pub(crate) fn drive(settings: &RunSettings<'_>) -> anyhow::Result<ExitStatus> {
         .map_err(Into::into)
         .and_then(|cql| {
             let ceiling = ceiling(settings, &cql)?;
-            let store = runtime.block_on(CqlStore::sized(cql, "shop", shop.shards))?;
+            let store = runtime.block_on(CqlStore::open_with_shards(cql, "shop", shop.shards))?;
             settings.measure_stored(store, ceiling, &Vec::new)
         });
 

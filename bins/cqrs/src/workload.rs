@@ -14,7 +14,7 @@ use bench::{
     format::grouped,
 };
 use clock::{Clock, PreciseClock};
-use cqrs::{Aggregates, CommandError, Done, Error, EventStore, View};
+use cqrs::{Aggregates, CommandError, CommandResult, Error, EventStore, View};
 use parking_lot::Mutex;
 
 use crate::{
@@ -92,7 +92,7 @@ const FAILED: u8 = 2;
 impl<S: EventStore + Clone + 'static> RunState<S> {
     /// Reads the account from its read model after a command, and counts it as stale if the command is
     /// missing.
-    async fn read_back(&self, account: u64, done: &Done<AccountEvent>) -> Result<(), Error> {
+    async fn read_back(&self, account: u64, done: &CommandResult<AccountEvent>) -> Result<(), Error> {
         let version = |balances: &Balances| {
             balances
                 .accounts

@@ -179,7 +179,7 @@ impl Hints {
             (Backend::Redis | Backend::RedisCluster, _) => {
                 let redis = Arc::new(Redis::connect(&servers::config("--url", url)?).await?);
                 for name in &names {
-                    let stream = RedisStream::sized(Arc::clone(&redis), name, 1).await?;
+                    let stream = RedisStream::open_with_partitions(Arc::clone(&redis), name, 1).await?;
                     hosted.push(RemoteStream::Redis(stream.clone()));
                     streams.push(Arc::new(stream));
                 }
@@ -195,7 +195,8 @@ impl Hints {
             (Backend::Postgres, _) => {
                 let postgres = backends::Postgres::connect(&servers::config("--url", url)?).await?;
                 for name in &names {
-                    let stream = streams::PostgresStream::sized(postgres.clone(), name, 1).await?;
+                    let stream =
+                        streams::PostgresStream::open_with_partitions(postgres.clone(), name, 1).await?;
                     hosted.push(RemoteStream::Postgres(stream.clone()));
                     streams.push(Arc::new(stream));
                 }

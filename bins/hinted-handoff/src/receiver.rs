@@ -9,7 +9,7 @@ use filters::Plan;
 use streams::{
     DiskLedger, Error, ErrorKind, Inbox, Record, Result,
     handoff::Target,
-    inbox::{Handled, Id, Sequences},
+    inbox::{Id, InboxStore, Sequences},
 };
 
 use crate::messages;
@@ -113,7 +113,7 @@ impl Target for Receiver {
     }
 }
 
-impl Handled for HandledRequests {
+impl InboxStore for HandledRequests {
     async fn contains(&self, id: Id) -> Result<bool> {
         match self {
             Self::Memory(known) => known.contains(id).await,

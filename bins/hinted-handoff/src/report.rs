@@ -25,7 +25,7 @@ pub(crate) fn add(args: &Args, plan: &Plan, shared: &RunState, report: &mut Repo
         format!("{hinted} written, {replayed} replayed, {expired} expired"),
     );
 
-    let seen = shared.handled_log.inbox.seen();
+    let seen = shared.handled_log.inbox.stats();
     let (low, high) = seen.filter.interval();
 
     let observed = format!(

@@ -166,7 +166,7 @@ impl Workload for RequestWorkload {
                 format!(
                     "{} were not; {} came again and were not handled",
                     grouped(out_of_order),
-                    grouped(shared.handled_log.inbox.seen().repeated)
+                    grouped(shared.handled_log.inbox.stats().repeated)
                 ),
             ),
         ]
@@ -188,7 +188,7 @@ impl Workload for RequestWorkload {
             Measurement::count(
                 "duplicates",
                 "duplicates suppressed",
-                shared.handled_log.inbox.seen().repeated,
+                shared.handled_log.inbox.stats().repeated,
             ),
             Measurement::count("lost", "lost", lost),
             Measurement::count("hints", "hints written", hints),

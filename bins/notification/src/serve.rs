@@ -158,7 +158,7 @@ impl OpenQueue {
     async fn push_key(&self) -> anyhow::Result<VapidKey> {
         let key = match self {
             Self::Memory => vapid(None)?,
-            Self::Disk(_, folder) => vapid(Some(folder.folder()))?,
+            Self::Disk(_, folder) => vapid(Some(folder.directory()))?,
             Self::Server(queue) => {
                 VapidKey::from_pkcs8(&queue.get_or_insert("vapid", &VapidKey::generate()?).await?)?
             }

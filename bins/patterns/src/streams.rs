@@ -10,7 +10,7 @@ use backends::{Backend, Storage};
 use bench::ExitStatus;
 use clap::{ArgGroup, ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use serde_json::json;
-use streams::{DeadLetter, DeadLetters, Group, Place, Stream};
+use streams::{DeadLetter, DeadLetters, EntryId, Group, Stream};
 
 /// A column is not padded beyond this width, so that one long key does not push all other rows apart.
 const MAX_COLUMN_WIDTH: usize = 60;
@@ -86,7 +86,7 @@ struct Selection {
 
     /// Only the letter with this id; may be repeated
     #[arg(long, value_name = "ID")]
-    id: Vec<Place>,
+    id: Vec<EntryId>,
 
     /// Only the letters of this group
     #[arg(long, value_name = "NAME")]
@@ -185,11 +185,11 @@ async fn execute(arguments: &Arguments) -> anyhow::Result<String> {
 async fn open(backend: &Backend, name: &str, partitions: Option<u32>) -> anyhow::Result<AnyStream> {
     Ok(match (backend.storages(), partitions) {
         ([Storage::Redis(redis)], Some(partitions)) => {
-            Arc::new(streams::RedisStream::sized(redis.clone(), name, partitions).await?)
+            Arc::new(streams::RedisStream::open_with_partitions(redis.clone(), name, partitions).await?)
         }
         #[cfg(feature = "postgres")]
         ([Storage::Postgres(postgres)], Some(partitions)) => {
-            Arc::new(streams::PostgresStream::sized(postgres.clone(), name, partitions).await?)
+            Arc::new(streams::PostgresStream::open_with_partitions(postgres.clone(), name, partitions).await?)
         }
         _ => streams::open(backend, name).await?,
     })

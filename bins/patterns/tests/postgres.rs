@@ -15,7 +15,7 @@ use saga::{
 };
 use streams::{Consumer, Options, PostgresStream, Record, Stream as _};
 use testkit::{Backend, Binary, Failed, PostgresServer, Setup, Suite};
-use url_shortener::{PostgresStore as Links, Shortener, Wish};
+use url_shortener::{CreateRequest, PostgresStore as Links, Shortener};
 
 const PATTERNS: Binary = Binary::new(env!("CARGO_BIN_EXE_patterns"));
 
@@ -63,7 +63,7 @@ async fn run(program: &str) -> Result<(), Failed> {
     events
         .append(&StreamId::new("account", "ann")?, 0, &NewEvents::new())
         .await?;
-    cqrs::Registers::save(&events, "progress", 0, vec![1]).await?;
+    cqrs::CheckpointStore::save(&events, "progress", 0, vec![1]).await?;
     events.remove().await?;
 
     let orders = PostgresStream::open(app.clone(), "orders").await?;
@@ -74,14 +74,14 @@ async fn run(program: &str) -> Result<(), Failed> {
     orders.remove().await?;
 
     let queue = ServerQueue::postgres(app.clone(), "main")?.open().await?;
-    assert_eq!(*queue.keep("key", b"secret").await?, *b"secret");
+    assert_eq!(*queue.get_or_insert("key", b"secret").await?, *b"secret");
     queue.remove().await?;
 
     let links = Shortener::builder(Links::open(app.clone(), "short").await?).build();
-    let wish = Wish {
+    let wish = CreateRequest {
         owner: "ann",
         url: "https://example.com/long",
-        ..Wish::default()
+        ..CreateRequest::default()
     };
 
     let code = links.create(wish).await?.code().ok_or("no code")?;

@@ -92,7 +92,7 @@ async fn connect(args: &Args, config: &Config) -> anyhow::Result<Strategy> {
     };
 
     Ok(match args.server.lease {
-        Some(permits) => Strategy::Leased(Arc::new(Leased::builder().most(permits).build(store)?)),
+        Some(permits) => Strategy::Leased(Arc::new(Leased::builder().max_batch(permits).build(store)?)),
         None => Strategy::Each(store),
     })
 }

@@ -13,7 +13,7 @@ use std::{
 use anyhow::Context;
 use bench::{BoxError, Class, Invariant, Keys, Measurement, Outcome, Report, Rng, RunFacts, Unit, Workload};
 use clock::{Clock, PreciseClock, Time};
-use rate_limiter::{Ask, AskMany, Decision, DynStore, Limit, RedisStore, Result, lease::Leased};
+use rate_limiter::{BatchStore, Decision, DynStore, Limit, RedisStore, Request, Result, lease::Leased};
 
 use crate::{
     burst::WorstBurst,
@@ -144,18 +144,20 @@ impl RunState {
         let limit = &self.limit;
 
         match &self.strategy {
-            Strategy::Each(store) => Ok((**store).ask(&key, limit, Ask::Take(1)).await?.decision),
-            Strategy::Many(store) => Ok(DynStore::ask(&**store, &key, limit, Ask::Take(1)).await?.decision),
+            Strategy::Each(store) => Ok((**store).ask(&key, limit, Request::Take(1)).await?.decision),
+            Strategy::Many(store) => Ok(DynStore::ask(&**store, &key, limit, Request::Take(1))
+                .await?
+                .decision),
             Strategy::Leased(leased) => match leased.try_acquire(&key, limit, 1)? {
                 Some(decision) => Ok(decision),
                 // No permit is at hand, so wait for the server.
-                None => Ok(DynStore::ask(&**leased, &key, limit, Ask::Take(1))
+                None => Ok(DynStore::ask(&**leased, &key, limit, Request::Take(1))
                     .await?
                     .decision),
             },
             Strategy::Acknowledged(store, replicas) => {
                 let response = store
-                    .ask_acknowledged(&key, limit, Ask::Take(1), *replicas, ACK_TIMEOUT)
+                    .decide_acknowledged(&key, limit, Request::Take(1), *replicas, ACK_TIMEOUT)
                     .await?;
                 let decision = response.answer.decision;
                 if decision.is_allowed() && response.replicas < *replicas {
@@ -170,7 +172,7 @@ impl RunState {
     /// Decides on all `keys` in one round trip.
     async fn decide_batch(&self, store: &RedisStore, keys: &[u64]) -> Vec<Result<Decision>> {
         let keys: Vec<[u8; 8]> = keys.iter().map(|key| key.to_be_bytes()).collect();
-        let requests: Vec<_> = keys.iter().map(|key| (&key[..], Ask::Take(1))).collect();
+        let requests: Vec<_> = keys.iter().map(|key| (&key[..], Request::Take(1))).collect();
 
         let responses = store.ask_many(&self.limit, &requests).await;
         responses

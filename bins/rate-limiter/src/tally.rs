@@ -223,7 +223,7 @@ impl Tally {
 }
 
 fn within_quota(counts: &[Counts], limit: &Limit, elapsed: Duration) -> Invariant {
-    let max_grants = limit.most_within(elapsed);
+    let max_grants = limit.max_within(elapsed);
     let above = counts
         .iter()
         .filter(|counts| u128::from(counts.allowed) > max_grants)

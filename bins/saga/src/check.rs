@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use bench::Invariant;
-use saga::{Result, SagaLog, Which};
+use saga::{ListFilter, Result, SagaLog};
 
 use crate::{
     shop::INITIAL_BALANCE,
@@ -19,7 +19,7 @@ pub(crate) async fn end<L: SagaLog + Clone>(shared: &RunState<L>) -> Result<Fina
     let recovered = coordinator.finish().await?;
     let unfinished = coordinator
         .log()
-        .list(Which::Due(FAR_FUTURE), None, 1_000)
+        .list(ListFilter::Due(FAR_FUTURE), None, 1_000)
         .await?
         .len();
 

@@ -8,8 +8,8 @@ use std::sync::{
 
 use parking_lot::Mutex;
 use saga::{
-    Append, Capability, Ended, Engine, Error, ErrorKind, Head, Lease, Recovered, Result, SagaId, SagaLog,
-    Stored, Which,
+    Append, Capability, Engine, Error, ErrorKind, Head, Lease, ListFilter, Recovered, Result, SagaId,
+    SagaLog, SagaOutcome, Stored,
 };
 use tokio::task::JoinSet;
 
@@ -53,7 +53,7 @@ impl<L: SagaLog + Clone> Coordinator<L> {
     }
 
     /// Runs a saga. `None` if its coordinator has crashed, and the next one finishes it.
-    pub(crate) async fn execute(&self, id: SagaId, order: Order) -> Result<Option<Ended<Order>>> {
+    pub(crate) async fn execute(&self, id: SagaId, order: Order) -> Result<Option<SagaOutcome<Order>>> {
         let (engine, number) = {
             let current = self.current.lock();
             (current.engine.clone(), current.number)
@@ -134,7 +134,9 @@ fn new_engine<L: SagaLog + Clone>(
         writes_left: writes_until_crash.map(AtomicU64::new),
     };
 
-    Engine::builder(saga(), shop, limited_log).most(u64::MAX).build()
+    Engine::builder(saga(), shop, limited_log)
+        .max_running(u64::MAX)
+        .build()
 }
 
 /// A log that accepts a limited number of writes.
@@ -189,7 +191,7 @@ impl<L: SagaLog> SagaLog for LimitedLog<L> {
         self.log.load(saga).await
     }
 
-    async fn list(&self, filter: Which, after: Option<&SagaId>, limit: usize) -> Result<Vec<Head>> {
+    async fn list(&self, filter: ListFilter, after: Option<&SagaId>, limit: usize) -> Result<Vec<Head>> {
         self.log.list(filter, after, limit).await
     }
 

@@ -11,7 +11,7 @@ use bench::{
 use binkit::{Backend, Runtime};
 use clap::{Args, Subcommand};
 use clock::{Clock, WallClock};
-use saga::{DiskLog, Operator, Phase, Which};
+use saga::{DiskLog, ListFilter, Operator, Phase};
 
 use crate::{
     args::has,
@@ -164,7 +164,11 @@ async fn execute(command: &Command) -> anyhow::Result<String> {
 }
 
 async fn list(operator: &Operator<Log>, parked: bool, limit: u64) -> anyhow::Result<String> {
-    let which = if parked { Which::Parked } else { Which::All };
+    let which = if parked {
+        ListFilter::Parked
+    } else {
+        ListFilter::All
+    };
     let now = WallClock.now().as_micros();
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     let heads = operator.list(which, None, limit).await?;

@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bench::Rng;
-use saga::{Backoff, Call, DynSagaLog, Fail, Saga, StepResult, no_undo, step};
+use saga::{Backoff, Call, DynSagaLog, Saga, StepError, StepResult, no_undo, step};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -115,7 +115,7 @@ async fn charge(order: &mut Order, shop: &Call<Shop>) -> StepResult {
 
 async fn refund(order: &mut Order, shop: &Call<Shop>) -> StepResult {
     if order.scenario == Scenario::Stuck {
-        return Err(Fail::Unknown("the bank does not answer".to_owned()));
+        return Err(StepError::Unknown("the bank does not answer".to_owned()));
     }
     shop.ledger.refund(shop.key(), order.customer).await?;
     order.payment = None;
@@ -125,7 +125,7 @@ async fn refund(order: &mut Order, shop: &Call<Shop>) -> StepResult {
 async fn confirm(order: &mut Order, _: &Call<Shop>) -> StepResult {
     let is_refused = async { matches!(order.scenario, Scenario::Refused | Scenario::Stuck) };
     if is_refused.await {
-        Err(Fail::refused("no courier"))
+        Err(StepError::refused("no courier"))
     } else {
         Ok(())
     }
@@ -134,7 +134,7 @@ async fn confirm(order: &mut Order, _: &Call<Shop>) -> StepResult {
 /// Loses the first answer, after the effect, if that is the fault of the order.
 fn lose_first_response<S>(order: &Order, scenario: Scenario, call: &Call<S>) -> StepResult {
     if order.scenario == scenario && call.attempt() == 1 {
-        return Err(Fail::Unknown("connection lost".to_owned()));
+        return Err(StepError::Unknown("connection lost".to_owned()));
     }
     Ok(())
 }

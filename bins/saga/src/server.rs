@@ -6,7 +6,7 @@ use backends::Redis;
 use bench::{ExitStatus, Fact, Usage};
 use binkit::{Backend, Runtime, defaults, servers};
 use clock::{Clock, WallClock};
-use saga::{BoxFuture, DynSagaLog, RedisLog, SagaLog, Which};
+use saga::{BoxFuture, DynSagaLog, ListFilter, RedisLog, SagaLog};
 use tokio::time::interval;
 
 use crate::{
@@ -82,7 +82,10 @@ pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus
 
     let cleaned_up = runtime.block_on(async {
         // The log stays if parked sagas wait for an operator.
-        if SagaLog::list(&log.log, Which::Parked, None, 1).await?.is_empty() {
+        if SagaLog::list(&log.log, ListFilter::Parked, None, 1)
+            .await?
+            .is_empty()
+        {
             server.clean_up([log.remove, ceiling_log.remove]).await
         } else {
             Ok(ceiling_log.remove.await?)
@@ -234,7 +237,7 @@ pub(crate) async fn existing(backend: Backend, url: Option<&str>, name: &str) ->
     let server = Server::connect(backend, url, false).await?;
     if server.may_have(name).await? {
         let log = server.open(name).await?.log;
-        if !SagaLog::list(&log, Which::All, None, 1).await?.is_empty() {
+        if !SagaLog::list(&log, ListFilter::All, None, 1).await?.is_empty() {
             return Ok(log);
         }
     }

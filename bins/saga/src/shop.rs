@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use saga::{Barrier, Fail, Key, StepResult};
+use saga::{Barrier, Key, StepError, StepResult};
 
 use self::disk::OnDisk;
 use crate::{args::ShopArgs, order::price};
@@ -43,7 +43,7 @@ impl Ledger {
     }
 
     /// Returns the number of the payment.
-    pub(crate) async fn charge(&self, key: Key<'_>, customer: u64, cents: u64) -> Result<u64, Fail> {
+    pub(crate) async fn charge(&self, key: Key<'_>, customer: u64, cents: u64) -> Result<u64, StepError> {
         either!(self, charge(key, customer, cents))
     }
 
@@ -100,8 +100,8 @@ impl InMemory {
             balances: (0..args.customers).map(|_| AtomicI64::new(balance)).collect(),
             revenue: AtomicI64::new(0),
             payments: AtomicU64::new(0),
-            reserved: std::array::from_fn(|_| Barrier::remembering(65_536)),
-            paid: std::array::from_fn(|_| Barrier::remembering(65_536)),
+            reserved: std::array::from_fn(|_| Barrier::with_capacity(65_536)),
+            paid: std::array::from_fn(|_| Barrier::with_capacity(65_536)),
         }
     }
 }
@@ -113,10 +113,10 @@ fn shard(key: Key<'_>) -> usize {
 }
 
 /// Takes `count` if there is as much, and else refuses with `otherwise`.
-fn take(from: &AtomicI64, count: i64, otherwise: &str) -> Result<(), Fail> {
+fn take(from: &AtomicI64, count: i64, otherwise: &str) -> Result<(), StepError> {
     let enough = |left: i64| (left >= count).then_some(left - count);
     let taken = from.fetch_update(Ordering::Relaxed, Ordering::Relaxed, enough);
-    taken.map(|_| ()).map_err(|_| Fail::refused(otherwise))
+    taken.map(|_| ()).map_err(|_| StepError::refused(otherwise))
 }
 
 impl InMemory {
@@ -131,7 +131,7 @@ impl InMemory {
         })
     }
 
-    fn charge(&self, key: Key<'_>, customer: u64, cents: u64) -> Result<u64, Fail> {
+    fn charge(&self, key: Key<'_>, customer: u64, cents: u64) -> Result<u64, StepError> {
         let paid = self.paid[shard(key)].act(key, || {
             let amount = cents.cast_signed();
             take(&self.balances[customer as usize], amount, "not enough money")?;

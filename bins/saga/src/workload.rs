@@ -3,7 +3,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use bench::{BoxError, Class, ClassKind, Invariant, Measurement, Outcome, Rng, RunFacts, Unit, Workload};
-use saga::{Cause, Ended, Result, SagaId, SagaLog};
+use saga::{Cause, Result, SagaId, SagaLog, SagaOutcome};
 
 use crate::{check, order::Order, state::RunState};
 
@@ -18,7 +18,7 @@ const FAILED: u8 = 4;
 impl<L: SagaLog + Clone> Workload for OrderWorkload<L> {
     type Worker = ();
     type Input = (u64, Order);
-    type Output = (SagaId, Result<Option<Ended<Order>>>);
+    type Output = (SagaId, Result<Option<SagaOutcome<Order>>>);
 
     fn classes(&self) -> &'static [Class] {
         &[
@@ -65,18 +65,18 @@ impl<L: SagaLog + Clone> Workload for OrderWorkload<L> {
 
     fn settle(&self, (): &mut (), _: (u64, Order), (id, ended): Self::Output) -> Outcome {
         match ended {
-            Ok(Some(Ended::Completed(_))) => {
+            Ok(Some(SagaOutcome::Completed(_))) => {
                 self.0.completed.fetch_add(1, Ordering::Relaxed);
                 Outcome::Class(COMPLETED)
             }
-            Ok(Some(Ended::Undone { cause, .. })) => {
+            Ok(Some(SagaOutcome::Undone { cause, .. })) => {
                 if matches!(&cause, Cause::Refused { step, .. } if step == "confirm") {
                     *self.0.sample.lock() = Some(id);
                 }
                 self.0.undone.fetch_add(1, Ordering::Relaxed);
                 Outcome::Class(UNDONE)
             }
-            Ok(Some(Ended::Parked { .. })) => {
+            Ok(Some(SagaOutcome::Parked { .. })) => {
                 self.0.parked.fetch_add(1, Ordering::Relaxed);
                 Outcome::Class(PARKED)
             }

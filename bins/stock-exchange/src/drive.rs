@@ -180,7 +180,7 @@ fn serve_page(
     mut is_delivered: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
     let listener = runtime.block_on(http::listen("--serve", address))?;
-    bench::complain(&format!("the page is at http://{}", listener.local_addr()?));
+    bench::print_error(&format!("the page is at http://{}", listener.local_addr()?));
 
     let ended = async move { drop(is_delivered.wait_for(|is_delivered| *is_delivered).await) };
     runtime.spawn(http::serve(listener, page.router(), Box::pin(ended)));

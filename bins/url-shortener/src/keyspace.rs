@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 use backends::{Config, Cql, ErrorKind};
-use bench::{Usage, complain};
+use bench::{Usage, print_error};
 use binkit::keyspace::{create, split};
 
 /// Creates the keyspace of a URL if it is missing.
@@ -21,7 +21,7 @@ pub(crate) async fn prepare(flag: &str, url: &str, config: &Config) -> anyhow::R
 
     let created = create(&server, keyspace).await;
     let (_, replicas) = created.with_context(|| format!("the keyspace of {flag} does not exist"))?;
-    complain(&format!(
+    print_error(&format!(
         "created the keyspace {keyspace} with replication factor {replicas}"
     ));
     Ok(())

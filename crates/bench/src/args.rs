@@ -8,7 +8,7 @@ use clock::{ManualClock, PreciseClock};
 use crate::{
     Amount, Arrivals, BoxError, Config, ExitStatus, ExtendedReport, Late, Origin, Output, Pacing, Plan,
     Progress, Report, Run, Shape, Threshold, Workload, backend_flag, calibrate,
-    format::{parse_count, parse_duration, seconds, two_readings},
+    format::{describe_ambiguity, parse_count, parse_duration, seconds},
     go_flags, help, interrupt,
     process::Machine,
     run,
@@ -348,7 +348,7 @@ fn positive_duration(text: &str) -> Result<Duration, String> {
 }
 
 fn rate(text: &str) -> Result<f64, String> {
-    if let Some(readings) = two_readings(text) {
+    if let Some(readings) = describe_ambiguity(text) {
         return Err(readings);
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub use backends::text::{is_name, parse_count, parse_duration, two_readings};
+pub use backends::text::{describe_ambiguity, is_name, parse_count, parse_duration};
 
 /// Parses a share such as `5%` or `0.05`.
 ///

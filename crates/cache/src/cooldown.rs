@@ -54,7 +54,7 @@ impl<K: Key> Cooldowns<K> {
         let now = Instant::now();
         let mut keys = self.keys.lock();
         let mut backoff = keys.get(key).map_or(BACKOFF, |cooldown| cooldown.backoff);
-        let until = now + backoff.pause_by(random);
+        let until = now + backoff.pause_with_random(random);
 
         if keys.len() >= MAX_KEYS {
             keys.retain(|_, cooldown| now < cooldown.until);

@@ -97,7 +97,7 @@ impl backends::http::IntoResponse for WriteError {
         match self {
             Self::Source(error) | Self::Closed(error) | Self::NotAnnounced(error) => error.into_response(),
             Self::Under { .. } | Self::NotInvalidated { .. } => {
-                error_response(StatusCode::INTERNAL_SERVER_ERROR, Error::later(self))
+                error_response(StatusCode::INTERNAL_SERVER_ERROR, Error::transient(self))
             }
         }
     }
@@ -108,7 +108,7 @@ impl backends::http::IntoResponse for WriteError {
 fn a_client_is_not_invited_to_repeat_a_write_that_is_in_the_database() {
     use backends::http::IntoResponse;
 
-    let down = || Error::later("down");
+    let down = || Error::transient("down");
     assert_eq!(WriteError::Source(down()).into_response().status(), 503);
 
     assert_eq!(

@@ -166,7 +166,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                         return LeaseOutcome::None;
                     }
 
-                    let pause = backoff.pause_by(self.rng.next());
+                    let pause = backoff.pause_with_random(self.rng.next());
                     tokio::time::sleep(pause.min(Duration::from_millis(for_ms))).await;
                 }
                 Err(_) => {
@@ -260,7 +260,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 
         loaded.unwrap_or_else(|_| {
             let message = format!("the source did not respond within {timeout:?}; see Builder::load_timeout");
-            Err(Error::new(ErrorKind::Timeout, self.backend(), "load", message).of_read())
+            Err(Error::new(ErrorKind::Timeout, self.backend(), "load", message).mark_idempotent())
         })
     }
 

@@ -195,8 +195,12 @@ END $changes$;
             .postgres
             .query(op, &self.table.select_spelling(), &[(&key, Type::TEXT)])
             .await;
-        let rows = rows.map_err(Error::of_read)?;
-        let stored: &str = column(op, rows.first().ok_or_else(|| Error::unlike(BACKEND, op))?, 0)?;
+        let rows = rows.map_err(Error::mark_idempotent)?;
+        let stored: &str = column(
+            op,
+            rows.first().ok_or_else(|| Error::unexpected_reply(BACKEND, op))?,
+            0,
+        )?;
 
         let cached_as = |key: &str| {
             self.table
@@ -342,7 +346,7 @@ where
             .await;
 
         let corrupt = |text: String| Error::new(ErrorKind::Corrupt, BACKEND, "load", text);
-        match &rows.map_err(Error::of_read)?[..] {
+        match &rows.map_err(Error::mark_idempotent)?[..] {
             [] => Ok(Row::ABSENT),
             [row] => {
                 let value = row::decode(column("load", row, 1)?, &self.table.columns);

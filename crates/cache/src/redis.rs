@@ -507,7 +507,7 @@ fn runtime_ended(backend: &'static str) -> Error {
         "get",
         crate::cache::RUNTIME_ENDED,
     )
-    .of_read()
+    .mark_idempotent()
 }
 
 fn closed_error(error: &Error) -> Error {

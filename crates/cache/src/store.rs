@@ -272,7 +272,7 @@ impl Acks {
     /// Returns whether this satisfies `want`.
     #[must_use]
     pub const fn satisfy(self, want: Ack) -> bool {
-        want.is_given(self.replicas, self.fsynced)
+        want.is_satisfied(self.replicas, self.fsynced)
     }
 }
 

@@ -224,7 +224,7 @@ where
 
                 // Pause once every queued key has failed.
                 if failures >= inner.retry_queue.len() {
-                    tokio::time::sleep(backoff.pause_by(inner.rng.next())).await;
+                    tokio::time::sleep(backoff.pause_with_random(inner.rng.next())).await;
                     failures = 0;
                 }
             }

@@ -138,7 +138,7 @@ impl Store for RedisStore {
             .run(redis, &[format!("{name}:breaker1:{circuit}")], &arguments)
             .await?;
 
-        parse_reply(&reply).ok_or_else(|| Error::unlike(redis.backend(), "ask"))
+        parse_reply(&reply).ok_or_else(|| Error::unexpected_reply(redis.backend(), "ask"))
     }
 
     async fn health(&self) -> Result<()> {

@@ -9,7 +9,7 @@ use crate::{CallError, Error, Rejection};
 /// 503 with `Retry-After`.
 impl IntoResponse for Rejection {
     fn into_response(self) -> Response {
-        Error::later(self)
+        Error::transient(self)
             .with_retry_after(self.retry_after)
             .into_response()
     }
@@ -21,7 +21,7 @@ impl<E: Display> IntoResponse for CallError<E> {
     fn into_response(self) -> Response {
         match self {
             Self::Open(rejection) => rejection.into_response(),
-            Self::Failed(error) => error_response(StatusCode::BAD_GATEWAY, Error::later(error)),
+            Self::Failed(error) => error_response(StatusCode::BAD_GATEWAY, Error::transient(error)),
         }
     }
 }

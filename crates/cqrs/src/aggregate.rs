@@ -155,7 +155,7 @@ impl<E: fmt::Debug + fmt::Display> error::Error for CommandError<E> {
 impl<E: fmt::Display> From<CommandError<E>> for Error {
     fn from(error: CommandError<E>) -> Self {
         match error {
-            CommandError::Refused(why) => Self::never(why),
+            CommandError::Refused(why) => Self::permanent(why),
             CommandError::Failed(error) => error,
         }
     }

@@ -89,7 +89,7 @@ impl KafkaFeed {
         };
 
         let config = partition::config(kafka.client_config(), topic);
-        let request_timeout = kafka.request_deadline();
+        let request_timeout = kafka.request_timeout();
 
         // Unlike the other consumers, this one waits for new records.
         let consumer: KafkaResult<StreamConsumer> = config.clone().set("fetch.wait.max.ms", "500").create();
@@ -102,7 +102,7 @@ impl KafkaFeed {
             let ends = (0..shards.cast_signed())
                 .map(|shard| blocking_consumer.fetch_watermarks(&name, shard, request_timeout));
             ends.collect::<KafkaResult<_>>()
-                .map_err(|error| kafka_error("open", error).of_read())
+                .map_err(|error| kafka_error("open", error).mark_idempotent())
         })
         .await?;
 
@@ -136,7 +136,7 @@ impl KafkaFeed {
         };
 
         let passed = timeout(request_timeout, tail.notifier.until(is_there)).await;
-        passed.map_err(|_| tail.take_fault().unwrap_or_else(late).of_read())?;
+        passed.map_err(|_| tail.take_fault().unwrap_or_else(late).mark_idempotent())?;
         let history = Arc::new(History::new(config, topic, request_timeout));
 
         Ok(Self(Arc::new(Inner {

@@ -15,7 +15,7 @@ use backends::tokio_postgres_0_7::tokio_postgres::GenericClient;
 use backends::{
     Error, Postgres, Result,
     tokio_postgres_0_7::{
-        Value, column, migration, part_of,
+        Value, column, migration, shard_of,
         tokio_postgres::{Row, types::Type},
     },
 };
@@ -112,8 +112,10 @@ impl PostgresStore {
         let rows = postgres
             .query("open", &sql, &values)
             .await
-            .map_err(Error::of_read)?;
-        let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, "open"))?;
+            .map_err(Error::mark_idempotent)?;
+        let row = rows
+            .first()
+            .ok_or_else(|| Error::unexpected_reply(BACKEND, "open"))?;
         let shards = column::<i32>("open", row, 1)?.cast_unsigned();
 
         let server = column::<i64>("open", row, 2)?.cast_unsigned();
@@ -201,7 +203,7 @@ impl PostgresStore {
             .append_in(inner, tx)
             .await?
             .pop()
-            .ok_or_else(|| Error::unlike(BACKEND, "append"))?
+            .ok_or_else(|| Error::unexpected_reply(BACKEND, "append"))?
     }
 
     /// Locks the shards of `streams` until the transaction `tx` ends. Call it before appending to more than
@@ -290,7 +292,7 @@ impl Inner {
     /// The shard of a stream. It must never change, in any release. The function `event_shard1` returns the
     /// same.
     fn shard_of(&self, stream: &StreamId) -> u32 {
-        part_of(stream.as_str().as_bytes(), self.queues.len() as u32)
+        shard_of(stream.as_str().as_bytes(), self.queues.len() as u32)
     }
 
     /// Records that an event of this number exists.
@@ -391,7 +393,7 @@ impl EventStore for PostgresStore {
             .postgres
             .query("find", sql, &values)
             .await
-            .map_err(Error::of_read)?;
+            .map_err(Error::mark_idempotent)?;
 
         rows.first()
             .map(|row| appended("find", row, 0, inner.shard_of(stream)))
@@ -414,7 +416,7 @@ impl CheckpointStore for PostgresStore {
                 .postgres
                 .query("load", LOAD, &values)
                 .await
-                .map_err(Error::of_read)?,
+                .map_err(Error::mark_idempotent)?,
         )
     }
 
@@ -447,7 +449,9 @@ fn loaded(rows: &[Row]) -> Result<Option<Register>> {
 
 /// The new revision, or the error for the one that was found instead.
 fn saved(name: &str, rows: &[Row]) -> Result<u64> {
-    let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, "save"))?;
+    let row = rows
+        .first()
+        .ok_or_else(|| Error::unexpected_reply(BACKEND, "save"))?;
     let revision: i64 = column("save", row, 0)?;
     if revision > 0 {
         Ok(revision.cast_unsigned())

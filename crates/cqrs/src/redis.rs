@@ -108,11 +108,14 @@ impl RedisStore {
         if found.is_none() {
             // If several processes create the store, one of them succeeds.
             let begin = query(&redis, "open", cmd("SET").arg(&head).arg(shards).arg("NX")).await;
-            begin.map_err(Error::of_read)?;
+            begin.map_err(Error::mark_idempotent)?;
             found = shards_of(&redis, &head).await?;
         }
 
-        let keys = Keys::new(name, found.ok_or_else(|| Error::unlike(backend, "open"))?);
+        let keys = Keys::new(
+            name,
+            found.ok_or_else(|| Error::unexpected_reply(backend, "open"))?,
+        );
         Ok(Self(Arc::new(Inner {
             name: name.into(),
             ends: ShardEnds::new(keys.shards()),
@@ -169,7 +172,7 @@ impl Inner {
     }
 
     fn unexpected_reply(&self, op: &'static str) -> Error {
-        Error::unlike(self.backend(), op)
+        Error::unexpected_reply(self.backend(), op)
     }
 
     /// The error for a log or a stream that is shorter than before.
@@ -187,7 +190,8 @@ impl Inner {
                 .log
                 .run(&self.redis, &[log], &(after, limit, BatchBuilder::FULL))
                 .await;
-            return reply::pair(reply.map_err(Error::of_read)?).ok_or_else(|| self.unexpected_reply("read"));
+            return reply::pair(reply.map_err(Error::mark_idempotent)?)
+                .ok_or_else(|| self.unexpected_reply("read"));
         };
 
         let mut read = Commands::with_capacity(3);
@@ -208,7 +212,7 @@ impl Inner {
         let replies = self.redis.connection()?.send("read", &read).await;
         let replies = replies
             .into_iter()
-            .map(|reply| Ok(reply.map_err(Error::of_read)?.into_value()));
+            .map(|reply| Ok(reply.map_err(Error::mark_idempotent)?.into_value()));
         let replies: Result<Vec<Value>> = replies.collect();
 
         let [end, large, entries] = replies?.try_into().map_err(|_| self.unexpected_reply("read"))?;
@@ -228,7 +232,7 @@ impl Inner {
 
         let replies = self.redis.connection()?.send("news", &lengths).await;
         for (shard, (reply, before)) in (0..).zip(replies.into_iter().zip(before)) {
-            let head = number(&reply.map_err(Error::of_read)?.into_value());
+            let head = number(&reply.map_err(Error::mark_idempotent)?.into_value());
             self.ends
                 .apply_reply(shard, before, head.ok_or_else(|| self.unexpected_reply("news"))?);
         }
@@ -363,7 +367,7 @@ impl EventStore for RedisStore {
             .read
             .run(&inner.redis, &keys, &wanted)
             .await
-            .map_err(Error::of_read)?;
+            .map_err(Error::mark_idempotent)?;
 
         let [end, entries] = reply::pair(reply).ok_or_else(|| inner.unexpected_reply("read"))?;
         match reply::stream(&end, &entries, shard, after) {
@@ -382,7 +386,9 @@ impl EventStore for RedisStore {
         let mut find = cmd("HGET");
         find.arg(inner.keys.commands(stream)).arg(digits(command));
 
-        let reply = query(&inner.redis, "find", &find).await.map_err(Error::of_read)?;
+        let reply = query(&inner.redis, "find", &find)
+            .await
+            .map_err(Error::mark_idempotent)?;
         found(inner.backend(), "find", &reply, |reply| {
             reply::command(reply, inner.keys.shard(stream))
         })
@@ -399,7 +405,9 @@ impl CheckpointStore for RedisStore {
         inner.check("load")?;
         let mut load = cmd("HMGET");
         load.arg(inner.keys.register(name)).arg("r").arg("v");
-        let reply = query(&inner.redis, "load", &load).await.map_err(Error::of_read)?;
+        let reply = query(&inner.redis, "load", &load)
+            .await
+            .map_err(Error::mark_idempotent)?;
         found(inner.backend(), "load", &reply, reply::register)
     }
 
@@ -458,7 +466,7 @@ fn digits(command: CommandId) -> String {
 async fn shards_of(redis: &Redis, head: &str) -> Result<Option<u32>> {
     let reply = query(redis, "open", cmd("GET").arg(head))
         .await
-        .map_err(Error::of_read)?;
+        .map_err(Error::mark_idempotent)?;
     found(redis.backend(), "open", &reply, reply::shards)
 }
 
@@ -472,7 +480,9 @@ fn found<T>(
     if reply::is_nothing(reply) {
         return Ok(None);
     }
-    read(reply).map(Some).ok_or_else(|| Error::unlike(backend, op))
+    read(reply)
+        .map(Some)
+        .ok_or_else(|| Error::unexpected_reply(backend, op))
 }
 
 async fn query(redis: &Redis, op: &'static str, command: &Cmd) -> Result<Value> {

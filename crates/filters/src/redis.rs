@@ -369,7 +369,7 @@ impl HostedBloom {
 
     #[cold]
     fn unexpected_reply(&self, op: &'static str) -> Error {
-        Error::unlike(self.redis.backend(), op)
+        Error::unexpected_reply(self.redis.backend(), op)
     }
 
     /// Returns a random token that is unique in practice.

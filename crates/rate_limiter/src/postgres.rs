@@ -293,7 +293,7 @@ impl Inner {
             .postgres
             .query("acquire", sql, &values)
             .await
-            .map_err(Error::of_read)?;
+            .map_err(Error::mark_idempotent)?;
 
         for (state, row) in states.values_mut().zip(&rows) {
             let before: Option<Vec<u8>> = column("acquire", row, 0)?;
@@ -309,7 +309,7 @@ impl Inner {
             *state = Some(KeyState {
                 state: match &before {
                     Some(bytes) => {
-                        encoding::decode(bytes).ok_or_else(|| Error::unlike(BACKEND, "acquire"))?
+                        encoding::decode(bytes).ok_or_else(|| Error::unexpected_reply(BACKEND, "acquire"))?
                     }
                     None => LimitState::default(),
                 },
@@ -324,7 +324,7 @@ impl Inner {
         let found = states.into_iter().map(|(key, state)| Some((key, state?)));
         found
             .collect::<Option<_>>()
-            .ok_or_else(|| Error::unlike(BACKEND, "acquire"))
+            .ok_or_else(|| Error::unexpected_reply(BACKEND, "acquire"))
     }
 
     /// Reads the states of `keys`. A key without a row begins with the state that an earlier release has
@@ -483,7 +483,7 @@ impl Inner {
             Ok(written) => written,
             Err(error) => {
                 for queued in jobs {
-                    let _ = queued.reply.send(Err(error.for_another()));
+                    let _ = queued.reply.send(Err(error.clone_without_source()));
                 }
                 return Vec::new();
             }
@@ -492,7 +492,7 @@ impl Inner {
         let mut retries = Vec::new();
         for (mut queued, response) in jobs.into_iter().zip(responses) {
             let result = if conflicts.binary_search(&queued.job.key).is_err() {
-                response.ok_or_else(|| Error::unlike(BACKEND, "acquire"))
+                response.ok_or_else(|| Error::unexpected_reply(BACKEND, "acquire"))
             } else if queued.job.attempts < MAX_ATTEMPTS {
                 queued.job.attempts += 1;
                 retries.push(queued);

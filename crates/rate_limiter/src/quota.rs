@@ -4,7 +4,7 @@ use std::{error, fmt, num::NonZeroU64, str::FromStr, time::Duration};
 
 use backends::{
     Error, ErrorKind,
-    text::{parse_count, two_readings, unit_seconds},
+    text::{describe_ambiguity, parse_count, unit_seconds},
 };
 
 /// How many requests are allowed: `tokens` per `period`, and at most `burst` at once.
@@ -216,7 +216,7 @@ impl FromStr for Quota {
 /// Accepts numbers that are too large for a quota, because these have an error of their own.
 fn parse_tokens(text: &str) -> Result<Option<u64>, ParseQuotaError> {
     let text = text.trim();
-    if let Some(readings) = two_readings(text) {
+    if let Some(readings) = describe_ambiguity(text) {
         return Err(ParseQuotaError::Ambiguous(readings.into()));
     }
 

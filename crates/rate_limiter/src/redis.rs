@@ -290,7 +290,7 @@ impl RedisStore {
             let decided = match self.call_and_wait(limit, call, wait).await {
                 Ok(decided) => decided,
                 Err(error) if error.retry() == Retry::Never => Vec::new(),
-                Err(error) => call.iter().map(|_| Err(error.for_another())).collect(),
+                Err(error) => call.iter().map(|_| Err(error.clone_without_source())).collect(),
             };
 
             // The server has refused the call, or one of its keys, and has changed nothing for the remaining

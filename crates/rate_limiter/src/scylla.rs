@@ -258,7 +258,7 @@ impl CqlStore {
         type Columns = (Option<Vec<u8>>, Option<i64>, CqlTimestamp);
 
         let rows = session.execute_unpaged(&statements.read, (key,)).await;
-        let rows = rows.map_err(|error| cql_error("acquire", error).of_read())?;
+        let rows = rows.map_err(|error| cql_error("acquire", error).mark_idempotent())?;
 
         let rows = rows.into_rows_result().map_err(corrupt)?;
         let Some((bytes, at, time)) = rows.maybe_first_row::<Columns>().map_err(corrupt)? else {
@@ -319,7 +319,7 @@ impl CqlStore {
         let rows = session
             .query_unpaged("SELECT toTimestamp(now()) FROM system.local", ())
             .await;
-        let rows = rows.map_err(|error| cql_error("acquire", error).of_read())?;
+        let rows = rows.map_err(|error| cql_error("acquire", error).mark_idempotent())?;
         let rows = rows.into_rows_result().map_err(corrupt)?;
         Ok(micros(rows.single_row::<(CqlTimestamp,)>().map_err(corrupt)?.0))
     }

@@ -234,7 +234,7 @@ impl SagaLog for KafkaLog {
 
         match self.topic_log().send("append", command).await? {
             Response::Appended(is_cancelled) => is_cancelled.ok_or_else(|| taken(BACKEND, saga)),
-            _ => Err(Error::unlike(BACKEND, "append")),
+            _ => Err(Error::unexpected_reply(BACKEND, "append")),
         }
     }
 
@@ -255,7 +255,7 @@ impl SagaLog for KafkaLog {
 
         match self.topic_log().send("claim", command).await? {
             Response::Claimed(stored) => Ok(stored.map(|stored| stored.stored())),
-            _ => Err(Error::unlike(BACKEND, "claim")),
+            _ => Err(Error::unexpected_reply(BACKEND, "claim")),
         }
     }
 
@@ -297,7 +297,7 @@ impl SagaLog for KafkaLog {
 
             match shared.send("forget", Command::Forget { before, sagas }).await? {
                 Response::Forgotten(sagas) => forgotten += sagas,
-                _ => return Err(Error::unlike(BACKEND, "forget")),
+                _ => return Err(Error::unexpected_reply(BACKEND, "forget")),
             }
         }
 
@@ -317,7 +317,7 @@ impl SagaLog for KafkaLog {
     async fn close(&self) -> Result<()> {
         let shared = self.topic_log();
         shared
-            .close(Instant::now() + shared.kafka.request_deadline())
+            .close(Instant::now() + shared.kafka.request_timeout())
             .await
     }
 }
@@ -331,7 +331,7 @@ impl KafkaLog {
     async fn send_for_flag(&self, op: &'static str, command: Command<'_>) -> Result<bool> {
         match self.topic_log().send(op, command).await? {
             Response::Flag(flag) => Ok(flag),
-            _ => Err(Error::unlike(BACKEND, op)),
+            _ => Err(Error::unexpected_reply(BACKEND, op)),
         }
     }
 }

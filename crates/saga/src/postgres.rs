@@ -173,7 +173,7 @@ impl SagaLog for PostgresLog {
         let rows = self
             .query("load", "SELECT * FROM patterns.saga_load1($1, $2)", &values)
             .await;
-        rows.map_err(Error::of_read)?
+        rows.map_err(Error::mark_idempotent)?
             .first()
             .map(|row| stored("load", row))
             .transpose()
@@ -201,7 +201,10 @@ impl SagaLog for PostgresLog {
             (&i64::try_from(limit).unwrap_or(i64::MAX), Type::INT8),
         ];
 
-        let rows = self.query("list", &sql, &values).await.map_err(Error::of_read)?;
+        let rows = self
+            .query("list", &sql, &values)
+            .await
+            .map_err(Error::mark_idempotent)?;
         rows.iter().map(|row| head("list", row)).collect()
     }
 
@@ -233,7 +236,7 @@ impl SagaLog for PostgresLog {
         self.query("health", "SELECT 1", &[])
             .await
             .map(drop)
-            .map_err(Error::of_read)
+            .map_err(Error::mark_idempotent)
     }
 
     /// The connection stays open for its other users.
@@ -244,7 +247,7 @@ impl SagaLog for PostgresLog {
 }
 
 fn first_row<'a>(op: &'static str, rows: &'a [Row]) -> Result<&'a Row> {
-    rows.first().ok_or_else(|| Error::unlike(BACKEND, op))
+    rows.first().ok_or_else(|| Error::unexpected_reply(BACKEND, op))
 }
 
 /// Reads a head, and the array of records that follows it.
@@ -260,7 +263,8 @@ fn head(op: &'static str, row: &Row) -> Result<Head> {
     let number = |index| column::<i64>(op, row, index).map(i64::cast_unsigned);
     Ok(Head {
         saga: column::<&str>(op, row, 0)?.into(),
-        phase: Phase::from_number(column::<i16>(op, row, 1)?).ok_or_else(|| Error::unlike(BACKEND, op))?,
+        phase: Phase::from_number(column::<i16>(op, row, 1)?)
+            .ok_or_else(|| Error::unexpected_reply(BACKEND, op))?,
         epoch: number(2)?,
         length: number(3)?,
         lease: Lease {

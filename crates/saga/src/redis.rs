@@ -158,7 +158,7 @@ impl Inner {
     /// The error for a reply of an unknown form.
     #[cold]
     fn unexpected_reply(&self, op: &'static str) -> Error {
-        Error::unlike(self.backend(), op)
+        Error::unexpected_reply(self.backend(), op)
     }
 
     /// Parses the reply of a script that returns a saga with its records.
@@ -336,14 +336,14 @@ impl SagaLog for RedisLog {
             .load
             .run(&shared.redis, &[&head, &records], &NO_ARGUMENTS)
             .await;
-        shared.stored("load", saga, loaded.map_err(Error::of_read)?)
+        shared.stored("load", saga, loaded.map_err(Error::mark_idempotent)?)
     }
 
     async fn list(&self, filter: ListFilter, after: Option<&SagaId>, limit: usize) -> Result<Vec<Head>> {
         self.0.check("list")?;
         pages::list(&self.0, filter, after, limit)
             .await
-            .map_err(Error::of_read)
+            .map_err(Error::mark_idempotent)
     }
 
     async fn cancel(&self, saga: &SagaId) -> Result<bool> {

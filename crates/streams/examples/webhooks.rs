@@ -67,10 +67,10 @@ async fn send(client: &Client, delivery: Delivery) -> anyhow::Result<()> {
     match (response.status(), retry_after) {
         (status, _) if status.is_success() => Ok(()),
         // To the dead letters at once.
-        (status @ StatusCode::GONE, _) => bail!(Error::never(status)),
+        (status @ StatusCode::GONE, _) => bail!(Error::permanent(status)),
         // Again at that time, without using an attempt.
         (status @ StatusCode::TOO_MANY_REQUESTS, Some(seconds)) => {
-            bail!(Error::later(status).with_retry_after(Duration::from_secs(seconds).min(DAY)))
+            bail!(Error::transient(status).with_retry_after(Duration::from_secs(seconds).min(DAY)))
         }
         // Again after a pause.
         (status, _) => bail!("the endpoint answered {status}"),

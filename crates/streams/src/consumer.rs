@@ -393,7 +393,7 @@ impl Consumer {
             acks_stored.as_mut().enable();
 
             if let Lifecycle::Closed(result) = &*self.shared.lifecycle.lock() {
-                return result.as_ref().copied().map_err(Error::for_another);
+                return result.as_ref().copied().map_err(Error::clone_without_source);
             }
 
             // The driver's task may have been aborted, for example with its runtime.

@@ -120,7 +120,7 @@ impl DiskStream {
     /// Cancel safe.
     pub async fn open(disk: Disk, name: &str) -> Result<Self> {
         check_name(BACKEND, "stream", name)?;
-        let lock = Lock::take(disk.folder(), name).await?;
+        let lock = Lock::take(disk.directory(), name).await?;
         if let Some(opened) = lock.opened().await {
             return Ok(Self(opened));
         }

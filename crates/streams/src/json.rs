@@ -35,7 +35,7 @@ impl Record {
     pub fn from_json<T: Serialize + ?Sized>(value: &T) -> Result<Self> {
         match serde_json::to_vec(value) {
             Ok(payload) => Ok(Self::new(payload)),
-            Err(error) => Err(Error::never(format_args!(
+            Err(error) => Err(Error::permanent(format_args!(
                 "the value cannot be written as json: {error}"
             ))),
         }
@@ -51,6 +51,6 @@ impl Delivery {
     /// returns this error sends the record to the dead letters at once.
     pub fn json<'a, T: Deserialize<'a>>(&'a self) -> Result<T> {
         serde_json::from_slice(self.payload())
-            .map_err(|error| Error::never(format_args!("the payload is not the expected json: {error}")))
+            .map_err(|error| Error::permanent(format_args!("the payload is not the expected json: {error}")))
     }
 }

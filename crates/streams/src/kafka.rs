@@ -14,8 +14,8 @@ use std::{
 use backends::{
     Error, ErrorKind, Kafka, Result, Retry,
     rdkafka_0_39::{
-        Producer, confirmed, kafka_error,
-        kit::{Shape, Topic, blocking, flush, refresh_topics},
+        Producer, confirmed_offset, kafka_error,
+        kit::{Topic, TopicSpec, blocking, flush, refresh_topics},
     },
 };
 use parking_lot::Mutex;
@@ -152,7 +152,7 @@ impl KafkaBuilder {
             name,
         };
 
-        let shape = Shape {
+        let shape = TopicSpec {
             partitions: self.partitions,
             replicas: self.replication,
             settings: &[],
@@ -200,7 +200,7 @@ fn producer_config(kafka: &Kafka, linger: Duration, max: usize) -> ClientConfig 
         .set("enable.idempotence", "true")
         .set(
             "message.timeout.ms",
-            kafka.request_deadline().as_millis().max(1).to_string(),
+            kafka.request_timeout().as_millis().max(1).to_string(),
         )
         .set("linger.ms", (linger.as_secs_f64() * 1e3).to_string())
         .set("queue.buffering.max.messages", "200000")
@@ -368,7 +368,7 @@ impl Stream for KafkaStream {
             return Ok(());
         }
         let producer = self.0.producer.driver("close")?;
-        let deadline = self.0.kafka.request_deadline();
+        let deadline = self.0.kafka.request_timeout();
         blocking("close", move || flush(&producer, deadline)).await
     }
 }
@@ -382,7 +382,7 @@ async fn stored_id(delivery: Result<DeliveryFuture>) -> Result<EntryId> {
         Err(_) => return Err(closed(BACKEND, "append").with_retry(Retry::Ambiguous)),
     };
 
-    let offset = confirmed(stored.offset).map_err(|error| kafka_error("append", error))?;
+    let offset = confirmed_offset(stored.offset).map_err(|error| kafka_error("append", error))?;
     Ok(EntryId::at_offset(stored.partition as u32, offset))
 }
 

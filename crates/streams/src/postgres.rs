@@ -126,8 +126,10 @@ impl PostgresStream {
         let rows = postgres
             .query("open", sql, &values)
             .await
-            .map_err(Error::of_read)?;
-        let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, "open"))?;
+            .map_err(Error::mark_idempotent)?;
+        let row = rows
+            .first()
+            .ok_or_else(|| Error::unexpected_reply(BACKEND, "open"))?;
 
         let found: i32 = column("open", row, 1)?;
         if found != partitions.cast_signed() {
@@ -224,7 +226,7 @@ impl Inner {
                 WHERE r.stream = p.stream AND r.partition = p.partition), 0)
                 + (SELECT count(*) FROM patterns.stream_pending2 n WHERE n.stream = p.stream AND n.partition = p.partition)
              FROM patterns.stream_partitions1 p WHERE p.stream = $1";
-        let rows = self.query(op, sql, &[]).await.map_err(Error::of_read)?;
+        let rows = self.query(op, sql, &[]).await.map_err(Error::mark_idempotent)?;
         rows.iter()
             .map(|row| Ok((column(op, row, 0)?, from_sql_int(column(op, row, 1)?))))
             .collect()
@@ -234,7 +236,7 @@ impl Inner {
     async fn count_pending(&self, op: &'static str) -> Result<BTreeMap<String, u64>> {
         // The ends are read last, so no group is ahead of them.
         let sql = "SELECT name, partition, low, progress FROM patterns.stream_progress1 WHERE stream = $1";
-        let rows = self.query(op, sql, &[]).await.map_err(Error::of_read)?;
+        let rows = self.query(op, sql, &[]).await.map_err(Error::mark_idempotent)?;
         let ends = self.ends(op).await?;
 
         let mut open = BTreeMap::<String, u64>::new();
@@ -254,11 +256,11 @@ impl Inner {
         let rows = self
             .query(op, sql, &[(&group, Type::TEXT)])
             .await
-            .map_err(Error::of_read)?;
+            .map_err(Error::mark_idempotent)?;
 
         let Some(row) = rows.first() else { return Ok(None) };
         let assignor = match column::<Option<&[u8]>>(op, row, 0)? {
-            Some(stored) => Assignor::decode(stored).ok_or_else(|| Error::unlike(BACKEND, op))?,
+            Some(stored) => Assignor::decode(stored).ok_or_else(|| Error::unexpected_reply(BACKEND, op))?,
             None => Assignor::new(self.partitions),
         };
 
@@ -289,7 +291,10 @@ impl Inner {
     async fn trim(&self, op: &'static str, partitions: &[i32]) -> Result<Vec<(i32, i64)>> {
         let sql = "SELECT partition, last FROM patterns.stream_trim1($1, $2, $3)";
         let values: [Value<'_>; 2] = [(&partitions, Type::INT4_ARRAY), (&MAX_TRIMMED, Type::INT4)];
-        let rows = self.query(op, sql, &values).await.map_err(Error::of_read)?;
+        let rows = self
+            .query(op, sql, &values)
+            .await
+            .map_err(Error::mark_idempotent)?;
         rows.iter()
             .map(|row| Ok((column(op, row, 0)?, column(op, row, 1)?)))
             .collect()
@@ -398,7 +403,7 @@ impl Stream for PostgresStream {
 /// The progress in a partition, from the column `low` at `index`, and the column `progress` after it.
 fn progress(op: &'static str, row: &Row, index: usize) -> Result<Progress> {
     match column::<Option<&[u8]>>(op, row, index + 1)? {
-        Some(stored) => Progress::decode(stored).ok_or_else(|| Error::unlike(BACKEND, op)),
+        Some(stored) => Progress::decode(stored).ok_or_else(|| Error::unexpected_reply(BACKEND, op)),
         None => Ok(Progress::new(from_sql_int(column(op, row, index)?))),
     }
 }

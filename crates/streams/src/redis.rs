@@ -141,7 +141,8 @@ impl RedisStream {
         };
 
         let found = query(cmd("HGET").arg(&meta_key).arg("partitions")).await?;
-        let found = found.ok_or_else(|| refusal.unwrap_or_else(|| Error::unlike(backend, "open")))?;
+        let found =
+            found.ok_or_else(|| refusal.unwrap_or_else(|| Error::unexpected_reply(backend, "open")))?;
         if found != i64::from(partitions) {
             let text = format!("the stream {name} has {found} partitions, not {partitions}");
             return Err(Error::new(ErrorKind::Config, backend, "open", text));
@@ -353,7 +354,7 @@ impl Stream for RedisStream {
 
         let to_id = |(partition, reply): (u32, Result<Value>)| {
             let position = reply::position(&reply?);
-            let position = position.ok_or_else(|| Error::unlike(shared.backend(), "append"))?;
+            let position = position.ok_or_else(|| Error::unexpected_reply(shared.backend(), "append"))?;
             Ok(EntryId { partition, position })
         };
 

@@ -163,12 +163,12 @@ pub(crate) fn closed(backend: &'static str, op: &'static str) -> Error {
 /// The result of an append whose `count` records have all failed with `error`.
 #[cfg(any(feature = "disk", feature = "redis", feature = "postgres"))]
 pub(crate) fn fail_all(error: &Error, count: usize) -> Vec<Result<EntryId>> {
-    (0..count).map(|_| Err(error.for_another())).collect()
+    (0..count).map(|_| Err(error.clone_without_source())).collect()
 }
 
 /// The result of the only record.
 fn only(mut appended: Vec<Result<EntryId>>, backend: &'static str) -> Result<EntryId> {
     appended
         .pop()
-        .unwrap_or_else(|| Err(Error::unlike(backend, "append")))
+        .unwrap_or_else(|| Err(Error::unexpected_reply(backend, "append")))
 }

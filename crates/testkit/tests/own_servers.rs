@@ -172,23 +172,28 @@ const CASES: &[Case] = &[
             eventually(LONG, "the replica is linked", || {
                 replica.role().is_ok_and(|role| role.is_linked)
             });
-            master.ask(&["SET", "before", "v"])?;
+            master.command(&["SET", "before", "v"])?;
             eventually(LONG, "it has the key", || {
-                replica.ask(&["GET", "before"]).is_ok_and(|got| got.text() == "v")
+                replica
+                    .command(&["GET", "before"])
+                    .is_ok_and(|got| got.text() == "v")
             });
             master.drop_replicas()?;
-            master.ask(&["SET", "after", "v"])?;
+            master.command(&["SET", "after", "v"])?;
 
             // The replica tries to reconnect several times, and is refused.
             let refused = || {
                 master
-                    .ask(&["ACL", "LOG"])
+                    .command(&["ACL", "LOG"])
                     .is_ok_and(|log| log.items().len() >= 2)
             };
 
             eventually(LONG, "the replica is refused", refused);
             assert!(!replica.role()?.is_linked);
-            assert_eq!(replica.ask(&["EXISTS", "before", "after"])?.integer(), Some(1));
+            assert_eq!(
+                replica.command(&["EXISTS", "before", "after"])?.integer(),
+                Some(1)
+            );
             Ok(())
         },
     ),
@@ -200,15 +205,15 @@ const CASES: &[Case] = &[
         let to = (cluster.first_master(slot) + 1) % 3;
 
         for n in 0..10 {
-            cluster.node(from).ask(&["SET", &format!("{{k}}{n}"), "v"])?;
+            cluster.node(from).command(&["SET", &format!("{{k}}{n}"), "v"])?;
         }
 
         cluster.move_slot(slot, from, to)?;
-        assert_eq!(cluster.node(to).ask(&["GET", "{k}9"])?.text(), "v");
+        assert_eq!(cluster.node(to).command(&["GET", "{k}9"])?.text(), "v");
 
         let moved = cluster
             .node(from)
-            .ask(&["GET", "{k}9"])
+            .command(&["GET", "{k}9"])
             .map_err(|error| error.to_string());
         assert!(moved.is_err_and(|error| error.starts_with("MOVED")) && cluster.errors("MOVED")? == 1);
 
@@ -227,7 +232,7 @@ const CASES: &[Case] = &[
         eventually(LONG, "the replica is promoted", || {
             cluster.node(replica).role().is_ok_and(|role| role.is_master)
         });
-        assert_eq!(cluster.node(replica).ask(&["GET", "{k}9"])?.text(), "v");
+        assert_eq!(cluster.node(replica).command(&["GET", "{k}9"])?.text(), "v");
         Ok(())
     }),
     Case("a_server_leaves_nothing_behind", |program| {

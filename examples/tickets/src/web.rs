@@ -12,7 +12,7 @@ use axum::{
 use cache::SimpleCache;
 use cqrs::View;
 use rate_limiter::SharedLimiter;
-use saga::Ended;
+use saga::SagaOutcome;
 use tokio::time::timeout;
 
 use crate::{
@@ -98,9 +98,9 @@ async fn buy_ticket(
     };
 
     match ended? {
-        Ended::Completed(sale) => Ok(format!("seat {}\n", sale.seat)),
-        Ended::Undone { cause, .. } => Err(reply(StatusCode::CONFLICT, cause.reason())),
-        Ended::Parked { why, .. } => Err(reply(StatusCode::ACCEPTED, &why)),
+        SagaOutcome::Completed(sale) => Ok(format!("seat {}\n", sale.seat)),
+        SagaOutcome::Undone { cause, .. } => Err(reply(StatusCode::CONFLICT, cause.reason())),
+        SagaOutcome::Parked { why, .. } => Err(reply(StatusCode::ACCEPTED, &why)),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::hint::black_box;
 
-use exchange::{Book, Kind, Met, Order, OrderId, Side};
+use exchange::{Book, Kind, MatchEvent, Order, OrderId, Side};
 use matchcore::{
     CancelCmd, Command, CommandKind, CommandMeta, CommandOutcome, CommandReport, LimitOrder, MarketOrder,
     NewOrder, OrderBook, OrderFlags, OrderKind, Price, Quantity, QuantityPolicy, SequenceNumber, SubmitCmd,
@@ -83,7 +83,7 @@ impl Ours {
         let nanos = time(self.0.len(), |step| match &self.0[step] {
             Said::Place(order) => {
                 let placed = book.place(step as u32, *order, |met| {
-                    if let Met::Trade {
+                    if let MatchEvent::Trade {
                         owner,
                         price,
                         quantity,

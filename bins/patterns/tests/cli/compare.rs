@@ -158,7 +158,7 @@ fn wrong_flags_are_refused_with_what_is_right() {
 fn a_private_redis_and_a_named_one_are_measured(program: &str) {
     let server = RedisServer::builder(program).start().unwrap();
     server
-        .ask(&["ACL", "SETUSER", "ann", "on", ">secret", "~*", "&*", "+@all"])
+        .command(&["ACL", "SETUSER", "ann", "on", ">secret", "~*", "&*", "+@all"])
         .unwrap();
 
     let (ended, result) = compare(&format!(
@@ -185,7 +185,7 @@ fn a_private_redis_and_a_named_one_are_measured(program: &str) {
     );
     assert_eq!(named["backend"], server.url());
 
-    let statistics = server.ask(&["INFO", "commandstats"]).unwrap().text();
+    let statistics = server.command(&["INFO", "commandstats"]).unwrap().text();
     assert!(statistics.contains("cmdstat_eval"), "{statistics}");
 
     let output = format!("{}{}{result}", ended.stdout, ended.stderr);

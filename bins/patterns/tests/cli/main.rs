@@ -282,7 +282,7 @@ async fn write_dead_letters(directory: &str) -> anyhow::Result<()> {
         }
     };
 
-    let refuse = async |order: Delivery| Err(Error::never("no\nmailbox")).context(order.place().position.1);
+    let refuse = async |order: Delivery| Err(Error::permanent("no\nmailbox")).context(order.id().position.1);
     Ok(mails.run_until(stop, refuse).await?)
 }
 

@@ -7,7 +7,7 @@ use backends::{
     Disk,
     rusqlite_0_39::rusqlite::{self, Connection, params},
 };
-use saga::{Fail, Key, StepResult, rusqlite_0_39::DiskBarrier};
+use saga::{Key, StepError, StepResult, rusqlite_0_39::DiskBarrier};
 
 use super::{INITIAL_BALANCE, Totals};
 use crate::{args::ShopArgs, order::price};
@@ -69,7 +69,7 @@ impl OnDisk {
             Ok(if is_in_stock {
                 Ok(())
             } else {
-                Err(Fail::refused("sold out"))
+                Err(StepError::refused("sold out"))
             })
         };
 
@@ -84,7 +84,7 @@ impl OnDisk {
             .await
     }
 
-    pub(super) async fn charge(&self, key: Key<'_>, customer: u64, cents: u64) -> Result<u64, Fail> {
+    pub(super) async fn charge(&self, key: Key<'_>, customer: u64, cents: u64) -> Result<u64, StepError> {
         let charge = move |connection: &Connection| {
             if !add_within_limit(
                 connection,
@@ -93,7 +93,7 @@ impl OnDisk {
                 cents.cast_signed(),
                 INITIAL_BALANCE.cast_signed(),
             )? {
-                return Ok(Err(Fail::refused("not enough money")));
+                return Ok(Err(StepError::refused("not enough money")));
             }
 
             let sql = "INSERT INTO shop_payments (cents) VALUES (?1)";

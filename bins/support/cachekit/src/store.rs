@@ -6,7 +6,10 @@ use std::{
 };
 
 use bench::{BoxError, Fact, Rng, Stage};
-use cache::{Ack, Acks, Capability, Entry, Fill, Filled, Floor, Leased, Result, Store, Token, Wish};
+use cache::{
+    Ack, Acks, Capability, Entry, Fill, FillResponse, Floor, LeaseRequest, LeaseResponse, LeaseToken, Result,
+    Store,
+};
 
 /// A store whose calls are timed. On request, it loses some of the invalidations.
 #[derive(Debug)]
@@ -117,19 +120,19 @@ impl<V: Send + Sync + 'static, T: Store<u64, V>> Store<u64, V> for TimedStore<T>
         self.reads.time(self.inner.get_many(keys)).await
     }
 
-    async fn lease(&self, key: &u64, wish: Wish) -> Result<Leased<Entry<V>>> {
+    async fn lease(&self, key: &u64, wish: LeaseRequest) -> Result<LeaseResponse<Entry<V>>> {
         self.fills.time(self.inner.lease(key, wish)).await
     }
 
-    async fn fill(&self, key: &u64, token: Token, fill: Fill<V>) -> Result<Filled> {
+    async fn fill(&self, key: &u64, token: LeaseToken, fill: Fill<V>) -> Result<FillResponse> {
         self.fills.time(self.inner.fill(key, token, fill)).await
     }
 
-    async fn renew(&self, key: &u64, token: Token, ttl: Duration) -> Result<bool> {
+    async fn renew(&self, key: &u64, token: LeaseToken, ttl: Duration) -> Result<bool> {
         self.inner.renew(key, token, ttl).await
     }
 
-    async fn release(&self, key: &u64, token: Token) -> Result<()> {
+    async fn release(&self, key: &u64, token: LeaseToken) -> Result<()> {
         self.inner.release(key, token).await
     }
 

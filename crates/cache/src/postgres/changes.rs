@@ -305,8 +305,9 @@ impl<K, V> PostgresSource<K, V> {
     async fn snapshot(&self) -> Result<Snapshot> {
         let sql = "SELECT pg_current_snapshot()::text, pg_is_in_recovery()";
         let rows = self.postgres.query(OP, sql, &[]).await?;
-        let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, OP))?;
-        Snapshot::parse(column(OP, row, 0)?, column(OP, row, 1)?).ok_or_else(|| Error::unlike(BACKEND, OP))
+        let row = rows.first().ok_or_else(|| Error::unexpected_reply(BACKEND, OP))?;
+        Snapshot::parse(column(OP, row, 0)?, column(OP, row, 1)?)
+            .ok_or_else(|| Error::unexpected_reply(BACKEND, OP))
     }
 
     async fn read_changes(&self, progress: &Progress) -> Result<Vec<Change>> {
@@ -357,7 +358,7 @@ impl<K, V> PostgresSource<K, V> {
             )
             .await?;
 
-        let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, OP))?;
+        let row = rows.first().ok_or_else(|| Error::unexpected_reply(BACKEND, OP))?;
         Ok(Triggers {
             logs_writes: column(OP, row, 0)?,
             logs_truncation: column(OP, row, 1)?,

@@ -130,7 +130,7 @@ impl Table {
         let relations = postgres
             .query(OP, RELATION, &[(&name, Type::TEXT)])
             .await
-            .map_err(Error::of_read)?;
+            .map_err(Error::mark_idempotent)?;
         let relation = relations
             .first()
             .ok_or_else(|| config_error(format!("there is no table {name}")))?;
@@ -146,7 +146,7 @@ impl Table {
         for row in postgres
             .query(OP, COLUMNS, &[(&oid, Type::OID)])
             .await
-            .map_err(Error::of_read)?
+            .map_err(Error::mark_idempotent)?
         {
             columns.insert(
                 column::<String>(OP, &row, column_field::NAME)?,

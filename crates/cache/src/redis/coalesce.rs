@@ -186,7 +186,7 @@ async fn read(connection: &RedisConnection, keys: &[Vec<u8>], uses_mget: &Atomic
         Some(Ok(Value::Array(values))) if values.len() == keys.len() => values.into_iter().map(Ok).collect(),
         // The connection has failed or timed out, as it would have for each key alone.
         Some(Err(error)) if server_code(&error).is_none() => {
-            keys.iter().map(|_| Err(error.for_another())).collect()
+            keys.iter().map(|_| Err(error.clone_without_source())).collect()
         }
         // The server has refused the command, perhaps for only one of its keys.
         reply => {

@@ -88,7 +88,7 @@ async fn lead<K: Eq + Hash, V: Clone, E>(
     if leader.has_followers() {
         leader.finish(match &loaded {
             Ok((value, step)) => FlightResult::Value(Some(value.clone()), *step),
-            Err(_) => FlightResult::Failed(Arc::new(Error::later("the load failed"))),
+            Err(_) => FlightResult::Failed(Arc::new(Error::transient("the load failed"))),
         });
     }
 

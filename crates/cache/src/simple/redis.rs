@@ -240,7 +240,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Entr
             match cache.invalidate(&key, Floor::UNKNOWN).await {
                 Ok(_) => Ok(()),
                 Err(WriteError::Closed(error) | WriteError::NotInvalidated { error, .. }) => Err(error),
-                Err(other) => Err(Error::later(other)),
+                Err(other) => Err(Error::transient(other)),
             }
         }))
     }

@@ -62,7 +62,7 @@ impl Disk {
     /// [`Unavailable`](backends::ErrorKind::Unavailable) if another queue is open in the directory, since
     /// both would send the same messages; errors of the directory.
     pub async fn open(directory: backends::Disk, settings: Settings, clock: Arc<dyn Clock>) -> Result<Self> {
-        let lock = ownership::lock(directory.folder(), LOCK, "the notifications")?;
+        let lock = ownership::lock(directory.directory(), LOCK, "the notifications")?;
         directory.migrate("notification", rows::STEPS).await?;
         let stored = directory.read("open", rows::load).await?;
 

@@ -106,7 +106,7 @@ async fn stand_by(disk: &backends::Disk, name: &str) -> Result<super::Disk> {
     use super::{Disk, Settings, disk::LOCK, telemetry};
 
     let open = || Disk::open(disk.clone(), Settings::default(), Arc::new(clock::WallClock));
-    let on_wait = || telemetry::standing_by(name, ownership::holder(disk.folder(), LOCK).as_deref());
+    let on_wait = || telemetry::standing_by(name, ownership::holder(disk.directory(), LOCK).as_deref());
     ownership::stand_by(open, on_wait).await
 }
 

@@ -19,7 +19,7 @@ use axum::{
 };
 use backends::Result;
 use parking_lot::Mutex;
-use rate_limiter::{Ask, Decision, Limit, Quota, RateLimiter, tower::ClientIp};
+use rate_limiter::{Decision, Limit, Quota, RateLimiter, tower::ClientIp};
 use url::form_urlencoded;
 
 use crate::{
@@ -238,7 +238,10 @@ impl Access {
     pub fn may_guess(&self, client: Option<IpAddr>) -> Result<(), Problem> {
         let Some(client) = client else { return Ok(()) };
         let limit = self.guesses.limit();
-        let outcome = self.guesses.store().try_ask(&client, limit, Ask::Peek(1))?;
+        let outcome = self
+            .guesses
+            .store()
+            .try_decide(&client, limit, rate_limiter::Request::Peek(1))?;
 
         match outcome.decision {
             Decision::Denied { retry_after } => Err(Problem::too_many("too many wrong guesses", retry_after)),

@@ -82,10 +82,12 @@ impl PostgresStore {
         let rows = postgres
             .query("open", select, &[(&name, Type::TEXT)])
             .await
-            .map_err(Error::of_read)?;
-        let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, "open"))?;
+            .map_err(Error::mark_idempotent)?;
+        let row = rows
+            .first()
+            .ok_or_else(|| Error::unexpected_reply(BACKEND, "open"))?;
         let key = column::<&[u8]>("open", row, 1)?.try_into();
-        let key = key.map_err(|_| Error::unlike(BACKEND, "open"))?;
+        let key = key.map_err(|_| Error::unexpected_reply(BACKEND, "open"))?;
 
         Ok(Self {
             store: column("open", row, 0)?,
@@ -129,7 +131,9 @@ impl PostgresStore {
                         &[(&NUMBERS_PER_RANGE.cast_signed(), Type::INT8)],
                     )
                     .await?;
-                let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, "create"))?;
+                let row = rows
+                    .first()
+                    .ok_or_else(|| Error::unexpected_reply(BACKEND, "create"))?;
                 let end = column::<i64>("create", row, 0)?.unsigned_abs();
 
                 *numbers = end.saturating_sub(NUMBERS_PER_RANGE)..end;
@@ -151,7 +155,10 @@ impl PostgresStore {
         );
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
         let values: [Value<'_>; 3] = [(&owner, Type::TEXT), (&before, Type::INT8), (&limit, Type::INT8)];
-        let rows = self.query("list", &sql, &values).await.map_err(Error::of_read)?;
+        let rows = self
+            .query("list", &sql, &values)
+            .await
+            .map_err(Error::mark_idempotent)?;
 
         rows.iter()
             .map(|row| Ok((column("list", row, 8)?, parse_link("list", row)?)))
@@ -166,7 +173,10 @@ impl PostgresStore {
 
         let sql = "SELECT place FROM patterns.short_links1 WHERE store = $1 AND code = $2 AND owner = $3";
         let values: [Value<'_>; 2] = [(&code.as_str(), Type::TEXT), (&owner, Type::TEXT)];
-        let rows = self.query("list", sql, &values).await.map_err(Error::of_read)?;
+        let rows = self
+            .query("list", sql, &values)
+            .await
+            .map_err(Error::mark_idempotent)?;
         rows.first().map(|row| column("list", row, 0)).transpose()
     }
 }
@@ -193,7 +203,7 @@ fn parse_link(op: &'static str, row: &Row) -> Result<Arc<DetailedLink>> {
 }
 
 fn parse_code(op: &'static str, row: &Row, index: usize) -> Result<Code> {
-    Code::new(column(op, row, index)?).ok_or_else(|| Error::unlike(BACKEND, op))
+    Code::new(column(op, row, index)?).ok_or_else(|| Error::unexpected_reply(BACKEND, op))
 }
 
 fn parse_clicks(row: &Row) -> Result<Clicks> {
@@ -238,14 +248,16 @@ impl Store for PostgresStore {
             let sql = "SELECT outcome, code FROM patterns.short_create1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)";
             let rows = self.query("create", sql, &values).await?;
 
-            let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, "create"))?;
+            let row = rows
+                .first()
+                .ok_or_else(|| Error::unexpected_reply(BACKEND, "create"))?;
             return Ok(match column::<i32>("create", row, 0)? {
                 outcome::NEW => Created::New(parse_code("create", row, 1)?),
                 outcome::SAME => Created::Same(parse_code("create", row, 1)?),
                 outcome::ALIAS_TAKEN => Created::AliasTaken,
                 outcome::REQUEST_DIFFERS => Created::RequestDiffers,
                 outcome::CODE_IS_ALIAS => continue,
-                _ => return Err(Error::unlike(BACKEND, "create")),
+                _ => return Err(Error::unexpected_reply(BACKEND, "create")),
             });
         }
     }
@@ -285,7 +297,7 @@ impl Store for PostgresStore {
         let rows = self
             .query("find", &sql, &[(&code.as_str(), Type::TEXT)])
             .await
-            .map_err(Error::of_read)?;
+            .map_err(Error::mark_idempotent)?;
         rows.first().map(|row| parse_link("find", row)).transpose()
     }
 
@@ -340,7 +352,10 @@ impl Store for PostgresStore {
 
     async fn owners(&self) -> Result<Vec<Box<str>>> {
         let sql = "SELECT DISTINCT owner FROM patterns.short_links1 WHERE store = $1 AND NOT is_removed";
-        let rows = self.query("owners", sql, &[]).await.map_err(Error::of_read)?;
+        let rows = self
+            .query("owners", sql, &[])
+            .await
+            .map_err(Error::mark_idempotent)?;
         rows.iter()
             .map(|row| Ok(column::<&str>("owners", row, 0)?.into()))
             .collect()
@@ -355,7 +370,9 @@ impl Store for PostgresStore {
             .query("reassign", sql, &[(&from, Type::TEXT), (&to, Type::TEXT)])
             .await?;
 
-        let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, "reassign"))?;
+        let row = rows
+            .first()
+            .ok_or_else(|| Error::unexpected_reply(BACKEND, "reassign"))?;
         Ok(column::<i64>("reassign", row, 0)?.unsigned_abs())
     }
 
@@ -412,7 +429,10 @@ impl ClickStore for PostgresStore {
         let sql = "SELECT hour, referrer, clicks FROM patterns.short_clicks1
              WHERE store = $1 AND code = $2 AND hour >= $3 ORDER BY hour, referrer";
         let values: [Value<'_>; 2] = [(&code.as_str(), Type::TEXT), (&i64::from(hour), Type::INT8)];
-        let rows = self.query("clicks", sql, &values).await.map_err(Error::of_read)?;
+        let rows = self
+            .query("clicks", sql, &values)
+            .await
+            .map_err(Error::mark_idempotent)?;
 
         rows.iter().map(parse_clicks).collect()
     }
@@ -422,7 +442,10 @@ impl ClickStore for PostgresStore {
                 (SELECT count(DISTINCT writer) FROM patterns.short_batches1 WHERE store = $1 AND NOT is_last)
              FROM patterns.short_totals1 WHERE store = $1";
 
-        let rows = self.query("totals", sql, &[]).await.map_err(Error::of_read)?;
+        let rows = self
+            .query("totals", sql, &[])
+            .await
+            .map_err(Error::mark_idempotent)?;
         let Some(row) = rows.first() else {
             return Ok(ClickTotals::default());
         };

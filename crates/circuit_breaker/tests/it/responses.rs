@@ -47,11 +47,11 @@ async fn a_failed_call_is_502_and_a_rejected_one_says_when_to_retry() {
 
 #[tokio::test]
 async fn a_client_reads_its_own_mistakes_but_not_those_of_the_server() {
-    let invalid = Error::never("no such seat").into_response();
+    let invalid = Error::permanent("no such seat").into_response();
     assert_eq!(invalid.status(), 400);
     assert_eq!(body(invalid).await, "no such seat (invalid)");
 
-    let unavailable = Error::later("10.0.0.7 is down").into_response();
+    let unavailable = Error::transient("10.0.0.7 is down").into_response();
     assert_eq!(unavailable.status(), 503);
     assert_eq!(body(unavailable).await, "Service Unavailable");
 }

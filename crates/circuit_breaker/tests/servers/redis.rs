@@ -36,7 +36,7 @@ pub(crate) fn trials() -> Trials {
                 .chain(RIGHTS.split_whitespace())
                 .collect();
 
-            server.ask(&words)?;
+            server.command(&words)?;
             let url = format!("redis://app:secret@{}", server.addr());
             let redis = Redis::connect(&Config::parse(&url)?.request_timeout(TIMEOUT)).await?;
             compare(*seed, redis, "shop").await

@@ -30,7 +30,7 @@ impl IntoResponse for AppendError {
 
 #[test]
 fn a_client_learns_whose_fault_it_was() {
-    let failed = CommandError::<&str>::Failed(crate::Error::later("the store is down"));
+    let failed = CommandError::<&str>::Failed(crate::Error::transient("the store is down"));
     assert_eq!(failed.into_response().status(), 503);
     assert_eq!(CommandError::Refused("sold out").into_response().status(), 400);
     assert_eq!(AppendError::Conflict { version: 3 }.into_response().status(), 409);

@@ -72,7 +72,7 @@ impl Partition {
         let ends =
             self.consumer
                 .fetch_watermarks(&self.topic, self.shard.cast_signed(), self.request_timeout);
-        ends.map_err(|error| kafka_error("read", error).of_read())
+        ends.map_err(|error| kafka_error("read", error).mark_idempotent())
     }
 
     /// Continues at this offset.
@@ -90,7 +90,7 @@ impl Partition {
             let mut partitions = TopicPartitionList::new();
             let added = partitions.add_partition_offset(&self.topic, partition, target);
             let assigned = added.and_then(|()| self.consumer.assign(&partitions));
-            assigned.map_err(|error| kafka_error("read", error).of_read())?;
+            assigned.map_err(|error| kafka_error("read", error).mark_idempotent())?;
         }
 
         self.next = offset;
@@ -109,13 +109,13 @@ impl Partition {
                     continue;
                 }
                 let text = "the brokers sent no record in time";
-                return Err(Error::new(ErrorKind::Timeout, BACKEND, "read", text).of_read());
+                return Err(Error::new(ErrorKind::Timeout, BACKEND, "read", text).mark_idempotent());
             };
 
             let message = match message {
                 Ok(message) => message,
                 Err(error) if is_harmless(&error) => continue,
-                Err(error) => return Err(kafka_error("read", error).of_read()),
+                Err(error) => return Err(kafka_error("read", error).mark_idempotent()),
             };
 
             // A record that was fetched before the last seek.
@@ -237,5 +237,5 @@ pub(super) async fn blocking<T: Send + 'static>(
 ) -> Result<T> {
     tokio::task::spawn_blocking(read)
         .await
-        .unwrap_or_else(|_| Err(kafka_error("read", KafkaError::Canceled).of_read()))
+        .unwrap_or_else(|_| Err(kafka_error("read", KafkaError::Canceled).mark_idempotent()))
 }

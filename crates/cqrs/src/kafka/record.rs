@@ -85,7 +85,7 @@ fn add(record: &mut Vec<u8>, event: &Recorded<'_>) {
 /// Returns the events of a record, or `None` if the format is another one.
 pub(super) fn read(shard: u32, message: &BorrowedMessage<'_>) -> Option<Batch> {
     let record = Record::of(message);
-    let metadata = record.fields().find(|(name, _)| *name == METADATA.as_bytes());
+    let metadata = record.headers().find(|(name, _)| *name == METADATA.as_bytes());
     parse(shard, record.payload(), metadata.map(|(_, value)| value))
 }
 

@@ -8,8 +8,8 @@ use std::{sync::Arc, time::Duration};
 use backends::{
     Backoff, Error, ErrorKind, Kafka, Result,
     rdkafka_0_39::{
-        confirmed, kafka_error,
-        kit::{Shape, Topic, drop_later},
+        confirmed_offset, kafka_error,
+        kit::{Topic, TopicSpec, drop_later},
     },
 };
 use futures_util::future::try_join_all;
@@ -90,7 +90,7 @@ impl KafkaRelay {
             ("max.message.bytes", &*max_bytes),
         ];
 
-        let shape = Shape {
+        let shape = TopicSpec {
             partitions: shards,
             replicas: -1,
             settings: &settings,
@@ -254,7 +254,7 @@ impl KafkaRelay {
     async fn end(&self, shard: u32) -> Result<TopicEnd> {
         let config = config(self.kafka.client_config(), &self.topic);
         let topic = self.topic.clone();
-        let request_timeout = self.kafka.request_deadline();
+        let request_timeout = self.kafka.request_timeout();
         let read = move || Partition::new(&config, &topic, shard, request_timeout)?.last();
 
         let (offset, copied) = blocking(read).await?;
@@ -289,7 +289,7 @@ impl KafkaRelay {
             .set("enable.idempotence", "true")
             .set(
                 "message.timeout.ms",
-                self.kafka.request_deadline().as_millis().max(1).to_string(),
+                self.kafka.request_timeout().as_millis().max(1).to_string(),
             )
             .set("message.max.bytes", record::MAX_BYTES.to_string())
             .set("linger.ms", "0");
@@ -311,7 +311,7 @@ impl Sender {
         let stored = producer.send(record, Timeout::Never).await;
         let stored = stored
             .map_err(|(error, _)| error)
-            .and_then(|stored| confirmed(stored.offset));
+            .and_then(|stored| confirmed_offset(stored.offset));
 
         stored
             .map(u64::cast_signed)

@@ -72,7 +72,7 @@ impl Tail {
             match consumer.recv().await {
                 Ok(message) => self.take(&message),
                 Err(error) if is_harmless(&error) => {}
-                Err(error) => *self.fault.lock() = Some(kafka_error("read", error).of_read()),
+                Err(error) => *self.fault.lock() = Some(kafka_error("read", error).mark_idempotent()),
             }
             self.notifier.notify();
         }

@@ -136,7 +136,7 @@ impl<'a> AppendBatch<'a> {
     /// The results of the appends, in order.
     fn responses(&self, rows: &[Row]) -> Result<Vec<Response>> {
         if rows.len() != self.streams.len() {
-            return Err(Error::unlike(BACKEND, "append").with_retry(Retry::Ambiguous));
+            return Err(Error::unexpected_reply(BACKEND, "append").with_retry(Retry::Ambiguous));
         }
 
         let mut responses = Vec::with_capacity(rows.len());
@@ -165,7 +165,7 @@ impl<'a> AppendBatch<'a> {
                     .commands
                     .get(first_command + ordinal - 1)
                     .and_then(|id| id.as_slice().try_into().ok())
-                    .ok_or_else(|| Error::unlike(BACKEND, "append"))?;
+                    .ok_or_else(|| Error::unexpected_reply(BACKEND, "append"))?;
                 let command = crate::CommandId(u128::from_be_bytes(id));
                 Ok(Err(AppendError::Repeated { command, first: last }))
             }

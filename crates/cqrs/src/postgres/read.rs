@@ -92,7 +92,9 @@ impl<'a> Read<'a> {
 
     /// The events in the rows that the statement has returned.
     pub(super) fn batch(&self, rows: &[Row]) -> Result<Batch> {
-        let first = rows.first().ok_or_else(|| Error::unlike(BACKEND, "read"))?;
+        let first = rows
+            .first()
+            .ok_or_else(|| Error::unexpected_reply(BACKEND, "read"))?;
         let server = NonZeroU64::new(unsigned(first, col::SERVER)?);
         let has_events = column::<Option<i64>>("read", first, col::NUMBER)?.is_some();
         let rows = if has_events { rows } else { &[] };
@@ -167,9 +169,13 @@ impl Inner {
                 .postgres
                 .query("read", sql, &read.values()[..2])
                 .await
-                .map_err(Error::of_read)?;
+                .map_err(Error::mark_idempotent)?;
 
-            let end = unsigned(rows.first().ok_or_else(|| Error::unlike(BACKEND, "read"))?, 0)?;
+            let end = unsigned(
+                rows.first()
+                    .ok_or_else(|| Error::unexpected_reply(BACKEND, "read"))?,
+                0,
+            )?;
             if after > end {
                 return Err(lost(&format!("the stream {stream}"), end, after));
             }
@@ -192,7 +198,7 @@ impl Inner {
             .query("news", &sql, &[(&self.store, Type::INT4)])
             .await;
 
-        for row in rows.map_err(Error::of_read)? {
+        for row in rows.map_err(Error::mark_idempotent)? {
             let shard = column::<i32>("news", &row, 0)?.cast_unsigned();
             if let Some(before) = before.get(shard as usize) {
                 self.ends.apply_reply(shard, *before, unsigned(&row, 1)?);
@@ -206,7 +212,7 @@ impl Inner {
 
     async fn read(&self, read: &Read<'_>) -> Result<Batch> {
         let rows = self.postgres.query("read", &read.sql(), &read.values()).await;
-        read.batch(&rows.map_err(Error::of_read)?)
+        read.batch(&rows.map_err(Error::mark_idempotent)?)
     }
 }
 

@@ -182,5 +182,5 @@ impl Row {
 /// The error for a batch that cannot be read.
 #[cold]
 pub(super) fn damaged() -> Error {
-    Error::unlike(BACKEND, "read")
+    Error::unexpected_reply(BACKEND, "read")
 }

@@ -88,7 +88,7 @@ impl Tables {
         if let Err(error) = begun
             && error.kind() != ErrorKind::Conflict
         {
-            return Err(error.of_read());
+            return Err(error.mark_idempotent());
         }
 
         let found = registers::load(&tables, name).await?;
@@ -98,7 +98,7 @@ impl Tables {
 
         let shards = found.and_then(|(_, shards)| Some(u32::from_be_bytes(shards.try_into().ok()?)));
         let (Some((number, _)), Some(shards)) = (found, shards) else {
-            return Err(Error::unlike(BACKEND, "open"));
+            return Err(Error::unexpected_reply(BACKEND, "open"));
         };
 
         tables.store = i64::from_be_bytes(*number);

@@ -123,8 +123,8 @@ impl Reaction for Broker {
         match self.0.handle(amount as usize - 1, None).await {
             Outcome::Done => Ok(()),
             // This parks the stream until a replay or a restart.
-            _ if amount.is_multiple_of(4) => Err(Error::never("the message is refused")),
-            _ => Err(Error::later("the broker is down")),
+            _ if amount.is_multiple_of(4) => Err(Error::permanent("the message is refused")),
+            _ => Err(Error::transient("the broker is down")),
         }
     }
 }

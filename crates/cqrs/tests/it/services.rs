@@ -68,7 +68,7 @@ fn a_refused_command_stays_a_refusal_inside_of_anyhow() {
     };
 
     assert!(is_refusal(CommandError::Refused("sold out")));
-    assert!(!is_refusal(CommandError::Failed(cqrs::Error::later(
+    assert!(!is_refusal(CommandError::Failed(cqrs::Error::transient(
         "the store is down"
     ))));
 }

@@ -337,7 +337,7 @@ fn missing_ack(ack: Ack, acknowledged: &Acknowledged) -> Option<String> {
     } = *acknowledged;
 
     match ack {
-        _ if ack.is_given(replicas, fsynced) => None,
+        _ if ack.is_satisfied(replicas, fsynced) => None,
         Ack::Fsync {
             local,
             replicas: wanted,

@@ -87,7 +87,7 @@ fn push_results(results: &mut Vec<Result<Response>>, call: Call<'_>, reply: Resu
         // The server has refused the whole call, perhaps because of one key.
         Err(error) if error.retry() == Retry::Never || is_unknown_script(&error) => {}
         // The call may have been executed, so it must not be repeated.
-        Err(error) => results.extend(call.iter().map(|_| Err(error.for_another()))),
+        Err(error) => results.extend(call.iter().map(|_| Err(error.clone_without_source()))),
     }
 }
 

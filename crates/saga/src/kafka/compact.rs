@@ -17,7 +17,7 @@ impl TopicLog {
     /// Writes a copy of all sagas, and deletes the records before it.
     pub(super) async fn compact(&self, op: &'static str) -> Result<()> {
         let Response::Marked(mark, stored) = self.send(op, Command::Mark).await? else {
-            return Err(Error::unlike(BACKEND, op));
+            return Err(Error::unexpected_reply(BACKEND, op));
         };
 
         for sagas in CopyParts::of(&stored, PART_BYTES) {
@@ -39,7 +39,7 @@ impl TopicLog {
             op: "forget",
             name: &self.topic,
         }
-        .cut_off(mark)
+        .delete_records_before(mark)
         .await
     }
 }

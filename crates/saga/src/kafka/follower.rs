@@ -7,7 +7,7 @@ use std::{sync::Arc, thread, time::Duration};
 
 use backends::{
     ErrorKind, Result,
-    rdkafka_0_39::{Fetched, Record, kit::Topic},
+    rdkafka_0_39::{Record, RecordQueue, kit::Topic},
 };
 use rdkafka::{Offset, consumer::DefaultConsumerContext, types::RDKafkaErrorCode as Code};
 use tokio::{sync::watch, time::Instant};
@@ -25,7 +25,7 @@ const IDLE_SLEEP: Duration = Duration::from_millis(100);
 const MAX_BATCH: usize = 1_000;
 
 pub(super) struct Follower {
-    fetched: Fetched<DefaultConsumerContext>,
+    fetched: RecordQueue<DefaultConsumerContext>,
     shared: Arc<TopicLog>,
     /// Dropped last: when the channel closes, everything else is gone.
     progress: watch::Sender<Progress>,

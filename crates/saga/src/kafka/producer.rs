@@ -10,7 +10,7 @@ pub(super) fn producer(kafka: &Kafka) -> Result<Producer> {
         .set("enable.idempotence", "true")
         .set(
             "message.timeout.ms",
-            kafka.request_deadline().as_millis().max(1).to_string(),
+            kafka.request_timeout().as_millis().max(1).to_string(),
         )
         // Records that arrive during a request are sent together in the next one. With a second request in
         // flight, the broker would still handle them in turn, and might lose records of a new topic.

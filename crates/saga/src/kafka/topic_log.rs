@@ -17,7 +17,7 @@ use std::{
 
 use backends::{
     Error, ErrorKind, Kafka, Result, Retry,
-    rdkafka_0_39::{Producer, confirmed, kafka_error},
+    rdkafka_0_39::{Producer, confirmed_offset, kafka_error},
 };
 use parking_lot::Mutex;
 use rdkafka::{
@@ -130,7 +130,7 @@ impl TopicLog {
     /// Sends a command, and waits for its response.
     pub(super) async fn send(&self, op: &'static str, command: Command<'_>) -> Result<Response> {
         self.check(op)?;
-        let until = Instant::now() + self.kafka.request_deadline();
+        let until = Instant::now() + self.kafka.request_timeout();
         let mut caller = self.waiting.enter();
         let record = command.write(Ticket {
             writer: self.writer,
@@ -144,7 +144,7 @@ impl TopicLog {
 
             let delivery = self.producer.send(op, record).await?;
             match delivery.await {
-                Ok(Ok(stored)) => confirmed(stored.offset).map_err(|error| kafka_error(op, error))?,
+                Ok(Ok(stored)) => confirmed_offset(stored.offset).map_err(|error| kafka_error(op, error))?,
                 Ok(Err((error, _))) => return Err(kafka_error(op, error)),
                 Err(_) => return Err(closed(BACKEND, op).with_retry(Retry::Ambiguous)),
             };
@@ -162,23 +162,23 @@ impl TopicLog {
     /// Waits until all records are applied that were acknowledged before this call.
     pub(super) async fn catch_up(&self, op: &'static str) -> Result<()> {
         self.check(op)?;
-        let caught_up = timeout(self.kafka.request_deadline(), self.follow(op)).await;
+        let caught_up = timeout(self.kafka.request_timeout(), self.follow(op)).await;
         caught_up
             .unwrap_or_else(|_| Err(self.timeout_error(op)))
-            .map_err(Error::of_read)
+            .map_err(Error::mark_idempotent)
     }
 
     /// Starts the thread, and waits until it has applied all records that were stored before this call. Times
     /// out only if no more arrive.
     pub(super) async fn read_all(self: &Arc<Self>, sender: watch::Sender<Progress>) -> Result<()> {
         let op = "open";
-        let until = Instant::now() + self.kafka.request_deadline();
+        let until = Instant::now() + self.kafka.request_timeout();
         let offsets_consumer = self
             .offsets_consumer
             .lock()
             .clone()
             .ok_or_else(|| self.ended(op))?;
-        let failed = |error| kafka_error(op, error).of_read();
+        let failed = |error| kafka_error(op, error).mark_idempotent();
         ends::find_leader(&offsets_consumer, &self.topic, until)
             .await
             .map_err(failed)?;
@@ -193,13 +193,13 @@ impl TopicLog {
         }
 
         Follower::start(Arc::clone(self), begin, sender)?;
-        self.follow(op).await.map_err(Error::of_read)
+        self.follow(op).await.map_err(Error::mark_idempotent)
     }
 
     /// Waits until all records are applied that are stored now. Times out only if no more arrive.
     async fn follow(&self, op: &'static str) -> Result<()> {
         let mut progress = self.progress.clone();
-        let request_timeout = self.kafka.request_deadline();
+        let request_timeout = self.kafka.request_timeout();
 
         loop {
             let before = *progress.borrow();
@@ -275,14 +275,14 @@ impl TopicLog {
     }
 
     async fn fetch_end(&self, op: &'static str) -> Result<u64> {
-        let until = Instant::now() + self.kafka.request_deadline();
+        let until = Instant::now() + self.kafka.request_timeout();
         let offsets_consumer = self
             .offsets_consumer
             .lock()
             .clone()
             .ok_or_else(|| self.ended(op))?;
         let end = self.ends.fetch(&offsets_consumer, &self.topic, until).await;
-        end.map_err(|error| kafka_error(op, error).of_read())
+        end.map_err(|error| kafka_error(op, error).mark_idempotent())
     }
 
     fn failure(&self, op: &'static str) -> Option<Error> {

@@ -195,7 +195,7 @@ impl Inner {
         // The write is idempotent.
         written
             .map(drop)
-            .map_err(|error| cql_error(context.op, error).of_read())
+            .map_err(|error| cql_error(context.op, error).mark_idempotent())
     }
 
     /// Removes an entry.
@@ -212,7 +212,7 @@ impl Inner {
             .await;
         removed
             .map(drop)
-            .map_err(|error| cql_error(context.op, error).of_read())
+            .map_err(|error| cql_error(context.op, error).mark_idempotent())
     }
 
     /// Removes a part from a list.

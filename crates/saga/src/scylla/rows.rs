@@ -195,12 +195,12 @@ impl CallContext<'_> {
         values: impl ::scylla::serialize::row::SerializeRow,
     ) -> Result<QueryRowsResult> {
         let rows = self.session.execute_unpaged(statement, values).await;
-        let rows = rows.map_err(|error| cql_error(self.op, error).of_read())?;
+        let rows = rows.map_err(|error| cql_error(self.op, error).mark_idempotent())?;
         rows.into_rows_result().map_err(|_| self.unexpected_reply())
     }
 
     fn unexpected_reply(&self) -> Error {
-        Error::unlike(BACKEND, self.op)
+        Error::unexpected_reply(BACKEND, self.op)
     }
 }
 

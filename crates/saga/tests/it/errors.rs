@@ -36,14 +36,14 @@ fn wrapped(error: fn() -> Error) -> [StepError; 7] {
 
 #[test]
 fn never_and_later_keep_their_meaning_in_every_wrapper() {
-    for fail in wrapped(|| Error::never("declined")) {
+    for fail in wrapped(|| Error::permanent("declined")) {
         assert!(
             matches!(&fail, StepError::Refused(why) if why.ends_with("declined (invalid)")),
             "{fail:?}"
         );
     }
 
-    for fail in wrapped(|| Error::later("busy").with_source(Error::never("declined"))) {
+    for fail in wrapped(|| Error::transient("busy").with_source(Error::permanent("declined"))) {
         assert!(
             matches!(&fail, StepError::Unknown(why) if why.contains("busy")),
             "{fail:?}"
@@ -59,11 +59,11 @@ fn other_errors_are_unknown_and_keep_their_causes() {
         StepError::Unknown("charging: reset".to_owned())
     );
 
-    let quoted = anyhow!("paid, but {}", Error::never("no receipt"));
+    let quoted = anyhow!("paid, but {}", Error::permanent("no receipt"));
     assert!(matches!(StepError::from(quoted), StepError::Unknown(_)));
 
     assert!(matches!(
-        StepError::unknown(anyhow!(Error::never("declined"))),
+        StepError::unknown(anyhow!(Error::permanent("declined"))),
         StepError::Unknown(_)
     ));
 }
@@ -75,7 +75,7 @@ fn an_error_type_of_the_service_is_no_refusal_because_of_its_source() {
     }
 
     let text = String::from("paid");
-    let fail = convert(AfterPayment(&text, Rc::new(Error::never("no receipt"))));
+    let fail = convert(AfterPayment(&text, Rc::new(Error::permanent("no receipt"))));
     assert_eq!(
         fail,
         Err(StepError::Unknown("paid: no receipt (invalid)".to_owned()))
@@ -94,8 +94,8 @@ async fn a_step_is_compensated_unless_its_anyhow_error_is_a_refusal() {
         Ok(())
     }
 
-    let declines: fn() -> anyhow::Result<()> = || Err(Error::never("declined").into());
-    let is_away: fn() -> anyhow::Result<()> = || Err(Error::later("no answer").into());
+    let declines: fn() -> anyhow::Result<()> = || Err(Error::permanent("declined").into());
+    let is_away: fn() -> anyhow::Result<()> = || Err(Error::transient("no answer").into());
 
     for (bank, needs_refund) in [(declines, false), (is_away, true)] {
         let saga = Saga::new([step("charge", charge, refund)]);

@@ -335,13 +335,13 @@ async fn an_invalid_request_refuses_the_step_at_once_and_a_store_that_is_away_do
         (cause, calls.join(", "))
     };
 
-    let (cause, calls) = calls_after(|| saga::Error::never("no such account").into()).await;
+    let (cause, calls) = calls_after(|| saga::Error::permanent("no such account").into()).await;
     assert_eq!(cause.to_string(), "charge refused: no such account (invalid)");
     assert_eq!(calls, "reserve, charge, undo reserve");
 
     let retried = "reserve, charge, charge, charge, undo charge, undo reserve";
     assert_eq!(
-        calls_after(|| saga::Error::later("the bank is away").into())
+        calls_after(|| saga::Error::transient("the bank is away").into())
             .await
             .1,
         retried
@@ -349,7 +349,7 @@ async fn an_invalid_request_refuses_the_step_at_once_and_a_store_that_is_away_do
 
     // The step has had an effect before that.
     assert_eq!(
-        calls_after(|| StepError::unknown(saga::Error::never("no such account")))
+        calls_after(|| StepError::unknown(saga::Error::permanent("no such account")))
             .await
             .1,
         retried

@@ -83,10 +83,10 @@ async fn narrow(program: String) -> Result<(), Failed> {
         .chain(RIGHTS.split_whitespace())
         .collect();
 
-    server.ask(&words)?;
+    server.command(&words)?;
     let config = Config::parse(&format!("redis://app:secret@{}", server.addr()))?;
     let log = RedisLog::open(Redis::connect(&config).await?, "orders")?;
-    server.ask(&["ACL", "SETUSER", "app", "-hset"])?;
+    server.command(&["ACL", "SETUSER", "app", "-hset"])?;
 
     let refused = log
         .begin(&"left".into(), &lease(9), b"refused", 1)
@@ -94,7 +94,7 @@ async fn narrow(program: String) -> Result<(), Failed> {
         .unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Invalid, "{refused}");
     assert_eq!(log.list(ListFilter::All, None, 10).await?, [], "it has not begun");
-    server.ask(&["ACL", "SETUSER", "app", "+hset"])?;
+    server.command(&["ACL", "SETUSER", "app", "+hset"])?;
 
     for id in ["ended", "parked", "left"] {
         assert!(log.begin(&id.into(), &lease(9), b"first", 1).await?);
@@ -138,7 +138,7 @@ async fn narrow(program: String) -> Result<(), Failed> {
     assert_eq!(log.list(ListFilter::All, None, 10).await?.len(), 3);
     assert_eq!(log.forget(100, 10).await?, 1);
     log.remove().await?;
-    assert_eq!(server.ask(&["DBSIZE"])?.integer(), Some(0), "nothing is left");
+    assert_eq!(server.command(&["DBSIZE"])?.integer(), Some(0), "nothing is left");
     Ok(())
 }
 

@@ -23,7 +23,7 @@ impl Inner {
     /// How many records a group has not handled, and whether it has committed any offset.
     pub(super) fn waiting(&self, group: &str) -> KafkaResult<(u64, bool)> {
         let consumer: BaseConsumer = self.consumer_config(group).create()?;
-        let deadline = self.kafka.request_deadline();
+        let deadline = self.kafka.request_timeout();
         let mut list = TopicPartitionList::new();
         for partition in 0..self.partitions {
             list.add_partition(&self.name, partition as i32);
@@ -52,7 +52,7 @@ impl Inner {
         let shared = Arc::clone(self);
         let list = move || {
             let consumer: BaseConsumer = shared.kafka.client_config().create()?;
-            let found = consumer.fetch_group_list(None, shared.kafka.request_deadline())?;
+            let found = consumer.fetch_group_list(None, shared.kafka.request_timeout())?;
             let mut all = Vec::new();
             let prefix = format!("{}.", shared.name);
 

@@ -325,7 +325,7 @@ impl KafkaMember {
                 self.batch.add(
                     record.key().unwrap_or_default(),
                     record.payload(),
-                    record.fields(),
+                    record.headers(),
                 );
                 batched.push((EntryId::at_offset(partition as u32, offset), tries));
             }

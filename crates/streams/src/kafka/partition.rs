@@ -9,7 +9,7 @@ use std::{fmt::Write as _, sync::Arc, time::Duration};
 use backends::{
     Error, ErrorKind,
     rdkafka_0_39::{
-        Fetched as RecordQueue, Record,
+        Record, RecordQueue,
         kit::{PartitionReader, Rebalances},
     },
 };

@@ -48,7 +48,7 @@ pub(super) fn take_over(
     }
 
     let committed =
-        consumer.committed_offsets(partition_list(topic, partitions), stream.kafka.request_deadline())?;
+        consumer.committed_offsets(partition_list(topic, partitions), stream.kafka.request_timeout())?;
     let mut offsets_with_epoch = TopicPartitionList::new();
     let mut epochs = Vec::new();
 

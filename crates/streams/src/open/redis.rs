@@ -47,7 +47,7 @@ async fn existing<'a>(redis: &Redis, names: &'a [String]) -> Result<Option<&'a S
         match reply {
             Ok(Reply::Value(Value::BulkString(_))) => return Ok(Some(name)),
             // A key of another type, or one without permission, is refused for good.
-            Err(error) if error.retry() != Retry::Never => return Err(error.of_read()),
+            Err(error) if error.retry() != Retry::Never => return Err(error.mark_idempotent()),
             _ => {}
         }
     }

@@ -17,7 +17,7 @@ use backends::{
     Error, ErrorKind, Result, Retry,
     queue::{Full, Queue, Worker, abandoned},
     tokio_postgres_0_7::{
-        Value, column, part_of,
+        Value, column, shard_of,
         tokio_postgres::{Row, types::Type},
     },
 };
@@ -199,7 +199,7 @@ impl Inner {
                 Ok(ids) => ids,
                 Err(error) => {
                     for index in indexes {
-                        written[index].1 = Some(Err(error.for_another()));
+                        written[index].1 = Some(Err(error.clone_without_source()));
                     }
                     return written;
                 }
@@ -319,7 +319,7 @@ impl Inner {
     fn partition_of(&self, record: &Record) -> Option<i32> {
         record
             .key()
-            .map(|key| part_of(key, self.partitions).cast_signed())
+            .map(|key| shard_of(key, self.partitions).cast_signed())
     }
 
     /// The partition for the records of a batch that have no key: one for all, since each takes a lock.
@@ -375,7 +375,7 @@ impl<'a> Batch<'a> {
     /// The ids of the records, after a function that leaves no partition out.
     fn all_ids(&self, rows: &[Row]) -> Result<Vec<EntryId>> {
         let ids: Option<Vec<EntryId>> = self.ids(rows)?.into_iter().collect();
-        ids.ok_or_else(|| Error::unlike(BACKEND, "append").with_retry(Retry::Ambiguous))
+        ids.ok_or_else(|| Error::unexpected_reply(BACKEND, "append").with_retry(Retry::Ambiguous))
     }
 }
 

@@ -195,7 +195,7 @@ impl PostgresMember {
             .shared
             .query("take", &sql, &values)
             .await
-            .map_err(Error::of_read)?;
+            .map_err(Error::mark_idempotent)?;
 
         let mut entries = Vec::new();
         let mut confirmed = Vec::new();

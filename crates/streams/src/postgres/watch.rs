@@ -34,11 +34,12 @@ impl ServerWatch {
             .postgres
             .query("beat", &format!("SELECT {SERVER}"), &[])
             .await;
-        let rows = rows.map_err(Error::of_read)?;
+        let rows = rows.map_err(Error::mark_idempotent)?;
 
         let server = column(
             "beat",
-            rows.first().ok_or_else(|| Error::unlike(BACKEND, "beat"))?,
+            rows.first()
+                .ok_or_else(|| Error::unexpected_reply(BACKEND, "beat"))?,
             0,
         )?;
 

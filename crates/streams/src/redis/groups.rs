@@ -124,7 +124,7 @@ impl Inner {
             .await?
         {
             Value::Int(count) => Ok(usize::try_from(count).unwrap_or(0)),
-            _ => Err(Error::unlike(self.backend(), "groups")),
+            _ => Err(Error::unexpected_reply(self.backend(), "groups")),
         }
     }
 

@@ -117,7 +117,7 @@ impl RedisMember {
             .run(&shared.redis, &[shared.group_key(&self.group)], &arguments)
             .await?;
         let numbers = kit::numbers(&reply).unwrap_or_default();
-        parse_assignment(&numbers).ok_or_else(|| Error::unlike(shared.backend(), "beat"))
+        parse_assignment(&numbers).ok_or_else(|| Error::unexpected_reply(shared.backend(), "beat"))
     }
 
     /// Drops the partitions that the member has lost, and adds new ones.
@@ -234,7 +234,7 @@ impl RedisMember {
     }
 
     fn unexpected_reply(&self) -> Error {
-        Error::unlike(self.shared.backend(), "take")
+        Error::unexpected_reply(self.shared.backend(), "take")
     }
 }
 

@@ -89,7 +89,7 @@ impl Permits for RedisPermits {
         let Some([now, start]) =
             kit::numbers(&granted).and_then(|numbers| <[u64; 2]>::try_from(numbers).ok())
         else {
-            return Err(Error::unlike(self.redis.backend(), "lease"));
+            return Err(Error::unexpected_reply(self.redis.backend(), "lease"));
         };
 
         let round_trip = after.since(before).as_nanos() as u64;

@@ -194,9 +194,9 @@ async fn errors_say_never_and_later_also_inside_other_errors() {
             .push((second, delivery.attempt()));
 
         match &*key {
-            "gone" => Err(anyhow::Error::new(Error::never("410")).context("the endpoint")),
-            "busy" if second < 90 => Err(Error::later("429").with_retry_after(Duration::from_secs(30)))?,
-            "down" => Err(Error::later(Error::never("wrapped")))?,
+            "gone" => Err(anyhow::Error::new(Error::permanent("410")).context("the endpoint")),
+            "busy" if second < 90 => Err(Error::transient("429").with_retry_after(Duration::from_secs(30)))?,
+            "down" => Err(Error::transient(Error::permanent("wrapped")))?,
             "quote" => anyhow::bail!("the body says: no (invalid)"),
             _ => Ok(()),
         }
@@ -224,7 +224,7 @@ async fn a_rejected_record_is_kept_if_there_are_no_dead_letters() {
     orders.append_one(order("a")).await.unwrap();
     let consumer = Consumer::join(&orders, "g", Options::new()).await.unwrap();
     consumer
-        .run_until(pass(1), async |_| Err(Error::never("no")))
+        .run_until(pass(1), async |_| Err(Error::permanent("no")))
         .await
         .unwrap();
     assert_eq!(
@@ -276,7 +276,7 @@ async fn the_longest_delay_outlasts_a_restart() {
 
     for expected in [1, 0] {
         let consumer = Consumer::join(&orders, "g", Options::new()).await.unwrap();
-        let handle = async |_| Err(Error::later("429").with_retry_after(Duration::MAX));
+        let handle = async |_| Err(Error::transient("429").with_retry_after(Duration::MAX));
         consumer.run_until(pass(60), handle).await.unwrap();
         assert_eq!(consumer.stats().delivered, expected);
     }

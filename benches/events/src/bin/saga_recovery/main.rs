@@ -15,7 +15,7 @@ use clap::Parser;
 use clock::{Clock, PreciseClock};
 use event_peers::{Error, OnDisk, Spread};
 use saga::{
-    Backoff, Call, DiskLog, Engine, Fail, Memory, Recovered, Saga, SagaLog, StepResult, no_undo, step,
+    Backoff, Call, DiskLog, Engine, StepError, Memory, Recovered, Saga, SagaLog, StepResult, no_undo, step,
 };
 use tokio::{runtime::Runtime, sync::Notify};
 
@@ -112,14 +112,14 @@ async fn hang(_: &mut u64, process: &Call<Arc<Process>>) -> StepResult {
 /// Fails for one saga in a hundred.
 async fn decide(n: &mut u64, _: &Call<Arc<Process>>) -> StepResult {
     if n.is_multiple_of(100) {
-        Err(Fail::refused("no"))
+        Err(StepError::refused("no"))
     } else {
         Ok(())
     }
 }
 
 async fn fail(_: &mut u64, _: &Call<Arc<Process>>) -> StepResult {
-    Err(Fail::Unknown("no answer".to_owned()))
+    Err(StepError::Unknown("no answer".to_owned()))
 }
 
 /// Creates unfinished sagas and recovers them. Returns the seconds of the recovery, or `None` if a saga did not end as expected.

@@ -101,7 +101,7 @@ pub(crate) async fn without_rights(program: &str) -> Result<(), Failed> {
     keys[100] = "forbidden".to_owned();
 
     for (user, right) in [("without", "-mget"), ("with", "+mget")] {
-        server.ask(&[
+        server.command(&[
             "ACL",
             "SETUSER",
             user,

@@ -306,7 +306,7 @@ pub(crate) async fn narrow(program: &str) -> Result<(), Failed> {
         .chain(rights.split_whitespace())
         .collect();
 
-    server.ask(&words)?;
+    server.command(&words)?;
     let store = Redis::new(connect(&format!("redis://app:secret@{}", server.addr())).await?);
     let key = "k".to_owned();
     let floor = Floor::at(Version::new(1).unwrap());

@@ -20,7 +20,7 @@ use futures_util::{
 };
 use serde::Serialize;
 use service::{
-    News, Problem, Role,
+    Problem, Role, Update,
     request::{form, json, parameter},
 };
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -135,7 +135,7 @@ impl Socket {
                     self.order_messages(&items)
                 }
                 Some(update) = books.next(), if is_started && wants_books => {
-                    let (News::State(books) | News::Change(books)) = update;
+                    let (Update::State(books) | Update::Change(books)) = update;
                     self.books_message(&books).into_iter().collect()
                 }
                 _ = ping.tick() => vec![Message::Ping(Default::default())],

@@ -24,8 +24,8 @@ use std::{
 use backends::{
     Error, ErrorKind, Kafka, Result,
     rdkafka_0_39::{
-        Fetched, Record, kafka_error,
-        kit::{Shape, Topic, blocking, drop_later, flush},
+        Record, RecordQueue, kafka_error,
+        kit::{Topic, TopicSpec, blocking, drop_later, flush},
     },
 };
 use clock::{Clock as _, Time, WallClock};
@@ -66,7 +66,7 @@ pub(super) struct KafkaStorage {
 
 /// Follows the log. After an error, records may be missing, and a new reader has to start from the beginning.
 struct Reader {
-    fetched: Fetched<DefaultConsumerContext>,
+    fetched: RecordQueue<DefaultConsumerContext>,
     values: LoadedValues,
     /// Whether it has reached the end of the log.
     is_at_end: bool,
@@ -134,7 +134,7 @@ impl KafkaStorage {
             ("max.message.bytes", "1048588"),
         ];
 
-        let shape = Shape {
+        let shape = TopicSpec {
             partitions: 1,
             replicas: -1,
             settings: &settings,
@@ -196,7 +196,7 @@ impl KafkaStorage {
     async fn is_sole_owner_since(&self, offset: i64) -> Result<bool> {
         let mut reader = self.read_from(Offset::Offset(offset))?;
 
-        let read = timeout(self.kafka.request_deadline(), reader.read_to_end())
+        let read = timeout(self.kafka.request_timeout(), reader.read_to_end())
             .await
             .map_err(|_| {
                 Error::new(
@@ -214,7 +214,7 @@ impl KafkaStorage {
 
     /// Creates a producer that fences off all earlier ones, and ends their transactions.
     async fn fence(&self, op: &'static str) -> Result<FutureProducer> {
-        let deadline = self.kafka.request_deadline();
+        let deadline = self.kafka.request_timeout();
         let mut config = self.kafka.client_config();
         config
             .set("transactional.id", &*self.topic)
@@ -300,7 +300,7 @@ impl KafkaStorage {
     /// Commits the open transaction. Returns `false` if another process has taken over.
     async fn commit(&self, writer: &mut Writer) -> Result<bool> {
         let producer = writer.producer.clone();
-        let deadline = self.kafka.request_deadline();
+        let deadline = self.kafka.request_timeout();
 
         let commit = move || {
             // The commit reports what was not stored in time.
@@ -397,7 +397,7 @@ impl Reader {
                 })?,
                 Some(Code::PartitionEOF) => self.is_at_end = true,
                 Some(code) => {
-                    return Err(kafka_error("open", KafkaError::MessageConsumption(code)).of_read());
+                    return Err(kafka_error("open", KafkaError::MessageConsumption(code)).mark_idempotent());
                 }
             }
         }

@@ -97,7 +97,9 @@ impl QueueStorage for PostgresStorage {
             ];
 
             let rows = self.postgres.query("open", sql, &values).await?;
-            let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, "open"))?;
+            let row = rows
+                .first()
+                .ok_or_else(|| Error::unexpected_reply(BACKEND, "open"))?;
             let queue: Option<i32> = column("open", row, 0)?;
             self.queue.store(queue.unwrap_or_default(), Ordering::Relaxed);
             Ok(queue.is_some())
@@ -112,7 +114,7 @@ impl QueueStorage for PostgresStorage {
                 .query("open", sql, &[(&self.name, Type::TEXT)])
                 .await;
 
-            rows.map_err(Error::of_read)?
+            rows.map_err(Error::mark_idempotent)?
                 .first()
                 .map_or(Ok(None), |row| column("open", row, 0))
         })
@@ -134,7 +136,10 @@ impl QueueStorage for PostgresStorage {
 
             loop {
                 let values: [Value<'_>; 2] = [(&last_kind, Type::INT4), (&last_key, Type::BYTEA)];
-                let rows = self.query("open", &sql, &values).await.map_err(Error::of_read)?;
+                let rows = self
+                    .query("open", &sql, &values)
+                    .await
+                    .map_err(Error::mark_idempotent)?;
                 for row in &rows {
                     let kind = usize::try_from(column::<i32>("open", row, 0)?).unwrap_or(usize::MAX);
                     let key = column("open", row, 2)?;
@@ -195,7 +200,9 @@ impl QueueStorage for PostgresStorage {
             let sql = "SELECT patterns.notice_write1($1, $2, $3, $4, $5, $6, $7, $8, $9)";
             let rows = self.query("write", sql, &values).await?;
 
-            let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, "write"))?;
+            let row = rows
+                .first()
+                .ok_or_else(|| Error::unexpected_reply(BACKEND, "write"))?;
             column("write", row, 0)
         })
     }

@@ -55,7 +55,7 @@ impl RedisStorage {
     async fn run_script(&self, script: &Script, keys: &[String], args: &[&[u8]]) -> Result<bool> {
         match script.run(&self.redis, keys, &args).await? {
             Value::Int(reply) => Ok(reply > 0),
-            _ => Err(Error::unlike(self.backend(), "write")),
+            _ => Err(Error::unexpected_reply(self.backend(), "write")),
         }
     }
 
@@ -71,7 +71,7 @@ impl RedisStorage {
             let (next, pairs) = self.scan(hash, &cursor).await?;
             for pair in pairs.chunks_exact(2) {
                 let [Value::BulkString(field), Value::BulkString(value)] = pair else {
-                    return Err(Error::unlike(self.backend(), "open"));
+                    return Err(Error::unexpected_reply(self.backend(), "open"));
                 };
 
                 loaded.add(kind, field, Some(value)).ok_or_else(|| {
@@ -96,7 +96,7 @@ impl RedisStorage {
             cmd("HSCAN").arg(hash).arg(cursor).arg("COUNT").arg(PAGE_SIZE),
         )
         .await
-        .map_err(Error::of_read)
+        .map_err(Error::mark_idempotent)
     }
 }
 
@@ -125,7 +125,7 @@ impl QueueStorage for RedisStorage {
         Box::pin(async {
             self.query("open", cmd("HGET").arg(&self.keys[0]).arg("holder"))
                 .await
-                .map_err(Error::of_read)
+                .map_err(Error::mark_idempotent)
         })
     }
 

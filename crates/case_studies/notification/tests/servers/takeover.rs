@@ -373,7 +373,7 @@ mod own_redis {
         // As if the lease had been written an hour later than it is now.
         let key = "{main}:notification1:lease";
         for field in ["at", "until"] {
-            server.ask(&["HINCRBY", key, field, "3600000"]).unwrap();
+            server.command(&["HINCRBY", key, field, "3600000"]).unwrap();
         }
 
         let second = open(server.addr()).await.stand_by();
@@ -431,7 +431,7 @@ mod own_redis {
             .chain(RIGHTS.split_whitespace())
             .collect();
 
-        server.ask(&words).unwrap();
+        server.command(&words).unwrap();
         let address = format!("app:secret@{}", server.addr());
 
         // A lease without an end is released all the same.
@@ -454,11 +454,11 @@ mod own_redis {
         queue.hand_over().await;
         let queue = open(&address).await.open().await.unwrap();
         assert_eq!(queue.dead_letters(9).await.unwrap().len(), 1);
-        server.ask(&["ACL", "SETUSER", "app", "+unlink"]).unwrap();
+        server.command(&["ACL", "SETUSER", "app", "+unlink"]).unwrap();
         queue.remove().await.unwrap();
 
         assert_eq!(
-            server.ask(&["DBSIZE"]).unwrap().integer(),
+            server.command(&["DBSIZE"]).unwrap().integer(),
             Some(0),
             "nothing is left"
         );

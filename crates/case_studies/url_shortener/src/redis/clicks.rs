@@ -70,7 +70,10 @@ impl Client {
         let commands = self
             .command_for_each_day("HGETALL", code, first_hour / 24)
             .await?;
-        let replies = self.send_all("clicks", &commands).await.map_err(Error::of_read)?;
+        let replies = self
+            .send_all("clicks", &commands)
+            .await
+            .map_err(Error::mark_idempotent)?;
 
         let mut rows = Vec::new();
         for reply in replies {
@@ -101,7 +104,10 @@ impl Client {
                 .take(),
             cmd("SCARD").arg(self.keys.open_writers()).take(),
         ];
-        let [totals, open_writers] = self.send("totals", commands).await.map_err(Error::of_read)?;
+        let [totals, open_writers] = self
+            .send("totals", commands)
+            .await
+            .map_err(Error::mark_idempotent)?;
 
         let totals: [Option<u64>; 3] = self.decode("totals", totals)?;
         let [offered, counted, dropped] = totals.map(Option::unwrap_or_default);

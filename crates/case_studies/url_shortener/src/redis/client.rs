@@ -119,7 +119,7 @@ impl Client {
 
     /// Sends one read-only command, whose errors are safe to retry, and decodes its reply.
     pub(super) async fn read<T: FromRedisValue>(&self, op: &'static str, command: &mut Cmd) -> Result<T> {
-        self.write(op, command).await.map_err(Error::of_read)
+        self.write(op, command).await.map_err(Error::mark_idempotent)
     }
 
     /// Runs a script on one key, and decodes its reply.
@@ -142,6 +142,6 @@ impl Client {
     /// The error for a reply that does not have the expected form.
     #[cold]
     pub(super) fn bad_reply(&self, op: &'static str) -> Error {
-        Error::unlike(self.redis.backend(), op)
+        Error::unexpected_reply(self.redis.backend(), op)
     }
 }

@@ -109,7 +109,10 @@ impl Client {
             .iter()
             .map(|code| cmd("HGETALL").arg(self.keys.link(code)).take())
             .collect();
-        let replies = self.send_all("find", &commands).await.map_err(Error::of_read)?;
+        let replies = self
+            .send_all("find", &commands)
+            .await
+            .map_err(Error::mark_idempotent)?;
 
         let mut links = Vec::with_capacity(codes.len());
         for (code, fields) in codes.into_iter().zip(replies) {

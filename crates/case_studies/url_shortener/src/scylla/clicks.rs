@@ -126,7 +126,7 @@ impl Client {
                 .await?;
 
             for (hour, of_writer) in rows {
-                let hour = u32::try_from(hour).map_err(|_| Error::unlike(BACKEND, "clicks"))?;
+                let hour = u32::try_from(hour).map_err(|_| Error::unexpected_reply(BACKEND, "clicks"))?;
                 let sums = by_hour.entry(hour).or_default();
                 for (referrer, clicks) in of_writer {
                     *sums.entry(referrer).or_default() += clicks;
@@ -281,7 +281,7 @@ mod tests {
                 tokio::task::yield_now().await;
 
                 if row % failing == 0 {
-                    Err(Error::unlike(BACKEND, "test"))
+                    Err(Error::unexpected_reply(BACKEND, "test"))
                 } else {
                     Ok(())
                 }

@@ -61,7 +61,7 @@ impl Client {
 
         let key = key
             .and_then(|key| key.try_into().ok())
-            .ok_or_else(|| Error::unlike(BACKEND, "open"))?;
+            .ok_or_else(|| Error::unexpected_reply(BACKEND, "open"))?;
         client.numbering = Numbering::Scattered(Key::from_bytes(key));
         Ok(client)
     }
@@ -119,7 +119,9 @@ impl Client {
             let row = self
                 .cql
                 .row::<(i64,)>("create", &self.statements.select_next_number, (&*self.name,));
-            let (next,) = row.await?.ok_or_else(|| Error::unlike(BACKEND, "create"))?;
+            let (next,) = row
+                .await?
+                .ok_or_else(|| Error::unexpected_reply(BACKEND, "create"))?;
             start = next.cast_unsigned();
         }
     }

@@ -168,7 +168,8 @@ impl Client {
 
         let link =
             Code::new(&code).and_then(|code| Some((Created::Same(code), self.numbering.number(&code)?)));
-        link.map(Some).ok_or_else(|| Error::unlike(BACKEND, "create"))
+        link.map(Some)
+            .ok_or_else(|| Error::unexpected_reply(BACKEND, "create"))
     }
 
     async fn read_response(
@@ -188,7 +189,7 @@ impl Client {
 
         let mut response = None;
         if seconds(now).saturating_sub(written_at.cast_unsigned()) < IdempotencyKey::RETENTION_SECS {
-            let code = Code::new(&code).ok_or_else(|| Error::unlike(BACKEND, "create"))?;
+            let code = Code::new(&code).ok_or_else(|| Error::unexpected_reply(BACKEND, "create"))?;
             response = Some(Created::replayed(
                 code,
                 digest == request.digest.cast_signed(),

@@ -48,7 +48,7 @@ impl StoredLink {
     fn parse(op: &'static str, row: LinkRow) -> Result<Self> {
         let (code, owner, url, number, created, expires, is_removed) = row;
         let link = Link {
-            code: Code::new(&code).ok_or_else(|| Error::unlike(BACKEND, op))?,
+            code: Code::new(&code).ok_or_else(|| Error::unexpected_reply(BACKEND, op))?,
             url: url.into(),
             owner: owner.into(),
             created: from_timestamp(created),

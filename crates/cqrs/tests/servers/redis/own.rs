@@ -190,7 +190,7 @@ pub(crate) async fn narrow(program: &str) -> Result<(), Failed> {
             .into_iter()
             .chain(rights.split_whitespace())
             .collect();
-        server.ask(&words)
+        server.command(&words)
     };
 
     allow(RIGHTS)?;

@@ -104,14 +104,19 @@ pub(crate) async fn moves(program: &str) -> Result<(), Failed> {
 
 /// Starts to move a slot.
 fn open_slot(cluster: &RedisCluster, slot: u16, from: usize, to: usize) -> io::Result<()> {
-    let id = |node: usize| cluster.node(node).ask(&["CLUSTER", "MYID"]).map(|id| id.text());
+    let id = |node: usize| {
+        cluster
+            .node(node)
+            .command(&["CLUSTER", "MYID"])
+            .map(|id| id.text())
+    };
     let slot = slot.to_string();
     cluster
         .node(to)
-        .ask(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &id(from)?])?;
+        .command(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &id(from)?])?;
     cluster
         .node(from)
-        .ask(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &id(to)?])?;
+        .command(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &id(to)?])?;
     Ok(())
 }
 

@@ -161,7 +161,7 @@ pub(crate) async fn full(program: &str) -> Result<(), Failed> {
         .arg("--appendonly")
         .arg("no")
         .start()?;
-    server.ask(&["CONFIG", "SET", "maxmemory", "40mb"])?;
+    server.command(&["CONFIG", "SET", "maxmemory", "40mb"])?;
 
     let builder = HostedBloom::builder()
         .segments(8)
@@ -179,7 +179,7 @@ pub(crate) async fn full(program: &str) -> Result<(), Failed> {
     assert_eq!(error.kind(), ErrorKind::Overloaded, "{error}");
     filter.announce(&keys(2, 100)).await?.settle();
 
-    server.ask(&["CONFIG", "SET", "maxmemory", "0"])?;
+    server.command(&["CONFIG", "SET", "maxmemory", "0"])?;
     let stopped = builder.build(connect(&server.url()).await?)?;
     let opened = Arc::new(Notify::new());
     let mut scan = Stuck(Arc::clone(&opened));
@@ -188,7 +188,7 @@ pub(crate) async fn full(program: &str) -> Result<(), Failed> {
         ended = &mut rebuilding => panic!("{ended:?}"),
         () = opened.notified() => {}
     }
-    server.ask(&["CONFIG", "SET", "maxmemory", "40mb"])?;
+    server.command(&["CONFIG", "SET", "maxmemory", "40mb"])?;
     assert_eq!(
         filter.announce(&keys(3, 100)).await.unwrap_err().kind(),
         ErrorKind::Overloaded
@@ -229,7 +229,7 @@ pub(crate) async fn half_built(program: &str) -> Result<(), Failed> {
     let rebuilt = poll_fn(|context| {
         let rebuilt = rebuilding.as_mut().poll(context);
         if !was_taken_back && is_filled(&server) {
-            server.ask(&["EVAL", TAKE_BACK, "0"]).unwrap();
+            server.command(&["EVAL", TAKE_BACK, "0"]).unwrap();
             was_taken_back = true;
         }
         rebuilt
@@ -248,7 +248,7 @@ pub(crate) async fn half_built(program: &str) -> Result<(), Failed> {
 
 fn names(server: &RedisServer, pattern: &str) -> Vec<String> {
     server
-        .ask(&["KEYS", pattern])
+        .command(&["KEYS", pattern])
         .unwrap()
         .items()
         .iter()
@@ -258,7 +258,7 @@ fn names(server: &RedisServer, pattern: &str) -> Vec<String> {
 
 /// Returns whether any bits of the new table are set.
 fn is_filled(server: &RedisServer) -> bool {
-    let bits = |name: &String| server.ask(&["BITCOUNT", name]).unwrap().integer();
+    let bits = |name: &String| server.command(&["BITCOUNT", name]).unwrap().integer();
     names(server, "{filter:1}:b*")
         .iter()
         .any(|name| bits(name) > Some(0))
@@ -270,7 +270,7 @@ struct Saving<'a>(&'a RedisServer, Vec<u64>);
 impl Scan for Saving<'_> {
     fn next<'a>(&'a mut self, hashes: &'a mut Vec<u64>) -> BoxFuture<'a, filters::Result<bool>> {
         for name in names(self.0, "{filter:1}:*") {
-            self.0.ask(&["COPY", &name, &format!("was:{name}")]).unwrap();
+            self.0.command(&["COPY", &name, &format!("was:{name}")]).unwrap();
         }
         hashes.append(&mut self.1);
         Box::pin(ready(Ok(false)))
@@ -297,7 +297,7 @@ pub(crate) async fn narrow(program: &str) -> Result<(), Failed> {
         .chain(rights.split_whitespace())
         .collect();
 
-    server.ask(&words)?;
+    server.command(&words)?;
     let url = format!("redis://app:secret@{}", server.addr());
     let filter = HostedBloom::builder().segments(8).build(connect(&url).await?)?;
     filter.announce(&keys(1, 100)).await?.settle();

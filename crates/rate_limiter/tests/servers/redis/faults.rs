@@ -144,7 +144,7 @@ async fn many(server: &RedisServer) -> Outcome {
 
     // A key that holds something else fails alone, and requests for different costs may be mixed.
     let store = connect(&server.url()).await?;
-    server.ask(&["RPUSH", "rl:a list", "1"])?;
+    server.command(&["RPUSH", "rl:a list", "1"])?;
 
     let asks = [
         (&b"x"[..], 1),

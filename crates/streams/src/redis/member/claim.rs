@@ -120,7 +120,10 @@ impl RedisMember {
 
             match deleted.and(fields).map(|fields| partition.attempts.load(&fields)) {
                 Ok(Some(())) => {}
-                Ok(None) => failed.add(partition.number, Error::unlike(self.shared.backend(), "take")),
+                Ok(None) => failed.add(
+                    partition.number,
+                    Error::unexpected_reply(self.shared.backend(), "take"),
+                ),
                 Err(error) => failed.add(partition.number, error),
             }
         }

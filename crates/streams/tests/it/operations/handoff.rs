@@ -109,7 +109,7 @@ impl Target for Receiver {
     async fn deliver(&self, record: &Record) -> Result<()> {
         match self.0.handle(id(record), None).await {
             Outcome::Done => Ok(()),
-            _ => Err(Error::later("the target is down")),
+            _ => Err(Error::transient("the target is down")),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::{
 
 use backends::{
     Config, Kafka,
-    rdkafka_0_39::kit::{Shape, Topic},
+    rdkafka_0_39::kit::{Topic, TopicSpec},
 };
 use rdkafka::{
     Offset, TopicPartitionList,
@@ -118,7 +118,7 @@ async fn large(url: String) -> Result<(), Failed> {
     let name = testkit::unique("streams");
     let kafka = Kafka::connect(&Config::parse(&url)?).await?;
 
-    let shape = Shape {
+    let shape = TopicSpec {
         partitions: 1,
         replicas: -1,
         settings: &[("max.message.bytes", "50000")],

@@ -86,7 +86,7 @@ async fn lost_reply(program: String) -> Result<(), Failed> {
         if round == 1 {
             proxy.drop_bytes(Direction::ToClient);
             proxy.delay(Direction::ToServer, Duration::ZERO);
-            let pending = || server.ask(&["XPENDING", "{orders:0}:streams1", "billing"]);
+            let pending = || server.command(&["XPENDING", "{orders:0}:streams1", "billing"]);
             let count = || Some(pending().ok()?.items().first()?.integer()? == 1);
             eventually("the record is given out", || count() == Some(true));
 
@@ -114,7 +114,7 @@ async fn lost_reply(program: String) -> Result<(), Failed> {
     assert_eq!(publisher.waiting("billing").await?, 0);
 
     // A group that was deleted by another program is created again.
-    server.ask(&["XGROUP", "DESTROY", "{orders:0}:streams1", "billing"])?;
+    server.command(&["XGROUP", "DESTROY", "{orders:0}:streams1", "billing"])?;
     append(&publisher, ["3".to_owned()]).await?;
 
     while came.last().is_none_or(|last| last.0 != "3") {
@@ -180,13 +180,13 @@ async fn evicting(program: String) -> Result<(), Failed> {
         ("1gb", "allkeys-lru", false),
         ("1gb", "volatile-lru", true),
     ] {
-        server.ask(&["CONFIG", "SET", "maxmemory", limit, "maxmemory-policy", policy])?;
+        server.command(&["CONFIG", "SET", "maxmemory", limit, "maxmemory-policy", policy])?;
         let said = health().await;
         assert_eq!(said.is_ok(), is_safe, "{limit} {policy}: {said:?}");
         assert!(is_safe || said.is_err_and(|it| it.0 == ErrorKind::Config && it.1.contains("noeviction")));
     }
 
-    server.ask(&["PEXPIRE", "{orders:0}:streams1", "600000"])?;
+    server.command(&["PEXPIRE", "{orders:0}:streams1", "600000"])?;
 
     assert!(
         health()
@@ -207,7 +207,7 @@ async fn full(program: String) -> Result<(), Failed> {
         .await?;
     append(&publisher, ["paid", "shipped"].map(str::to_owned)).await?;
 
-    server.ask(&[
+    server.command(&[
         "CONFIG",
         "SET",
         "maxmemory",
@@ -241,7 +241,7 @@ async fn full(program: String) -> Result<(), Failed> {
         assert!(consumer.ack(&next));
     }
 
-    let length = || server.ask(&["XLEN", "{orders:0}:streams1"]).ok()?.integer();
+    let length = || server.command(&["XLEN", "{orders:0}:streams1"]).ok()?.integer();
     eventually("the records are deleted", || length() == Some(0));
     Ok(())
 }
@@ -263,7 +263,7 @@ async fn set_back(program: String) -> Result<(), Failed> {
 
     // As if the first lease had been granted an hour later than it is now.
     for key in ["{mails}:permits1", "{mails}:permits1:time"] {
-        server.ask(&["INCRBY", key, "3600000000"])?;
+        server.command(&["INCRBY", key, "3600000000"])?;
     }
 
     let apart = permits.lease(LENGTH).await?.0.since(start);
@@ -303,7 +303,7 @@ async fn shares(program: String) -> Result<(), Failed> {
             let fixed = [now, member, lease, PARTITIONS.into()].map(|number| number.to_string());
 
             if random.below(20) == 0 {
-                server.ask(&["EVAL", FORGET, "1", &key, &member.to_string()])?;
+                server.command(&["EVAL", FORGET, "1", &key, &member.to_string()])?;
                 share.leave(member);
             }
 
@@ -350,7 +350,7 @@ async fn narrow(program: String) -> Result<(), Failed> {
         .chain(RIGHTS.split_whitespace())
         .collect();
 
-    server.ask(&words)?;
+    server.command(&words)?;
     let url = format!("redis://app:secret@{}", server.addr());
     let redis = Arc::new(Redis::connect(&Config::parse(&url)?.request_timeout(TIMEOUT)).await?);
     let orders = RedisStream::open_with_partitions(Arc::clone(&redis), "orders", 2).await?;

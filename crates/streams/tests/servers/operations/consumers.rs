@@ -216,9 +216,9 @@ impl<S: Server> Service for Consumers<S> {
 async fn handle(process: Process, delivery: Delivery) -> Result<()> {
     match process.handle(id(&delivery), Some(delivery.attempt())).await {
         Outcome::Done => Ok(()),
-        Outcome::Failed => Err(Error::later("the call has failed")),
-        Outcome::Refused => Err(Error::never("the record is refused")),
-        Outcome::Deferred(delay) => Err(Error::later("the service is busy").with_retry_after(delay)),
+        Outcome::Failed => Err(Error::transient("the call has failed")),
+        Outcome::Refused => Err(Error::permanent("the record is refused")),
+        Outcome::Deferred(delay) => Err(Error::transient("the service is busy").with_retry_after(delay)),
     }
 }
 

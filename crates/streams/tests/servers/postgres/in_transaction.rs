@@ -78,7 +78,10 @@ impl Stream for InTransaction {
             match self.try_append(&records).await {
                 Ok(Some(places)) => return places.into_iter().map(Ok).collect(),
                 Err(error) if error.kind() != ErrorKind::Conflict => {
-                    return records.iter().map(|_| Err(error.for_another())).collect();
+                    return records
+                        .iter()
+                        .map(|_| Err(error.clone_without_source()))
+                        .collect();
                 }
                 _ => {}
             }

@@ -3,7 +3,7 @@
 use backends::{
     Config, ErrorKind, Postgres,
     tokio_postgres_0_7::{
-        part_of,
+        shard_of,
         tokio_postgres::{IsolationLevel, Transaction},
     },
 };
@@ -248,7 +248,7 @@ pub(super) async fn pending_records_count_and_come_before_later_ones(
 }
 
 fn partition(key: u64) -> u32 {
-    part_of(format!("k{key}").as_bytes(), 4)
+    shard_of(format!("k{key}").as_bytes(), 4)
 }
 
 /// Keys of two partitions.

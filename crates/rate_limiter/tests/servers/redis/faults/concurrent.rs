@@ -35,8 +35,8 @@ async fn calls_are_shared(server: &RedisServer) -> Outcome {
     let limit = limit("1/day burst 100");
 
     // The server gets the script again without `SCRIPT LOAD`, at which a proxy may close the connection.
-    server.ask(&["SCRIPT", "FLUSH"])?;
-    server.ask(&["CONFIG", "RESETSTAT"])?;
+    server.command(&["SCRIPT", "FLUSH"])?;
+    server.command(&["CONFIG", "RESETSTAT"])?;
     let callers = (0..CALLERS).map(|_| spawn(&store, "shared", &limit, 1)).collect();
     assert_eq!(granted(callers).await?, 100);
     assert!(calls(server, "evalsha")? < CALLERS / 4);
@@ -53,7 +53,7 @@ async fn calls_are_shared(server: &RedisServer) -> Outcome {
 
 async fn callers_are_independent(server: &RedisServer) -> Outcome {
     let store = probed_store(&server.url()).await?;
-    server.ask(&["RPUSH", "rl:a list", "1"])?;
+    server.command(&["RPUSH", "rl:a list", "1"])?;
 
     let unnamed = limit("1/day burst 10");
     let limits = [
@@ -183,7 +183,7 @@ async fn granted(callers: Vec<Caller>) -> Result<u32, Failed> {
 
 /// How often the server has received `command`.
 fn calls(server: &RedisServer, command: &str) -> Result<usize, Failed> {
-    let stats = server.ask(&["INFO", "commandstats"])?;
+    let stats = server.command(&["INFO", "commandstats"])?;
     let stats = stats.text();
     let Some((_, rest)) = stats.split_once(&format!("cmdstat_{command}:calls=")) else {
         return Ok(0);

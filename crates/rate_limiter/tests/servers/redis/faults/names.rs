@@ -92,9 +92,9 @@ async fn taken_over_in_one_call(store: &impl BatchStore) -> Outcome {
 
 /// The name of the store begins the keys of the service.
 pub(crate) async fn foreign(server: &RedisServer) -> Outcome {
-    server.ask(&["HSET", "user:1", "mail", "ann@example.com"])?;
-    server.ask(&["SET", "user:2", "ann"])?;
-    server.ask(&["SET", "user:3", "1b3f5a7c9e1b3f5a7c"])?;
+    server.command(&["HSET", "user:1", "mail", "ann@example.com"])?;
+    server.command(&["SET", "user:2", "ann"])?;
+    server.command(&["SET", "user:3", "1b3f5a7c9e1b3f5a7c"])?;
 
     let store = rate_limiter::open(&backends::Backend::open(&server.url()).await?, "user:").await?;
     let log = Limit::new(Algorithm::SlidingWindowLog, "2/day".parse()?)?;
@@ -126,7 +126,7 @@ pub(crate) async fn narrow(server: &RedisServer) -> Outcome {
         .chain(rights.split(' '))
         .collect();
 
-    server.ask(&words)?;
+    server.command(&words)?;
     let store = connect(&format!("redis://app:secret@{}", server.addr())).await?;
 
     let mut limits = Vec::new();

@@ -215,15 +215,15 @@ pub(crate) async fn joins(program: &str) -> Outcome {
     let second = node()?;
 
     let is_ready = |node: &RedisServer| {
-        node.ask(&["CLUSTER", "INFO"])
+        node.command(&["CLUSTER", "INFO"])
             .is_ok_and(|info| info.text().contains("cluster_state:ok"))
     };
 
-    first.ask(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?;
+    first.command(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?;
     let address = second.addr();
     let bus = second.bus_port().unwrap_or_default().to_string();
 
-    first.ask(&[
+    first.command(&[
         "CLUSTER",
         "MEET",
         &address.ip().to_string(),
@@ -260,10 +260,10 @@ pub(crate) async fn joins(program: &str) -> Outcome {
     };
 
     assert_eq!(ask(&names("old")).await?, [1; 100]);
-    let id = |node: &RedisServer| node.ask(&["CLUSTER", "MYID"]).map(|id| id.text());
+    let id = |node: &RedisServer| node.command(&["CLUSTER", "MYID"]).map(|id| id.text());
     let slot = backends::hash_slot(b"rl:{rl:{moving}:old:0}").to_string();
-    second.ask(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &id(&first)?])?;
-    first.ask(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &id(&second)?])?;
+    second.command(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &id(&first)?])?;
+    first.command(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &id(&second)?])?;
 
     for names in [names("new"), names("old")] {
         assert_eq!(ask(&names).await?, [1; 100]);

@@ -53,7 +53,7 @@ pub(crate) async fn stalled(program: &str) -> Outcome {
     let blocked = format!("blocked_clients:{WAITING}\r");
     let is_blocked = || {
         master
-            .ask(&["INFO", "clients"])
+            .command(&["INFO", "clients"])
             .is_ok_and(|info| info.text().contains(&blocked))
     };
 
