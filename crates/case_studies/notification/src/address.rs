@@ -100,6 +100,11 @@ fn without_display_name(text: &str) -> Result<&str, &'static str> {
     if has_address && !is_quoted && name != address {
         return Err("it has more than one address");
     }
+
+    // `bob, Ada <ada@example.com>` may be a list.
+    if !is_quoted && name.contains([',', ';']) {
+        return Err("its name has a comma or a semicolon without quotation marks");
+    }
     Ok(address.trim())
 }
 
@@ -196,6 +201,7 @@ mod tests {
             ("not an address", "no @"),
             ("a@x.example, b@x.example", "more than one"),
             ("a@x.example, Ben <b@x.example>", "more than one"),
+            ("bob, Ada <a@x.example>", "comma"),
             ("a b@x.example", "before"),
             (&long, "before"),
             ("a@x..example", "after"),

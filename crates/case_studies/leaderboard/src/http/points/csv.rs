@@ -236,7 +236,22 @@ fn read_row(table: &Table<'_>, row: &Row<'_>, batch: &mut Batch) -> Result<(), L
         return Err(row.error("this row adds up those above it; remove it"));
     }
 
+    if is_rounded_number(id) {
+        return Err(row.error(format!(
+            "the id {} is a number that a spreadsheet has rounded; format the column as text",
+            quote(id)
+        )));
+    }
+
     entry::push(batch, id, points, row.value("name")).map_err(|reason| row.error(reason))
+}
+
+/// Whether an id is like `7.65612E+16`. A spreadsheet saves long numbers so, and many ids become one.
+fn is_rounded_number(id: &str) -> bool {
+    let Some((mantissa, exponent)) = id.split_once("E+") else {
+        return false;
+    };
+    mantissa.replace(',', ".").parse::<f64>().is_ok() && exponent.parse::<u8>().is_ok()
 }
 
 /// Whether a row is the total of the rows that are in the batch so far.
