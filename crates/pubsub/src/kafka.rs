@@ -365,7 +365,7 @@ impl Bus for KafkaBus {
         let flushed = blocking("close", move || producer.close(drain)).await;
 
         // The readers commit the acknowledged messages, and leave their groups.
-        let commit_deadline = drain_deadline + shared.kafka.request_deadline();
+        let commit_deadline = drain_deadline + shared.kafka.request_timeout();
         let mut committed = Ok(());
         for reader in readers {
             if timeout_at(commit_deadline, reader.wait_until_ended())

@@ -179,7 +179,7 @@ impl KafkaBuilder {
     /// internal topics do.
     pub fn build(self, kafka: Kafka) -> Result<KafkaBus> {
         let mut config = kafka.client_config();
-        let request_timeout = kafka.request_deadline();
+        let request_timeout = kafka.request_timeout();
         let names = Arc::new(Names::new(self.prefix)?);
 
         let readers = Readers::new(

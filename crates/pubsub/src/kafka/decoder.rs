@@ -157,7 +157,7 @@ fn split_headers<'a>(source: &mut SourceTopic, record: &'a Record, buffer: &mut 
     let mut has_version = false;
     let mut has_source = false;
 
-    for (name, value) in record.fields() {
+    for (name, value) in record.headers() {
         let is_skipped = match name {
             ID if id.is_none() => {
                 id = Some(value);

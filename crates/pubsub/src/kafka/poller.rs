@@ -23,7 +23,7 @@ use std::{
 use backends::{
     Result,
     rdkafka_0_39::{
-        Fetched, Record,
+        Record, RecordQueue,
         kit::{Continuity, Rebalances},
     },
 };
@@ -65,7 +65,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The state of a reader's thread.
 pub(super) struct Poller {
     pub(super) state: Arc<ReaderState>,
-    fetched: Fetched<Rebalances>,
+    fetched: RecordQueue<Rebalances>,
     pub(super) consumer: Arc<Consumer>,
     pub(super) names: Arc<Names>,
     received: Arc<ReceivedCounts>,
@@ -136,7 +136,7 @@ impl Poller {
     ) -> Self {
         Self {
             state,
-            fetched: Fetched::of(&consumer),
+            fetched: RecordQueue::of(&consumer),
             consumer,
             names,
             received,
@@ -250,7 +250,7 @@ impl Poller {
         let KafkaStats { records, bytes } = mem::take(&mut self.polled);
         self.received.records.fetch_add(records, Ordering::Relaxed);
         self.received.bytes.fetch_add(bytes, Ordering::Relaxed);
-        records > 0 || !self.ready.is_empty() || self.consumer.context().is_noted()
+        records > 0 || !self.ready.is_empty() || self.consumer.context().is_pending()
     }
 
     /// Polls one event at a time, because the driver reports rebalances only this way.

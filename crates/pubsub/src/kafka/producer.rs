@@ -18,7 +18,7 @@ use std::{
 use arc_swap::ArcSwapOption;
 use backends::{
     Error, ErrorKind, Result,
-    rdkafka_0_39::{confirmed, kafka_error, kit::drop_later},
+    rdkafka_0_39::{confirmed_offset, kafka_error, kit::drop_later},
 };
 use parking_lot::Mutex;
 use rdkafka::{
@@ -74,7 +74,7 @@ impl ProducerContext for DeliveryReports {
 
     fn delivery(&self, result: &DeliveryResult<'_>, ticket: usize) {
         let stored = match result {
-            Ok(record) => confirmed(record.offset()).map(drop),
+            Ok(record) => confirmed_offset(record.offset()).map(drop),
             Err((error, _)) => Err(error.clone()),
         };
         self.0.report(ticket, stored.err());

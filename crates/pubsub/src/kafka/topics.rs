@@ -87,7 +87,7 @@ type TopicResults = HashMap<String, Result<KafkaTopic>>;
 
 impl Topics {
     pub(super) fn new(names: Arc<Names>, topic_settings: TopicSettings, kafka: Kafka) -> Self {
-        let request_timeout = kafka.request_deadline();
+        let request_timeout = kafka.request_timeout();
         Self {
             names,
             topic_settings,

@@ -96,7 +96,7 @@ impl Drop for ChannelGuard {
 
         // Keep the lock, so that no new subscription can request these channels in the meantime.
         if let Some(server) = &server {
-            server.leave(unwanted);
+            server.unsubscribe(unwanted);
         }
     }
 }
@@ -152,7 +152,7 @@ impl ChannelHubs {
             server: Arc::downgrade(server),
         };
 
-        server.follow(numbered).await?;
+        server.subscribe(numbered).await?;
         // Subscribe only now: messages that other subscriptions receive on these channels until then were
         // published earlier.
         hub.subscribe(pattern, options, Some(Box::new(guard)))

@@ -203,7 +203,7 @@ impl Client {
             let reply = session
                 .execute_single_page(&self.statements.select_part_keys, key, position)
                 .await;
-            let (page, paging) = reply.map_err(|error| cql_error("owners", error).of_read())?;
+            let (page, paging) = reply.map_err(|error| cql_error("owners", error).mark_idempotent())?;
 
             let rows = scylla_1::rows::<(String,)>("owners", Ok(page))?;
             owners.extend(rows.into_iter().map(|(owner,)| Box::<str>::from(owner)));

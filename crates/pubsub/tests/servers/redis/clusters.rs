@@ -90,7 +90,7 @@ pub(crate) async fn stepped_down(program: &str) -> Result<(), Failed> {
 
     until("messages come", || lost.messages() > 100).await;
     let replica = cluster.node(cluster.replica_of(0));
-    replica.ask(&["CLUSTER", "FAILOVER"])?;
+    replica.command(&["CLUSTER", "FAILOVER"])?;
     until("the replica is promoted", || {
         replica.role().is_ok_and(|role| role.is_master)
     })
@@ -121,7 +121,7 @@ pub(crate) async fn forwarded(program: &str) -> Result<(), Failed> {
     let link = FaultProxy::start((Ipv4Addr::LOCALHOST, bus_port).into())?;
     let port = link.addr().port().to_string();
 
-    successor.ask(&["CONFIG", "SET", "cluster-announce-bus-port", &port])?;
+    successor.command(&["CONFIG", "SET", "cluster-announce-bus-port", &port])?;
     until("all nodes use the proxy", || {
         cluster.nodes().iter().all(|node| is_linked_to(node, &port))
     })
@@ -135,8 +135,8 @@ pub(crate) async fn forwarded(program: &str) -> Result<(), Failed> {
     until("the first message arrives", || watch.messages() == 1).await;
 
     // The subscriber loses the old master, and cannot follow yet.
-    successor.ask(&["ACL", "SETUSER", "default", "-ssubscribe"])?;
-    successor.ask(&["CLUSTER", "FAILOVER"])?;
+    successor.command(&["ACL", "SETUSER", "default", "-ssubscribe"])?;
+    successor.command(&["CLUSTER", "FAILOVER"])?;
     until("the master steps down", || {
         master.role().is_ok_and(|role| !role.is_master)
     })
@@ -163,7 +163,7 @@ pub(crate) async fn forwarded(program: &str) -> Result<(), Failed> {
         sent += 1;
     }
 
-    successor.ask(&["ACL", "SETUSER", "default", "+ssubscribe"])?;
+    successor.command(&["ACL", "SETUSER", "default", "+ssubscribe"])?;
     until("the gap is told", || watch.holes() == 1).await;
     link.heal();
     until("the forwarded messages arrive", || {
@@ -180,7 +180,7 @@ pub(crate) async fn forwarded(program: &str) -> Result<(), Failed> {
 /// Whether `node` is connected to the node whose cluster bus has this port, or is that node.
 fn is_linked_to(node: &RedisServer, bus_port: &str) -> bool {
     let nodes = node
-        .ask(&["CLUSTER", "NODES"])
+        .command(&["CLUSTER", "NODES"])
         .map(|reply| reply.text())
         .unwrap_or_default();
     let has_port = |line: &str| line.split(['@', ',', ' ']).nth(2) == Some(bus_port);
@@ -193,7 +193,7 @@ fn is_linked_to(node: &RedisServer, bus_port: &str) -> bool {
 /// Whether a client has published on `node`.
 fn has_published(node: &RedisServer) -> Result<bool, Failed> {
     Ok(node
-        .ask(&["INFO", "commandstats"])?
+        .command(&["INFO", "commandstats"])?
         .text()
         .contains("cmdstat_spublish"))
 }
@@ -208,7 +208,7 @@ pub(crate) async fn cut_off(program: &str) -> Result<(), Failed> {
     let cluster = builder.start()?;
 
     let announce = |node: &RedisServer, port: u16| {
-        node.ask(&["CONFIG", "SET", "cluster-announce-bus-port", &port.to_string()])
+        node.command(&["CONFIG", "SET", "cluster-announce-bus-port", &port.to_string()])
             .map(drop)
     };
 
@@ -240,8 +240,8 @@ pub(crate) async fn cut_off(program: &str) -> Result<(), Failed> {
     proxies[0].cut();
 
     for other in others {
-        let id = other.ask(&["CLUSTER", "MYID"])?.text();
-        master.ask(&["DEBUG", "CLUSTERLINK", "KILL", "TO", &id])?;
+        let id = other.command(&["CLUSTER", "MYID"])?.text();
+        master.command(&["DEBUG", "CLUSTERLINK", "KILL", "TO", &id])?;
     }
 
     // From now on, the other nodes reach each other without the proxies.
@@ -276,7 +276,7 @@ pub(crate) async fn tight(program: &str) -> Result<(), Failed> {
     let sent = || {
         let mut sum = 0;
         for node in cluster.nodes() {
-            let info = node.ask(&["INFO", "stats"])?.text();
+            let info = node.command(&["INFO", "stats"])?.text();
             let bytes = info
                 .lines()
                 .find_map(|line| line.strip_prefix("total_net_output_bytes:"));

@@ -181,7 +181,7 @@ pub(crate) async fn unreadable(program: &str) -> Result<(), Failed> {
     let bus = connect_patiently(&server.url()).await?;
     let mut a = bus.subscribe(&Pattern::parse("a")?, Options::new()).await?;
     let mut b = bus.subscribe(&Pattern::parse("b")?, Options::new()).await?;
-    server.ask(&["PUBLISH", "pubsub:a", "not one of ours"])?;
+    server.command(&["PUBLISH", "pubsub:a", "not one of ours"])?;
 
     for topic in ["a", "b"] {
         bus.publish(Message::new(&Topic::parse(topic)?, "")).await?;
@@ -222,7 +222,7 @@ pub(crate) async fn narrow(program: &str) -> Result<(), Failed> {
         .chain(rights.split(' '))
         .collect();
 
-    server.ask(&words)?;
+    server.command(&words)?;
     let bus = connect_patiently(&format!("redis://app:secret@{}", server.addr())).await?;
 
     let mut subscriptions = Vec::new();
