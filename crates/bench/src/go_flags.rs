@@ -66,8 +66,10 @@ pub(crate) fn translate(mut command: &Command, arguments: impl IntoIterator<Item
             continue;
         };
 
-        if name == "cluster" {
-            wants_cluster = !matches!(value, Some("false" | "0"));
+        // With a value that is no boolean, a switch stays in the line, and clap refuses it.
+        let is_on = value.map_or(Some(true), parse_go_bool);
+        if let ("cluster", Some(is_on)) = (name, is_on) {
+            wants_cluster = is_on;
             continue;
         }
 
@@ -113,6 +115,15 @@ fn go_flag<'a>(command: &Command, text: &'a str) -> Option<(&'a str, Option<&'a 
     };
 
     is_go_flag.then_some((name, value))
+}
+
+/// The value of a switch, in the spellings that Go accepts.
+fn parse_go_bool(value: &str) -> Option<bool> {
+    match value {
+        "1" | "t" | "T" | "true" | "True" | "TRUE" => Some(true),
+        "0" | "f" | "F" | "false" | "False" | "FALSE" => Some(false),
+        _ => None,
+    }
 }
 
 fn find<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
@@ -285,6 +296,8 @@ mod tests {
             ("limiter -cluster -instances=20", "--backend=redis-cluster", 1),
             ("limiter --backend kafka -cluster", "--backend=kafka-cluster", 0),
             ("limiter -cluster=false", "", 0),
+            ("limiter -cluster=False", "", 0),
+            ("limiter -cluster=no", "--cluster=no", 0),
             (
                 "filter -algorithm=bloom_filter -requests=1000 -hash=xxhash -bits=10000 -position=7",
                 "--filter=bloom --requests=1000 --hash=xxh3 --total-bits=10000 --positions=7 --items=500",
