@@ -153,7 +153,12 @@ fn count_signals() -> anyhow::Result<Arc<AtomicU32>> {
     let guard = runtime.enter();
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let mut hangup = signal(SignalKind::hangup())?;
+    // A handler would undo `nohup`, and a long comparison would end with its terminal.
+    let mut hangup = if ignores_hangup() {
+        None
+    } else {
+        Some(signal(SignalKind::hangup())?)
+    };
     drop(guard);
 
     let signals = Arc::new(AtomicU32::new(0));
@@ -162,14 +167,27 @@ fn count_signals() -> anyhow::Result<Arc<AtomicU32>> {
         runtime.block_on(async {
             loop {
                 tokio::select! {
-                    _ = interrupt.recv() => {}
-                    _ = terminate.recv() => {}
-                    _ = hangup.recv() => {}
-                }
-                counter.fetch_add(1, Ordering::Relaxed);
+                    _ = interrupt.recv() => counter.fetch_add(1, Ordering::Relaxed),
+                    _ = terminate.recv() => counter.fetch_add(1, Ordering::Relaxed),
+                    // A terminal that closes and its shell both send it, which is no request to kill.
+                    Some(()) = async { hangup.as_mut()?.recv().await } => {
+                        counter.fetch_max(1, Ordering::Relaxed)
+                    }
+                };
             }
         });
     });
 
     Ok(signals)
+}
+
+/// Whether this process ignores `SIGHUP`, as it does under `nohup`. Always `false` outside of Linux.
+fn ignores_hangup() -> bool {
+    /// The bit of signal 1 in the hexadecimal mask of ignored signals.
+    const HANGUP_BIT: u128 = 1;
+
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & HANGUP_BIT != 0)
 }

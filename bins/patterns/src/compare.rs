@@ -66,24 +66,38 @@ pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
     for plan in &plans {
         let comparison = rounds::run(plan, &runner, &mut progress);
         progress.clear();
-        bench::print(&text::render(&comparison))?;
+        let table = text::render(&comparison);
         results.comparisons.push(comparison);
 
-        if runner.is_interrupted() {
-            results.interrupted = true;
+        // Save now, so that hours of runs survive a kill or a closed terminal. A pipe gets only the end
+        // result.
+        let is_interrupted = runner.is_interrupted();
+        results.interrupted = is_interrupted || results.comparisons.len() < plans.len();
+        let saved = save(&results, &args, Path::is_file);
+        bench::print(&table)?;
+        saved?;
+
+        if is_interrupted {
             break;
         }
     }
 
     bench::print(&text::footer(&results))?;
-    if let Some(path) = &args.json {
-        write(path, &serde_json::to_string_pretty(&results)?)?;
-    }
-    if let Some(path) = &args.report {
-        write(path, &page::render(&results))?;
-    }
+    save(&results, &args, |path| !path.is_file())?;
 
     Ok(results.exit_status())
+}
+
+/// Writes the results to those paths of `--json` and `--report` that `is_selected` accepts.
+fn save(results: &Results, args: &Args, is_selected: fn(&Path) -> bool) -> anyhow::Result<()> {
+    if let Some(path) = args.json.as_deref().filter(|path| is_selected(path)) {
+        write(path, &serde_json::to_string_pretty(results)?)?;
+    }
+    if let Some(path) = args.report.as_deref().filter(|path| is_selected(path)) {
+        write(path, &page::render(results))?;
+    }
+
+    Ok(())
 }
 
 /// Creates the file and its directory if they are missing. An existing file keeps its content.

@@ -90,6 +90,31 @@ impl Args {
         let parsed = self.backend.as_deref().map(str::parse).transpose();
         parsed.map_err(|error| format!("--backend: {error}"))
     }
+
+    /// The names of the flags after `--`, without their dashes. Flags in the style of Go have only one.
+    pub(super) fn flag_names(&self) -> impl Iterator<Item = &str> {
+        let flags = self.flags.iter().filter(|word| word.starts_with('-'));
+        flags.filter_map(|flag| flag.trim_start_matches('-').split('=').next())
+    }
+
+    /// Refuses a flag after `--` that the comparison sets itself. With it, a row could name one backend, and
+    /// show the figures of another.
+    pub(super) fn check_flags(&self) -> Result<(), String> {
+        for name in self.flag_names() {
+            let own_flag = match name {
+                "backend" | "url" | "cluster" => "backend",
+                "requests" | "numOfRequest" => "requests",
+                "duration" | "durations" => "duration",
+                "seed" | "json" | "report" | "quiet" => name,
+                _ => continue,
+            };
+            return Err(format!(
+                "--{name} cannot follow `--`; write --{own_flag} before it"
+            ));
+        }
+
+        Ok(())
+    }
 }
 
 /// The text below the flags: the patterns with their variants, and examples.

@@ -84,7 +84,7 @@ impl Column {
                 "errors",
                 Figure::ErrorRate,
                 Unit::Share,
-                "calls that failed, in the worst round",
+                "calls that failed, in the worst round; the throughput counts them, too",
             ),
         ];
 

@@ -84,12 +84,30 @@ impl Plan {
             found.collect::<Result<_, _>>()?
         };
         check_variants(&args.only, &patterns)?;
+        args.check_flags().map_err(Usage)?;
 
         let backends = args.backends().map_err(Usage)?;
-        let plans = patterns
+        let plans: Vec<_> = patterns
             .into_iter()
-            .map(|pattern| Self::new(pattern, args, backends.as_ref(), is_overview));
-        Ok(plans.collect())
+            .map(|pattern| Self::new(pattern, args, backends.as_ref(), is_overview))
+            .collect();
+
+        let is_overruled = |name: &&str| plans.iter().any(|plan| plan.every_variant_sets(name));
+        match args.flag_names().find(is_overruled) {
+            Some(name) => Err(Usage(format!(
+                "each variant sets --{name}; choose variants by --only"
+            ))),
+            None => Ok(plans),
+        }
+    }
+
+    /// Whether the user's flag of this name would have no effect on any case.
+    fn every_variant_sets(&self, name: &str) -> bool {
+        let sets_it = |case: &Case| {
+            let mut words = case.variant.flags.split_whitespace();
+            words.any(|word| flag_name(word) == Some(name))
+        };
+        !self.cases.is_empty() && self.cases.iter().all(sets_it)
     }
 
     fn new(
@@ -127,6 +145,9 @@ impl Plan {
                 }),
             }
         }
+
+        let named = pattern.variants.iter().filter(is_named);
+        left_out.extend(named.filter_map(|variant| missing_backend(pattern, variant, &backends)));
 
         let rounds = args.rounds.unwrap_or(match cases.len() {
             _ if is_overview => 1,
@@ -292,6 +313,29 @@ fn cases_on(
         return Err("the variants of --only need another --backend".to_owned());
     }
     Ok(cases)
+}
+
+/// Names the backends that `variant` needs, if none of them is among the `chosen` ones.
+fn missing_backend(pattern: &Pattern, variant: &Variant, chosen: &[Backend]) -> Option<LeftOut> {
+    // For a variant that runs on all of them, `cases_on` has named the backends of the pattern.
+    let is_restricted = variant.backends != Kind::ALL;
+    if !is_restricted
+        || chosen
+            .iter()
+            .any(|backend| variant.backends.contains(&backend.kind))
+    {
+        return None;
+    }
+
+    let kinds = pattern
+        .backends
+        .iter()
+        .filter(|kind| variant.backends.contains(kind));
+    let names: Vec<_> = kinds.map(|kind| kind.name()).collect();
+    Some(LeftOut {
+        backend: names.join(", "),
+        reason: format!("{} runs only there; see --backend", variant.name),
+    })
 }
 
 /// Divides [`MEASURING_TIME`] among the runs, in tenths of a second.

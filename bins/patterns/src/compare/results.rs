@@ -24,6 +24,7 @@ pub(super) struct Results {
     pub(super) profile: String,
     pub(super) machine: Machine,
     pub(super) seed: u64,
+    /// Whether runs are missing: the command was interrupted, or has not ended yet.
     pub(super) interrupted: bool,
     pub(super) comparisons: Vec<Comparison>,
 }

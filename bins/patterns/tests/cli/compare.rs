@@ -19,6 +19,9 @@ pub(crate) fn trials() -> Trials {
         rounds_take_turns_and_a_missing_backend_is_named,
         a_broken_invariant_shows_no_figure_and_sets_the_exit_code,
         wrong_flags_are_refused_with_what_is_right,
+        a_variant_without_its_backend_is_named,
+        the_result_is_saved_although_it_cannot_be_printed,
+        under_nohup_a_hangup_does_not_interrupt,
     ];
     trials.add("memory", in_memory.into());
 
@@ -148,11 +151,68 @@ fn wrong_flags_are_refused_with_what_is_right() {
     PATTERNS.refuses("compare cache --backend memory,redsi", 2, "redis-cluster");
     PATTERNS.refuses("compare cache --requests 0", 2, "at least 1");
     PATTERNS.refuses("compare circuit-breaker --backend disk", 1, "nothing to compare");
+    PATTERNS.refuses("compare cache -- --backend memory", 2, "write --backend before");
+    PATTERNS.refuses("compare cache -- -numOfRequest=5", 2, "write --requests before");
+    PATTERNS.refuses("compare rate-limiter -- --algorithm gcra", 2, "--only");
 
     let (ended, result) = compare("rate-limiter --only gcra -- --kees 5");
     assert_eq!(ended.code, Some(1));
     assert_eq!(rows(&result)[0]["outcome"], "failed");
     assert!(ended.stdout.contains("--kees"), "{}", ended.stdout);
+}
+
+fn a_variant_without_its_backend_is_named() {
+    let (_, result) = compare("cache --only lease,tiered --rounds 1 --requests 100 -- --rows 100");
+
+    let left_out = &result["comparisons"][0]["left_out"][0];
+    assert_eq!(left_out["backend"], "redis", "{result}");
+    assert!(left_out["reason"].as_str().unwrap().contains("tiered"));
+}
+
+fn the_result_is_saved_although_it_cannot_be_printed() {
+    // Every write to this device fails, as one to a closed terminal does. Only Linux has it.
+    let Ok(full) = fs::File::options().write(true).open("/dev/full") else {
+        return;
+    };
+
+    let scratch = Scratch::new().unwrap();
+    let path = scratch.path().join("result.json");
+    let mut command =
+        PATTERNS.command("compare rate-limiter pubsub --only gcra --backend memory --rounds 1 --requests 1k");
+    let output = command.arg("--json").arg(&path).stdout(full).output().unwrap();
+    assert_eq!(output.status.code(), Some(1));
+
+    let result: Value = serde_json::from_slice(&fs::read(path).unwrap()).unwrap();
+    assert_eq!(rows(&result)[0]["outcome"], "held");
+    assert_eq!(result["interrupted"], true);
+}
+
+fn under_nohup_a_hangup_does_not_interrupt() {
+    if !cfg!(target_os = "linux") {
+        return;
+    }
+
+    let command = PATTERNS.command("compare rate-limiter --only gcra --requests 1k --rounds 10 -- --keys 10");
+    let mut child = Command::new("nohup")
+        .arg(command.get_program())
+        .args(command.get_args())
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+
+    // The first line of progress comes after the signal handlers are installed.
+    BufReader::new(child.stderr.take().unwrap()).lines().next();
+    let pid = child.id().to_string();
+    assert!(
+        Command::new("kill")
+            .args(["-HUP", &pid])
+            .status()
+            .unwrap()
+            .success()
+    );
+    assert_eq!(child.wait().unwrap().code(), Some(0));
 }
 
 fn a_private_redis_and_a_named_one_are_measured(program: &str) {
