@@ -8,7 +8,8 @@ use crate::{
     slot::{self, BLOCK},
 };
 
-/// The most rounds, as a multiple of the requested number. Extra rounds replace slots without a valid result.
+/// The maximum number of rounds, as a multiple of the requested number. Extra rounds replace slots without a
+/// valid result.
 const MOST_ROUNDS: usize = 4;
 
 /// The role of a subject in a comparison.
@@ -69,7 +70,7 @@ pub struct Case<'a, K> {
     pub name: String,
     /// The requested keys.
     pub inputs: &'a Inputs<K>,
-    /// The expected answer to every request.
+    /// The expected result to every request.
     pub outcome: Outcome,
     /// The compared implementations.
     pub subjects: Vec<Subject<K>>,
@@ -82,7 +83,7 @@ impl<K: Clone + Sync> Case<'_, K> {
     ///
     /// # Errors
     ///
-    /// If a subject gives an unexpected answer.
+    /// If a subject gives an unexpected result.
     pub fn run(&self, effort: Effort) -> Result<CaseReport, Broken> {
         for subject in &self.subjects {
             // Makes each key known to the subject, and uses up quotas of one or two tokens.

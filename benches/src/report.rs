@@ -12,7 +12,8 @@ use crate::{Effort, Role, versions::versions};
 pub struct Report {
     /// The machine, with its load before the run.
     pub machine: Machine,
-    /// The load average of the last minute, at the end of the run. It includes the run itself and other processes.
+    /// The load average of the last minute, at the end of the run. It includes the run itself and other
+    /// processes.
     pub load_after: Option<f64>,
     /// The names and versions of the compared packages.
     pub peers: Vec<(String, String)>,
@@ -94,7 +95,7 @@ pub enum Verdict {
     Met,
     /// The result is outside the target.
     Missed,
-    /// Other processes used the processors, so too few slots have a valid result.
+    /// Other processes used the CPUs, so too few slots have a valid result.
     Unclear,
 }
 

@@ -9,7 +9,7 @@ use bench::BoxError;
 use clap::Parser;
 use clock::{Clock, PreciseClock};
 
-/// Like [`main`](crate::main), with a runtime whose single thread serves the connections.
+/// Calls [`main`](crate::main) with a runtime whose single thread serves the connections.
 pub fn main<A: Parser>(measure: impl AsyncFnOnce(&A) -> Result<bool, BoxError>) -> ExitCode {
     crate::main(|args| {
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -20,7 +20,8 @@ pub fn main<A: Parser>(measure: impl AsyncFnOnce(&A) -> Result<bool, BoxError>) 
     })
 }
 
-/// Runs `depth` tasks with `each` sequential requests per task. Each request gets its number among all requests.
+/// Runs `depth` tasks with `each` sequential requests per task. Each request gets its number among all
+/// requests.
 ///
 /// # Errors
 ///
@@ -64,7 +65,8 @@ pub async fn timed(requests: u64, work: impl Future<Output = Result<(), BoxError
     Ok(requests as f64 / clock.now().since(start).as_secs_f64())
 }
 
-/// Prints the rates of both subjects and their ratio, calculated for each round. Returns whether the ratio reaches the target `bar`.
+/// Prints the rates of both subjects and their ratio, calculated for each round. Returns whether the ratio
+/// reaches the target `bar`.
 ///
 /// # Errors
 ///
@@ -94,8 +96,9 @@ pub fn median(mut values: Vec<f64>) -> f64 {
     values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-/// Runs `redis-benchmark` with `command` on one connection, with `depth` requests in flight. `__rand_int__` in the command is replaced by
-/// a random number below `keys`. Returns the requests per second, and the processor time of the tool in seconds.
+/// Runs `redis-benchmark` with `command` on one connection, with `depth` requests in flight. `__rand_int__`
+/// in the command is replaced by a random number below `keys`. Returns the requests per second, and the CPU
+/// time of the tool in seconds.
 ///
 /// # Errors
 ///

@@ -17,7 +17,8 @@ use clock::{Clock, PreciseClock, Time};
 
 use crate::{Broken, Inputs, Subject};
 
-/// The number of operations between two readings of the clock. The length of every key sequence is a multiple of it.
+/// The number of operations between two readings of the clock. The length of every key sequence is a multiple
+/// of it.
 pub(crate) const BLOCK: usize = 1 << 11;
 
 /// A slot needs this many blocks during which all threads ran. Otherwise it is repeated.
@@ -31,11 +32,11 @@ pub struct Effort {
     pub rounds: usize,
     /// The timed part of a slot.
     pub slot: Duration,
-    /// The warm-up before the timed part, which fills the processor caches with the data of this subject.
+    /// The warm-up before the timed part, which fills the CPU caches with the data of this subject.
     pub warmup: Duration,
 }
 
-/// The expected answer to every operation of a case.
+/// The expected result to every operation of a case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// The request is allowed.
@@ -59,11 +60,11 @@ struct Block {
     to: Time,
 }
 
-/// Reads how long the calling thread has waited for a processor so far. This does not include waiting for locks.
+/// Reads how long the calling thread has waited for a CPU so far. This does not include waiting for locks.
 struct Waited(Option<File>);
 
-/// Runs `subject` on all threads concurrently. Returns the nanoseconds of one operation on one thread, as the median
-/// over blocks, which short interruptions by other processes do not affect.
+/// Runs `subject` on all threads concurrently. Returns the nanoseconds of one operation on one thread, as the
+/// median over blocks, which short interruptions by other processes do not affect.
 pub(crate) fn measure<K: Clone + Sync>(
     subject: &Subject<K>,
     inputs: &Inputs<K>,
@@ -111,8 +112,8 @@ fn attempt<K: Clone + Sync>(subject: &Subject<K>, inputs: &Inputs<K>, effort: Ef
     })
 }
 
-/// Returns the nanoseconds of the blocks during which all other threads ran as well: each of them began a block during
-/// the block, or at most the duration of one block before or after it.
+/// Returns the nanoseconds of the blocks during which all other threads ran as well: each of them began a
+/// block during the block, or at most the duration of one block before or after it.
 fn contended(seen: &[Seen]) -> Vec<u64> {
     let mut nanos = Vec::new();
     for (thread, own) in seen.iter().enumerate() {
@@ -150,8 +151,8 @@ fn work<K: Clone>(
     let (clock, waited) = (PreciseClock::new(), Waited::of_this_thread());
     let begin = clock.now();
     let (warm, end) = (begin + effort.warmup, begin + effort.warmup + effort.slot);
-    // The keys are copied for each block. In a service, the key of a request was just received, and is in the processor
-    // cache, unlike the copy that the subject has stored.
+    // The keys are copied for each block. In a service, the key of a request was just received, and is in the
+    // CPU cache, unlike the copy that the subject has stored.
     let mut keys: Vec<K> = inputs.block(thread, 0, BLOCK).cloned().collect();
     let mut seen = Seen::default();
     for block in 0.. {

@@ -19,11 +19,11 @@ pub struct OnDisk {
 }
 
 impl OnDisk {
-    /// Creates a temporary folder for one measurement.
+    /// Creates a temporary directory for one measurement.
     ///
     /// # Errors
     ///
-    /// If the folder cannot be created.
+    /// If the directory cannot be created.
     pub fn scratch(&self) -> io::Result<Scratch> {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         let name = format!(
@@ -37,12 +37,12 @@ impl OnDisk {
     }
 }
 
-/// A temporary folder, which is deleted on drop.
+/// A temporary directory, which is deleted on drop.
 #[derive(Debug)]
 pub struct Scratch(PathBuf);
 
 impl Scratch {
-    /// The path of the folder.
+    /// The path of the directory.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.0

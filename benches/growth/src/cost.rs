@@ -1,4 +1,4 @@
-//! The processor time and the memory of this process.
+//! The CPU time and the memory of this process.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use crate::Error;
 
 /// What each item costs.
 pub(crate) struct Cost {
-    /// Nanoseconds of processor time.
+    /// Nanoseconds of CPU time.
     pub(crate) nanos: f64,
     /// Bytes of resident memory.
     pub(crate) bytes: f64,

@@ -34,10 +34,12 @@ struct Args {
 }
 
 const FACTOR: u64 = 10;
-/// What ten times the items may add to the time of each. Their memory no longer fits in the caches of the processor, which costs up to 5
-/// times as much; a cost that grows with the number of items would be 10 times as high.
+/// What ten times the items may add to the time of each. Their memory no longer fits in the caches of the
+/// CPU, which costs up to 5 times as much; a cost that grows with the number of items would be 10 times as
+/// high.
 const MOST_TIME: f64 = 6.0;
-/// The same for memory. A table that doubles has between 1 and 2 times the room that it needs.
+/// The max factor by which the memory of an item may grow. A table that doubles has between 1 and 2 times the
+/// capacity that it needs.
 const MOST_BYTES: f64 = 2.0;
 
 fn main() -> ExitCode {

@@ -133,7 +133,7 @@ impl<T: Store<u64, Bytes>> RunState<T> {
         Ok(())
     }
 
-    /// Asks the filter for every row of the database.
+    /// Queries the filter for every row of the database.
     async fn scan(&self) -> Result<Option<(u64, u64)>> {
         let Some(filter) = &self.filter else {
             return Ok(None);

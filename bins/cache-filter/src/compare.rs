@@ -15,7 +15,7 @@ use crate::{
 
 /// The least number of absent keys: enough to measure a rate of 0.1 % with an error of about a tenth.
 const MIN_ABSENT_KEYS: u64 = 1_000_000;
-/// The most keys that are queried one by one.
+/// The maximum number of keys that are queried one by one.
 const MAX_TIMED: usize = 4_000_000;
 /// The number of keys that are queried at once.
 const BATCH: usize = 1_024;

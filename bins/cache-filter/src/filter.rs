@@ -16,7 +16,7 @@ use crate::{Args, database::Rows, filter_name::FilterName, servers, trace::Trace
 #[derive(Debug)]
 pub(crate) struct TimedFilter {
     pub(crate) inner: Arc<dyn filters::DynMembership>,
-    /// The same filter if it is hosted, to remove it from the server after the run.
+    /// A second handle on the filter if it is hosted, to remove it from the server after the run.
     hosted: Option<Arc<HostedBloom>>,
     /// Whether the filter answers without a round trip.
     is_local: bool,
@@ -88,7 +88,7 @@ pub(crate) async fn open(
                 .late_keys(late);
 
             let builder = match &args.filter.folder {
-                // The name of the folder includes all parameters, so that a filter for other rows or of
+                // The name of the directory includes all parameters, so that a filter for other rows or of
                 // another size is not reused.
                 Some(folder) => {
                     let plan = args.plan(args.planned()).map_err(Usage)?;
@@ -120,7 +120,7 @@ pub(crate) async fn open(
     }
 }
 
-/// Builds the filter from all rows, unless an earlier process left one in the folder.
+/// Builds the filter from all rows, unless an earlier process left one in the directory.
 async fn fill(
     args: &Args,
     rows: &Rows,

@@ -39,7 +39,7 @@ struct Counts {
 }
 
 impl Faults {
-    /// Starts the faults that the flags ask for, on `store` and on the private servers.
+    /// Starts the faults that the flags request, on `store` and on the private servers.
     pub(crate) fn start<T: Store<u64, Value> + Clone>(
         args: &Args,
         runtime: &Handle,

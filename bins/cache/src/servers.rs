@@ -21,7 +21,7 @@ use crate::{Args, backend::Backend, cluster::Cluster, row::Value};
 pub(crate) type SharedStore = Arc<dyn DynStore<u64, Value>>;
 type TieredStore = Tiered<u64, Value, RedisStore<u64, Value, ValueCodec>>;
 
-/// A short timeout: operations ask the database instead of waiting for a server that was killed or frozen.
+/// A short timeout: operations query the database instead of waiting for a server that was killed or frozen.
 const FAULT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The timeout with acknowledgements: under `appendfsync everysec`, a disk takes up to two seconds.

@@ -24,7 +24,7 @@ pub(crate) struct Table {
     lag: Option<LaggingReplica>,
 }
 
-/// A replica that lags by `delay` and answers a share of the loads.
+/// A replica that lags by `delay` and serves a share of the loads.
 #[derive(Debug)]
 struct LaggingReplica {
     share: f64,
@@ -58,7 +58,7 @@ impl Table {
         }
     }
 
-    /// Lets a replica that lags by `delay` answer `share` of the loads.
+    /// Lets a replica that lags by `delay` serve `share` of the loads.
     pub(crate) fn with_lag(self, share: f64, delay: Duration) -> Self {
         let seed = self.seed;
         let loads = AtomicU64::new(0);
@@ -89,7 +89,7 @@ impl Table {
         }
     }
 
-    /// The number of loads that the replica answered.
+    /// The number of loads that the replica served.
     pub(crate) fn lagging(&self) -> u64 {
         self.lag
             .as_ref()
@@ -166,7 +166,7 @@ impl Table {
 }
 
 impl LaggingReplica {
-    /// Whether the replica answers this load.
+    /// Whether the replica serves this load.
     fn answers_next(&self) -> bool {
         let load = self.loads.fetch_add(1, Ordering::Relaxed);
         let is_lagging = Rng::new(self.seed ^ 0x6c61_6721, load).unit() < self.share;

@@ -27,7 +27,7 @@ pub(crate) enum CallOutcome {
     Failed,
     /// Rejected; the call would have failed or been late.
     RejectedBad,
-    /// Rejected; the call would have been answered in time.
+    /// Rejected; the call would have been served in time.
     RejectedGood,
 }
 

@@ -12,12 +12,12 @@ use crate::{
     timeline::Timeline,
 };
 
-/// The calls of the run, by whether the dependency would have answered them well.
+/// The calls of the run, by whether the dependency would have served them well.
 struct Rejections {
     /// Calls that failed or were late, or would have been.
     bad: u64,
     bad_rejected: u64,
-    /// Calls that were answered in time, or would have been.
+    /// Calls that were served in time, or would have been.
     good: u64,
     good_rejected: u64,
 }

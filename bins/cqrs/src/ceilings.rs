@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use crate::decimal_key;
 
-/// The same number as in aggregates.
+/// The number of shards, which equals that of aggregates.
 const SHARDS: u64 = 64;
 
 pub(crate) struct BareBalances {

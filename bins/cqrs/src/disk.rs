@@ -1,4 +1,4 @@
-//! The folder for events, and the ceiling of its disk.
+//! The directory for events, and the ceiling of its disk.
 
 use std::{fs, path::Path};
 
@@ -25,7 +25,7 @@ impl Part for Rows {
     }
 }
 
-/// Measures the ceiling of the disk in a temporary folder next to the events.
+/// Measures the ceiling of the disk in a temporary directory next to the events.
 pub(crate) fn ceiling(runtime: &Runtime, folder: &Path, config: &Config) -> anyhow::Result<Ceiling> {
     let folder = folder.join("ceiling");
     let disk = runtime.block_on(async {

@@ -1,4 +1,4 @@
-//! Chooses the event store of a run: in memory, in a folder, or on a server.
+//! Chooses the event store of a run: in memory, in a directory, or on a server.
 
 use backends::Disk;
 use bench::ExitStatus;

@@ -1,5 +1,5 @@
-//! The expected contents of the read models, computed from the answers to clients and from the logs, without
-//! any code of the read side.
+//! The expected contents of the read models, computed from the responses to clients and from the logs,
+//! without any code of the read side.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
@@ -32,7 +32,7 @@ pub(crate) struct Logs {
     pub(crate) fault: Option<String>,
 }
 
-/// Counts the answers to clients on many threads.
+/// Counts the responses to clients on many threads.
 #[derive(Debug)]
 pub(crate) struct Oracle {
     events: AtomicU64,

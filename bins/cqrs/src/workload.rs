@@ -122,7 +122,7 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
         let acknowledged_tally = self.oracle.tally();
         let stored = &logs.tally;
 
-        // An interrupted command may have been executed without an answer.
+        // An interrupted command may have been executed without a response.
         let was_interrupted_in_flight = run.interrupted && stored.events != acknowledged_tally.events;
         let is_stored = if was_interrupted_in_flight {
             stored.events > acknowledged_tally.events

@@ -32,7 +32,7 @@ const TIME_EVERY: u64 = 16;
 ///
 /// # Errors
 ///
-/// If the flags are invalid, or the server or the folder cannot be used.
+/// If the flags are invalid, or the server or the directory cannot be used.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     args.check().map_err(Usage)?;
     if args.kill && args.resume.is_none() {

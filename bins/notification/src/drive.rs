@@ -117,7 +117,7 @@ impl BenchArgs {
             self.run.requests.saturating_add(MAX_IDS >> 7)
         };
 
-        // The notifications of a backlog are sent beside those that were asked for.
+        // The notifications of a backlog are sent beside those that were requested.
         let ids = if load.backlog.is_some() {
             MAX_IDS
         } else {

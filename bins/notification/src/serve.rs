@@ -248,7 +248,7 @@ impl ServeArgs {
         ))
     }
 
-    /// Starts to send, and to answer requests.
+    /// Starts to send, and to serve requests.
     async fn start(
         &self,
         server: &Server,
@@ -289,7 +289,7 @@ impl ServeArgs {
         server.serve(site.guarded(server.access()), move || {
             let (center, backend) = checked.clone();
             async move {
-                // The queue answers from memory, and learns only after a while that its server is gone.
+                // The queue serves from memory, and learns only after a while that its server is gone.
                 backend.health().await?;
                 center.queue().counts().await?;
 

@@ -49,7 +49,7 @@ pub(crate) struct RunState {
     is_shared: bool,
     tally: Tally,
     worst_burst: WorstBurst,
-    /// The number of grants that fewer replicas acknowledged than were asked for.
+    /// The number of grants that fewer replicas acknowledged than were requested.
     under_acknowledged: AtomicU64,
     clock: PreciseClock,
     start: Time,

@@ -145,7 +145,7 @@ const COUNTED: u8 = 0;
 const REFUSED: u8 = 1;
 const UNANSWERED: u8 = 2;
 
-/// How long a request is repeated while the service does not answer.
+/// How long a request is repeated while the service does not respond.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// The rows of a page when the board is compared.

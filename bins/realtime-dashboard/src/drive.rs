@@ -183,7 +183,7 @@ impl LoadTest<'_> {
         binkit::drive("realtime-dashboard", &self.run, &self.config, workload, complete)
     }
 
-    /// Serves the page if it is needed, and opens the pages that were asked for. Returns the connection of
+    /// Serves the page if it is needed, and opens the pages that were requested. Returns the connection of
     /// the page that reads nothing.
     fn serve<B: Board + Clone + 'static>(
         &self,

@@ -60,7 +60,7 @@ pub(crate) async fn open_feed(address: SocketAddr) -> anyhow::Result<TcpStream> 
     Ok(stream)
 }
 
-/// Puts a leader of an event at its place in the list.
+/// Puts a leader of an event at its index in the list.
 fn apply_entry(leaders: &mut Vec<Score>, entry: &Value) {
     let member = |name: &str| entry[name].as_u64().unwrap_or_default();
     let score = Score {

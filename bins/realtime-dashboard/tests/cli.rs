@@ -94,7 +94,7 @@ fn an_interrupted_run_gives_the_partial_report() {
     );
 }
 
-/// Starts the service with its own port, and with its own folder unless one is given.
+/// Starts the service with its own port, and with its own directory unless one is given.
 fn serve(directory: Option<&Path>, ready: fn(SocketAddr) -> io::Result<()>) -> io::Result<Server> {
     let flags = |port: u16, own: &Path| {
         let listen = format!("127.0.0.1:{port}");

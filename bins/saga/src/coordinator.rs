@@ -106,8 +106,8 @@ impl<L: SagaLog + Clone> Coordinator<L> {
             total += taken.ok().and_then(Result::ok).unwrap_or_default();
         }
 
-        // A busy server answers some requests too late. A coordinator does not take over its own sagas, so
-        // each round has a new one.
+        // A busy server responds to some requests too late. A coordinator does not take over its own sagas,
+        // so each round has a new one.
         for _ in 0..MAX_FINAL_ROUNDS {
             let round = new_engine(&self.ledger, &self.log, None)?.take_over().await?;
             total += round;

@@ -1,4 +1,4 @@
-//! Chooses the saga log of a run: in memory, in a folder, or on a server.
+//! Chooses the saga log of a run: in memory, in a directory, or on a server.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::{
 };
 
 pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
-    // The folder stays open for longer than the run.
+    // The directory stays open for longer than the run.
     let runtime = Runtime::with_threads(1)?;
     if args.backend != Backend::Memory {
         return server::drive(args, &runtime);
@@ -47,7 +47,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let ceiling_log = runtime.block_on(open("floor"))?;
     let ledger = Arc::new(Ledger::Disk(runtime.block_on(OnDisk::open(&disk, &args.shop))?));
 
-    // The ids of a run are new, since each can be used once in a folder.
+    // The ids of a run are new, since each can be used once in a directory.
     let prefix = format!("order-{}-", WallClock.now().as_micros() / 1_000);
     let status = measure(args, &runtime, ledger, [log, ceiling_log], prefix, None, Vec::new);
     runtime.block_on(disk.close());

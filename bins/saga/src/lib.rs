@@ -70,7 +70,7 @@ pub struct Args {
 ///
 /// # Errors
 ///
-/// If the flags contradict each other, the folder cannot be used, or the report cannot be written.
+/// If the flags contradict each other, the directory cannot be used, or the report cannot be written.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     if let Some(command) = &args.command {
         return operator_commands::run(command);

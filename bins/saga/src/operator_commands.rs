@@ -107,7 +107,7 @@ impl LogArgs {
             ));
         }
 
-        // Opening the folder would create it.
+        // Opening the directory would create it.
         let folder = self.folder.as_deref().unwrap_or(Path::new(""));
         if !folder.is_dir() {
             bail!(Usage(format!(

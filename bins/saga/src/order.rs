@@ -18,7 +18,7 @@ pub(crate) struct Order {
     pub(crate) item: u64,
     pub(crate) cents: u64,
     /// The fault of this order.
-    // Sagas that are stored in a folder or on a server have this name.
+    // Sagas that are stored in a directory or on a server have this name.
     #[serde(rename = "plot")]
     scenario: Scenario,
     /// The number of the payment, as the bank returned it.
@@ -30,9 +30,9 @@ pub(crate) struct Order {
 enum Scenario {
     Nothing,
     Refused,
-    /// The answer to the reservation is lost.
+    /// The response to the reservation is lost.
     LostStock,
-    /// The first answer to the payment is lost.
+    /// The first response to the payment is lost.
     LostMoney,
     Cancelled,
     Stuck,
@@ -131,7 +131,7 @@ async fn confirm(order: &mut Order, _: &Call<Shop>) -> StepResult {
     }
 }
 
-/// Loses the first answer, after the effect, if that is the fault of the order.
+/// Loses the first response, after the effect, if that is the fault of the order.
 fn lose_first_response<S>(order: &Order, scenario: Scenario, call: &Call<S>) -> StepResult {
     if order.scenario == scenario && call.attempt() == 1 {
         return Err(StepError::Unknown("connection lost".to_owned()));

@@ -16,7 +16,7 @@ pub(crate) struct RunState<L> {
     pub(crate) coordinator: Coordinator<L>,
     pub(crate) shop: ShopArgs,
     pub(crate) faults: FaultArgs,
-    /// The start of each order's id, which differs from those of earlier runs in the same folder.
+    /// The start of each order's id, which differs from those of earlier runs in the same directory.
     pub(crate) prefix: String,
     /// The totals before the run.
     pub(crate) before: Totals,

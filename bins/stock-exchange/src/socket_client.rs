@@ -91,7 +91,7 @@ struct Book<'a> {
 
 /// The capacity of the queue, and the maximum number of orders in a message.
 const MAX_BATCH: usize = 256;
-/// How long a server may take to answer at all.
+/// How long a server may take to respond at all.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl SocketClient {

@@ -34,7 +34,7 @@ pub(crate) struct RunState {
     pub(crate) symbols: u32,
     /// The commands in the journal when the run began.
     pub(crate) executed_before: u64,
-    /// Orders that have been answered.
+    /// Orders that have a response.
     pub(crate) answered: AtomicU64,
     /// Responses to another order than the last one.
     pub(crate) mismatched: AtomicU64,

@@ -59,7 +59,7 @@ impl Http {
         Ok(Self(BufReader::new(stream)))
     }
 
-    /// Sends a request such as `GET /symbols`, and returns the body of a successful answer.
+    /// Sends a request such as `GET /symbols`, and returns the body of a successful response.
     fn request(&mut self, what: &str, body: &str) -> io::Result<Value> {
         let request = format!(
             "{what} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
@@ -165,7 +165,7 @@ impl Trader {
     }
 }
 
-/// The same order for the same id.
+/// Returns a random order that depends only on `id`.
 fn order(id: &str) -> Value {
     let mut random = SplitMix64(xxh3_128(id.as_bytes()) as u64);
     let symbol = random.of(&["OAK", "ELM"]);
@@ -203,7 +203,7 @@ impl Drop for End<'_> {
 }
 
 /// Trades until the service dies. Returns the orders that it has acknowledged, and the requests that it did
-/// not answer.
+/// not respond.
 fn trade(
     address: SocketAddr,
     kill: usize,

@@ -334,7 +334,7 @@ async fn ping(connection: &mut RedisConnection) -> RedisResult<()> {
 
 /// The servers to connect to first.
 fn addresses(config: &Config) -> Vec<Address> {
-    // With sentinels, each new connection asks them for the address of the master.
+    // With sentinels, each new connection queries them for the address of the master.
     match config.sentinel() {
         Some(sentinel) => vec![Address {
             host: sentinel.master.as_str().into(),

@@ -1,5 +1,5 @@
 //! The flag `--backend` of all binaries: besides its listed values, it accepts the URL of a server, or a
-//! folder.
+//! directory.
 
 use std::ffi::OsString;
 

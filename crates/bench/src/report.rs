@@ -116,7 +116,7 @@ pub struct Latency {
     pub max_ns: u64,
     /// The percentiles of the table: each has a quantile from 0 to 1, and its latency.
     pub percentiles: Vec<Quantile>,
-    /// The same distribution with more points, for plots.
+    /// The distribution of `percentiles` with more points, for plots.
     pub spectrum: Vec<Quantile>,
 }
 

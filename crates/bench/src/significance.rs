@@ -77,7 +77,7 @@ use student_t::{critical_value, two_sided_p};
 /// The number of batches in a run; fewer if it has fewer samples.
 const BATCHES: usize = 32;
 
-/// The minimum number of samples for an answer.
+/// The minimum number of samples for a verdict.
 const MIN_SAMPLES: usize = 8;
 
 /// The share of batches that is trimmed at each end.
@@ -152,11 +152,11 @@ pub enum Finding {
     Similar,
     /// The data neither show nor exclude a difference: the confidence interval extends beyond the noise band.
     Unclear,
-    /// The data do not permit an answer.
+    /// The data do not permit a verdict.
     CannotTell(Reason),
 }
 
-/// Why the data permit no answer.
+/// Why the data permit no verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reason {
@@ -188,7 +188,7 @@ pub fn difference(a: &Samples, b: &Samples, criterion: &Criterion) -> Difference
 }
 
 /// Compares runs that were taken in turn. Each pair has a level of `a` and the level of `b` measured next to
-/// it, so slow changes of the machine affect both. An answer requires at least 8 pairs.
+/// it, so slow changes of the machine affect both. A verdict requires at least 8 pairs.
 ///
 /// This is Student's t-test on the trimmed mean of the log ratios of the pairs.
 #[must_use]

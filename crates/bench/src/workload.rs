@@ -86,7 +86,7 @@ pub enum ClassKind {
 pub enum Outcome {
     /// The class with this index in [`Workload::classes`].
     Class(u8),
-    /// Like `Class`, with a message. The report shows the first three messages of a class.
+    /// A class of outcomes, with a message. The report shows the first three messages of a class.
     Error(u8, Box<str>),
 }
 

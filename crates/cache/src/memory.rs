@@ -73,7 +73,7 @@ pub struct Memory<K, V, C = CoarseClock> {
     policy: Policy,
     weight_limit: Option<Arc<WeightLimit<K, V>>>,
     closed: AtomicBool,
-    /// Whether [`open`](crate::open()) gives this store to everyone who asks for its name.
+    /// Whether [`open`](crate::open()) gives this store to everyone who requests its name.
     is_named: bool,
 }
 

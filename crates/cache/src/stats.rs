@@ -35,7 +35,7 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Reads that the store answered, with a fresh or a stale entry.
+    /// Reads that the store served, with a fresh or a stale entry.
     hits,
     /// Hits with a stale entry, which is then refreshed.
     stale_hits,
@@ -45,7 +45,7 @@ counters! {
     filtered,
     /// Failed calls of the filter. The key is then treated as possibly present.
     filter_errors,
-    /// Reads that the store could not answer.
+    /// Reads that the store could not serve.
     misses,
     /// Misses that waited for the load of another caller.
     coalesced,
@@ -149,7 +149,7 @@ impl Counters {
 }
 
 impl Stats {
-    /// Returns the share of reads that the store answered, or zero without reads.
+    /// Returns the share of reads that the store served, or zero without reads.
     #[must_use]
     pub fn hit_rate(&self) -> f64 {
         let reads = self.hits + self.misses;

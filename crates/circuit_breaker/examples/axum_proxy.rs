@@ -42,7 +42,7 @@ impl Upstream {
 
 type Shared = (CircuitBreaker, Upstream);
 
-/// Asks for the price, and falls back to an old one while the circuit is open.
+/// Requests the price, and falls back to an old one while the circuit is open.
 async fn price(State((breaker, upstream)): State<Shared>) -> Result<String, (StatusCode, String)> {
     let ask = async || {
         timeout(Duration::from_secs(1), upstream.price())
@@ -57,7 +57,8 @@ async fn price(State((breaker, upstream)): State<Shared>) -> Result<String, (Sta
     }
 }
 
-/// The same without a fallback: the layer answers with 503 and `Retry-After`.
+/// Requests the price without a fallback: while the circuit is open, the layer responds with 503 and
+/// `Retry-After`.
 async fn order(State((_, upstream)): State<Shared>) -> Result<String, (StatusCode, String)> {
     let price = upstream
         .price()

@@ -129,7 +129,7 @@ pub struct SharedState {
     pub state: State,
     /// Changes with each change of the circuit.
     pub epoch: u64,
-    /// Whether the process may make the probe that it asked for.
+    /// Whether the process may make the probe that it requested.
     pub is_probe: bool,
     /// Microseconds until the state may end by itself; 0 while it is closed.
     #[doc(alias = "remaining")]

@@ -41,7 +41,7 @@ pub trait Reaction: Send + Sync + 'static {
     ///
     /// After an error with [`Never`](backends::Retry::Never), the stream of the event is parked. After any
     /// other error, the event is retried until it succeeds, and later events of its stream wait. Other
-    /// streams continue. [`Error::never`] and [`Error::later`] make such errors.
+    /// streams continue. [`Error::permanent`] and [`Error::transient`] make such errors.
     fn react(&self, event: &Recorded<'_>, ids: CommandIds<'_>) -> impl Future<Output = Result<()>> + Send;
 }
 

@@ -56,8 +56,8 @@
 //! transaction is always the same, or, for a published end, has its number as timestamp. So no result depends
 //! on a clock.
 //!
-//! **Readers.** A read asks a majority of the replicas, and ends at the first gap: a replica may have a batch
-//! but not yet the previous one.
+//! **Readers.** A read queries a majority of the replicas, and ends at the first gap: a replica may have a
+//! batch but not yet the previous one.
 
 use std::sync::{
     Arc,

@@ -117,7 +117,7 @@ impl ScriptedScan {
         self.then(move || async { Ok(hashes) })
     }
 
-    /// Appends a step, which runs when the rebuild asks for the next batch, and returns that batch.
+    /// Appends a step, which runs when the rebuild requests the next batch, and returns that batch.
     fn then<F: Future<Output = Result<Vec<u64>>> + Send + 'static>(
         mut self,
         step: impl FnOnce() -> F + Send + 'static,

@@ -67,7 +67,7 @@ pub struct Requester<B> {
 /// The waiting callers, by the number of their request.
 type PendingRequests = Mutex<HashMap<u64, oneshot::Sender<Message>>>;
 
-/// Creates the reply to a request. Returns `None` if the message does not ask for a reply.
+/// Creates the reply to a request. Returns `None` if the message does not request a reply.
 pub fn reply(to: &Message, payload: impl Into<Bytes>) -> Option<Message> {
     let topic = std::str::from_utf8(to.header(REPLY_TO)?).ok()?;
     Some(Message::new(&Topic::parse(topic).ok()?, payload))

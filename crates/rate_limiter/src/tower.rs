@@ -151,7 +151,7 @@ pub enum OnStoreError {
     /// It goes ahead: a limit should protect a service, not bring it down.
     #[default]
     Allow,
-    /// It is answered with 503, without `Retry-After`, because the duration is unknown.
+    /// It gets 503, without `Retry-After`, because the duration is unknown.
     Deny,
 }
 

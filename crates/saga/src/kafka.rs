@@ -3,7 +3,7 @@
 //! Kafka cannot update a state, but it gives all readers the same order of records. So a record is a command,
 //! not a result: every process reads all commands, and applies them in order by the same pure rule, with the
 //! same outcome. Every process rejects the commands of an earlier owner, however late they arrive. A caller
-//! gets the response to its command once its own process has applied it. A read first asks for the end of the
+//! gets the response to its command once its own process has applied it. A read first requests the end of the
 //! topic, and waits until its process has applied all records before it.
 //!
 //! The log `NAME` is the topic `saga.NAME`, with one partition. More partitions would not help: every process
@@ -25,7 +25,7 @@
 //! | kind | what follows |
 //! |---|---|
 //! | 0, begin | id, lease, time, record up to the end |
-//! | 1, append | id, epoch, place, phase, time, a byte 0, or 1 and the end of the lease; record up to the end |
+//! | 1, append | id, epoch, record index, phase, time, a byte 0, or 1 and the end of the lease; record up to the end |
 //! | 2, append | the same without a record |
 //! | 3, claim | id, the expected epoch and end of the lease, new lease |
 //! | 4, cancel | id |

@@ -35,7 +35,7 @@ use crate::{
 const HEARTBEATS_PER_LEASE: u32 = 4;
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), MAX_BACKOFF);
-/// How often a member without partitions asks for them, if the servers assign them.
+/// How often a member without partitions requests them, if the servers assign them.
 const ASSIGNMENT_POLL: Duration = Duration::from_millis(50);
 /// This many acknowledgements are stored without waiting for more.
 const MAX_UNSTORED_ACKS: usize = 4_096;
@@ -230,7 +230,7 @@ impl Driver {
 
     /// Stops delivering the entries of partitions that are revoked or lost, and resumes the others.
     fn apply_assignment(&mut self, assignment: Assignment, now: Instant) {
-        // A revoked partition is given up even if the backend no longer asks for it: its fetched entries were
+        // A revoked partition is given up even if the backend no longer requests it: its fetched entries were
         // dropped, and only a new owner fetches them again.
         self.revoked
             .retain(|(partition, _)| assignment.partitions.contains(partition));

@@ -45,7 +45,7 @@ impl Consumer {
     /// |---|---|
     /// | returns an error, or panics | is delivered again after a pause, and goes to the dead letters in the end, with the error as its reason |
     /// | takes longer than [`Options::ack_timeout`](crate::Options::ack_timeout) | the same, once the handler is dropped |
-    /// | returns [`Error::never`], or another [`Error`] of the kind [`Invalid`](backends::ErrorKind::Invalid) | is [rejected](Self::reject) |
+    /// | returns [`Error::permanent`], or another [`Error`] of the kind [`Invalid`](backends::ErrorKind::Invalid) | is [rejected](Self::reject) |
     /// | returns an error [with a delay](Error::with_retry_after) | is [delivered again](Self::retry_after) after it, without using an attempt |
     ///
     /// An [`Error`] keeps its meaning inside any error that displays it, such as one of `anyhow`.

@@ -1,3 +1,5 @@
+//! The backends that tests run against, and how a test finds their servers.
+
 use std::{env, fmt, net::ToSocketAddrs, path::PathBuf, str::FromStr};
 
 use crate::Browser;
@@ -9,7 +11,7 @@ mod record;
 pub enum Backend {
     /// The memory of the process; always available.
     Memory,
-    /// A folder of this machine; always available.
+    /// A directory of this machine; always available.
     Disk,
     /// One Redis server.
     Redis,

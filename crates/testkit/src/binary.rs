@@ -1,3 +1,5 @@
+//! Runs a binary of the workspace as a user does, and reads its output and its report.
+
 use std::{
     env, fmt, fs, io,
     io::Read,

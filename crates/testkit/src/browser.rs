@@ -1,3 +1,5 @@
+//! Drives a headless Chromium, for tests of web pages.
+
 use std::{
     env, io,
     io::{BufRead, BufReader, Write},
@@ -17,8 +19,8 @@ use launcher::{Scratch, poll};
 /// How long a page may take to reach an expected state.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// Chromium reads commands on descriptor 3 and writes answers to 4. It ends when the pipe to the test closes,
-/// however the test ends; then its profile is removed.
+/// Chromium reads commands on descriptor 3 and writes responses to 4. It ends when the pipe to the test
+/// closes, however the test ends; then its profile is removed.
 const SUPERVISOR: &str = r#"
 folder=$1
 shift
@@ -141,7 +143,7 @@ impl Browser {
     ///
     /// # Errors
     ///
-    /// Returns an error if the browser does not answer, or cannot reach the URL.
+    /// Returns an error if the browser does not respond, or cannot reach the URL.
     pub fn open(&mut self, url: &str, width: u32) -> Result<Page<'_>, Failed> {
         let text = |answer: &Value, name: &str| answer[name].as_str().unwrap_or_default().to_owned();
         let context = text(
@@ -172,7 +174,7 @@ impl Browser {
         Ok(page)
     }
 
-    /// Sends a command and returns its answer; collects the console output meanwhile.
+    /// Sends a command and returns its response; collects the console output meanwhile.
     fn ask(&mut self, session: &str, method: &str, parameters: &Value) -> Result<Value, Failed> {
         self.last += 1;
         let mut command = json!({"id": self.last, "method": method, "params": parameters});

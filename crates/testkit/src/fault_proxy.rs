@@ -1,3 +1,5 @@
+//! A TCP proxy that injects network faults between a client and its server.
+
 use std::{
     io,
     net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream},
@@ -182,7 +184,7 @@ impl FaultProxy {
         self.shared.wait_until(|state| !state.listening);
     }
 
-    /// Accepts new connections and never answers: the server does not see them. Bytes on current connections
+    /// Accepts new connections and never responds: the server does not see them. Bytes on current connections
     /// are dropped.
     pub fn accept_only(&self) {
         self.reopen(AcceptMode::Mute, Flow::Drop);

@@ -21,8 +21,8 @@ impl Test {
         })
     }
 
-    /// Like [`setup`](Self::setup) if `is_compiled`. Otherwise the tests are listed as ignored, for lack of
-    /// `feature`.
+    /// Returns [`setup`](Self::setup) if `is_compiled`. Otherwise the tests are listed as ignored, for lack
+    /// of `feature`.
     #[must_use]
     pub fn setup_if(is_compiled: bool, feature: &str) -> Setup<Self> {
         if is_compiled {

@@ -1,3 +1,5 @@
+//! Runs an async function as a web server runs a handler, to check that services can use its code.
+
 use std::panic::resume_unwind;
 
 /// Runs a handler with one argument as a web server does, on any thread of a runtime. A test that calls it

@@ -1,3 +1,5 @@
+//! Starts private Kafka brokers, for tests that need faults or special settings.
+
 use std::{
     fs, io,
     io::{Read, Write},
@@ -21,7 +23,7 @@ pub struct KafkaServer {
 }
 
 impl KafkaServer {
-    /// The folder with the jars of Kafka that `scripts/backends` downloaded.
+    /// The directory with the jars of Kafka that `scripts/backends` downloaded.
     ///
     /// # Errors
     ///
@@ -168,7 +170,7 @@ fn java() -> PathBuf {
     fs::canonicalize(backends_home().join("bin/java")).unwrap_or_else(|_| "java".into())
 }
 
-/// The optimising compiler is off: it would take 40 % of the processor time, and a test is over before that
+/// The optimising compiler is off: it would take 40 % of the CPU time, and a test is over before that
 /// pays. The jars have been checked against their hashes, so their classes need no verification.
 fn options(jars: &str) -> [String; 8] {
     let jars = format!("{jars}/*");
@@ -238,7 +240,7 @@ fn start(jars: &str, id: u8, controller: u16, settings: &str, users: &[&str]) ->
     Server::start(java(), arguments, answers)
 }
 
-/// Asks the broker for its API versions.
+/// Queries the broker for its API versions.
 fn answers(addr: SocketAddr) -> io::Result<()> {
     let mut stream = TcpStream::connect(addr)?;
     stream.set_read_timeout(Some(Duration::from_secs(1)))?;

@@ -14,7 +14,7 @@
 //! | [`Binary`] | runs a binary as a user does: exit code, output, report, Ctrl-C |
 //! | [`FaultProxy`] | delays, losses, resets and refusals between a client and a server |
 //! | [`operations`] | seeded histories of appends, failures, stops, kills and outages, and a model that checks them |
-//! | [`Scratch`], [`unique`] | folders and names that no other test uses |
+//! | [`Scratch`], [`unique`] | directories and names that no other test uses |
 //! | [`SplitMix64`] | random numbers that depend only on the seed |
 //! | [`check_mutations`] | gives a parser damaged samples, the same ones in every run |
 //! | [`answered`] | runs a handler as a web server does |

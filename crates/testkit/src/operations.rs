@@ -87,7 +87,7 @@ pub trait Service {
         Ok(())
     }
 
-    /// Ends that fault, and returns when the server answers again.
+    /// Ends that fault, and returns when the server responds again.
     ///
     /// # Errors
     ///

@@ -1,3 +1,5 @@
+//! Starts a private PostgreSQL server, for tests that need faults or special settings.
+
 use std::{
     fs, io,
     io::{Read, Write},
@@ -146,7 +148,7 @@ impl PostgresServer {
         Ok(())
     }
 
-    /// Starts the server again on the same port and data, and waits until it answers.
+    /// Starts the server again on the same port and data, and waits until it responds.
     ///
     /// # Errors
     ///
@@ -192,7 +194,7 @@ fn run(command: &mut Command) -> io::Result<String> {
 }
 
 /// The command that runs `program`, which refuses to run as root, as another user. The capability lets that
-/// user into folders of root.
+/// user into directories of root.
 fn as_user(program: &Path) -> Vec<String> {
     let setpriv = [
         "setpriv",

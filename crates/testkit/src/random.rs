@@ -1,3 +1,5 @@
+//! Seeded random numbers, and unique names for tests that share a server.
+
 use std::{
     collections::hash_map::RandomState,
     hash::{BuildHasher, Hasher},

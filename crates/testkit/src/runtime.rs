@@ -32,8 +32,9 @@ pub fn block_on_threads<T>(workers: usize, future: impl Future<Output = T>) -> T
         .block_on(future)
 }
 
-/// Awaits a call that no server will answer, on a paused clock: its time-out ends as soon as the request is
-/// sent. A connection can therefore have a time-out that its other calls never reach, also on a busy machine.
+/// Awaits a call that no server will respond to, on a paused clock: its time-out ends as soon as the request
+/// is sent. A connection can therefore have a time-out that its other calls never reach, also on a busy
+/// machine.
 ///
 /// The server may not have received the request yet when this returns.
 ///

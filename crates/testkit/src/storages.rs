@@ -1,9 +1,11 @@
+//! Runs one test on each storage that can be opened from a URL or a path.
+
 use libtest_mimic::Failed;
 
 use crate::{Backend, Scratch, Setup, Suite};
 
 /// Creates a suite of one case, which gets each storage as the text for `backends::Backend::open`: `memory:`,
-/// a temporary folder, or the URL of a server. `storages` tells for each whether its feature is enabled.
+/// a temporary directory, or the URL of a server. `storages` tells for each whether its feature is enabled.
 ///
 /// ```no_run
 /// use testkit::{Backend, Failed, on_storages};

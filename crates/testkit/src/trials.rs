@@ -1,10 +1,12 @@
+//! A test harness that runs every case of a suite on every backend. A *trial* is one case on one backend.
+
 use std::{collections::HashSet, fmt, io::Write, process::ExitCode, sync::Arc, time::Duration};
 
 use libtest_mimic::{Arguments, Completion, Failed, FormatSetting, Trial};
 
 use crate::{Backend, Isolation, RedisServer, wait};
 
-/// Leaves room for other test programs that take the processor.
+/// Leaves room for other test programs that take the CPU.
 const DEADLINE: Duration = Duration::from_secs(180);
 
 /// Runs every case of a suite on every backend, as trials named `[backend] case`.
@@ -113,7 +115,7 @@ impl<C: 'static> Setup<C> {
         }
     }
 
-    /// Like [`compiled`](Self::compiled), for an asynchronous `run`. Each call gets a new runtime.
+    /// The variant of [`compiled`](Self::compiled) for an asynchronous `run`. Each call gets a new runtime.
     pub fn asynchronous(run: impl AsyncFn(&C, &str) -> Result<(), Failed> + Send + Sync + 'static) -> Self {
         Self::compiled(move |case, target| {
             let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;

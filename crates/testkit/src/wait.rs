@@ -1,3 +1,5 @@
+//! Waits for a condition or a thread, with a deadline.
+
 use std::{
     panic::resume_unwind,
     sync::mpsc::{RecvTimeoutError, sync_channel},

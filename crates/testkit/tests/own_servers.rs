@@ -318,7 +318,7 @@ fn alive(pid: Option<u32>) -> bool {
     state.is_ok_and(|output| output.stdout.first().is_some_and(|state| *state != b'Z'))
 }
 
-/// Sends an inline command, and compares the first line of the answer.
+/// Sends an inline command, and compares the first line of the response.
 fn ask(addr: SocketAddr, command: &str, answer: &str) -> Result<(), Failed> {
     let mut stream = TcpStream::connect(addr)?;
     stream.set_read_timeout(Some(LONG))?;

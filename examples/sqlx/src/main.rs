@@ -31,7 +31,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let saga = format!("order-{}", std::process::id());
     let payment = charge(&pool, &saga, 500).await?;
 
-    // The answer was lost, so the saga repeats the step.
+    // The response was lost, so the saga repeats the step.
     let again = charge(&pool, &saga, 500).await?;
     println!("{saga} is paid by payment {payment}; asked again, by payment {again}");
 

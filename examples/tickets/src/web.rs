@@ -20,7 +20,7 @@ use crate::{
     sale::{Sale, Sales, order_id},
 };
 
-/// How long a customer waits for an order before being told to ask again.
+/// How long a customer waits for an order before being told to retry.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct App {
@@ -50,7 +50,7 @@ pub(crate) fn router(sales: Sales, limiter: SharedLimiter, sold: View<Sold>) -> 
         }))
 }
 
-/// Says how many seats are left. The answer may be a second old.
+/// Says how many seats are left. The response may be a second old.
 async fn show_concert(State(app): State<Arc<App>>, Path(concert): Path<String>) -> Result<String> {
     if !CONCERTS.contains(&concert.as_str()) {
         return Err(reply(StatusCode::NOT_FOUND, "no such concert"));
@@ -63,7 +63,7 @@ async fn show_concert(State(app): State<Arc<App>>, Path(concert): Path<String>) 
     Ok(app.pages.get_or_insert_with(&concert, render).await)
 }
 
-/// Sells a seat. A customer who repeats the request gets the same answer, and pays once.
+/// Sells a seat. A customer who repeats the request gets the same response, and pays once.
 async fn buy_ticket(
     State(app): State<Arc<App>>,
     Path([concert, customer, number]): Path<[String; 3]>,

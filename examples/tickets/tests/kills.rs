@@ -192,7 +192,7 @@ fn free_ports(count: usize) -> Arc<[u16]> {
         .collect()
 }
 
-/// Orders a ticket until a shop gives a final answer, and returns the seat if there is one.
+/// Orders a ticket until a shop gives a final response, and returns the seat if there is one.
 async fn buy(ports: &[u16], path: &str) -> Option<String> {
     let http = reqwest::Client::new();
     let mut pace = interval(Duration::from_millis(100));

@@ -6,9 +6,10 @@ use bench::{BoxError, KeyDistribution};
 use cache::{Fill, Memory, Policy, Version};
 use peers::{Case, CaseReport, Effort, Inputs, Outcome, Role, Subject, SubjectReport};
 
-/// The maximum time of a read, as a multiple of the time of `quick_cache`, which does not support a time to live.
+/// The maximum time of a read, as a multiple of the time of `quick_cache`, which does not support a time to
+/// live.
 const BAR: f64 = 1.0;
-/// The same relative to moka, which supports a time to live.
+/// The target relative to moka, which supports a time to live.
 const BAR_OF_MOKA: f64 = 0.125;
 pub(crate) const KEYS: u64 = 100_000;
 /// The capacity is large enough for every shard of every implementation to hold its keys.
@@ -75,7 +76,7 @@ fn of_keys<K: Hash + Eq + Clone + Send + Sync + 'static>(
     Ok(())
 }
 
-/// The same results, compared with the target relative to moka.
+/// The results of `report`, compared with the target relative to moka.
 fn beside_moka(report: &CaseReport) -> CaseReport {
     let subjects = report
         .subjects

@@ -1,4 +1,4 @@
-//! Measures reads through the cache, from a source that answers at once.
+//! Measures reads through the cache, from a source that responds at once.
 
 use std::{
     cell::Cell,
@@ -17,7 +17,8 @@ use crate::hits::{CAPACITY, KEYS, TTL};
 
 /// The maximum time of a hit, as a multiple of the time of `quick_cache`.
 const BAR_OF_HITS: f64 = 1.1;
-/// The maximum time of a miss, as such a multiple. Ours also takes a lease, so that a concurrent write leaves no stale entry.
+/// The maximum time of a miss, as such a multiple. Ours also takes a lease, so that a concurrent write leaves
+/// no stale entry.
 const BAR_OF_MISSES: f64 = 2.0;
 
 pub(crate) fn cases(

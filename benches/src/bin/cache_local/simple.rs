@@ -1,4 +1,4 @@
-//! Measures `SimpleCache::get_with` beside that of moka, with loads that answer at once.
+//! Measures `SimpleCache::get_with` beside that of moka, with loads that respond at once.
 
 use std::{
     convert::Infallible,
@@ -20,7 +20,7 @@ use crate::{
 
 /// The maximum time of a hit, as a multiple of the time of moka.
 const BAR_OF_HITS: f64 = 0.5;
-/// The same for a miss.
+/// The target for a miss, relative to moka.
 const BAR_OF_MISSES: f64 = 1.0;
 /// The shortest slots in which moka completes enough blocks for a figure.
 const SLOT_OF_HITS: Duration = Duration::from_millis(40);

@@ -161,7 +161,7 @@ impl Theirs {
     }
 }
 
-/// Executes all steps, and returns the processor time per timed step.
+/// Executes all steps, and returns the CPU time per timed step.
 fn time(steps: usize, mut each: impl FnMut(usize)) -> f64 {
     let timed = timed(steps);
     (0..timed.start).for_each(&mut each);
@@ -170,7 +170,7 @@ fn time(steps: usize, mut each: impl FnMut(usize)) -> f64 {
     (processor_nanos() - begun) / timed.len() as f64
 }
 
-/// The processor time of this thread, which does not include interruptions by other processes.
+/// The CPU time of this thread, which does not include interruptions by other processes.
 fn processor_nanos() -> f64 {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     time.tv_sec as f64 * 1e9 + time.tv_nsec as f64

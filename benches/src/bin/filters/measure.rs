@@ -54,7 +54,7 @@ impl Op {
     }
 }
 
-/// The results of a filter. Times are nanoseconds of processor time per key, with one value for each round.
+/// The results of a filter. Times are nanoseconds of CPU time per key, with one value for each round.
 #[derive(Debug)]
 pub(crate) struct Row {
     pub(crate) who: Who,
@@ -161,7 +161,7 @@ fn ask(op: Op, subject: &dyn Subject, inputs: &Inputs, found: &mut Vec<bool>) ->
             Op::BatchedMiss => subject.batched(black_box(&inputs.miss_hashes), found)?,
         })
     };
-    // This call is not timed. It restores the processor caches after a build.
+    // This call is not timed. It restores the CPU caches after a build.
     black_box(turn()?);
     let begun = cpu_nanos();
     for _ in 0..repeats {
@@ -208,7 +208,7 @@ fn observe(subject: &dyn Subject, trials: u64, found: &mut Vec<bool>) -> Observe
     Observed { positives, trials }
 }
 
-/// The processor time of this thread, which does not include interruptions by other processes.
+/// The CPU time of this thread, which does not include interruptions by other processes.
 fn cpu_nanos() -> f64 {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     time.tv_sec as f64 * 1e9 + time.tv_nsec as f64

@@ -22,13 +22,13 @@ pub(crate) trait Subject {
     /// The rate by theory, where the author of the filter, or the field, gives one.
     fn theory(&self) -> Option<f64>;
 
-    /// How many of `hashes` seem to be there, asked one by one.
+    /// How many of `hashes` seem to be there, queried one by one.
     fn single(&self, hashes: &[u64]) -> usize;
 
-    /// The same of keys, each hashed first.
+    /// How many of `keys` seem to be there, each hashed first.
     fn keyed(&self, keys: &[u64]) -> usize;
 
-    /// The same, asked at once; `None` if the filter cannot do that.
+    /// How many of `hashes` seem to be there, queried in one batch; `None` if the filter cannot do that.
     fn batched(&self, hashes: &[u64], found: &mut Vec<bool>) -> Option<usize>;
 }
 

@@ -1,4 +1,5 @@
-//! Measures the delivery of messages to many subscribers, which read on the publishing thread or in separate tasks.
+//! Measures the delivery of messages to many subscribers, which read on the publishing thread or in separate
+//! tasks.
 
 use std::{hint::black_box, time::Duration};
 
@@ -10,7 +11,8 @@ use tokio::{
 
 /// The number of messages that are published before subscribers read.
 const LOT: usize = 256;
-/// The capacity of subscriptions in separate tasks. It fits all messages of a measurement, so that none is lost.
+/// The capacity of subscriptions in separate tasks. It fits all messages of a measurement, so that none is
+/// lost.
 const ROOM: usize = 1 << 16;
 /// The number of additional subscriptions whose patterns do not match.
 const STRANGERS: usize = 1_000;
@@ -21,7 +23,7 @@ pub(crate) enum Subject {
     Ours,
     /// `tokio::sync::broadcast`, with the same messages.
     Broadcast,
-    /// The same with numbers, which are free to create and to clone.
+    /// A broadcast channel of numbers, which are free to create and to clone.
     BroadcastOfNumbers,
 }
 
@@ -178,7 +180,7 @@ fn together<F: Future<Output = ()> + Send + 'static>(
     cpu() - start
 }
 
-/// The processor time of this process so far.
+/// The CPU time of this process so far.
 fn cpu() -> Duration {
     let t = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     Duration::new(t.tv_sec as u64, t.tv_nsec as u32)

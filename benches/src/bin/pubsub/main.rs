@@ -90,7 +90,7 @@ fn run(args: &Args) -> Result<Verdict, BoxError> {
         .and(measured.stalls.iter().all(Stalls::met).into()))
 }
 
-/// Measures the processor time per delivery of each subject, alternating between them.
+/// Measures the CPU time per delivery of each subject, alternating between them.
 fn case(name: String, bar: Option<f64>, rounds: usize, measure: impl Fn(Subject) -> f64) -> CaseReport {
     let subjects = [
         (Subject::Ours, "Memory", Role::Ours),

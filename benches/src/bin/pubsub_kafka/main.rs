@@ -1,4 +1,5 @@
-//! Compares the bus on Kafka with plain loops with the same driver, and with the load tools of Kafka. All of them use the same settings.
+//! Compares the bus on Kafka with plain loops with the same driver, and with the load tools of Kafka. All of
+//! them use the same settings.
 
 use std::{process::ExitCode, sync::Arc, time::Duration};
 
@@ -103,7 +104,7 @@ async fn run(args: &Args) -> Result<bool, BoxError> {
     Ok(rows.into_iter().all(|met| met))
 }
 
-/// The messages per second, and the processor time per message in nanoseconds if this process has handled them.
+/// The messages per second, and the CPU time per message in nanoseconds if this process has handled them.
 #[derive(Clone, Copy)]
 struct Measured {
     per_second: f64,
@@ -137,7 +138,7 @@ impl Watch {
     }
 }
 
-/// The processor time of this process so far, in seconds.
+/// The CPU time of this process so far, in seconds.
 fn processor_time() -> f64 {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9

@@ -36,7 +36,8 @@ pub(crate) fn count(routes: &Routes<Arc<usize>>, set: &Set) -> Result<u64> {
     Ok(found)
 }
 
-/// Matches topics on all threads concurrently, until one of them has run for `slot`. Returns the nanoseconds per match.
+/// Matches topics on all threads concurrently, until one of them has run for `slot`. Returns the nanoseconds
+/// per match.
 pub(crate) fn turn(
     routes: &Routes<Arc<usize>>,
     set: &Set,
@@ -54,7 +55,7 @@ pub(crate) fn turn(
             .cycle()
             .skip(thread * set.topics.len() / BLOCK / threads);
         for block in blocks {
-            // In a service, the topic was just received from a publisher, and is in the processor cache.
+            // In a service, the topic was just received from a publisher, and is in the CPU cache.
             let topics = block
                 .iter()
                 .map(|topic| Topic::parse(topic))
@@ -92,7 +93,7 @@ pub(crate) fn turn(
     Ok(sum / threads as f64)
 }
 
-/// The processor time of this thread, which does not include interruptions by other processes.
+/// The CPU time of this thread, which does not include interruptions by other processes.
 fn processor_nanos() -> f64 {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     time.tv_sec as f64 * 1e9 + time.tv_nsec as f64

@@ -4,7 +4,7 @@ use std::iter;
 
 use bench::Rng;
 
-/// The number of topics per measurement, which exceeds all processor caches.
+/// The number of topics per measurement, which exceeds all CPU caches.
 const TOPICS: usize = 1 << 17;
 const SEED: u64 = 5;
 

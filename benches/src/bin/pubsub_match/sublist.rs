@@ -23,7 +23,7 @@ pub(crate) struct Sublist {
     answers: BufReader<ChildStdout>,
 }
 
-/// Builds the Go program in the folder of this binary.
+/// Builds the Go program in the directory of this binary.
 pub(crate) fn build() -> Result<PathBuf, BoxError> {
     let program = env::current_exe()?.with_file_name("sublist");
     let mut go = Command::new("go");

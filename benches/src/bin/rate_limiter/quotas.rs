@@ -16,7 +16,7 @@ pub(crate) struct Amount {
 
 pub(crate) const HOUR: Duration = Duration::from_secs(3_600);
 
-/// A quota that gives the answer `outcome` to every request of a run after the first one.
+/// A quota that gives the result `outcome` to every request of a run after the first one.
 pub(crate) const fn always(outcome: Outcome) -> Amount {
     match outcome {
         Outcome::Allow => Amount {

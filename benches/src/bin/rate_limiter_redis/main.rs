@@ -1,4 +1,5 @@
-//! Compares the rate limiter on a Redis server with redis-benchmark and a plain loop with the driver. All of them call the same script.
+//! Compares the rate limiter on a Redis server with redis-benchmark and a plain loop with the driver. All of
+//! them call the same script.
 
 use std::{fmt::Write as _, process::ExitCode, sync::Arc, time::Duration};
 
@@ -41,7 +42,8 @@ struct Args {
 }
 
 const KEYS: u64 = 100_000;
-/// The targets: the throughput relative to the plain loop and to redis-benchmark, and the processor time relative to redis-benchmark.
+/// The targets: the throughput relative to the plain loop and to redis-benchmark, and the CPU time relative
+/// to redis-benchmark.
 const BARE: f64 = 2.0;
 const BENCHMARK: f64 = 0.8;
 const PROCESSOR: f64 = 1.5;
@@ -50,7 +52,7 @@ const PROCESSOR: f64 = 1.5;
 #[derive(Clone, Copy)]
 struct Figures {
     per_second: f64,
-    /// The processor time of the client per decision, in microseconds.
+    /// The CPU time of the client per decision, in microseconds.
     processor: f64,
 }
 
@@ -135,7 +137,7 @@ fn key(index: u64) -> String {
     format!("{:012}", index.wrapping_mul(0x9E37_79B9_7F4A_7C15) % KEYS)
 }
 
-/// Runs `work`, and returns its rate and its processor time.
+/// Runs `work`, and returns its rate and its CPU time.
 async fn timed(requests: u64, work: impl Future<Output = Result<(), BoxError>>) -> Result<Figures, BoxError> {
     let clock = PreciseClock::new();
     let (start, before) = (clock.now(), processor_time());
@@ -152,7 +154,7 @@ fn figures(requests: u64, elapsed: Duration, used: Duration) -> Figures {
     }
 }
 
-/// The processor time of all threads of this process so far.
+/// The CPU time of all threads of this process so far.
 fn processor_time() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec.unsigned_abs() as u32)
@@ -203,7 +205,8 @@ async fn bare_loop(
     timed(each * args.tasks, in_flight(args.tasks, each, call)).await
 }
 
-/// Sends all batches from one task, so that no switches between threads are measured. `redis_benchmark` also has a single thread.
+/// Sends all batches from one task, so that no switches between threads are measured. `redis_benchmark` also
+/// has a single thread.
 async fn many(args: &Args, limiter: &Limiter) -> Result<Figures, BoxError> {
     let (batches, depth) = (args.requests / args.depth, args.depth);
     let limiter = Arc::clone(limiter);

@@ -53,7 +53,7 @@ fn answer(stream: TcpStream, seen: &Mutex<Vec<Value>>) -> io::Result<()> {
     }
 }
 
-/// The first line of a request or an answer, and its body.
+/// The first line of a request or a response, and its body.
 fn read(stream: &mut impl BufRead) -> io::Result<(String, Vec<u8>)> {
     let mut first = String::new();
     let mut length = 0;

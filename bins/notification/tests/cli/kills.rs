@@ -60,7 +60,7 @@ impl Service {
     }
 }
 
-/// A service that does not answer yet.
+/// A service that does not respond yet.
 struct Waiting(Child);
 
 impl Waiting {
@@ -102,7 +102,7 @@ impl Waiting {
         self
     }
 
-    /// Waits until the service answers.
+    /// Waits until the service responds.
     fn answers(mut self) -> Service {
         let mut line = String::new();
         BufReader::new(self.0.stdout.take().unwrap())
@@ -225,7 +225,7 @@ struct Client {
 }
 
 impl Client {
-    /// Posts what is waiting until the service is gone. If an answer is lost, the request is sent again with
+    /// Posts what is waiting until the service is gone. If a response is lost, the request is sent again with
     /// the same key.
     fn post(&mut self, address: SocketAddr) {
         while let Some((text, fate)) = self.waiting.front().cloned() {
@@ -244,7 +244,7 @@ impl Client {
                     return;
                 };
 
-                // After a lost answer, it may have been cancelled or sent before.
+                // After a lost response, it may have been cancelled or sent before.
                 if status == 200 {
                     self.acknowledged.push((id, text, fate));
                 }

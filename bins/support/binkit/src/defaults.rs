@@ -58,8 +58,8 @@ pub fn concurrency(command: &str, backend: Backend, run: &RunArgs) -> RunArgs {
     with_workers(run, load)
 }
 
-/// Returns `run` with the default number of workers for a folder, unless `--concurrency` sets it. Concurrent
-/// writes share one sync of the disk, so a folder needs as many workers as a database server.
+/// Returns `run` with the default number of workers for a directory, unless `--concurrency` sets it.
+/// Concurrent writes share one sync of the disk, so a directory needs as many workers as a database server.
 #[must_use]
 pub fn concurrency_on_disk(command: &str, run: &RunArgs) -> RunArgs {
     concurrency(command, Backend::Postgres, run)
@@ -68,7 +68,7 @@ pub fn concurrency_on_disk(command: &str, run: &RunArgs) -> RunArgs {
 /// Returns `run` with the default number of workers, and the batch size: `batch` if the flag is given.
 ///
 /// Requests are batched by default only in a run at full speed whose flags choose no number of workers.
-/// `--concurrency` and `--rate` count operations, so a default batch would multiply what they ask for.
+/// `--concurrency` and `--rate` count operations, so a default batch would multiply what they request.
 #[must_use]
 pub fn concurrency_and_batch(
     command: &str,

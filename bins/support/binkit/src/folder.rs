@@ -1,4 +1,4 @@
-//! Folders for the data of runs.
+//! Directories for the data of runs.
 
 use std::{
     fs::{self, File},
@@ -12,12 +12,12 @@ use rustix::{
     io::{Errno, retry_on_intr},
 };
 
-/// Locks a folder until the result is dropped, and creates it if it is missing. Waits while another run uses
-/// the folder, since each run would mistake the orders and rows of the other for its own.
+/// Locks a directory until the result is dropped, and creates it if it is missing. Waits while another run
+/// uses the directory, since each run would mistake the orders and rows of the other for its own.
 ///
 /// # Errors
 ///
-/// Returns an error if the folder cannot be created or locked.
+/// Returns an error if the directory cannot be created or locked.
 pub fn take(folder: &Path) -> anyhow::Result<File> {
     fs::create_dir_all(folder)
         .with_context(|| format!("the folder {} cannot be created", folder.display()))?;

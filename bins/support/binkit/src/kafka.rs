@@ -15,7 +15,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 ///
 /// # Errors
 ///
-/// Returns an error if the URL is malformed, or if no broker answers.
+/// Returns an error if the URL is malformed, or if no broker responds.
 pub async fn bus(url: &str, name: &str) -> anyhow::Result<KafkaBus> {
     let config = servers::config("--url", url)?.request_timeout(REQUEST_TIMEOUT);
     let prefix = format!("{}.", servers::run_name(name).replace(':', "-"));

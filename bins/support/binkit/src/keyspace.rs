@@ -8,7 +8,7 @@ use bench::Usage;
 
 use crate::servers;
 
-/// The most replicas in a datacentre for a new keyspace.
+/// The maximum number of replicas in a datacentre for a new keyspace.
 const MAX_REPLICAS: usize = 3;
 /// The timeout for schema changes, which are slow on a busy server.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

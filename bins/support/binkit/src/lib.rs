@@ -7,7 +7,7 @@
 //! | [`defaults`] | the concurrency and the batch size for each backend |
 //! | [`count_in`], [`positive`] | parse a count within a range |
 //! | [`drive`], [`measure`], [`keys`] | call the load runner, with the errors of a binary |
-//! | [`folder`] | a folder that only one run uses at a time |
+//! | [`folder`] | a directory that only one run uses at a time |
 //! | [`Runtime`], [`spawn`], [`wait`] | run futures from synchronous code |
 //! | [`servers`] | URLs and memory of servers, and unique names for the data of a run |
 //! | [`shown_as_flags`] | displays values as they are written in flags |

@@ -9,7 +9,7 @@ use bench::{BoxError, Fact, Stage};
 use cache::{Cache, Floor, Reads, Result, Row, Source, SourceError, Store};
 use clock::{Clock, PreciseClock};
 
-/// How long to wait for pending invalidations, and for the store to answer.
+/// How long to wait for pending invalidations, and for the store to respond.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -70,7 +70,7 @@ impl<V: Send + Sync + 'static, S: Source<u64, V>> Source<u64, V> for TimedSource
     }
 }
 
-/// Waits until all writes have ended, all invalidations are delivered, and the store answers.
+/// Waits until all writes have ended, all invalidations are delivered, and the store responds.
 ///
 /// # Errors
 ///

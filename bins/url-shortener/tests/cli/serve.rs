@@ -34,7 +34,7 @@ pub(crate) fn trials() -> Trials {
         .into()
 }
 
-/// Starts the service with its own port and folder.
+/// Starts the service with its own port and directory.
 pub(crate) fn start() -> Server {
     start_with(|folder| vec!["--data".to_owned(), folder.display().to_string()])
 }
@@ -183,7 +183,7 @@ fn a_request_in_progress_is_answered_after_sigterm() {
     );
 
     stream.get_mut().write_all(head.as_bytes()).unwrap();
-    // The service asks for the body once it handles the request.
+    // The service requests the body once it handles the request.
     let mut answer = String::new();
     stream.read_line(&mut answer).unwrap();
     assert!(answer.starts_with("HTTP/1.1 100"), "{answer}");

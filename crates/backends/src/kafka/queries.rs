@@ -87,8 +87,8 @@ pub(super) fn topics(
 
 /// Returns once all brokers know these topics, whose names must be unique, or after `max_wait`.
 ///
-/// The leader of a consumer group asks one broker which partitions there are. If this broker does not know a
-/// new topic yet, no member reads it, and nothing makes the driver assign it later.
+/// The leader of a consumer group queries one broker which partitions there are. If this broker does not know
+/// a new topic yet, no member reads it, and nothing makes the driver assign it later.
 pub(super) fn wait_for_brokers(producer: &FutureProducer, names: &[String], max_wait: Duration) {
     let deadline = Instant::now() + max_wait;
     let remaining = || deadline.saturating_duration_since(Instant::now());

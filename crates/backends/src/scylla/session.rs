@@ -29,7 +29,7 @@ use crate::{Backoff, Config, Error, ErrorKind, Result};
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(3));
 
 /// How long a statement that changes the schema waits until the nodes agree on it. A node of Cassandra that
-/// missed a change asks the others for it after a minute.
+/// missed a change queries the others for it after a minute.
 const SCHEMA_AGREEMENT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The state shared by the clones of a connection.

@@ -322,7 +322,7 @@ async fn a_refused_connection_is_safe_to_repeat(program: &str) -> Result<(), Fai
     Ok(until(|| redis.health()).await?)
 }
 
-/// A short pause that leaves the processor to the server.
+/// A short pause that leaves the CPU to the server.
 async fn look_again() {
     let mut moments = tokio::time::interval(Duration::from_millis(5));
     moments.tick().await;

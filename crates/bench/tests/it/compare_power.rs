@@ -19,7 +19,7 @@ const RECORDED_SECONDS: usize = 20;
 enum Measure {
     /// Operations by elapsed time.
     Throughput,
-    /// Operations by processor time of the process.
+    /// Operations by CPU time of the process.
     Efficiency,
     /// Mean latency, weighted by operations.
     Latency,

@@ -106,7 +106,7 @@ impl<'a> Deserializer<'a> for Fields<'a> {
     }
 }
 
-/// A value of `bytea` or `bytea[]`. A type that asks for bytes or for a sequence gets the bytes, and a string
+/// A value of `bytea` or `bytea[]`. A type that requests bytes or for a sequence gets the bytes, and a string
 /// gets `\x0102`.
 struct Bytea(Json);
 

@@ -414,7 +414,7 @@ async fn an_absent_row_is_remembered_for_a_time_of_its_own_until_it_is_written()
     assert_eq!(forgetful.stats().misses, 2);
 }
 
-/// The same holds if rows are served for a while after they have become stale.
+/// An absent row expires at its own time, even if rows are served for a while after they have become stale.
 #[tokio::test(start_paused = true)]
 async fn an_absent_row_is_remembered_no_longer_than_its_own_time() {
     let rows = Rows::new();

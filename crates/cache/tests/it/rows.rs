@@ -23,7 +23,7 @@ struct Inner {
     loads: AtomicU64,
     /// What the next loads do instead of returning a row.
     mishaps: Mutex<Vec<Mishap>>,
-    /// A closed gate holds loads between the read and the answer.
+    /// A closed gate holds loads between the read and the response.
     gate: Semaphore,
     write_gate: Semaphore,
 }
@@ -81,7 +81,7 @@ impl Rows {
         self.0.mishaps.lock().clear();
     }
 
-    /// Makes later loads wait between the read and the answer.
+    /// Makes later loads wait between the read and the response.
     pub(crate) fn hold(&self) {
         self.0
             .gate

@@ -12,7 +12,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 const LONG: Duration = Duration::from_secs(1_000);
 
-/// A store that other processes also use. Its answer to a read may be delayed.
+/// A store that other processes also use. Its response to a read may be delayed.
 #[derive(Debug)]
 struct Shared {
     store: Memory<u64, String>,

@@ -1,4 +1,4 @@
-//! Compares the Lua scripts on real servers with the rule in Rust. Both must give the same answer to each
+//! Compares the Lua scripts on real servers with the rule in Rust. Both must give the same response to each
 //! step.
 //!
 //! `LUA_STEPS` sets the number of random steps, 8,000 by default. `LUA_SEED` sets the seed.

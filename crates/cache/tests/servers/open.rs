@@ -15,7 +15,7 @@ use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
 pub(crate) fn trials() -> Trials {
     let storages = [
         (Server::Memory, true),
-        // Another crate may have enabled folders.
+        // Another crate may have enabled directories.
         (Server::Disk, Storage::COMPILED.contains(&"disk")),
         (Server::Redis, cfg!(feature = "redis")),
     ];

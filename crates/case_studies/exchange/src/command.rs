@@ -23,7 +23,7 @@ pub struct Command {
     pub action: Action,
 }
 
-/// What a command asks for.
+/// What a command requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
     /// Places a new order.
@@ -39,7 +39,7 @@ pub enum Action {
     },
     /// Cancels a resting order.
     Cancel(OrderId),
-    /// Asks for the last response again, when the client does not know the number of its last command. It has
+    /// Requests the last response again, when the client does not know the number of its last command. It has
     /// no number of its own.
     Resume,
 }

@@ -24,9 +24,9 @@ use crate::{
 
 /// Connects many traders to an exchange.
 ///
-/// It publishes the commands of its traders in batches, and repeats each command until it is answered. The
-/// exchange executes a repeated command once, so each command gets exactly one response, even over a bus that
-/// loses messages. Dropping the gateway disconnects its traders, which then get
+/// It publishes the commands of its traders in batches, and repeats each command until it gets a response.
+/// The exchange executes a repeated command once, so each command gets exactly one response, even over a bus
+/// that loses messages. Dropping the gateway disconnects its traders, which then get
 /// [`Closed`](ErrorKind::Closed).
 ///
 /// ```

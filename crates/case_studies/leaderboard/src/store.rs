@@ -66,7 +66,7 @@ pub struct Row {
 pub enum Reported {
     /// The points count, in the season with this number.
     Counted(u32),
-    /// The same request was counted before, so this one changes nothing.
+    /// This request was counted before, so it changes nothing.
     Repeated,
     /// The id of the request belongs to a request with other points, so this one changes nothing.
     RequestDiffers,
@@ -292,7 +292,7 @@ backends::contract! {
             }
         }
 
-        /// Checks that the backend answers. Cancel safe.
+        /// Checks that the backend responds. Cancel safe.
         ///
         /// # Errors
         ///

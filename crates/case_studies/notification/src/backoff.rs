@@ -31,11 +31,11 @@ impl Default for Backoff {
 impl Backoff {
     /// The pause after `failures` failures of the message that `seed` stands for.
     ///
-    /// It is at least as long as the provider asked for by `retry_after`, up to an hour or
+    /// It is at least as long as the provider requested by `retry_after`, up to an hour or
     /// [`most`](Self::most), whichever is longer.
     #[must_use]
     pub fn pause(&self, failures: u8, retry_after: Option<Duration>, seed: u64) -> Duration {
-        /// The limit for what providers ask for, as some ask for centuries.
+        /// The limit for what providers request, as some request centuries.
         const HOUR: Duration = Duration::from_secs(3_600);
 
         let ceiling = self.unit.saturating_mul(1 << failures.min(30)).min(self.most);

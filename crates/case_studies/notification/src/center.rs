@@ -270,7 +270,7 @@ impl Center {
     }
 }
 
-/// Describes an attempt to the operator who has asked for a test.
+/// Describes an attempt to the operator who has requested a test.
 fn test_outcome(attempt: Attempt) -> Outcome {
     match attempt {
         Attempt::Finished(outcome) => outcome,

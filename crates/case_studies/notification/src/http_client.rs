@@ -232,7 +232,7 @@ pub(super) fn outcome_of(result: Result<Reply, RequestError>) -> Outcome {
             425 | 429 | 501 | 503 | 505 | 511 => Outcome::Later { after, why },
             // The failure may have happened after the message had left.
             408 | 500..=599 => Outcome::Unknown { why },
-            // The provider asks for another attempt, whatever the status says.
+            // The provider requests another attempt, whatever the status says.
             _ if after.is_some() => Outcome::Later { after, why },
             _ => Outcome::Refused { why },
         },

@@ -64,7 +64,7 @@ pub enum Outcome {
     Sent,
     /// The provider has not accepted the message, and may do so later.
     Later {
-        /// The pause that the provider asked for, if any.
+        /// The pause that the provider requested, if any.
         after: Option<Duration>,
         /// The reason, in the provider's words.
         why: Box<str>,
@@ -174,7 +174,7 @@ impl Default for WorkerConfig {
 /// A callback for the end of an attempt. It gets `true` if the provider works, even if that refused the
 /// message.
 ///
-/// It is dropped without a call if the provider was not asked after all.
+/// It is dropped without a call if the provider was not called after all.
 pub type AttemptCallback = Box<dyn FnOnce(bool) + Send>;
 
 /// Decides whether a provider may be called now, like a rate limiter or a circuit breaker.
@@ -184,7 +184,7 @@ pub trait Guard: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// The time to wait before asking again.
+    /// The time to wait before the next attempt.
     fn admit(&self) -> Result<Option<AttemptCallback>, Duration>;
 }
 

@@ -59,7 +59,7 @@ pub trait Queue: fmt::Debug + Send + Sync + 'static {
         max: usize,
     ) -> BoxFuture<'_, Result<Vec<OutgoingMessage>>>;
 
-    /// Whether messages that were taken may still be sent. Workers ask before each attempt.
+    /// Whether messages that were taken may still be sent. Workers check before each attempt.
     ///
     /// `false` while another process may own the queue, since that process sends them again.
     fn may_send(&self) -> bool;

@@ -36,7 +36,7 @@ const COOKIE_MAX_AGE: u32 = 30 * 86_400;
 /// - With [`Tokens`], a request needs one, in the header `Authorization: Bearer ..` or in the cookie of the
 ///   [login](Self::login).
 /// - A page of another site cannot make a browser change or read anything here.
-/// - An address that has tried too many wrong tokens gets no answer for a while, so it does not learn which
+/// - An address that has tried too many wrong tokens gets no response for a while, so it does not learn which
 ///   are right. A token that it repeats, such as an old cookie, counts once.
 ///
 /// Clones share the counts of guesses. The [crate](crate) has an example.

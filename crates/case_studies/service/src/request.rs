@@ -40,7 +40,7 @@ pub fn has_type(headers: &HeaderMap, kind: &str) -> bool {
     text(headers, header::CONTENT_TYPE).is_some_and(|sent| sent.starts_with(kind))
 }
 
-/// Whether a browser asks for a page: the header `Accept` lists HTML, and does not list JSON before it.
+/// Whether a browser requests a page: the header `Accept` lists HTML, and does not list JSON before it.
 pub fn wants_page(headers: &HeaderMap) -> bool {
     let accept = text(headers, header::ACCEPT).unwrap_or_default();
 

@@ -17,7 +17,7 @@
 //! entered once on a page, which keeps it in a cookie. An owner sees its own links; the role `operate` also
 //! sees those of others, with the query `owner=NAME` or `all=true`.
 //!
-//! [`Service::guesses`] limits how often an address may ask for unknown codes. Beyond the limit, all its
+//! [`Service::guesses`] limits how often an address may request unknown codes. Beyond the limit, all its
 //! requests are refused for a while, so it does not learn which codes exist.
 
 use std::{net::IpAddr, sync::Arc};
@@ -78,11 +78,12 @@ pub struct Service {
 /// The status code of redirects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Redirect {
-    /// 302 Found. Browsers ask each time, so every click counts, and a removed link stops working at once.
+    /// 302 Found. Browsers request it each time, so every click counts, and a removed link stops working at
+    /// once.
     #[default]
     Found,
-    /// 301 Moved Permanently, for search engines that should credit the target. Browsers ask again after 90
-    /// s.
+    /// 301 Moved Permanently, for search engines that should credit the target. Browsers request it again
+    /// after 90 s.
     Moved,
     /// 307 Temporary Redirect. It differs from 302 in that a submitted form is sent on.
     Temporary,
@@ -103,7 +104,7 @@ impl Service {
     /// Serves `shortener`, whose short URLs begin with `base_url`, such as `https://sho.rt` or
     /// `https://example.com/go`.
     ///
-    /// By default, an owner may create 600 links a minute, and an address may ask for 60 unknown codes a
+    /// By default, an owner may create 600 links a minute, and an address may request 60 unknown codes a
     /// minute. Links to `base_url` itself are refused, since they could form a loop.
     ///
     /// # Errors

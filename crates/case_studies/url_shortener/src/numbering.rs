@@ -10,7 +10,8 @@ use super::Code;
 pub enum Numbering {
     /// `0000000`, `0000001`, and so on. Anyone can enumerate all links.
     Sequential,
-    /// The same codes, permuted by a secret key. Known codes do not help to find others: that takes guessing.
+    /// The sequential codes, permuted by a secret key. Known codes do not help to find others: that takes
+    /// guessing.
     Scattered(Key),
 }
 

@@ -36,7 +36,7 @@ mod totals;
 ///
 /// Creating a link takes two transactions, and one more each second to take numbers. A process that dies in
 /// between may leave a code that was never returned to a caller. Acknowledged writes are on a majority of the
-/// replicas. Every look-up asks the server; put a `Cached` in front of it.
+/// replicas. Every look-up queries the server; put a `Cached` in front of it.
 ///
 /// The keyspace must allow transactions: if ScyllaDB refuses them for tablets, create it
 /// `WITH tablets = {'enabled': false}`.

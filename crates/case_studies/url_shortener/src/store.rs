@@ -66,7 +66,7 @@ impl NewLink<'_> {
         self.alias.is_none() && self.expires.is_none() && !self.unique
     }
 
-    /// Whether `link`, which has the alias, is what this request asks for. An earlier attempt may have
+    /// Whether `link`, which has the alias, is what this request describes. An earlier attempt may have
     /// created it without storing its response. A link with an expiry therefore matches too, if it has the
     /// same lifetime.
     #[cfg(any(feature = "redis", feature = "scylla"))]
@@ -157,7 +157,7 @@ backends::contract! {
         /// Describes how the backend differs from others.
         fn capability(&self) -> Capability;
 
-        /// Creates a link, or finds the one that the owner has. If several callers ask for the same link at
+        /// Creates a link, or finds the one that the owner has. If several callers request the same link at
         /// once, one gets [`Created::New`], and all get the same code.
         ///
         /// Not cancel safe: a dropped call may have created the link.

@@ -121,7 +121,7 @@ async fn one_call_of_the_whole_fleet_is_the_probe() {
     eventually(TIMEOUT, "all call again", || open() == 0);
 }
 
-/// A store that never answers.
+/// A store that never responds.
 #[derive(Debug)]
 struct Dead;
 

@@ -201,7 +201,7 @@ fn a_client_that_leaves_says_nothing_of_the_server() {
         mock.shared.hangs.store(true, Ordering::SeqCst);
 
         for _ in 0..5 {
-            // The caller disconnects while it waits for an answer.
+            // The caller disconnects while it waits for a response.
             assert!(poll_once(pin!(ask(&mut service.clone(), 1))).is_pending() || state == State::Open);
         }
         assert_eq!(breaker.state(), state);
@@ -264,7 +264,7 @@ async fn the_circuit_opens_between_attempts() {
     assert_eq!(mock.calls(), 2);
 }
 
-/// A server whose upstream answers with the given status.
+/// A server whose upstream responds with the given status.
 fn server(breaker: CircuitBreaker<ManualClock>, status: Arc<AtomicU64>) -> Router {
     let answer = async |Shared(status): Shared<Arc<AtomicU64>>| {
         let status = status.load(Ordering::SeqCst) as u16;

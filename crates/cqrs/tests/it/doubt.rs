@@ -1,4 +1,4 @@
-//! A store that loses answers: each command is still executed once, and its outcome is found.
+//! A store that loses responses: each command is still executed once, and its outcome is found.
 
 use std::sync::{
     Arc,

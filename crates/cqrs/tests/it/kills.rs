@@ -28,7 +28,7 @@ const CLIENTS: &str = "CQRS_TEST_CLIENTS";
 const KILLS: &str = "CQRS_KILLS";
 const FEW_KILLS: u64 = 4;
 
-/// Answers each deposit of a client with a deposit to a bonus account.
+/// Reacts to each deposit of a client with a deposit to a bonus account.
 struct Bonus(Aggregates<Account, DiskStore>);
 
 impl Reaction for Bonus {

@@ -380,7 +380,7 @@ async fn whatever_fails_each_stream_is_done_once_and_in_its_order() {
     }
 }
 
-/// Answers each deposit with deposits to two bonus accounts.
+/// Reacts to each deposit with deposits to two bonus accounts.
 struct Bonus(Aggregates<Account>);
 
 impl Reaction for Bonus {

@@ -323,7 +323,7 @@ async fn an_append_that_is_open_for_five_seconds_is_missed_by_no_view() {
     }
 }
 
-/// A service that starts must not answer from a model that is still empty.
+/// A service that starts must not serve from a model that is still empty.
 #[tokio::test]
 async fn a_new_view_says_when_it_has_caught_up() {
     let store = Memory::new();

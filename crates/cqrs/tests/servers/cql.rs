@@ -1,4 +1,4 @@
-//! Tests of ScyllaDB and Cassandra alone: concurrent processes that end at any point, lost answers, and
+//! Tests of ScyllaDB and Cassandra alone: concurrent processes that end at any point, lost responses, and
 //! restricted rights.
 
 use std::time::Duration;

@@ -464,7 +464,7 @@ async fn other_drivers_append_by_a_function(
 }
 
 /// Stores a row of the service together with its event. Returns at the second call if the first one succeeded
-/// without an answer.
+/// without a response.
 async fn pay(
     (postgres, store): (&Postgres, &PostgresStore),
     (writer, number): (u64, u64),
@@ -558,7 +558,7 @@ async fn events_survive_faults(program: &str) -> Result<(), Failed> {
         if fault % 2 == 0 {
             tokio::task::block_in_place(|| server.restart())?;
         } else {
-            // Commits succeed without an answer, and all clients lose their connections.
+            // Commits succeed without a response, and all clients lose their connections.
             proxy.drop_bytes(Direction::ToClient);
             direct.health().await?;
             proxy.cut();

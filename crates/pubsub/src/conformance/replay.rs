@@ -61,7 +61,7 @@ async fn a_subscription_goes_on_behind_a_position(fixture: Fixture) {
         receive(&mut subscription).await;
     }
 
-    // Asking for the next event acknowledges the previous message.
+    // Requesting the next event acknowledges the previous message.
     assert_eq!(payload(&mut subscription).await, "4");
     let position = subscription.position().unwrap_or_else(|| panic!("no position"));
     drop(subscription);

@@ -79,7 +79,7 @@ pub(super) struct NewSubscription {
     pub(super) pattern: Pattern,
     pub(super) options: Options,
     pub(super) offsets: Vec<PartitionOffset>,
-    /// Whether the subscription asked for earlier messages that no longer exist.
+    /// Whether the subscription requested earlier messages that no longer exist.
     pub(super) is_truncated: bool,
     pub(super) reply: oneshot::Sender<Result<Subscription>>,
 }

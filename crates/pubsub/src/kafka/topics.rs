@@ -261,7 +261,7 @@ impl Topics {
             self.create(admin, missing, results).await?
         };
 
-        // The broker that answers the query may learn of new topics later than the controller.
+        // The broker that responds to the query may learn of new topics later than the controller.
         let until = Instant::now() + self.request_timeout;
         while !created.is_empty() && Instant::now() < until {
             created = self.describe("publish", created, results).await?;
@@ -343,7 +343,7 @@ impl Topics {
             let all = self.kafka.topic_names("publish").await.ok()?;
             match all.into_iter().find(|other| names_collide(name, other)) {
                 Some(other) => break other,
-                // The broker that answers the query may learn of a new topic later than the controller.
+                // The broker that responds to the query may learn of a new topic later than the controller.
                 None if Instant::now() < until => sleep(RETRY_INTERVAL).await,
                 None => return None,
             }

@@ -112,7 +112,7 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
         Self { send_fields, ..self }
     }
 
-    /// Sets how refused requests are answered: with problem details by default.
+    /// Sets the response to refused requests: with problem details by default.
     pub fn on_denied<N>(self, on_denied: N) -> RateLimitBuilder<L, F, N> {
         let Self {
             tiers,

@@ -21,7 +21,7 @@ pub struct Counts {
     pub never_fits: u64,
     /// Refused because they had no key: 403.
     pub no_key: u64,
-    /// Not decided because the store failed: allowed, or answered with 503.
+    /// Not decided because the store failed: allowed, or refused with 503.
     pub store_failed: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Decisions while the store does not answer, and afterwards.
+//! Decisions while the store does not respond, and afterwards.
 
 use std::{
     sync::{
@@ -165,7 +165,7 @@ async fn an_outage_costs_a_key_only_what_it_was_granted_meanwhile() {
     }
 }
 
-/// A store that never answers.
+/// A store that never responds.
 #[derive(Debug)]
 struct Mute;
 

@@ -212,7 +212,7 @@ async fn dropped_requests_lose_no_permits() {
     );
 }
 
-/// A source that delays its answers.
+/// A source that delays its responses.
 #[derive(Debug)]
 struct Slow {
     memory: Memory<Vec<u8>>,
@@ -334,7 +334,7 @@ async fn a_late_refund_reaches_the_other_processes() {
     clock.advance(lasts);
     process.refund(b"k", &limit, 1, taken.at).await.unwrap();
 
-    // After a denial, the source is not asked again before permits can have flowed in.
+    // After a denial, the source is not queried again before permits can have flowed in.
     let answer = other.source().ask(b"k", &limit, Request::Take(1)).await.unwrap();
     assert!(answer.decision.is_allowed());
 }

@@ -27,7 +27,7 @@ async fn a_limiter_over_any_store_moves_into_a_task() {
     assert!(task.await.unwrap().unwrap());
 }
 
-/// The same wrapped in a named type.
+/// A store of any kind, wrapped in a named type.
 #[derive(Debug)]
 struct Any(Arc<dyn DynStore>);
 

@@ -21,7 +21,7 @@ use rate_limiter::{Limit, Memory, RateLimiter};
 use sfv::{BareItem, List, ListEntry, Parser};
 use tower_service::Service;
 
-/// A service that answers at once, unless it is set to be not ready.
+/// A service that responds at once, unless it is set to be not ready.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Mock {
     calls: Arc<AtomicU64>,

@@ -79,7 +79,7 @@ async fn pages_have_each_saga_once(f: Fixture) {
         assert_eq!(ids(&f.other, ListFilter::All, page).await, all, "pages of {page}");
     }
 
-    // Recovery claims the sagas of a page before it asks for the next one.
+    // Recovery claims the sagas of a page before it requests the next one.
     let mut claimed = Vec::new();
     let mut after = None;
     loop {

@@ -74,7 +74,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// Waits until a saga has ended or is parked, in whichever process it runs. Returns the same outcome as
     /// [`execute`](Self::execute), or `None` if there is no saga of this id. Never begins a saga.
     ///
-    /// Use it for a client that asks for the result of an earlier request.
+    /// Use it for a client that requests the result of an earlier request.
     /// [`execute_or_join`](Self::execute_or_join) is for one that repeats the request.
     ///
     /// Cancel safe.

@@ -22,7 +22,7 @@ use tokio::{
 
 use super::PARTITION;
 
-/// The pause before the brokers are asked again for the leader of the partition.
+/// The pause before the brokers are queried again for the leader of the partition.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Fetches the end offset. Callers that arrive during a request share the next one.

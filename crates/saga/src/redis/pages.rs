@@ -1,6 +1,6 @@
 //! Lists a page of sagas in the order of their ids.
 //!
-//! The ids are spread over the partitions of the log. Each round asks every partition for its next ids,
+//! The ids are spread over the partitions of the log. Each round queries every partition for its next ids,
 //! merges the replies, and drops the partitions that cannot contribute to the page any more.
 
 use backends::{Result, redis_1::kit::run_each};

@@ -1,4 +1,4 @@
-//! A refusal after a lost answer: the earlier call may have had the effect that causes the refusal.
+//! A refusal after a lost response: the earlier call may have had the effect that causes the refusal.
 
 use std::{sync::Arc, time::Duration};
 

@@ -124,7 +124,7 @@ pub(crate) async fn leave_and_recover(log: impl SagaLog + Clone, count: u64) -> 
         let dying = dying.clone();
         tokio::spawn(async move {
             for n in (part..count).step_by(64) {
-                // A client asks again if a busy server has not answered in time.
+                // A client retries if a busy server has not responded in time.
                 while dying.execute(n, n).await.unwrap_err().kind() == ErrorKind::Timeout {}
             }
         })
@@ -138,7 +138,7 @@ pub(crate) async fn leave_and_recover(log: impl SagaLog + Clone, count: u64) -> 
     let start = clock::PreciseClock::new().now();
     let mut total = Recovered::default();
     loop {
-        // A busy server answers some requests too late. Their sagas are left to the next process.
+        // A busy server responds to some requests too late. Their sagas are left to the next process.
         let engine = Engine::new(saga.clone(), (), Leaves::new(log.clone(), u64::MAX)).unwrap();
         let round = engine.take_over().await.unwrap();
         total += round;
@@ -152,7 +152,7 @@ pub(crate) async fn leave_and_recover(log: impl SagaLog + Clone, count: u64) -> 
     let parked = count / 100;
     let undone = count / 10 - count / 100;
 
-    // The last write of a saga may be stored although its answer was too late.
+    // The last write of a saga may be stored although its response was too late.
     let in_doubt = total.failed + total.taken;
     let is_local = matches!(log.capability().backend, "memory" | "disk");
     assert!(

@@ -72,7 +72,7 @@ async fn one_engine_finishes_the_sagas_whose_log_failed_once_their_lease_has_end
     assert_eq!((second.completed, second.taken, second.failed), (100, 0, 0));
 }
 
-/// A service that answers some calls only after all others.
+/// A service that responds to some calls only after all others.
 struct Busy {
     callers: AtomicU64,
     most_callers: AtomicU64,

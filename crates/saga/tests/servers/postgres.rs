@@ -271,7 +271,7 @@ async fn an_unknown_phase_is_an_error(url: &str) -> Result<(), Failed> {
     bank.drop_schema().await
 }
 
-/// Charges by the statements for sqlx, and returns the answer of an earlier call.
+/// Charges by the statements for sqlx, and returns the response of an earlier call.
 async fn charge_by_functions(bank: &Bank, saga: &str) -> Result<Option<String>, Failed> {
     let shown = |start: &str| {
         include_str!("../../README.md")

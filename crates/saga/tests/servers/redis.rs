@@ -205,7 +205,7 @@ async fn killed(program: String) -> Result<(), Failed> {
 
     while let Some(saga) = sagas.join_next().await {
         let (id, length) = saga?;
-        // If an answer was lost, the record may be stored or not. After the repetition, it is stored once.
+        // If a response was lost, the record may be stored or not. After the repetition, it is stored once.
         log.append(&id, record(length, length.to_string().as_bytes()))
             .await?;
         let expected: Vec<_> = (0..=length).map(|place| place.to_string().into_bytes()).collect();

@@ -215,7 +215,7 @@ impl<T: Target> Inner<T> {
         str::from_utf8(number).ok()?.parse().ok()
     }
 
-    /// Asks the stream again whether old hints are left, because some backends return an estimate.
+    /// Queries the stream again whether old hints are left, because some backends return an estimate.
     async fn recount_inherited(&self) {
         let inherited = self.state.inherited.load(Ordering::Acquire);
         if inherited > 0 && self.hints.waiting(GROUP).await.is_ok_and(|waiting| waiting == 0) {

@@ -2,7 +2,7 @@
 //! a resolution of a millisecond.
 //!
 //! An async task, the *feeder*, sends it batches of entries, and leased *windows* of time in which they may
-//! depart. The pacer reports each batch that has departed, and asks for more time if its windows are used up.
+//! depart. The pacer reports each batch that has departed, and requests more time if its windows are used up.
 //! Times are in nanoseconds. A method that returns `None` tells that the shaper has ended.
 
 use std::{

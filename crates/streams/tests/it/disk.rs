@@ -64,7 +64,7 @@ async fn a_stream_is_as_it_was_when_it_is_opened_again() {
     assert_eq!(place, EntryId::at_offset(0, 200));
 }
 
-/// Nothing but the folder survives from one consumer to the next.
+/// Nothing but the directory survives from one consumer to the next.
 #[tokio::test]
 async fn a_record_that_ends_its_process_runs_out_of_attempts() {
     let scratch = Scratch::new().unwrap();
@@ -115,7 +115,7 @@ async fn a_ledger_tells_in_which_order_messages_were_handled() {
     assert_eq!((told, ledger.count().await.unwrap()), (ids.to_vec(), 3));
 }
 
-/// Passes to a child process the folder for its stream.
+/// Passes to a child process the directory for its stream.
 const FOLDER: &str = "STREAMS_TEST_FOLDER";
 
 /// The child process of the test below, which starts itself again. It keeps a stream open until it is killed.

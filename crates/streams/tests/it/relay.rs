@@ -16,7 +16,7 @@ use streams::{
 };
 use tokio::{sync::oneshot, time::sleep};
 
-/// A stream that is slow, and whose answers get lost.
+/// A stream that is slow, and whose responses get lost.
 #[derive(Clone, Debug)]
 struct Unreliable(Memory, Arc<AtomicU32>);
 

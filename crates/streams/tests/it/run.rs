@@ -403,7 +403,7 @@ async fn an_idle_loop_says_that_its_stream_was_closed() {
     assert_eq!(ended.unwrap_err().kind(), ErrorKind::Closed);
 }
 
-/// Another member asks for a partition, and leaves while a handler of that partition is still at work.
+/// Another member requests a partition, and leaves while a handler of that partition is still at work.
 #[tokio::test(start_paused = true)]
 async fn a_handover_that_is_called_off_skips_no_record() {
     let orders = Memory::with_capacity("orders", 2, 100);

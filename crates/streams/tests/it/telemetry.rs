@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fs, sync::Arc, time::Duration};
 use metrics_util::debugging::{DebugValue, DebuggingRecorder};
 use streams::{Consumer, Memory, Options, Record, Stream, metrics};
 
-/// Fails an entry, and does not answer its second attempt, after which it is a dead letter.
+/// Fails an entry, and does not finish its second attempt, after which it is a dead letter.
 async fn fail_twice() {
     let orders = Memory::new("orders");
     let dead = Memory::new("dead");

@@ -90,7 +90,7 @@ async fn kill(backend: Backend, url: &str, kills: usize) -> Result<(), Failed> {
     }
 
     let (stream, dead) = if backend == Backend::Disk {
-        // A folder belongs to one process at a time, and now the consumers need it.
+        // A directory belongs to one process at a time, and now the consumers need it.
         drop((stream, dead));
         open::open(Backend::Memory, &url, &name).await?
     } else {

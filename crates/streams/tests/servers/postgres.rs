@@ -311,7 +311,7 @@ async fn records_survive_kills(program: &str) -> Result<(), Failed> {
 
         writers.spawn(async move {
             for number in 0..EACH {
-                // After a lost answer, the record may be there twice.
+                // After a lost response, the record may be there twice.
                 while let Err(error) = stream.append_one(record(writer, number)).await {
                     assert_ne!(error.retry(), Retry::Never, "{error:?}");
                 }

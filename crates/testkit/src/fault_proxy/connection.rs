@@ -19,7 +19,7 @@ use rustix::net::sockopt::set_socket_linger;
 use super::{CONNECT_DEADLINE, Direction, Flow, Inner};
 use crate::wait::now;
 
-/// The most data in flight in one direction: 64 chunks of 16 KiB.
+/// The maximum data in flight in one direction: 64 chunks of 16 KiB.
 const QUEUE: usize = 64;
 const CHUNK: usize = 16 * 1_024;
 /// How long a writer blocks on a full socket before it checks whether the connection was cut.

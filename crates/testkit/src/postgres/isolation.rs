@@ -1,3 +1,5 @@
+//! Sets the default isolation level in a PostgreSQL URL, so that a test can run at each level.
+
 use std::env;
 
 use crate::Backend;

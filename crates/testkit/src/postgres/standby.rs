@@ -1,3 +1,5 @@
+//! Starts a streaming replica of a private PostgreSQL server, for tests of failovers.
+
 use std::{
     fs, io,
     net::SocketAddr,

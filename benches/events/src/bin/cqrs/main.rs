@@ -16,7 +16,8 @@ mod cqrs_es;
 mod eventcore;
 mod ours;
 
-/// Measures commands on aggregates in memory side by side with cqrs-es and eventcore, and says which bars were met
+/// Measures commands on aggregates in memory side by side with cqrs-es and eventcore, and says which bars
+/// were met
 #[derive(Parser)]
 #[command(
     name = "cqrs",
@@ -29,7 +30,8 @@ struct Args {
     /// Commands in a measurement
     #[arg(long, value_name = "N", default_value = "200k", value_parser = bench::format::parse_count)]
     commands: u64,
-    /// Run only this measurement. Each one runs in a separate process, because its data would slow down the next one
+    /// Run only this measurement. Each one runs in a separate process, because its data would slow down the
+    /// next one
     #[arg(long, hide = true)]
     turn: Option<usize>,
 }
@@ -140,7 +142,7 @@ impl Work {
             .take(self.commands)
     }
 
-    /// Runs `commands`, and returns the processor time per command in nanoseconds.
+    /// Runs `commands`, and returns the CPU time per command in nanoseconds.
     fn time(&self, runtime: &Runtime, commands: impl Future<Output = ()>) -> f64 {
         let start = processor_time();
         runtime.block_on(commands);
@@ -148,7 +150,7 @@ impl Work {
     }
 }
 
-/// The processor time of this process so far.
+/// The CPU time of this process so far.
 fn processor_time() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)

@@ -53,7 +53,7 @@ pub(crate) async fn ours(
     Ok(rate)
 }
 
-/// The same with one `INSERT` for each batch.
+/// Measures bare appends, with one `INSERT` for each batch.
 pub(crate) async fn bare(
     postgres: &Postgres,
     tasks: u64,

@@ -11,7 +11,7 @@ use crate::{Error, column};
 
 const MILLION: u64 = 1_000_000;
 const BATCH: usize = 2_000;
-/// The most records that wait.
+/// The maximum number of records that wait.
 const BACKLOG: usize = 50_000;
 
 /// Whether the tables are no larger after the last million than after the first.

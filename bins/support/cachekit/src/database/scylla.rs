@@ -49,7 +49,7 @@ impl CqlTable {
     ///
     /// # Errors
     ///
-    /// Returns a [`Usage`] if the URL has no valid keyspace, and an error if the server does not answer or
+    /// Returns a [`Usage`] if the URL has no valid keyspace, and an error if the server does not respond or
     /// refuses.
     pub async fn open(
         db: Db,

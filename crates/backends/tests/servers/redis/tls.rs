@@ -54,7 +54,7 @@ impl Authority {
         self.guard_as("127.0.0.1", upstream, clients).await
     }
 
-    /// The same with a certificate for `host`.
+    /// Starts a TLS proxy in front of `upstream`, with a certificate for `host`.
     async fn guard_as(&self, host: &str, upstream: SocketAddr, clients: bool) -> Result<SocketAddr, Failed> {
         let (certificate, key) = self.sign("server", host)?;
         let provider = Arc::new(ring::default_provider());

@@ -381,7 +381,7 @@ async fn lost(url: &str) -> Outcome {
             }
         }
 
-        // A read without an answer can be repeated.
+        // A read without a response can be repeated.
         if let Err(error) = hasty.load(&key).await {
             assert_eq!((error.kind(), error.retry()), (ErrorKind::Timeout, Retry::Safe));
         }
@@ -558,7 +558,7 @@ async fn every_consistency(url: &str) -> Outcome {
 async fn too_few(url: &str, keyspace: &str) -> Outcome {
     use Consistency::{All, LocalQuorum, One, Quorum};
 
-    // The keyspace asks for five replicas, of which at most two are up.
+    // The keyspace requests five replicas, of which at most two are up.
     let replication = "{'class': 'SimpleStrategy', 'replication_factor': 5}";
     query(
         url,

@@ -190,7 +190,7 @@ async fn with_fsync(
 
 pub(crate) async fn on_disk(program: &str) -> Result<(), Failed> {
     let key = "k".to_owned();
-    // With these settings, every server answers only after the data is on disk.
+    // With these settings, every server responds only after the data is on disk.
     let (always, store) = with_fsync(program, "--appendonly yes --appendfsync always").await?;
     let store = store?;
     assert!(Store::capability(&store).supports(ON_DISK));

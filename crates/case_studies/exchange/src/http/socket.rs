@@ -150,7 +150,7 @@ impl Socket {
         send(&mut sink, self.last_messages()).await;
     }
 
-    /// Asks for all open orders, and for every change from then on. Returns whether the service still runs.
+    /// Requests all open orders, and for every change from then on. Returns whether the service still runs.
     async fn subscribe(&self) -> bool {
         let trader = Arc::clone(&self.trader);
         self.app

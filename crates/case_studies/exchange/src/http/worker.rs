@@ -86,7 +86,7 @@ pub(super) struct Worker {
 enum Notification {
     HttpOutcome(oneshot::Sender<Outcome>, Outcome),
     SocketOutcome(Arc<Outbox>, Outcome),
-    /// An order has changed. The socket `except` has asked for it, and gets the outcome instead.
+    /// An order has changed. The socket `except` has requested it, and gets the outcome instead.
     Change {
         change: Change,
         except: Option<Arc<Outbox>>,

@@ -51,7 +51,7 @@ pub enum Status {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CancelReason {
-    /// Its trader asked for it.
+    /// Its trader requested it.
     Requested,
     /// A later order of the same trader would have traded with it.
     SelfTrade,

@@ -210,7 +210,7 @@ async fn traders_are_told_when_the_way_is_closed() {
     assert_eq!(gateway.trader(0).unwrap_err().kind(), ErrorKind::Conflict);
 
     let waiting = tokio::spawn(async move { trader.send(0, Action::Resume).await });
-    // There is no venue to answer.
+    // There is no venue to respond.
     tokio::task::yield_now().await;
     bus.close().await.unwrap();
 

@@ -245,7 +245,7 @@ async fn receive_points(
         key,
     };
 
-    // Most boards have no decimals, and asking a server for them would cost every report a round trip. A
+    // Most boards have no decimals, and querying a server for them would cost every report a round trip. A
     // board refuses points with other decimals than its own, so nothing is counted wrongly by trying.
     let problem = match count_points(service, board, &upload, 0).await {
         Err(problem) if matches!(problem.status(), StatusCode::BAD_REQUEST | StatusCode::CONFLICT) => problem,

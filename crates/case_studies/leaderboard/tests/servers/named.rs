@@ -510,7 +510,7 @@ pub(crate) async fn delete(backend: &Backend, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// The same boards again, after the first handle was dropped.
+/// Boards can be opened again after the first handle was dropped.
 pub(crate) async fn opens_again(text: &str) -> Result<()> {
     let name = unique("boards");
     let open = async || {

@@ -69,7 +69,7 @@ impl Builder {
         Self { clock, ..self }
     }
 
-    /// Adds a provider of `channel`. It is called only if all of `guards` admit the message; they are asked
+    /// Adds a provider of `channel`. It is called only if all of `guards` admit the message; they are called
     /// in their order.
     ///
     /// A channel may have several providers. The next one is called if the one before it cannot take the
@@ -85,7 +85,7 @@ impl Builder {
         self
     }
 
-    /// Sets the workers of a channel. The default is what its first provider asks for.
+    /// Sets the workers of a channel. The default is what its first provider requests.
     #[must_use]
     pub fn workers(mut self, channel: Channel, config: WorkerConfig) -> Self {
         self.workers[channel as usize] = Some(config);

@@ -151,7 +151,7 @@ impl Worker {
         verdicts
     }
 
-    /// Tries the providers of the channel in their order. If the guards of all of them ask for a short wait,
+    /// Tries the providers of the channel in their order. If the guards of all of them request a short wait,
     /// it waits and starts over.
     async fn send(&self, message: &OutgoingMessage, now: &mut Time) -> Verdict {
         /// For a longer wait, the message goes back to the queue.

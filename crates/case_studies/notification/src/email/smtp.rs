@@ -206,7 +206,7 @@ impl Server {
     }
 }
 
-/// The default port and the encryption that a URL asks for.
+/// The default port and the encryption that a URL requests.
 fn choose_encryption(url: &Url, host: &str) -> Result<(u16, Tls), &'static str> {
     const WRONG_QUERY: &str =
         "the URL of the mail server takes only ?tls=required, ?tls=opportunistic or ?tls=none";

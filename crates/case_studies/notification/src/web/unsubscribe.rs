@@ -15,7 +15,7 @@ struct OptOut {
     recipient: RecipientId,
     category: u8,
     channel: Channel,
-    /// Like `mail about news`.
+    /// What the recipient opts out of, such as `mail about news`.
     description: String,
 }
 

@@ -410,7 +410,7 @@ async fn what_a_mail_server_refuses_is_told_apart() {
 /// The requests that an HTTP provider got.
 type Asked = Arc<Mutex<Vec<(HeaderMap, Bytes)>>>;
 
-/// An HTTP provider on loopback that gives one answer after the other, and then repeats the last one.
+/// An HTTP provider on loopback that gives one response after the other, and then repeats the last one.
 async fn gateway(answers: &'static [(u16, &'static str)]) -> (String, Asked) {
     let asked = Asked::default();
     let seen = Arc::clone(&asked);
@@ -638,7 +638,7 @@ async fn a_browser_can_read_its_push_message_and_the_push_service_can_identify_t
     let notification = notification.within(Duration::from_secs(365 * 24 * 3_600));
     assert_eq!(end(&center, Push, notification.clone()).await, State::Sent);
 
-    // The first answer is the one of Windows for too many requests. The second request succeeds.
+    // The first response is the one of Windows for too many requests. The second request succeeds.
     let (headers, body) = asked.lock().unwrap()[1].clone();
     assert!(body.len() <= 4_096, "{} bytes", body.len());
 

@@ -68,14 +68,14 @@ async fn serve_as(provider: Arc<dyn Provider>, router: impl FnOnce(Site) -> Rout
 }
 
 impl Service {
-    /// Returns the status and the body of an answer; if the answer does not end, its first part.
+    /// Returns the status and the body of a response; if the response does not end, its first part.
     async fn request(&self, method: &str, path: &str, headers: &str, body: &str) -> (u16, String) {
         let response = self.whole(method, path, headers, body).await;
         let (head, body) = response.split_once("\r\n\r\n").unwrap();
         (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
     }
 
-    /// Returns the status and the headers of an answer.
+    /// Returns the status and the headers of a response.
     async fn head(&self, method: &str, path: &str) -> String {
         self.whole(method, path, "", "")
             .await

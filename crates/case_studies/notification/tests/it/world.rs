@@ -1,4 +1,4 @@
-//! What the tests share: recipients, clocks, and a provider that answers as the test says.
+//! What the tests share: recipients, clocks, and a provider that responds as the test says.
 
 use std::{
     collections::HashMap,
@@ -76,7 +76,7 @@ pub(crate) async fn settle(queue: &dyn Queue, message: &OutgoingMessage, verdict
 
 type Answer = dyn Fn(&OutgoingMessage) -> Option<Outcome> + Send + Sync;
 
-/// A provider whose answers the test gives. Without an answer, it never returns.
+/// A provider whose responses the test gives. Without a response, it never returns.
 pub(crate) struct Scripted {
     answer: Box<Answer>,
     staff: WorkerConfig,

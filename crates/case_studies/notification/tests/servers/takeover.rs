@@ -169,7 +169,7 @@ async fn a_process_that_was_frozen_sends_nothing_more_and_changes_nothing(place:
     assert!(recipients.preferences().has_opted_out(ada, 0, Email));
 }
 
-/// Like a service that starts anew after an error.
+/// Simulates a service that starts anew after an error.
 async fn a_process_that_drops_its_center_can_open_the_queue_anew(place: &Place) {
     for round in 0..2 {
         // Nothing here waits for the end of this lease.

@@ -8,7 +8,7 @@ use std::{error::Error, fmt, io, net::SocketAddr};
 pub enum ServerError {
     /// The system refuses to listen on an address, usually because it is in use.
     Listen {
-        /// The address that was asked for.
+        /// The address that was requested.
         address: SocketAddr,
         /// The reason of the system.
         source: io::Error,

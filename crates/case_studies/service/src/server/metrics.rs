@@ -12,7 +12,7 @@ use tokio::time::interval;
 
 /// The upper bounds of the buckets of every histogram whose name ends in `seconds`.
 const BUCKETS: [f64; 9] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.1, 0.5, 2.5];
-/// How often samples are sorted into buckets. Otherwise they pile up until Prometheus asks for them.
+/// How often samples are sorted into buckets. Otherwise they pile up until Prometheus requests them.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Installs the recorder of the process. Returns `None` if the program has another one.

@@ -105,7 +105,7 @@ impl AsyncWrite for Socket {
 /// The body of a request, which fails when it arrives too slowly.
 ///
 /// The client has a budget of time. Waiting for it uses the budget up, and each byte refills it. Time in
-/// which the handler does not ask for more bytes costs nothing.
+/// which the handler does not request more bytes costs nothing.
 pub(super) struct RequestBody {
     body: Incoming,
     connection: Arc<Connection>,

@@ -27,7 +27,7 @@ pub(super) async fn visit(State(app): State<App>, request: Request) -> Response 
     let name = request.uri().path().trim_matches('/');
     let (name, is_preview) = name.strip_suffix('+').map_or((name, false), |name| (name, true));
     let Some(code) = Code::new(name) else {
-        // A name that cannot be a code is not a guess: browsers ask for icons.
+        // A name that cannot be a code is not a guess: browsers request icons.
         return app.problem_page(&Problem::not_found("there is no such page"));
     };
 

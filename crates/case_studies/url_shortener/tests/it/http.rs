@@ -69,7 +69,7 @@ impl Site {
         self.send(what, headers, body.to_owned().into()).await
     }
 
-    /// The same with a body that may not be text.
+    /// Sends a request with a body that may not be text.
     pub(crate) async fn send(&self, what: &str, headers: &[&str], body: Body) -> Answer {
         let (method, path) = what.split_once(' ').unwrap();
         let mut request = Request::builder()

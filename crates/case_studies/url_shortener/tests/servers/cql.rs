@@ -227,7 +227,7 @@ async fn a_crash_between_two_steps_does_not_block_a_link(keyspace: &Keyspace) {
     }
 }
 
-/// The server executes the statement, and the connection breaks before the answer.
+/// The server executes the statement, and the connection breaks before the response.
 async fn an_answer_that_is_lost_makes_no_second_link(keyspace: &Keyspace) {
     let name = unique("links");
     let gate = Gate::new(&keyspace.url).await;

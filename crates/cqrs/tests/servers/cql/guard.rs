@@ -14,7 +14,7 @@ use tokio::{
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Fate {
     Pass,
-    /// Executes the request, and drops its answer.
+    /// Executes the request, and drops its response.
     Mute,
     /// Drops the request.
     Lose,
@@ -61,7 +61,7 @@ async fn serve(client: TcpStream, node: String, judge: Arc<Judge>) -> Option<()>
     let (mut answers, mut to_server) = TcpStream::connect(node).await.ok()?.into_split();
     let (answer, mut answered) = mpsc::channel::<Vec<u8>>(64);
 
-    // The stream ids of requests whose answers are dropped.
+    // The stream ids of requests whose responses are dropped.
     let muted = Arc::new(Mutex::new(Vec::new()));
     let is_muted = Arc::clone(&muted);
     let from_server = answer.clone();

@@ -36,7 +36,7 @@ fn is_append(frame: &[u8], stream: &str) -> bool {
     frame[KIND] == 10 && (has(stream.as_bytes()) || has(b"\0\0\0\x04ends"))
 }
 
-/// Ends a process after each request of an append in turn. The last request is executed, but its answer is
+/// Ends a process after each request of an append in turn. The last request is executed, but its response is
 /// lost. Another process continues.
 pub(crate) async fn dies(url: &str) -> Result<(), Failed> {
     let name = unique("dies");
@@ -146,8 +146,8 @@ async fn die(
     Ok(was_told)
 }
 
-/// The transaction succeeds and its answer is lost, or its request is lost. In both cases, the process finds
-/// the outcome.
+/// The transaction succeeds and its response is lost, or its request is lost. In both cases, the process
+/// finds the outcome.
 pub(crate) async fn loses(url: &str) -> Result<(), Failed> {
     let name = unique("loses");
     let store = CqlStore::open_with_shards(connect(url).await?, &name, 1).await?;

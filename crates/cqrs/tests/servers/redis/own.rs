@@ -97,7 +97,7 @@ pub(crate) async fn killed(program: &str) -> Result<(), Failed> {
     Ok(())
 }
 
-/// If an answer is lost, the executed append is found, and not repeated.
+/// If a response is lost, the executed append is found, and not repeated.
 pub(crate) async fn lost(program: &str) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let proxy = FaultProxy::start(server.addr())?;

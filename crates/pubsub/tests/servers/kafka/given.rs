@@ -272,7 +272,7 @@ pub(crate) async fn renewed(url: &str) -> Result<(), Failed> {
         assert_eq!(receive(subscription).await?.payload(), "before0");
     }
 
-    // Asking for another event acknowledges the last message.
+    // Requesting another event acknowledges the last message.
     all.iter_mut()
         .for_each(|subscription| assert!(subscription.try_next().is_none()));
 

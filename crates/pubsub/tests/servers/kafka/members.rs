@@ -58,7 +58,7 @@ async fn publish(bus: &KafkaBus, number: usize) -> Result<(), Failed> {
     Ok(bus.publish(message).await?)
 }
 
-/// Runs a member process. It prints each number before it asks for the next one.
+/// Runs a member process. It prints each number before it requests the next one.
 pub(crate) fn part() -> Option<ExitCode> {
     let part = env::var(PART).ok()?;
     let (url, prefix) = part.split_once(' ').unwrap();

@@ -202,7 +202,7 @@ fn sequence(
         let request = request(limit, &taken_at, dense, random);
         let arguments = script::arguments(limit, request, Some(now)).unwrap();
 
-        // The places in `keys` that the call has. A request may be repeated in it.
+        // The indices in `keys` that the call has. A request may be repeated in it.
         let is_for_many = matches!(request, Operation::Ask(_)) && random.below(4) == 0;
         let others = if is_for_many { random.below(4) } else { 0 };
         let asked: Vec<usize> = (0..=others)

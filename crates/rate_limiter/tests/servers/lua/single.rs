@@ -238,7 +238,7 @@ fn what_is_not_ours_is_left_alone(server: &mut Server) -> io::Result<()> {
                 assert_eq!(server.call(&["GET", &key])?, Reply::Bytes(value.clone()));
             }
 
-            // The keys before it have their answers, and those after it are untouched.
+            // The keys before it have their responses, and those after it are untouched.
             let reply = server.call(&eval_many(limit, &["before", "before", &key, "after"]))?;
             assert_eq!(
                 script::parse_responses(&reply.integers()).unwrap().len(),

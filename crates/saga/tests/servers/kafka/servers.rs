@@ -66,7 +66,7 @@ pub(crate) async fn killed(jars: String) -> Result<(), Failed> {
     let other = open(&url, "orders").await?;
     while let Some(saga) = sagas.join_next().await {
         let (id, length) = saga?;
-        // If an answer was lost, the record may be stored or not. After the repetition, it is stored once.
+        // If a response was lost, the record may be stored or not. After the repetition, it is stored once.
         append(&log, &id, length).await?;
         let expected: Vec<_> = (0..=length).map(|place| place.to_string().into_bytes()).collect();
         assert_eq!(log.load(&id).await?.unwrap().records, expected);

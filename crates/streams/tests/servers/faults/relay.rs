@@ -103,7 +103,7 @@ async fn relayed(url: &str, topic: &impl Stream) -> Result<(), Failed> {
     Ok(outbox.remove().await?)
 }
 
-/// A stream that returns no answer to an append, although it has the records.
+/// A stream that returns no response to an append, although it has the records.
 #[derive(Debug)]
 struct Dying<'a, S> {
     topic: &'a S,

@@ -43,8 +43,8 @@ struct InTransaction {
 }
 
 impl InTransaction {
-    /// Returns `None` after a rollback: the cases compare places with those of deliveries, so they must not
-    /// be pending.
+    /// Returns `None` after a rollback: the cases compare entry ids with those of deliveries, so they must
+    /// not be pending.
     async fn try_append(&self, records: &[Record]) -> Result<Option<Vec<EntryId>>> {
         let mut connection = self.postgres.connection().await?;
         let tx = connection

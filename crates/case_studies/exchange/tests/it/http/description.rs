@@ -109,7 +109,7 @@ async fn every_operation_answers_as_it_is_described() {
         }
     }
 
-    // The orders above reach every answer that has a body of its own.
+    // The orders above reach every response that has a body of its own.
     for (name, statuses_of) in [
         ("placeOrder", [200, 201, 400, 401, 403, 409, 422].as_slice()),
         ("replaceOrder", &[200, 400, 404, 422]),

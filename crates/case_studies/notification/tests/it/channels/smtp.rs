@@ -30,7 +30,7 @@ struct State {
     connections: AtomicUsize,
     has_tls: AtomicBool,
     mails: Mutex<Vec<String>>,
-    /// The answer to the next command of a kind, which is given once.
+    /// The response to the next command of a kind, which is given once.
     refusal: Mutex<Option<(&'static str, &'static str)>>,
 }
 
@@ -64,7 +64,7 @@ impl Sink {
         format!("smtp://{}", self.1)
     }
 
-    /// Answers the next `command` with `reply`.
+    /// Replies to the next `command` with `reply`.
     pub(super) fn refuse(&self, command: &'static str, reply: &'static str) {
         *self.0.refusal.lock().unwrap() = Some((command, reply));
     }
@@ -102,7 +102,7 @@ impl State {
         Ok(())
     }
 
-    /// Answers commands, and returns whether the last one has started TLS.
+    /// Replies to commands, and returns whether the last one has started TLS.
     async fn talk(&self, stream: impl AsyncRead + AsyncWrite + Unpin) -> std::io::Result<bool> {
         let mut stream = BufReader::new(stream);
         let mut line = String::new();

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{Answer, Site};
 
-/// Checks that `operation` describes the status and the body of the answer.
+/// Checks that `operation` describes the status and the body of the response.
 fn check(description: &Value, operation: &Value, answer: &Answer) {
     let response = &operation["responses"][answer.status.to_string()];
     assert!(

@@ -1,4 +1,4 @@
-//! Attacks on the service, and its answers.
+//! Attacks on the service, and its responses.
 
 use std::{
     io::ErrorKind,

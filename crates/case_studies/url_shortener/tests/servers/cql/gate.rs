@@ -27,7 +27,7 @@ struct Way {
     /// This statement and later ones do not reach the server; 0 for no limit.
     last: AtomicU64,
     stopped: Notify,
-    /// The server receives this statement, and its connection breaks before the answer.
+    /// The server receives this statement, and its connection breaks before the response.
     lost: AtomicU64,
     has_created: AtomicBool,
 }
@@ -87,7 +87,7 @@ impl Gate {
         }
     }
 
-    /// Breaks the connection that the answer to the statement after this many would use.
+    /// Breaks the connection that the response to the statement after this many would use.
     pub(crate) fn lose_answer_after(&self, statements: u64) {
         self.way
             .lost

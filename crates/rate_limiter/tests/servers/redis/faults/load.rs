@@ -63,7 +63,7 @@ pub(crate) fn tell(text: &str) {
     let _ = std::io::stderr().write_all(format!("{text}\n").as_bytes());
 }
 
-/// A short pause that leaves the processor to others.
+/// A short pause that leaves the CPU to others.
 pub(crate) async fn moment() {
     let mut moments = tokio::time::interval(Duration::from_millis(2));
     moments.tick().await;
@@ -91,7 +91,7 @@ struct Counts {
     told: Mutex<Told>,
 }
 
-/// The answers for keys that were requested once each.
+/// The responses for keys that were requested once each.
 #[derive(Clone, Default)]
 pub(crate) struct Told {
     /// A token was granted.
@@ -146,8 +146,8 @@ impl Load {
         Self::spawn(store, key, limit, Way::Same)
     }
 
-    /// Like [`start`](Self::start), but a task ends when a request fails, so that no later grant goes
-    /// unnoticed.
+    /// Starts the load as [`start`](Self::start) does, but a task ends when a request fails, so that no later
+    /// grant goes unnoticed.
     pub(crate) fn start_until_it_fails(store: &Arc<RedisStore>, key: &'static str, limit: &Limit) -> Self {
         Self::spawn(store, key, limit, Way::UntilItFails)
     }
@@ -205,7 +205,7 @@ impl Load {
         self.counts.failed.load(Ordering::Relaxed) + self.counts.ambiguous.load(Ordering::Relaxed)
     }
 
-    /// Returns how many requests of [`start_distinct`](Self::start_distinct) have no answer yet.
+    /// Returns how many requests of [`start_distinct`](Self::start_distinct) have no response yet.
     pub(crate) fn waiting(&self) -> u64 {
         let answered = self.granted() + self.denied() + self.failed();
         self.counts.asked.load(Ordering::Relaxed).saturating_sub(answered)
