@@ -30,8 +30,8 @@ pub type StepResult = Result<(), StepError>;
 ///     Ok(())
 /// }
 ///
-/// assert!(matches!(charge(Err(Error::never("declined"))), Err(StepError::Refused(_))));
-/// assert!(matches!(charge(Err(Error::later("no response"))), Err(StepError::Unknown(_))));
+/// assert!(matches!(charge(Err(Error::permanent("declined"))), Err(StepError::Refused(_))));
+/// assert!(matches!(charge(Err(Error::transient("no response"))), Err(StepError::Unknown(_))));
 /// ```
 ///
 /// If a step makes several calls, a refusal of a later one does not take back the earlier ones. Return
