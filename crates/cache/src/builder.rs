@@ -1,4 +1,7 @@
 //! The builder of a [`Cache`], with its settings and their validation.
+//!
+//! A *load* reads a row from the source, and a *fill* stores it as an entry. A fill needs the key's *lease*,
+//! which an invalidation revokes. An invalidation also leaves a *floor*: a version that fills must exceed.
 
 use std::{
     sync::{Arc, atomic::AtomicBool},
@@ -290,7 +293,8 @@ impl<S, T> Builder<S, T> {
             closed: AtomicBool::new(false),
         });
 
-        // The source has its final address only now.
+        // Refuse a cache that would share its keys with a cache of other rows. The registry identifies a
+        // source by its address, which is final only now that the source is in the `Arc`.
         let rows = SourceId::of(&inner.source, self.table);
         if !registry::register(
             &inner.registration,

@@ -64,8 +64,8 @@ pub struct Cache<K: Key, V, S, T>(pub(crate) Arc<Inner<K, V, S, T>>);
 pub(crate) struct Inner<K: Key, V, S, T> {
     /// Identifies the cache in logs; empty if it has no name.
     pub(crate) name: Arc<str>,
-    /// Reserves the names of the entries for these rows. It refers to the source and the store by their
-    /// addresses, so it is dropped before them.
+    /// Keeps this cache in the `registry`, which reserves its keys against caches of other rows. The registry
+    /// knows the source and the store by their addresses, so this field is dropped before them.
     pub(crate) registration: Arc<()>,
     pub(crate) source: S,
     pub(crate) store: T,
@@ -124,6 +124,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     pub fn get(&self, key: &K) -> impl Future<Output = Result<Option<V>>> + Send {
         async move {
             if !self.0.filter.is_disabled() && self.0.is_denied(key).await {
+                // The filter knows that there is no row.
                 return self.0.check_open("get").map(|()| None);
             }
 
@@ -137,6 +138,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 match self.0.store.get(key).await {
                     Ok(Some(entry)) => return Ok(self.0.serve(key, entry)),
                     Ok(None) => {}
+                    // A store that fails is a miss, unless it is closed.
                     Err(error) => self.0.record_store_error(error)?,
                 }
             }
@@ -424,7 +426,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 }
 
 impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> Inner<K, V, S, T> {
-    /// Returns the value of `entry`, and refreshes the entry if it is due.
+    /// Counts a hit, and returns the value of `entry`. Starts a refresh in the background if one is due.
     #[inline]
     fn serve(self: &Arc<Self>, key: &K, entry: Entry<V>) -> Option<V> {
         self.counters.hits.increment();
@@ -455,7 +457,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         canonical
     }
 
-    /// Returns whether the filter denies `key`.
+    /// Returns whether the filter knows that `key` has no row, and counts that. A filter that fails denies
+    /// nothing.
     async fn is_denied(&self, key: &K) -> bool {
         let is_denied = match self.filter.try_absent(key) {
             Some(is_denied) => Ok(is_denied),
@@ -505,7 +508,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         }
     }
 
-    /// Returns whether `error` says that the store is closed, and remembers that.
+    /// Returns whether `error` says that the store is closed. If so, it marks this cache as closed, too.
     pub(crate) fn was_closed(&self, error: &Error) -> bool {
         let closed = error.kind() == ErrorKind::Closed;
         if closed {

@@ -49,7 +49,7 @@ impl<K: Key> Cooldowns<K> {
                 .is_some_and(|cooldown| Instant::now() < cooldown.until)
     }
 
-    /// Records a failed load of `key`. The pause depends on a random number.
+    /// Records a failed load of `key`, and pauses its refreshes. `random` provides the jitter of the pause.
     pub(crate) fn record_failure(&self, key: &K, random: u64) {
         let now = Instant::now();
         let mut keys = self.keys.lock();

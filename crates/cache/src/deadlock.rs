@@ -22,7 +22,7 @@ static WAITS: Mutex<Option<WaitGraph>> = Mutex::new(None);
 /// For each flight, the id and the key of every flight that it waits for.
 type WaitGraph = HashMap<u64, Vec<(u64, String)>>;
 
-/// Runs the load of a flight, and records its own reads.
+/// Marks `load` as the load of `flight`, so that `begin_wait` knows who waits if `load` reads a cache.
 pub(crate) fn run_as_load<F: Future>(flight: u64, load: F) -> TaskLocalFuture<u64, F> {
     CURRENT_FLIGHT.scope(flight, load)
 }
@@ -55,6 +55,7 @@ pub(crate) fn begin_wait(flight: u64, key: &impl fmt::Debug) -> Result<Option<Wa
 
     let waits = waits.get_or_insert_default();
     if let Some(mut keys) = find_path(waits, flight, load) {
+        // `keys` leads from `flight` to this load. It is empty if the load waits for itself.
         let own_key = keys.last().unwrap_or(&key).clone();
         keys.insert(0, key);
         return Err(format!(
@@ -67,7 +68,8 @@ pub(crate) fn begin_wait(flight: u64, key: &impl fmt::Debug) -> Result<Option<Wa
     Ok(Some(WaitGuard { load, flight }))
 }
 
-/// Returns the keys on the path between two flights, if the first one waits for the second.
+/// Returns the keys of the flights after `from`, up to and including `to`. Returns `None` unless `from` is
+/// `to`, or waits for it directly or through others.
 fn find_path(waits: &WaitGraph, from: u64, to: u64) -> Option<Vec<String>> {
     if from == to {
         return Some(Vec::new());

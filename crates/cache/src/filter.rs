@@ -95,6 +95,7 @@ mod enabled {
     #[derive(Clone)]
     pub(crate) struct Filter {
         pub(crate) membership: Arc<dyn DynMembership>,
+        /// Identifies the hasher and its seed.
         fingerprint: u64,
         hash: Arc<HashFn>,
     }

@@ -100,6 +100,7 @@ pub(crate) struct Follower<V> {
 
 impl<K: Clone + Eq + Hash, V: Clone> Flights<K, V> {
     pub(crate) fn new() -> Self {
+        // Eight shards for each CPU. A power of two lets `shard` select one by a mask.
         let shards = thread::available_parallelism().map_or(4, usize::from) * 8;
         let shards = (0..shards.next_power_of_two()).map(|_| Arc::default()).collect();
         Self {
@@ -113,8 +114,8 @@ impl<K: Clone + Eq + Hash, V: Clone> Flights<K, V> {
         self.join_during(key, None)
     }
 
-    /// Joins the flight for `key`, or begins one whose deadline is the end of `period`. A flight that is
-    /// overdue at the start of `period` is replaced.
+    /// Joins the flight for `key`, or begins one. `period` runs from now to the deadline for a new flight. An
+    /// existing flight whose own deadline has passed is replaced. Without a `period`, deadlines are ignored.
     pub(crate) fn join_during(&self, key: &K, period: Option<&Range<Instant>>) -> Role<K, V> {
         let shard = self.shard(key);
         let mut flights = shard.lock();
@@ -187,7 +188,7 @@ impl<K: Eq + Hash, V> Leader<K, V> {
         self.flight.id
     }
 
-    /// Begins a step. Call this before a read.
+    /// Begins a step. Call this before a read. Steps count from 1.
     pub(crate) fn begin_step(&self) -> Step {
         Step(self.flight.steps.fetch_add(1, SeqCst) + 1)
     }
@@ -207,6 +208,7 @@ impl<K: Eq + Hash, V> Leader<K, V> {
 
     /// Ends the flight, and passes the result to its followers.
     pub(crate) fn finish(mut self, result: FlightResult<V>) {
+        // Dropping `self` does the work.
         self.result = Some(result);
     }
 }
@@ -251,6 +253,7 @@ fn next_id() -> u64 {
     }
 
     let mut id = NEXT.get();
+    // The thread has no block yet, or has used it up.
     if id.is_multiple_of(BLOCK) {
         id = NEXT_BLOCK.fetch_add(BLOCK, Relaxed);
     }
@@ -283,6 +286,8 @@ impl<V: Clone> Follower<V> {
         self.result().unwrap_or(FlightResult::Retry)
     }
 
+    /// Returns the result, or `None` while the flight runs. A value from a step that began before this
+    /// follower joined becomes `Retry`.
     fn result(&self) -> Option<FlightResult<V>> {
         match &self.flight.progress.lock().result {
             Some(FlightResult::Value(_, Step(step))) if self.steps_before_join >= *step => {

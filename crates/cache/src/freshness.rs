@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-/// The maximum time before the end of an entry, in load times, at which it can be refreshed. `-ln(2^-53)` is
-/// below 37.
+/// A bound on `-ln(rng())`, because `rng` returns at least `2^-53`. An entry that is fresh for more than this
+/// many times `load_ms * beta` is never due, and needs no random number.
 const HORIZON: f64 = 37.0;
 
 /// Returns whether an entry that is fresh for another `fresh_ms` should be refreshed now (XFetch; Vattani,
 /// Chierichetti and Lowenstein, VLDB 2015). This is more likely near its end, and if its load takes long.
-/// `rng` returns a number above zero and at most one, and is called only if it matters.
+/// A higher `beta` refreshes earlier. `rng` returns a number above zero and at most one, and is called only
+/// if it matters.
 #[inline]
 pub(crate) fn is_due(fresh_ms: i64, load_ms: u32, beta: f64, rng: impl FnOnce() -> f64) -> bool {
     if fresh_ms <= 0 {
@@ -22,7 +23,7 @@ pub(crate) fn is_due(fresh_ms: i64, load_ms: u32, beta: f64, rng: impl FnOnce() 
 }
 
 /// Shortens `ttl` by up to the fraction `jitter`, so that entries that were filled together do not expire
-/// together.
+/// together. `rng` is a random number from 0 to 1.
 #[inline]
 pub(crate) fn jittered(ttl: Duration, jitter: f64, rng: f64) -> Duration {
     // `Duration::mul_f64` takes 70 instructions to round exactly.

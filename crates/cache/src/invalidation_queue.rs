@@ -26,6 +26,7 @@ struct State<K> {
     queued: HashMap<K, QueuedInvalidation>,
     /// The order of delivery.
     order: VecDeque<K>,
+    /// The number of calls of `push` so far, which provides the sequence numbers.
     push_count: u64,
     /// Whether a task is delivering invalidations.
     is_delivering: bool,
@@ -103,7 +104,8 @@ impl<K: Key> InvalidationQueue<K> {
         self.count.load(Ordering::Acquire)
     }
 
-    /// Returns the next invalidation. `None` also records that the delivering task ends.
+    /// Returns the next invalidation. If there is none, it also clears `is_delivering`, so the calling task
+    /// must end.
     pub(crate) fn peek(&self) -> Option<(K, QueuedInvalidation)> {
         let mut state = self.state.lock();
         let first = state

@@ -60,6 +60,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                         FlightResult::Value(value, _) => return Ok(value),
                         FlightResult::Failed(error) => return Err(follower_error(&error)),
                         FlightResult::Panicked => return Err(self.leader_panicked()),
+                        // The value was read before this caller joined, or nothing was loaded.
                         FlightResult::Retry => {}
                     }
                 }
@@ -73,7 +74,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             .map_err(|cycle| Error::new(ErrorKind::Invalid, self.backend(), "get", cycle))
     }
 
-    /// Loads the row of a flight, even if the caller is dropped.
+    /// Loads the row of a flight, even if the caller is dropped. `has_waited` tells whether the leader was a
+    /// follower of an earlier flight.
     async fn run_flight(self: &Arc<Self>, leader: Leader<K, V>, has_waited: bool) -> Result<Option<V>> {
         let inner = Arc::clone(self);
         let load = Box::pin(deadlock::run_as_load(leader.flight_id(), async move {
@@ -218,7 +220,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             step,
         };
 
-        // The token is a random number, too. Drawing another one would cost a write that all threads share.
+        // The jitter of the lifetime reuses the random token. Drawing another number would cost a write to
+        // memory that all threads share.
         let random = lease
             .as_ref()
             .map_or_else(|| self.rng.next(), |lease| lease.token.0.get());
@@ -227,7 +230,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             (Some(mut lease), Some(fill)) => {
                 let step = leader.begin_step();
 
-                // The lease was still valid, so there was no invalidation since the load began.
+                // If the lease was still valid, there was no invalidation since the load began. The value is
+                // then also current for followers that joined during the load.
                 if lease.fill(fill).await {
                     loaded.step = step;
                 }
@@ -297,8 +301,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         })
     }
 
-    /// Refreshes the entry of `key` in the background, unless a load is in progress. `seen` identifies the
-    /// entry to replace.
+    /// Refreshes the entry of `key` in the background, unless a load is in progress. `seen` is the
+    /// `fresh_until` of the entry to replace, which identifies it.
     pub(crate) fn refresh(self: &Arc<Self>, key: &K, seen: u64) {
         if self.settings.protocol != Protocol::Lease || self.flights.has(key) || self.cooldowns.is_paused(key)
         {
@@ -454,6 +458,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// holder.
     pub(crate) async fn renew_during<L: Future + Unpin>(&self, mut load: L, deadline: Instant) -> L::Output {
         let ttl = self.inner.settings.lease;
+        // Renew whenever half of the lease has passed.
         while Instant::now() + ttl / 2 < deadline {
             if let Ok(loaded) = tokio::time::timeout(ttl / 2, &mut load).await {
                 return loaded;

@@ -170,8 +170,8 @@ where
         self.get_and_touch(key, 0)
     }
 
-    /// Returns the entry of `key`, and keeps it for another `idle_ms`, as long as it is
-    /// fresh.
+    /// Returns the entry of `key`, and keeps it for at least another `idle_ms`, but not beyond the time at
+    /// which it becomes stale. An `idle_ms` of 0 changes nothing.
     #[inline]
     pub(crate) fn get_and_touch<Q>(&self, key: &Q, idle_ms: u64) -> Option<Entry<V>>
     where
@@ -182,6 +182,7 @@ where
         let mut shard = self.shard(lookup).lock();
         match shard.get(lookup, key, idle_ms) {
             Ok(entry) => Some(entry),
+            // A miss. `index` is that of the key's node, if it has one without content to serve.
             Err(index) => {
                 let evicted = shard.record_miss(lookup, index);
                 drop(shard);
@@ -270,7 +271,8 @@ where
         self.enforce_weight_limit();
     }
 
-    /// Returns the weight of a value that exceeds the limit for all values together.
+    /// Returns the weight of the value if it alone exceeds the limit for the whole store, and otherwise
+    /// `None`.
     fn excess_weight(&self, key: &K, fill: &Fill<V>) -> Option<u64> {
         let weight_limit = self.weight_limit.as_ref()?;
         Some(weight_limit.weigh_value(key, fill.value.as_ref()))
@@ -284,9 +286,11 @@ where
             return;
         };
 
+        // Stop once as many shards in a row as there are had nothing to evict.
         let mut empty_shards = 0;
         while weight_limit.total() > weight_limit.limit() && empty_shards < self.shards.len() {
             let shard = &self.shards[weight_limit.next_shard(self.shards.len())].0;
+            // No key is looked up, so the hash is unused.
             let evicted = shard.lock().evict_content(Lookup {
                 now: self.now(),
                 hash: 0,
@@ -375,7 +379,8 @@ where
         self.clock.now().as_nanos() / 1_000_000
     }
 
-    /// The shard is selected by bits of the hash that the shard's own table hardly uses.
+    /// Returns the shard of a key. It is selected by the bits of the hash from 40 up, because the shard's own
+    /// table uses the lowest and the highest bits.
     #[inline]
     fn shard(&self, lookup: Lookup<'_>) -> &Mutex<Shard<K, V>> {
         let shard = (lookup.hash >> 40) as usize & (self.shards.len() - 1);

@@ -1,4 +1,7 @@
 //! A source of rows in PostgreSQL. Feature `postgres`.
+//!
+//! Rows travel as JSON. A trigger gives each written row a new *version* from a sequence. A write returns a
+//! *floor*: the highest version of the row that it has made stale, which the cache then refuses.
 
 use std::{
     any::{Any, TypeId},
@@ -382,7 +385,8 @@ where
     }
 }
 
-/// A schema whose name is a keyword needs quotes. Other names are taken as SQL has them.
+/// Quotes a plain lower-case name, because it may be a keyword. The default `patterns` needs no quotes. Any
+/// other name must already be valid SQL, and is left as it is.
 fn quote_schema(schema: &str) -> String {
     let is_plain = schema
         .bytes()

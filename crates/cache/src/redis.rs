@@ -5,6 +5,9 @@
 //! which takes one round trip and uses the clock of the server. The scripts are in `src/redis/lua`, and
 //! implement the same rule as [`slot`](crate::slot).
 //!
+//! A *lease* is the right to fill a key, which an invalidation revokes. A *floor* is the version that a fill
+//! must exceed after an invalidation.
+//!
 //! | | |
 //! |---|---|
 //! | stored data | one string for each key: a header of 56 bytes with the lease and the floor, followed by the payload. It expires when its content, lease and floor have all ended |
@@ -62,7 +65,7 @@ pub use crate::deprecated::in_redis::*;
 pub use builder::RedisBuilder;
 pub use message::decode_invalidation;
 
-// The first item in the reply of `lease.lua`.
+// The first item in the reply of `lease.lua`. The second is the time of the server.
 const LEASE_HELD: i64 = 0;
 const LEASE_GRANTED: i64 = 1;
 const LEASE_FILLED: i64 = 2;
@@ -106,6 +109,7 @@ pub struct RedisStore<K, V, C = Raw> {
     ack_timeout: Duration,
     /// Whether the servers wait for their disks, as verified by a probe or stated by the user.
     supports_fsync: bool,
+    /// Returns the time in milliseconds since 1970.
     clock: Box<dyn Fn() -> u64 + Send + Sync>,
     /// Whether `clock` also replaces the clock of the server.
     overrides_server_clock: bool,
@@ -243,7 +247,8 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
             .arg(payload);
     }
 
-    /// Runs the script for a lease. The outer error is one of the server or the connection.
+    /// Runs the script for a lease. The outer error is one of the server or the connection. The inner one
+    /// means that the key has content which cannot be decoded.
     async fn lease_once(
         &self,
         name: &[u8],
@@ -257,6 +262,7 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
 
             match request.seen {
                 Some(fresh_until) => command.arg(fresh_until),
+                // The caller wants to replace no content.
                 None => command.arg(-1),
             };
             command.arg(&fingerprint[..]);
@@ -498,7 +504,8 @@ fn entry<V>(content: Content<V>, now: u64) -> Entry<V> {
     }
 }
 
-/// Not `Closed`, which would close the cache for its callers on other runtimes as well.
+/// Returns the error for a read whose runtime has ended. Its kind is not `Closed`, which would close the
+/// cache for its callers on other runtimes as well.
 #[cold]
 fn runtime_ended(backend: &'static str) -> Error {
     Error::new(

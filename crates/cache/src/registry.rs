@@ -27,8 +27,11 @@ struct Registration {
 /// Distinguishes the rows of different caches.
 #[derive(Clone, Debug)]
 pub(crate) struct SourceId {
+    /// The type of the source.
     source: TypeId,
+    /// The address of the source, or 0 if its type has no fields.
     address: usize,
+    /// The table that the source itself reports.
     table: Option<String>,
     /// The table that the user has declared for the cache.
     declared: Option<String>,

@@ -44,5 +44,6 @@ impl SeededRng {
 /// Maps random bits to a number above zero, and at most one.
 #[inline]
 pub(crate) fn fraction(random: u64) -> f64 {
+    // 53 bits are as many as an `f64` represents exactly.
     ((random >> 11) + 1) as f64 / (1_u64 << 53) as f64
 }

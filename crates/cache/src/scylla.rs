@@ -1,8 +1,8 @@
 //! A source of rows in ScyllaDB or Cassandra. Feature `scylla`.
 //!
 //! The version of a row is its `WRITETIME` in microseconds, as read from the database. Each write sets its
-//! own timestamp. Its floor is therefore known even if the response was lost, and a statement that arrives
-//! twice or late changes nothing.
+//! own timestamp. Its *floor*, the highest version that it makes stale, is therefore known even if the
+//! response was lost. A statement that arrives twice or late changes nothing.
 //!
 //! # Last write wins
 //!
@@ -229,7 +229,8 @@ fn version(writetime: i64) -> Option<Version> {
         .filter(|version| *version > Version::ABSENT)
 }
 
-/// A failed read has changed nothing.
+/// Converts the error of a read. A read changes nothing, so it is safe to repeat even if its outcome is
+/// unknown.
 fn read_error(error: ExecutionError) -> Error {
     let error = cql_error("load", error);
     if error.retry() == Retry::Ambiguous {
@@ -239,8 +240,8 @@ fn read_error(error: ExecutionError) -> Error {
     }
 }
 
-/// The driver reports only the error of its last attempt. That one may have been refused after an earlier one
-/// was applied.
+/// Converts the error of a write, which is never safe to repeat. The driver reports only the error of its
+/// last attempt. That one may have been refused after an earlier one was applied.
 fn write_error(error: ExecutionError) -> Error {
     let error = cql_error("store", error);
     if error.retry() == Retry::Safe {

@@ -11,7 +11,7 @@
 //! | both | safe | safe | safe |
 //!
 //! If a replica lags *and* the entry is evicted, the result is safe only if loads read the latest write, with
-//! R + W > RF.
+//! quorums: the replicas of a read (R) and of a write (W) together exceed the replication factor (RF).
 //!
 //! Times are in milliseconds on the clock of the store. The scripts in `redis/` implement the same rule on a
 //! server.
@@ -126,8 +126,8 @@ impl<V> Slot<V> {
         self.content.as_ref().filter(|content| now < content.expires_at)
     }
 
-    /// Requests a lease. `seen` is the [`fresh_until`](Content::fresh_until) of the content that the caller
-    /// wants to replace. If there is other content, it is returned instead.
+    /// Requests a lease for `ms` milliseconds. `seen` is the [`fresh_until`](Content::fresh_until) of the
+    /// content that the caller wants to replace. If there is other content, it is returned instead.
     pub fn lease(
         &mut self,
         now: u64,

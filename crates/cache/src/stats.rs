@@ -85,9 +85,9 @@ invalidations_under,
 
 const STRIPES: usize = 8;
 
-/// A counter for many threads, most of which have a cache line of their own. With the feature `metrics`, it
-/// also increments the metric `patterns.cache.events`, with the labels of [`backends::telemetry`] and its own
-/// name as the outcome.
+/// A counter for many threads. It is the sum of several *stripes*, each in a cache line of its own, and a
+/// thread always increments the same one. With the feature `metrics`, it also increments the metric
+/// `patterns.cache.events`, with the labels of [`backends::telemetry`] and its own name as the outcome.
 #[derive(Debug)]
 pub(crate) struct Count {
     stripes: [Stripe; STRIPES],

@@ -1,9 +1,12 @@
 //! Copies in memory in front of a shared store.
 //!
 //! The copies form a second cache, whose source is the shared store. They follow the same
-//! [rule](crate::slot): the lease of a copy is taken before the shared store is queried, and an invalidation
-//! that arrives in the meantime revokes it. The invalidations of other processes arrive by a subscription.
-//! While it is down, any copy may be stale, so all copies are dropped and none is used.
+//! [rule](crate::slot). The *lease* of a copy, the right to store it, is taken before the shared store is
+//! queried. An invalidation that arrives in the meantime revokes it. It also leaves a *floor*, a version that
+//! later copies must exceed.
+//!
+//! The invalidations of other processes arrive by a subscription. While it is down, any copy may be stale, so
+//! all copies are dropped and none is used.
 
 use std::{
     borrow::Borrow,
@@ -65,7 +68,7 @@ struct LocalCopy<V> {
 /// How long the floor of an invalidated copy lasts. Reads of the shared store that began before the
 /// invalidation have finished by then.
 const FLOOR: Duration = Duration::from_secs(3);
-/// How long the shared store may take to respond.
+/// How long the lease of a copy lasts. A response of the shared store that takes longer is not copied.
 const LEASE: Duration = Duration::from_secs(3);
 
 impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSource<K>> Tiered<K, V, T> {
@@ -133,7 +136,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
         Arc::clone(&self.copies)
     }
 
-    /// Requests the lease of a copy.
+    /// Requests the lease of a copy. Returns `None` if it is not granted, or the subscription is down.
     fn lease_copy(&self, key: &K) -> Option<LeaseToken> {
         let request = LeaseRequest {
             token: self.rng.token(),

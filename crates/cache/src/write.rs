@@ -22,8 +22,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         // After `close`, no task would deliver a queued invalidation.
         self.check_open("write").map_err(WriteError::Closed)?;
 
-        // A row that the filter does not know would never be found. Deletes need no announcement; a rebuild
-        // of the filter drops their keys.
+        // *Announce* the key: add it to the membership filter, which would otherwise deny the new row.
+        // Deletes need no announcement; a rebuild of the filter drops their keys.
         let announced = match value {
             Some(_) if !self.filter.is_disabled() => Some(
                 self.filter
@@ -160,7 +160,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         if queued == PushResult::QueuedFirst {
             match Handle::try_current() {
                 Ok(runtime) => detach(&runtime, deliver(Arc::clone(self))),
-                // Either the next failed invalidation finds a runtime, or all runtimes have ended.
+                // There is no runtime. The next failed invalidation tries again to start the task.
                 Err(_) => self.retry_queue.abandon_delivery(),
             }
         }
@@ -203,7 +203,7 @@ where
 
     let mut failures = 0;
     while let Some((key, queued)) = inner.retry_queue.peek() {
-        // The first attempt has already reported whether replicas had the invalidation.
+        // A retry does not wait for replicas or disks, because no caller is left to receive the result.
         match inner
             .store
             .invalidate(&key, queued.floor, inner.settings.floor, Ack::None)

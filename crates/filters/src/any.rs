@@ -36,6 +36,8 @@ macro_rules! any {
                 match bytes.get(KIND_OFFSET) {
                     $(Some(code) if *code == Kind::$kind.code() => Ok(Self::$kind($kind::decode(bytes, hasher)?)),)*
                     _ => {
+                        // The kind is unknown or missing. Damage is reported in preference to a kind of a
+                        // newer release.
                         Header::decode(bytes, hasher)?;
                         let message = "this release does not know the kind of the filter";
                         Err(Error::new(ErrorKind::Unsupported, "memory", "decode", message))

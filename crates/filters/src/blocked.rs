@@ -1,4 +1,7 @@
 //! The blocked Bloom filter (Putze, Sanders and Singler, 2007).
+//!
+//! The table consists of *blocks*, each of which is one cache line of 512 bits. A hash selects one block, and
+//! several bits in it: the *positions* of the key. The module `rule` defines this mapping.
 
 use backends::Result;
 
@@ -82,8 +85,8 @@ impl Blocked {
         reduce(hash, self.blocks()) as usize
     }
 
-    /// Returns the number of positions. It is the constant `POSITIONS`, so that loops are unrolled, unless
-    /// that is 0.
+    /// Returns the number of positions per key. `unrolled!` passes it as the constant `POSITIONS`, so that
+    /// loops are unrolled. The constant 0 means that the number is known only at run time.
     const fn position_count<const POSITIONS: u32>(&self) -> u32 {
         if POSITIONS == 0 { self.positions } else { POSITIONS }
     }
@@ -114,10 +117,12 @@ impl Blocked {
         new
     }
 
-    /// Returns whether all bits of the key are set. Only the lowest bit of `bits` counts.
+    /// Returns whether all bits of the key are set.
     #[inline(always)]
     fn find<const POSITIONS: u32>(&self, hash: u64) -> bool {
         let Line(words) = &self.lines[self.line_index(hash)];
+        // Each bit of the key is shifted to the lowest bit of `bits`. The other bits of `bits` have no
+        // meaning.
         let mut bits = 1;
         for_each_bit(hash, self.position_count::<POSITIONS>(), |word, bit| {
             bits &= words[word].load(Ordering::Relaxed) >> bit;

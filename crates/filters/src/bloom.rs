@@ -1,7 +1,7 @@
 //! The Bloom filter (Bloom, 1970), in a table of atomic words.
 //!
-//! Each key has several *positions*, which are bits of the table. A position follows from one *sum* of the
-//! sequence [`Sums`].
+//! A key sets several bits of the table, its *positions*. Its hash expands into a sequence of 64-bit *sums*
+//! ([`Sums`]), one for each position. The high bits of a sum select a word, and `sum % 64` is the bit in it.
 
 use backends::Result;
 
@@ -90,8 +90,8 @@ impl Bloom {
         prefetch::word(&self.words, sum).load(Ordering::Relaxed) >> (sum % 64)
     }
 
-    /// Returns the number of positions. It is the constant `POSITIONS`, so that loops are unrolled, unless
-    /// that is 0.
+    /// Returns the number of positions per key. `unrolled!` passes it as the constant `POSITIONS`, so that
+    /// loops are unrolled. The constant 0 means that the number is known only at run time.
     const fn position_count<const POSITIONS: usize>(&self) -> usize {
         if POSITIONS == 0 {
             self.positions as usize
@@ -148,8 +148,10 @@ impl Bloom {
         }
     }
 
-    /// Checks two positions at a time. A branch for each would be mispredicted for half of the absent keys,
-    /// and with four at a time most of them would read two cache lines too many.
+    /// Returns whether all bits of the key are set.
+    ///
+    /// It checks two positions at a time. A branch for each would be mispredicted for half of the absent
+    /// keys, and with four at a time most of them would read two cache lines too many.
     #[inline(always)]
     fn find(&self, hash: u64, positions: usize) -> bool {
         let mut sums = Sums::of(hash);
@@ -160,13 +162,14 @@ impl Bloom {
             }
         }
 
+        // An odd number of positions leaves one to check.
         positions.is_multiple_of(2) || next() & 1 == 1
     }
 
     /// Finds keys in a table larger than the caches. It checks the first positions of all keys in a batch,
     /// then the other positions of the keys that may still be present.
     fn find_prefetched<const POSITIONS: usize>(&self, hashes: &[u64], found: &mut Vec<bool>) {
-        /// These rule out three of four absent keys.
+        /// The number of positions in the first pass. In a half-full table, two rule out 3 of 4 absent keys.
         const FIRST_POSITIONS: usize = 2;
 
         let positions = self.position_count::<POSITIONS>();
@@ -218,7 +221,8 @@ impl Bloom {
     }
 }
 
-/// The infinite sequence of sums from which the positions of a key derive.
+/// The infinite sequence `hash`, `hash + step`, `hash + 2 * step` and so on, modulo 2^64. Each sum selects
+/// one position of the key. The step is odd, so 64 consecutive sums all differ in their lowest six bits.
 #[derive(Clone, Copy)]
 pub(crate) struct Sums {
     sum: u64,

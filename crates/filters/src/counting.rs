@@ -68,11 +68,13 @@ impl Counting {
                     let word = words[*index].load(Ordering::Relaxed);
                     let before = count(word, sum);
                     min_count = min_count.min(before);
+                    // 1 at the place of the counter in its word, or 0 if the counter is saturated.
                     let one =
                         u64::from(before < MAX_COUNT) << (sum % COUNTERS_PER_WORD * u64::from(COUNTER_BITS));
                     words[*index].store(word + one, Ordering::Relaxed);
                 }
 
+                // The key is new if one of its counters was 0.
                 new += u64::from(min_count == 0);
             }
         });
@@ -266,6 +268,7 @@ impl Remove for Counting {
             self.change(sum, |count| count.checked_sub(1));
         }
 
+        // `len` counts keys, not insertions, so it drops only when the last insertion is gone.
         if !self.contains_hash(hash) {
             let decrement = |len: u64| len.checked_sub(1);
             _ = self

@@ -7,11 +7,11 @@
 //! | 0 to 3 | `PFLT` |
 //! | 4 | version of the format, 1 |
 //! | 5 | kind |
-//! | 6, 7 | number of positions, or bits of a result |
+//! | 6, 7 | number of bits that a key sets (*positions*); for Fuse and Ribbon, the width of a table entry |
 //! | 8 to 15 | fingerprint of the hasher |
 //! | 16 to 23 | planned keys |
 //! | 24 to 31 | number of keys |
-//! | 32 to 39 | size of the table, in the unit of the kind |
+//! | 32 to 39 | size of the table in words, blocks, fingerprints (Fuse) or groups of slots (Ribbon) |
 //! | 40 to 47 | seed of the construction, if it has one |
 //! | 48 to 55 | length of the table in bytes |
 //! | 56 to 63 | XXH3 of the table, seeded by the XXH3 of the preceding 56 bytes |
@@ -28,7 +28,7 @@ const MAGIC: [u8; 4] = *b"PFLT";
 const VERSION: u8 = 1;
 pub(crate) const HEADER_LEN: usize = 64;
 pub(crate) const KIND_OFFSET: usize = 5;
-/// The maximum number of keys in a stored filter. Counting further keys cannot overflow.
+/// The maximum number of keys in a stored filter. It leaves room to count further keys without an overflow.
 const MAX_KEYS: u64 = 1 << 56;
 
 /// The header, without the fields that are computed from the table.
@@ -164,7 +164,8 @@ impl Header {
         Ok((header, table))
     }
 
-    /// Checks that this is a filter of `kind` whose table has `expected_len` bytes.
+    /// Checks that this is a filter of `kind` whose table has `expected_len` bytes. `None` stands for a
+    /// length that overflowed, and never matches.
     pub(crate) fn check_table(&self, kind: Kind, table: &[u8], expected_len: Option<u64>) -> Result<()> {
         if self.kind != kind.code() {
             return Err(corrupt(format!("not a {kind} filter")));
@@ -186,7 +187,7 @@ impl Header {
         Ok(words(table).map(AtomicU64::new).collect())
     }
 
-    /// Returns the number of positions, if a plan may have as many.
+    /// Returns the number of positions. It is an error if that is 0 or above `MAX_POSITIONS`.
     pub(crate) fn positions(&self) -> Result<u32> {
         match u32::from(self.positions) {
             positions @ 1..=MAX_POSITIONS => Ok(positions),
@@ -262,6 +263,8 @@ fn use_huge_pages<T>(table: &[T]) {
             return;
         }
 
+        // `madvise` takes whole pages. Skip the bytes `before` the first page boundary, and a partial last
+        // page.
         let before = first.align_offset(PAGE);
         let inner = (len - before) / PAGE * PAGE;
         let inner_start = first.wrapping_add(before).cast_mut().cast();

@@ -65,8 +65,10 @@ macro_rules! fuse {
             /// a newer format, and [`Invalid`](ErrorKind::Invalid) for another hasher or seed.
             pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
                 let (header, table) = Header::decode(bytes, hasher)?;
+                // The shape takes 8 bytes before the fingerprints.
                 let size = header.size.checked_mul(u64::from($fingerprint::BITS / 8));
                 header.check_table(Kind::$name, table, size.and_then(|size| size.checked_add(8)))?;
+                // The first word holds both numbers of the shape.
                 let segments = format::words(table).next().unwrap_or_default();
                 let shape = Shape { segment_len: segments as u32, start_slots: (segments >> 32) as u32 };
                 let is_valid = header.positions == Self::BITS

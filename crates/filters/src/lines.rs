@@ -74,6 +74,8 @@ impl Lines {
         } else {
             hashes.len().saturating_sub(DISTANCE)
         };
+        // Without prefetching, `first` and `upcoming` are empty. Otherwise `upcoming[i]` is the hash that
+        // comes `DISTANCE` after `first[i]`.
         let (first, last) = hashes.split_at(paired);
         let upcoming = &hashes[hashes.len() - paired..];
 

@@ -1,9 +1,17 @@
 //! [`Local`], a membership filter in the memory of the one process that writes all rows.
 //!
-//! Each rebuild creates a new *epoch* of the filter. While it runs, readers use the *serving* epoch, and
-//! writers add their keys to both that and the *next* one. A write is *pending* from its announcement until
-//! the database responds, and *in doubt* if no response came; a rebuild carries over the keys of both. Static
-//! kinds cannot take new keys, so these *late keys* go to an additional Bloom filter.
+//! A writer *announces* a key before it writes the row, and *settles* the write once the database has
+//! responded. In between, the write is *pending*. If no response comes, it stays pending for a limited time,
+//! and is called *in doubt*. A rebuild carries over the keys of all pending writes, because its scan of the
+//! database may miss their rows.
+//!
+//! Each rebuild creates a new version of the filter, an *epoch*. Epochs count from 1. During a rebuild,
+//! readers use the *serving* epoch, and writers add their keys to both that and the *next* one. *Static*
+//! kinds of filters cannot take keys after their build, so these *late keys* go to an additional Bloom
+//! filter.
+//!
+//! With a directory, each epoch has a *journal*, a file of the keys that were added to it. The *ledger* is a
+//! file of the keys of pending writes.
 
 mod epoch;
 mod files;
@@ -71,6 +79,7 @@ pub struct Local(Arc<Inner>);
 
 struct Inner {
     kind: Kind,
+    /// The capacity for late keys. `None` selects `default_late_keys`.
     late_keys: Option<u64>,
     /// The fingerprint of the hasher.
     hasher: u64,
@@ -81,7 +90,8 @@ struct Inner {
     rebuilding: AtomicBool,
     closed: AtomicBool,
     files: Option<FilterDirectory>,
-    /// With `synced`, the number of additions that are on disk, counted as in [`files::Journals::added`].
+    /// The number of calls of `add` whose keys are on disk, counted as in [`files::Journals::added`]. `None`
+    /// if announcements do not wait for the disk.
     synced: Option<Arc<tokio::sync::Mutex<u64>>>,
 }
 
@@ -272,8 +282,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Adds keys to the current filter, to the one being built, and to their journals. Returns the total
-    /// number of additions so far.
+    /// Adds keys to the serving epoch, to the next one, and to their journals. Returns the number of
+    /// *additions* (calls of this method) so far, for `wait_for_disk`. Without a directory, it returns 0.
     fn add(&self, hashes: &[u64]) -> Result<u64> {
         // Hold one lock for both: a key that is in the filter must also be in the journal.
         let mut journals = self.files.as_ref().map(|files| files.journals.lock());
@@ -293,6 +303,7 @@ impl Inner {
 
         for (epoch, journal) in [(&current.serving, serving), (&current.next, next)] {
             let Some(epoch) = epoch else { continue };
+            // Only keys that changed the filter need a record in the journal.
             let new: Vec<u64> = hashes
                 .iter()
                 .copied()
@@ -364,6 +375,7 @@ impl Inner {
     /// `Maybe`, because new keys no longer arrive.
     fn publish(&self, serving: Option<Arc<Epoch>>, next: Option<Arc<Epoch>>) {
         self.current.store(Arc::new(CurrentFilters { serving, next }));
+        // Check after the store, so that a concurrent `close` is never overwritten.
         if self.closed.load(Ordering::SeqCst) {
             self.current.store(Arc::default());
         }
@@ -510,6 +522,7 @@ impl Membership for Local {
 struct RunningRebuild {
     inner: Arc<Inner>,
     next: Arc<Epoch>,
+    /// Whether `next` has become the serving epoch.
     done: bool,
 }
 
@@ -527,6 +540,7 @@ impl RunningRebuild {
 
         let serving = inner.current.load().serving.clone();
         let last = serving.as_ref().map_or(0, |epoch| epoch.number);
+        // The directory may have files of an epoch that could not be restored. Do not reuse its number.
         let last = inner
             .files
             .as_ref()
@@ -556,7 +570,8 @@ impl RunningRebuild {
         Ok(epoch)
     }
 
-    /// Puts the next filter into use.
+    /// Puts the next filter into use. `static_keys` holds all keys for a static kind, and is `None`
+    /// otherwise.
     async fn finish(self, static_keys: Option<Vec<u64>>, plan: Plan) -> Result<()> {
         // Use a task that runs to its end, because nothing may interrupt it between the commit and the swap.
         blocking("rebuild", move || {

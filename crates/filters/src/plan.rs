@@ -49,6 +49,7 @@ impl Plan {
             )));
         }
 
+        // Collisions of whole hashes may account for at most a sixteenth of the rate.
         let floor = items as f64 / 2f64.powi(64);
         if rate < floor * 16.0 {
             return Err(invalid(format!(

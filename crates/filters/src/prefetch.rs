@@ -1,19 +1,24 @@
-//! Prefetching, which overlaps the memory accesses of several keys to hide their latency, and other helpers
-//! for the inner loops of filters.
+//! Helpers for the inner loops of filters: prefetching, batching of hashes, and loop unrolling.
 //!
-//! A key has several *positions* in a table of words. Each follows from one number of the sequence [`Sums`].
+//! A look-up in a large table mostly waits for memory. Filters therefore take keys in *batches*. They first
+//! prefetch the cache lines of a whole batch, and then read them, so that the waits overlap.
+//!
+//! In a Bloom or counting filter, the table is a slice of 64-bit *words*. A key has several *positions*: the
+//! bits or counters that it sets. [`Sums`] expands the hash of a key into one 64-bit *sum* for each position.
+//! `reduce(sum, len)` scales a sum to `0..len`, which gives the index of the word with that position.
 
 use crate::bloom::{Sums, reduce};
 
-/// The number of keys in a batch. Their cache lines, at most [`MAX_POSITIONS`](crate::MAX_POSITIONS) for each
-/// key, fit in a first-level cache of 48 KiB for up to 24 positions.
+/// The number of keys in a batch. Prefetched lines must stay in the cache until they are read. With 24
+/// positions per key, a batch has 32 * 24 lines of 64 bytes, which fill a first-level cache of 48 KiB.
 pub(crate) const BATCH: usize = 32;
 
 /// The table size in bytes from which prefetching pays. Most of a smaller table is in the second-level cache,
 /// or the CPU overlaps the look-ups by itself.
 pub(crate) const PREFETCH_MIN_BYTES: usize = 4 << 20;
 
-/// Prefetches the cache line of `table[index]` without waiting for it.
+/// Prefetches the cache line of `table[index]` without waiting for it. Does nothing on CPUs other than
+/// x86-64, and under Miri.
 #[inline(always)]
 pub(crate) fn cache_line<T>(table: &[T], index: usize) {
     #[cfg(all(target_arch = "x86_64", not(miri)))]
@@ -35,8 +40,10 @@ pub(crate) fn cache_line<T>(table: &[T], index: usize) {
     let _ = (table, index);
 }
 
-/// Prefetches the words for all positions of the keys in `batch`, and writes their indices to `indices`:
-/// `positions` indices for each key.
+/// Prefetches the word of every position of the hashes in `batch`. Each key has `positions` positions.
+///
+/// It also stores the indices of these words, so that the caller need not compute them again. The index for
+/// position `p` of `batch[k]` goes to `indices[k * positions + p]`.
 #[inline(always)]
 pub(crate) fn words_of<T>(words: &[T], batch: &[u64], positions: usize, indices: &mut [usize]) {
     for (hash, indices) in batch.iter().zip(indices.chunks_exact_mut(positions)) {
@@ -47,7 +54,7 @@ pub(crate) fn words_of<T>(words: &[T], batch: &[u64], positions: usize, indices:
     }
 }
 
-/// Returns the word for a position.
+/// Returns the word that `sum` selects. Panics if `words` is empty.
 #[inline(always)]
 pub(crate) fn word<T>(words: &[T], sum: u64) -> &T {
     assert!(!words.is_empty(), "a table has a word at least");
@@ -65,30 +72,44 @@ pub(crate) fn word<T>(words: &[T], sum: u64) -> &T {
     }
 }
 
-/// Calls a function with the number of positions as a constant, so that the compiler unrolls its loops. The
-/// constant is 0 for numbers that few plans use.
+/// Turns the number of positions into a const generic argument, so that the compiler can unroll the loops
+/// over them. `unrolled!(n, self.find(hash))` expands to:
+///
+/// ```text
+/// match n {
+///     1 => self.find::<1>(hash),
+///     ...
+///     16 => self.find::<16>(hash),
+///     _ => self.find::<0>(hash),
+/// }
+/// ```
+///
+/// The argument 0 tells the method to read the number at run time. Few filters have more than 16 positions.
 macro_rules! unrolled {
     ($positions:expr, $this:ident.$function:ident($($argument:expr),*)) => {
         unrolled!(@ $positions, $this.$function($($argument),*), 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16)
     };
+    // Internal: makes one match arm for each constant. The arguments travel as one token tree, because a list
+    // could not be repeated inside the repetition of the constants.
     (@ $positions:expr, $this:ident.$function:ident $arguments:tt, $($constant:literal)*) => {
         match $positions {
             $($constant => unrolled!(@@ $this.$function::<$constant> $arguments),)*
             _ => unrolled!(@@ $this.$function::<0> $arguments),
         }
     };
+    // Internal: unpacks the arguments, and makes the call.
     (@@ $this:ident.$function:ident::<$constant:literal>($($argument:expr),*)) => {
         $this.$function::<$constant>($($argument),*)
     };
 }
 pub(crate) use unrolled;
 
-/// Calls `each` with all `hashes`, in batches of [`BATCH`].
+/// Calls `each` with all `hashes`, in batches of [`BATCH`]. The last batch may be shorter.
 pub(crate) fn batches(hashes: impl IntoIterator<Item = u64>, each: impl FnMut(&[u64])) {
     batches_of::<BATCH>(hashes, each);
 }
 
-/// Calls `each` with all `hashes`, in batches of `LEN`.
+/// Calls `each` with all `hashes`, in batches of `LEN`. The last batch may be shorter, but is never empty.
 pub(crate) fn batches_of<const LEN: usize>(
     hashes: impl IntoIterator<Item = u64>,
     mut each: impl FnMut(&[u64]),

@@ -1,4 +1,7 @@
 //! False-positive rates, in theory and as observed.
+//!
+//! In the formulas, `m` is the number of bits in the table, `n` the number of keys, and `k` the number of
+//! bits that a key sets (its *positions*).
 
 /// Returns the theoretical rate of a Bloom filter of `bits` bits, in which each of `items` keys sets
 /// `positions` bits: `(1 - e^(-kn/m))^k`.
@@ -52,7 +55,8 @@ pub fn split(blocks: u64, items: u64) -> f64 {
     over_blocks(mean, |keys| (-(keys * (-1.0 / LANE).ln_1p()).exp_m1()).powi(8))
 }
 
-/// Returns the mean of `rate` over blocks with a Poisson distribution of keys.
+/// Returns the mean of `rate` over blocks whose number of keys has a Poisson distribution with this `mean`.
+/// `rate` takes the number of keys in a block.
 fn over_blocks(mean: f64, rate: impl Fn(f64) -> f64) -> f64 {
     // Sum over ten standard deviations on both sides. Use logarithms of the probabilities, because `e^-mean`
     // may round to 0.
@@ -113,6 +117,7 @@ impl Observed {
 
         let trials = self.trials as f64;
         let rate = self.rate();
+        // The 97.5th percentile of the standard normal distribution.
         let z = 1.959_963_984_540_054_f64;
         let scale = 1.0 + z * z / trials;
         let centre = (rate + z * z / (2.0 * trials)) / scale;

@@ -4,6 +4,10 @@
 //! Checking a key takes one `GETRANGE` of 64 bytes. Adding keys takes one script for each segment, from
 //! `src/redis/lua`.
 //!
+//! The bits of a segment are one string on the server, its *table*. The *head* of a segment is a small record
+//! that names the table in use, and the one that a rebuild is filling. A writer *announces* (adds) a key
+//! before it writes the row.
+//!
 //! | | |
 //! |---|---|
 //! | keys of a segment | `{prefix:0}:head` names its tables. `{prefix:0}:e1:…` holds the bits in use. `{prefix:0}:b2:…` holds the bits that a rebuild creates, and `{prefix:0}:filled` records which pieces of them were sent. `{prefix:0}:recent:0` and `:1` hold the recently announced keys |
@@ -100,11 +104,14 @@ pub struct HostedBloom {
     keys: Box<[SegmentKeys]>,
     /// The state of a segment without a filter.
     empty: CachedHead,
-    /// The last head that was read for each segment. Every operation detects outdated heads.
+    /// The last head that was read for each segment, or `None` if none is known. Every operation detects
+    /// outdated heads.
     cached: ArcSwap<Vec<Option<Arc<CachedHead>>>>,
     scripts: Hashes,
-    /// The maximum size of one window of recently announced keys in a segment.
+    /// The maximum size in bytes of a *window*: a string with the hashes that were announced to a segment in
+    /// one period of time.
     window_bytes: u64,
+    /// How long the lock for rebuilds lasts unless it is renewed.
     lease_ms: u32,
     ack: Ack,
     ack_timeout: Duration,
@@ -114,7 +121,8 @@ pub struct HostedBloom {
     counters: Counters,
 }
 
-/// How often a check is repeated because its table no longer exists.
+/// The maximum number of attempts of a check. Another attempt follows when a table was gone, or when a head
+/// had to be read first.
 const MAX_ATTEMPTS: usize = 4;
 
 /// What a command of a check reads.
@@ -220,15 +228,16 @@ impl HostedBloom {
         replies.into_iter().try_for_each(|reply| reply.map(drop))
     }
 
-    /// Returns the segment of a key. It depends on all bits of the hash, because the block depends on the
-    /// high bits.
+    /// Returns the segment of a key. The high bits of the hash already select the block, so the hash is mixed
+    /// first. Otherwise the keys of a segment would use only a few of its blocks.
     fn segment(&self, hash: u64) -> u16 {
         let mixed = (hash ^ hash >> 33).wrapping_mul(0xFF51_AFD7_ED55_8CCD);
         let mixed = (mixed ^ mixed >> 33).wrapping_mul(0xC4CE_B9FE_1A85_EC53);
         reduce(mixed ^ mixed >> 33, self.settings.segments.into()) as u16
     }
 
-    /// Stores the head of a segment as read from a server. Empty bytes mean that there is none.
+    /// Decodes the head of a segment as read from a server, and caches it. Empty bytes mean that there is
+    /// none.
     fn update_head(&self, segment: u16, bytes: &[u8]) -> Result<()> {
         add(&self.counters.heads, 1);
 
@@ -423,6 +432,7 @@ impl Membership for HostedBloom {
         // A closed handle fails even without hashes.
         self.redis.connection()?;
         self.add(hashes).await?;
+        // The servers remember every announced key for `in_doubt`, whether or not its write is settled.
         Ok(Announced::fire_and_forget())
     }
 

@@ -100,6 +100,7 @@ impl RFilter {
             }
 
             for (index, hash) in indices.iter().zip(batch) {
+                // The highest six bits of the hash select the bit, as in `bit`.
                 new += u64::from(set_bit(&words[*index], *hash >> 58) != 0);
             }
         });

@@ -1,9 +1,13 @@
 //! The Ribbon filter: its construction in layers, its stored form, and the choice of instructions for a
 //! look-up.
 //!
-//! Each key is a linear equation over the *slots* of a layer. Equations that do not fit are *bumped* to the
-//! next layer. A *mixed* hash is the hash of a key after it was scrambled for a layer. The stored table
-//! begins with the number of groups of slots in each of 8 layers, as 64-bit numbers; the layers follow.
+//! A *layer* is a table of *slots*, each with a value of `bits` bits. Each key is a linear equation: the
+//! exclusive or of some slots must equal a *result* that follows from its hash. Equations that contradict
+//! others are *bumped* to the next layer. A *mixed* hash is the hash of a key after it was scrambled for a
+//! layer. A *group* is 64 slots.
+//!
+//! The stored table begins with the number of groups in each of 8 layers, as 64-bit numbers, with 0 for an
+//! unused layer. The layers follow.
 
 use backends::{Error, ErrorKind, Result};
 
@@ -212,8 +216,8 @@ impl Ribbon {
         self.contains_portable::<BITS>(hash)
     }
 
-    /// There is one function for each number of bits, because functions for many bits save registers that the
-    /// others do not need.
+    /// Checks a key without AVX2. It is not inlined, so that each number of bits has a function of its own.
+    /// In a shared function, every look-up would save the CPU registers that only those with many bits need.
     #[inline(never)]
     fn contains_portable<const BITS: usize>(&self, hash: u64) -> bool {
         self.contains_mixed::<BITS>(equation::mix(hash, self.seed), parity::holds::<BITS>)
@@ -228,6 +232,8 @@ impl Ribbon {
         })
     }
 
+    /// Checks a key by its mixed hash for the first layer. `holds` evaluates its equation: it is
+    /// `parity::holds` or the AVX2 version of it.
     #[inline(always)]
     fn contains_mixed<const BITS: usize>(
         &self,
@@ -241,6 +247,7 @@ impl Ribbon {
         }
     }
 
+    /// Checks a key that the first layer has bumped. `mixed` is its hash for that layer.
     #[cold]
     fn contains_bumped<const BITS: usize>(&self, mut mixed: u64) -> bool {
         for layer in &self.layers[1..] {
@@ -317,6 +324,7 @@ fn result_bits(plan: Plan) -> Result<u32> {
     let bits = match plan.rate() {
         // Allow for rounding, so that a power of one half keeps its exponent.
         Some(rate) => (-rate.log2() - 1e-9).ceil(),
+        // The inverse of the size formula, `1.035 * bits + 0.13` bits per key.
         None => ((plan.bits() - 0.13) / 1.035).floor().min(f64::from(MAX_BITS)),
     };
 

@@ -1,4 +1,7 @@
 //! The split-block Bloom filter (Lang, Neumann, Kemper and Boncz, 2019), with vector instructions.
+//!
+//! A *block* is one cache line, and is divided into eight *lanes* of 64 bits. A hash selects one block, and
+//! one bit in each of its lanes. `split/portable.rs` defines this mapping.
 
 use backends::Result;
 
@@ -174,7 +177,7 @@ impl Insert for Split {
     fn insert_hash(&self, hash: u64) -> bool {
         let line = self.lines.of(hash);
 
-        // A locked instruction for each word takes far longer than to see that none is needed.
+        // Check first, because that is far cheaper than an atomic write to each word.
         if self.contains(line, hash) {
             return false;
         }

@@ -8,7 +8,17 @@
 //! script counts exactly.
 //!
 //! A tick is the step in which time is counted: one microsecond, or more if the numbers would be too large.
+//! For example, `3/s` has a tick of 1 microsecond, a `scale` of 1,000,000, and an `inflow` of 3 units per
+//! tick.
+//!
 //! A state is "packed" if it is stored in one 64-bit word, which a store can change by compare-and-swap.
+//! There are two such forms:
+//!
+//! - The keyed store packs a `BucketState` as `whole_at << SPARE_BITS | spare`.
+//! - The limiter without keys uses a `WordBucket`, whose word is the instant in units: `tick * inflow`.
+//!
+//! A state is "ahead" if it is full later than a bucket that is emptied now would be. That happens if a
+//! thread with a later reading of the clock came first, the clock was set back, or the quota has changed.
 
 use std::{num::NonZeroU64, time::Duration};
 
@@ -48,7 +58,8 @@ pub(crate) struct Bucket {
 pub struct BucketState {
     /// The first tick at which the bucket is full, in microseconds on the clock of the store.
     pub whole_at: u64,
-    /// Units by which the inflow up to `whole_at` exceeds what the bucket misses; less than a tick's.
+    /// The units that overflow in the last tick before `whole_at`, because that tick brings more than the
+    /// bucket lacks. It is less than the inflow of one tick.
     pub spare: u64,
 }
 
@@ -76,7 +87,8 @@ impl State for BucketState {
 /// Number of bits for `spare` in a packed state. They suffice for all rates that reduce to at most 2,048
 /// tokens per tick, and leave enough bits for microseconds from the Unix epoch to the year 2077.
 const SPARE_BITS: u32 = 11;
-/// The times of packed states are below this, in microseconds.
+/// The times of packed states are below this, in microseconds. It keeps the top four bits of a word below
+/// `0b0110`, from where on `LimitState` uses them to mark other kinds of state.
 const LAST_PACKED: u64 = 3 << 50;
 /// Packed states are below this.
 pub(crate) const PACKED_END: u64 = LAST_PACKED << SPARE_BITS;
@@ -84,7 +96,9 @@ pub(crate) const PACKED_END: u64 = LAST_PACKED << SPARE_BITS;
 /// The bucket as seen by one request.
 pub(crate) struct BucketView<'a> {
     bucket: &'a Bucket,
+    /// The time of the request, in microseconds.
     now: u64,
+    /// The same time in ticks.
     tick: u64,
     /// Ticks until tokens flow in again. Greater than 0 if a concurrent call with a later reading of the
     /// clock emptied the bucket first.
@@ -104,6 +118,7 @@ impl Bucket {
 
         // The largest scale whose full bucket, and a tick's inflow above it, stay below 2^53.
         let max_scale = EXACT.saturating_sub(inflow) / quota.burst();
+        // The scale for a tick of this many microseconds, rounded to the nearest whole number.
         let rounded = |tick: u64| (exact_scale + tick / 2) / tick;
 
         let mut tick = exact_scale.div_ceil(max_scale.max(1));
@@ -153,8 +168,8 @@ impl Bucket {
         })
     }
 
-    /// The fast path of taking `cost`, which is at most the burst, for rates with one unit per microsecond,
-    /// which most rates are. `None` for other rates, or if the clock was set back.
+    /// Takes `cost` tokens, at most the burst, if exactly one unit flows in per microsecond, as at most
+    /// rates. Returns `None` for other rates, and for a state that is ahead; these need `view`.
     #[inline(always)]
     pub(crate) fn take_fast(&self, state: &mut BucketState, now: u64, cost: u64) -> Option<Decision> {
         // Microseconds equal units, because one unit flows in per microsecond.
@@ -182,7 +197,7 @@ impl Bucket {
     }
 
     /// `take_fast` for one token on a packed state. It avoids the divisions that a full decision needs.
-    /// Returns the new word, and whether the token was taken.
+    /// Returns the new word, and whether the token was taken. `None` means that the slow path must decide.
     #[inline(always)]
     pub(crate) fn allow_fast(&self, word: u64, now: u64) -> Option<(u64, bool)> {
         let capacity = self.fill_micros;
@@ -250,10 +265,11 @@ impl Bucket {
         }
     }
 
-    /// The missing units of a bucket that is full in `ticks`, and the ticks until tokens flow in again.
+    /// Returns the missing units of a bucket that is full `ticks` after the current `tick`, and the ticks
+    /// until tokens flow in again.
     #[inline]
     fn missing(&self, state: &mut BucketState, tick: u64, ticks: u64) -> (u64, u64) {
-        // A spare of another quota may exceed this one's tick. It is ignored then.
+        // A state that was written under another quota may have a `spare` of a whole tick or more. Ignore it.
         let spare = if state.spare < self.inflow.get() {
             state.spare
         } else {
@@ -267,6 +283,7 @@ impl Bucket {
         self.missing_when_ahead(state, tick, ticks)
     }
 
+    /// Implements `missing` for a state that is ahead. It corrects `state` if the clock was set back.
     #[cold]
     fn missing_when_ahead(&self, state: &mut BucketState, tick: u64, ticks: u64) -> (u64, u64) {
         // The bucket was emptied in the future. If it is only slightly ahead, a concurrent thread read the
@@ -366,6 +383,7 @@ impl BucketView<'_> {
         bucket.state(self.tick + self.ahead, self.missing)
     }
 
+    /// The time until at most `units` are missing.
     #[inline]
     fn until_missing_at_most(&self, units: u64) -> Duration {
         let excess = self.missing.saturating_sub(units);
@@ -377,11 +395,13 @@ impl BucketView<'_> {
     }
 }
 
-/// A bucket in one word: the instant at which it is full, in units of inflow, each a fraction of a tick.
+/// A bucket whose state is one word: the instant at which it is full. That instant is counted in units since
+/// the start of the clock, `tick * inflow`, so taking tokens only adds their units.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WordBucket {
     bucket: Bucket,
-    /// A word that is further ahead than this is from before the clock was set back.
+    /// The units of a full bucket and of one period. A word that exceeds the current time by more is from
+    /// before the clock was set back.
     max_word: u64,
 }
 
@@ -407,6 +427,7 @@ impl WordBucket {
     /// Later ticks are treated as this one.
     const LAST_TICK: u64 = 1 << 52;
 
+    /// Returns `None` if the inflow is too high for one word.
     pub(crate) fn new(bucket: Bucket) -> Option<Self> {
         let inflow = bucket.inflow.get();
         (inflow <= Self::MAX_INFLOW).then(|| Self {

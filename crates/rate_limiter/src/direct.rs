@@ -129,6 +129,7 @@ impl<C: Clock> Direct<C> {
             };
 
             let (next, taken) = match (request.take(seen), request.repair(seen)) {
+                // A denial stores nothing, unless it has to correct the word.
                 (Some(next), _) => (next, true),
                 (None, Some(repaired)) => (repaired, false),
                 (None, None) => return request.decision(seen, false),
@@ -141,7 +142,7 @@ impl<C: Clock> Direct<C> {
         }
     }
 
-    /// Microseconds.
+    /// The time in microseconds.
     #[inline(always)]
     fn now(&self) -> u64 {
         self.clock.now().as_micros()

@@ -1,7 +1,8 @@
 //! The byte encoding of a key's state, for stores that do not interpret it.
 //!
-//! A version, followed by a letter and big-endian numbers for each state. Several limits on one key are a
-//! list, and so are the slots of a named limit.
+//! The first byte is the version. Each state is then a letter and big-endian numbers. A limit of several
+//! *parts* (quotas) has a list of states. A named limit has a list of *slots*: states with the id of their
+//! part, so that releases with different parts can share the key.
 //!
 //! | letter | state | numbers, 8 bytes each |
 //! |---|---|---|
@@ -33,6 +34,7 @@ pub(crate) fn encode(state: &LimitState) -> Vec<u8> {
 pub(crate) fn decode(bytes: &[u8]) -> Option<LimitState> {
     let [VERSION, rest @ ..] = bytes else { return None };
     let mut rest = rest;
+    // A list may be at the top, but not inside another list.
     let state = read_state(&mut rest, 1)?;
     rest.is_empty().then(|| LimitState::from_inner(state))
 }

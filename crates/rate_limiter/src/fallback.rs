@@ -191,16 +191,18 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         &self.store
     }
 
+    /// The time in microseconds, plus 1, because the fields that store it use 0 for "never".
     fn now(&self) -> u64 {
-        // Zero means never.
         self.clock.now().as_micros() + 1
     }
 
+    /// Chooses where a request is decided. While the store is down, this may claim the next probe.
     fn decided_by(&self, limit: &Limit) -> Result<DecidedBy> {
         let now = self.now();
         let next = self.next_attempt.load(Ordering::Relaxed);
         if next != 0 {
             // The store is down. Once the pause is over, the one request that wins the exchange probes it.
+            // The next probe is postponed by the deadline as well, so that it does not overlap with this one.
             let pause = self.pause.load(Ordering::Relaxed) + capped_micros(self.deadline.as_micros());
             let is_probe = now >= next
                 && self
@@ -218,6 +220,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
             return Ok(DecidedBy::Store);
         };
 
+        // Tokens that were granted locally matter only until they have flowed in again.
         if last_down == 0 || now > last_down.saturating_add(refill_time(limit)) {
             return Ok(DecidedBy::Store);
         }
@@ -324,6 +327,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
 
         // How many tokens of its local share the key has left.
         let unused = match self.local.try_decide(key, share, Request::Peek(1))?.decision {
+            // `remaining` is what would be left after the one token of the peek.
             Decision::Allowed { remaining, .. } => remaining + 1,
             _ => 0,
         };
@@ -334,6 +338,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
 
         // Tokens that the store has granted out of those held back.
         let excess = u32::try_from(held.saturating_sub(remaining)).unwrap_or(u32::MAX);
+        // A request for "up to" some tokens may keep those that are not held back.
         let is_allowed = excess == 0 || matches!(request, Request::TakeUpTo(_)) && excess < response.taken;
 
         let taken = if is_allowed { response.taken - excess } else { 0 };
@@ -364,9 +369,10 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         })
     }
 
-    /// The part of `limit` that this process enforces.
+    /// The *share* of `limit`: the fraction of it that this process enforces. It has the name of `limit`.
     fn share(&self, limit: &Limit, fraction: f64) -> Result<Limit> {
-        /// A service usually has a few limits. One that creates them dynamically computes the part each time.
+        /// A service usually has a few limits. With more than this, the oldest share is dropped from the
+        /// cache.
         const MAX_CACHED: usize = 64;
 
         let mut shares = self.shares.lock();
@@ -474,7 +480,8 @@ fn burst(limit: &Limit) -> u64 {
     limit.parts().map(|part| part.quota().burst()).min().unwrap_or(1)
 }
 
-/// Microseconds after which tokens taken under `limit` no longer count.
+/// Microseconds after which tokens taken under `limit` no longer count: the time to refill a burst, and at
+/// least the two periods for which a sliding window counter remembers them.
 fn refill_time(limit: &Limit) -> u64 {
     let of_part = |part: &crate::Part| {
         let quota = part.quota();

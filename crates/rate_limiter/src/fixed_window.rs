@@ -97,7 +97,8 @@ impl Rule for FixedWindow {
         Decision::allowed(self.tokens - state.taken, until_end)
     }
 
-    /// A request in the window of the last one only adds 1 to the word.
+    /// Fast path: in the same window as the last request, taking a token only adds 1 to the word, whose
+    /// lowest bits are `taken`.
     #[inline(always)]
     fn allow_packed(&self, word: u64, now: u64) -> Option<(u64, bool)> {
         let state = WindowState::unpack(word);
@@ -142,7 +143,8 @@ impl Rule for FixedWindow {
     }
 }
 
-/// Number of bits for `taken` in a packed state. The end, in milliseconds, leaves them free until the year 2109.
+/// A packed state has `taken` in its lowest 18 bits. The 42 bits above hold the end in milliseconds, which
+/// lasts until the year 2109.
 const TAKEN_BITS: u32 = 18;
 const END_BITS: u32 = 42;
 
@@ -152,7 +154,7 @@ impl State for WindowState {
         self.end
     }
 
-    /// 60 bits.
+    /// Uses 60 bits. The end must be a whole number of milliseconds.
     #[inline]
     fn pack(&self) -> Option<u64> {
         let millis = self.end / 1_000;

@@ -1,9 +1,10 @@
 //! Leases: permits are taken from a remote store in batches, and granted locally in nanoseconds.
 //!
-//! A batch of permits is taken from the key's quota before any of it is granted, so all processes together
-//! never admit more than the quota. Permits that a process holds and does not use are unavailable to the
-//! others until the lease ends, when they are given back. This affects at most one batch for each process and
-//! key. The size of a batch adapts to the demand.
+//! A *permit* is one token of a quota. A batch of permits is taken from the key's quota before any of it is
+//! granted, so all processes together never admit more than the quota. Permits that a process holds and does
+//! not use are unavailable to the others. After the lease has ended, they are given back with the next batch
+//! request for the key, or when the store is closed. This affects at most one batch for each process and key.
+//! The size of a batch adapts to the demand.
 //!
 //! Raghavan et al., "Cloud control with distributed rate limiting" (SIGCOMM 2007), also divide a limit by
 //! demand, but approximately and by gossip. Here the store always decides.
@@ -153,7 +154,8 @@ impl<C: Clock> LeaseBuilder<C> {
         }
     }
 
-    /// Sets how long a lease lasts. The rest of a batch is then given back.
+    /// Sets how long a lease lasts. The rest of a batch is no longer granted then, and is given back with the
+    /// next request for the key.
     #[must_use]
     pub fn lease_duration(self, time: Duration) -> Self {
         Self {
@@ -265,7 +267,8 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
     }
 
     async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
-        // A batch is at least one permit.
+        // A request that costs more than a batch goes to the source. A batch is at least one permit, so the
+        // usual cost of 1 needs no check.
         let is_too_large =
             matches!(request, Request::Take(cost @ 2..) if cost > self.shared.batch_limit(limit));
         // Other requests may use up a new batch before this one sees it.
@@ -376,7 +379,7 @@ fn limit_id(limit: &Limit) -> u64 {
     limit_id
 }
 
-/// The key of the request in the key of its lease.
+/// The key of the request: `lease_key` without the 8 bytes that identify the limit.
 fn request_key(lease_key: &[u8]) -> &[u8] {
     &lease_key[..lease_key.len().saturating_sub(8)]
 }

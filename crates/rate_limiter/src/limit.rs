@@ -1,5 +1,8 @@
 //! A limit: one or more parts, each a quota with its algorithm, and the name that separates its state from
 //! that of other limits. As a [`Rule`], it dispatches to the algorithm of each part.
+//!
+//! Methods that take a `word` work on a *packed* state: one that fits in 64 bits. `WINDOW` and `COUNTER` are
+//! the tags in its highest bits; a word without one is a bucket. Times are microseconds.
 
 use std::{sync::Arc, time::Duration};
 
@@ -53,6 +56,7 @@ pub struct Limit {
 /// Separates the state of a limit from that of other limits on the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Name {
+    /// 0 for the empty name, which keeps the state under the key alone.
     hash: u64,
     /// Whether it is derived from the parts of the limit, so that all limits of this name are equal.
     is_derived: bool,
@@ -62,12 +66,14 @@ impl Name {
     /// FNV-1a with a final mixing step: the same on every machine and in every release.
     fn of(words: &[&[u8]]) -> Self {
         let mut hash = 0xcbf2_9ce4_8422_2325_u64;
+        // 0xff ends each word. It never occurs in UTF-8.
         for byte in words.iter().copied().flat_map(|word| word.iter().chain(&[0xff])) {
             hash = (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
         }
 
         hash = (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         Self {
+            // 0 is reserved for the empty name.
             hash: (hash ^ (hash >> 29)).max(1),
             is_derived: false,
         }
@@ -227,6 +233,7 @@ impl Limit {
     pub(crate) fn replacing(self, former: &Self) -> Self {
         let mut limit = self.or_named_as(Some(former));
         let derived = limit.derived_name();
+        // An inherited name counts as derived only if the new parts would give the same one.
         if let Some(name) = &mut limit.name {
             name.is_derived = name.hash == derived.hash;
         }
@@ -269,7 +276,8 @@ impl Limit {
             .unwrap_or(0)
     }
 
-    /// The limit as a bucket in one word, if that is possible.
+    /// The limit as a bucket whose state is one atomic word. `None` unless it is a single bucket whose rate
+    /// allows that.
     pub(crate) fn word(&self) -> Option<WordBucket> {
         let Parts::One(part) = &self.parts else {
             return None;
@@ -280,7 +288,7 @@ impl Limit {
         }
     }
 
-    /// Not inlined, so that the fast path stays small.
+    /// The slow path of `take_packed`. It is not inlined, so that the fast path stays small.
     #[inline(never)]
     fn unpack_and_take(&self, word: u64, now: u64, cost: u32) -> Option<(u64, Decision)> {
         take_unpacked(self, word, now, cost)
@@ -315,7 +323,7 @@ impl Part {
         }
     }
 
-    /// The numbers that the Lua script needs, and how many there are.
+    /// The numbers that the Lua script needs, padded with zeros, and how many of them are used.
     #[cfg(feature = "redis")]
     pub(crate) fn numbers(&self) -> ([u64; 5], usize) {
         fn padded<const N: usize>(values: [u64; N]) -> ([u64; 5], usize) {
@@ -422,6 +430,7 @@ impl Part {
         ));
     }
 
+    /// Corrects a state from before the clock was set back. A state of another kind is left as it is.
     fn mend(&self, state: &mut AnyState, now: u64) {
         if state.is_of(&self.rule) {
             with_state!(self, state, |rule, typed_state| rule.mend(typed_state, now));
@@ -446,7 +455,7 @@ impl Rule for Limit {
 
     #[inline(always)]
     fn take_packed(&self, word: u64, now: u64, cost: u32) -> Option<(u64, Decision)> {
-        // Without the general state, which would be kept in memory rather than in registers.
+        // Call the rule of a single part directly. A `LimitState` would be built in memory, not in registers.
         match &self.parts {
             Parts::One(Part {
                 rule: AnyRule::Bucket(_, rule),
@@ -573,7 +582,8 @@ fn take_all(parts: &[Part], states: &mut [AnyState], now: u64, cost: u32) -> Dec
             Decision::Allowed { .. } => {
                 part.take(state, now, cost);
             }
-            // Otherwise a clock that was set back would deny until it has caught up.
+            // Nothing is taken, but the state is corrected. Otherwise a clock that was set back would deny
+            // until it has caught up.
             Decision::Denied { .. } => part.mend(state, now),
             Decision::NeverFits { .. } => {}
         }

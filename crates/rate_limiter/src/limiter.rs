@@ -322,6 +322,7 @@ impl<K, C: Clock> RateLimiter<Memory<K, Limit, C>> {
         Q: Hash + ToOwned<Owned = K> + ?Sized,
     {
         let allowed = self.store.try_allow(key, &self.limit)?;
+        // The fast path returns only a `bool`. The times in this decision are placeholders, and are not read.
         let decision = if allowed {
             Decision::allowed(0, Duration::ZERO)
         } else {

@@ -1,9 +1,11 @@
 //! The store in the memory of this process.
 //!
-//! Keys are spread over shards by their hash. A state that fits in a 64-bit word lives in a hash table
-//! without locks (`slots`); everything else is done under the lock of the shard (`shard`). Each operation is
-//! a `Change`, which is tried without the lock first. A key is "fresh" when its quota is full again, so that
-//! it may be evicted.
+//! Keys are spread over shards by their hash, which is called their *tag*. A state that fits in a 64-bit word
+//! lives in the shard's *ring*, a hash table without locks (`slots`). Everything else is done under the lock
+//! of the shard (`shard`). Each operation is a `Change`, which is tried without the lock first.
+//!
+//! A key *expires* when its quota is full again, and may then be evicted. A full shard is *rebuilt* without
+//! its expired keys.
 
 use std::{
     borrow::Borrow,
@@ -201,6 +203,7 @@ impl<C: Clock> MemoryBuilder<C> {
         })
     }
 
+    /// Builds the store for a valid `max_keys`. Returns `None` if the slots cannot be allocated.
     fn build_checked<K, R: Rule>(self) -> Option<Memory<K, R, C>> {
         let count = shard::count_for(self.max_keys);
         let shard_capacity = self.max_keys / count;
@@ -407,13 +410,15 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         }
     }
 
-    /// Changes the state of a key without the lock of its shard, if possible.
+    /// Changes the state of a key without the lock of its shard. Returns `None` if that needs the lock: the
+    /// key was not found in the ring, or `Slot::change` has failed.
     #[inline(always)]
     fn change<T: Change<R>>(&self, location: KeyLocation, change: &T) -> Option<T::Result> {
         let slot = self.slots.ring(location.shard).find(location.tag)?;
         // The clock is read while the slot is loaded from memory.
         let changed = slot.change(location.tag, change, Some(change.read_clock()))?;
         if changed.expires_sooner {
+            // The earliest expiry of the shard is no longer known. With 0, the next full shard is rebuilt.
             self.shards[location.shard]
                 .0
                 .next_expiry

@@ -1,9 +1,14 @@
 //! Limits in PostgreSQL. Feature `postgres`.
 //!
-//! Concurrent decisions are made together, by the rules of this crate. One round trip writes the new states
-//! of the keys that no other process has changed since this one wrote them. The others are read first.
-//! Neither waits for the disk. With [leases](crate::lease), most decisions are made in memory. The time is
-//! that of the server.
+//! Concurrent decisions enter a queue. One task takes them in batches, and applies the rules of this crate:
+//!
+//! 1. If this process has written the state of a key before, it decides on its cached copy.
+//! 2. It reads the other keys, and those whose copy the decisions left unchanged, and decides on these.
+//! 3. One statement writes all changed states, each only if its row is still the one that was decided on.
+//! 4. Decisions on a key that another process has changed first are repeated.
+//!
+//! No statement waits for the disk. With [leases](crate::lease), most decisions are made in memory. The time
+//! is that of the server.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -81,11 +86,11 @@ struct Inner {
     cache: Mutex<HashMap<Key, (LimitState, u64)>>,
     /// The server's time in its last reply, and when that was received.
     time: Mutex<Option<(u64, Instant)>>,
-    /// When the store was last swept.
+    /// When the rows of keys with a full quota were last deleted, in microseconds.
     swept: AtomicU64,
 }
 
-/// A key, and the name of the limit.
+/// A key, and the hash of the name under which its limit is stored.
 type Key = (Vec<u8>, u64);
 
 /// A decision that waits for its turn.
@@ -523,6 +528,7 @@ impl Inner {
         if !unread.is_empty() {
             let mut stored = self.read_or_take_over(unread, jobs).await?;
             for (queued, response) in jobs.iter().zip(&mut responses) {
+                // A job whose key was not read keeps its response from the cached state.
                 *response = queued.job.apply(&mut stored).or(*response);
             }
             states.extend(stored);

@@ -213,7 +213,8 @@ impl FromStr for Quota {
     }
 }
 
-/// Accepts numbers that are too large for a quota, because these have an error of their own.
+/// Parses a number of tokens, such as `100` or `10k`. Returns `Ok(None)` if it is not a number. Numbers that
+/// are too large for a quota are accepted here, because they get an error of their own.
 fn parse_tokens(text: &str) -> Result<Option<u64>, ParseQuotaError> {
     let text = text.trim();
     if let Some(readings) = describe_ambiguity(text) {

@@ -55,8 +55,11 @@ pub mod script;
 pub struct RedisStore {
     redis: Redis,
     client: Arc<Client>,
+    /// How each decision waits for replicas, if it does.
     wait: Option<(Wait, OnUnderReplicated)>,
+    /// Tells a single server from a proxy over several.
     probe: Arc<Probe>,
+    /// Lets concurrent requests share a call of the script.
     coalescer: Coalescer,
 }
 
@@ -289,6 +292,7 @@ impl RedisStore {
         for call in many::split_into_calls(requests) {
             let decided = match self.call_and_wait(limit, call, wait).await {
                 Ok(decided) => decided,
+                // The server has refused the whole call, so no key is decided.
                 Err(error) if error.retry() == Retry::Never => Vec::new(),
                 Err(error) => call.iter().map(|_| Err(error.clone_without_source())).collect(),
             };

@@ -66,8 +66,8 @@ pub trait Rule: fmt::Debug + Clone + Send + Sync + 'static {
     /// one of three causes: a concurrent thread read the clock later but came first, the clock was set back,
     /// or the quota has changed.
     ///
-    /// A rule cannot distinguish these, and denies. A store that changes packed states without a lock reads
-    /// the clock again, and calls [`take`](Rule::take).
+    /// A rule cannot distinguish these, so its packed methods return `None`. A store that changes packed
+    /// states without a lock then reads the clock again, and calls [`take`](Rule::take).
     #[inline(always)]
     fn is_ahead(&self, word: u64, now: u64) -> bool {
         let _ = (word, now);

@@ -288,7 +288,8 @@ impl CqlStore {
         })
     }
 
-    /// Fills `row`, which does not exist, with the state that an earlier release has stored for `key`.
+    /// Fills `row`, which does not exist, with the state that an earlier release has stored for `key` under a
+    /// former name of `limit`, if there is one.
     async fn take_over(
         &self,
         session: &Session,
@@ -324,7 +325,7 @@ impl CqlStore {
         Ok(micros(rows.single_row::<(CqlTimestamp,)>().map_err(corrupt)?.0))
     }
 
-    /// Writes `next` if the row is unchanged.
+    /// Writes `next` if the stored row still equals `row`. Returns whether it did.
     async fn replace(
         &self,
         session: &Session,
@@ -416,7 +417,8 @@ impl Store for CqlStore {
     }
 }
 
-/// The primary key of the state of `key` for the limit with this name.
+/// The primary key of the state of `key`: `key`, followed by the 8 bytes of the limit's name hash if it has
+/// one.
 fn row_key(key: &[u8], name: u64) -> Vec<u8> {
     if name == UNNAMED {
         key.to_vec()

@@ -24,6 +24,7 @@ pub struct SlidingWindowCounter {
     period: u64,
     /// Microseconds per tick, chosen so that `tokens * period` is below 2^53.
     tick: u64,
+    /// The same length in microseconds, for finding the window of a time.
     window: Period,
 }
 
@@ -36,7 +37,8 @@ pub struct CounterState {
     pub before: u32,
     /// Tokens taken in the later window.
     pub taken: u32,
-    /// The binary logarithm of the period in microseconds, rounded up.
+    /// The binary logarithm of the period in microseconds, rounded up. The state counts for one more period
+    /// after `end`, and this bounds that time in few bits.
     pub period_log2: u8,
 }
 
@@ -104,6 +106,7 @@ impl SlidingWindowCounter {
             return CounterState { end, ..state };
         }
 
+        // The stored window has ended. Its tokens still count only if it directly precedes the current one.
         let before = if now - state.end < period { state.taken } else { 0 };
         CounterState {
             end,
@@ -125,7 +128,8 @@ impl SlidingWindowCounter {
         .min(self.period)
     }
 
-    /// The taken tokens times the period. The previous window is weighted by the part that is still covered.
+    /// The tokens in the trailing window, times `period` to avoid a division. The current window counts in
+    /// full, and the previous one by the ticks of it that are still covered.
     #[inline]
     fn weighted(&self, current: CounterState, now: u64) -> u64 {
         // Another quota may have allowed more tokens than this one can multiply.
@@ -142,7 +146,8 @@ impl SlidingWindowCounter {
     /// The time until `cost` fits. The earlier window leaves the trailing one tick by tick, then the later
     /// one does.
     fn until_fits(&self, current: CounterState, now: u64, cost: u64) -> Duration {
-        // The maximum number of ticks of a window with `taken` tokens that may still be covered.
+        // How many ticks of a window with `taken` tokens may still be covered, if `spare` tokens of it may
+        // count.
         let covered = |spare: u64, taken: u32| {
             if taken == 0 {
                 self.period
@@ -178,6 +183,7 @@ impl Rule for SlidingWindowCounter {
         let current = self.current(*state, now);
         let weighted = self.weighted(current, now);
         if weighted.saturating_add(wanted * self.period) > self.tokens * self.period {
+            // The clock was set back. Store the corrected window, although nothing is taken.
             if current.end < state.end {
                 *state = current;
             }
@@ -196,7 +202,8 @@ impl Rule for SlidingWindowCounter {
         Decision::allowed(remaining, reset_after)
     }
 
-    /// A request in the window of the last one only adds 1 to the word.
+    /// Fast path: in the same window as the last request, taking a token only adds 1 to the word, whose
+    /// lowest bits are `taken`.
     #[inline(always)]
     fn allow_packed(&self, word: u64, now: u64) -> Option<(u64, bool)> {
         let state = CounterState::unpack(word);
@@ -249,7 +256,8 @@ impl Rule for SlidingWindowCounter {
     }
 }
 
-/// Number of bits for each count in a packed state. The end, in seconds, leaves them free until the year 2242.
+/// The widths of the fields of a packed state: each of the two counts, the period, and the end. The end is in
+/// seconds, which lasts until the year 2242.
 const COUNT_BITS: u32 = 11;
 const PERIOD_BITS: u32 = 5;
 const END_BITS: u32 = 33;
@@ -267,7 +275,8 @@ impl State for CounterState {
     }
 
     /// From the highest bits: the end in seconds, `period_log2` above that of a second, `before` and `taken`.
-    /// These are 60 bits, of which at least one is zero.
+    /// These are 60 bits. The highest end is excluded, so that they are never all ones: with the tag of
+    /// `LimitState`, that word would be 2^63 - 1, which `State::pack` must not return.
     #[inline]
     fn pack(&self) -> Option<u64> {
         let seconds = self.end / 1_000_000;

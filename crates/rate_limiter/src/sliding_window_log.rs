@@ -36,7 +36,8 @@ impl LogState {
     }
 }
 
-/// The time and number of some taken tokens, in one word to halve the memory and the cache misses.
+/// The time and number of some taken tokens, as `at << 9 | (cost - 1)`. One word halves the memory and the
+/// cache misses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Entry(u64);
 
@@ -77,8 +78,7 @@ impl SlidingWindowLog {
         [self.tokens, self.period]
     }
 
-    /// Whether the window that ends at `now` still covers an entry of time `at`. Entries more than a period
-    /// ahead are from before the clock was set back.
+    /// Whether the window that ends at `now` still covers an entry of time `at`.
     fn covers(&self, at: u64, now: u64) -> bool {
         at + self.period > now
     }
@@ -93,6 +93,7 @@ impl SlidingWindowLog {
         }
     }
 
+    /// Whether the last entry is more than a period ahead of `now`, which means that the clock was set back.
     fn is_set_back(&self, state: &LogState, now: u64) -> bool {
         state
             .entries
@@ -100,7 +101,7 @@ impl SlidingWindowLog {
             .is_some_and(|entry| entry.at() > now + self.period)
     }
 
-    /// After the clock was set back, counts all entries from `now` on.
+    /// If the clock was set back, moves the entries that lie in the future to `now`.
     fn repair(&self, state: &mut LogState, now: u64) {
         if self.is_set_back(state, now) {
             for entry in &mut state.entries {

@@ -100,7 +100,8 @@ impl Rule for TokenBucket {
     }
 }
 
-/// Implements [`Rule`](crate::Rule) for a wrapper of [`TokenBucket`]. Only `take` may be replaced.
+/// Implements [`Rule`](crate::Rule) for a wrapper of [`TokenBucket`]. The optional second argument, written
+/// like a closure, replaces the body of `take`.
 macro_rules! as_token_bucket {
     ($rule:ty) => {
         crate::token_bucket::as_token_bucket!($rule, |rule, state, now, cost| {

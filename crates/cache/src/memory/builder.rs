@@ -87,7 +87,8 @@ impl<C: Clock> MemoryBuilder<C> {
 
     /// Sets the number of shards, which must be a power of two. Each shard applies the policy to its own
     /// entries. A single shard gives the exact order of the policy, but all threads share its lock. By
-    /// default there is one shard for every 512 entries, up to eight for each CPU, and at least 64.
+    /// default there is one shard for every 512 entries, rounded down to a power of two. The upper limit is
+    /// about eight for each CPU, or 64 if that is more.
     #[must_use]
     pub fn shards(self, shards: usize) -> Self {
         Self {

@@ -77,7 +77,8 @@ impl Ghost {
     }
 }
 
-/// Uses bits of the hash that select neither the shard nor the tag in its table.
+/// Uses bits 8 to 39 of the hash, which select neither the shard nor the tag in its table. The result is
+/// never 0, which marks an unused position.
 fn fingerprint(hash: u64) -> u32 {
     ((hash >> 8) as u32).max(1)
 }

@@ -11,7 +11,8 @@ const NIL: u32 = u32::MAX;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Queue {
-    /// Entries without a value: the lease of a load in progress, or the oldest version that may be stored.
+    /// Entries without a value. They hold only a lease (the right to fill the key) or a floor (the version
+    /// that a fill must exceed).
     Bare,
     /// New content (the small queue of S3-FIFO).
     Small,
@@ -45,6 +46,7 @@ pub(super) struct LinkedQueues {
     links: Vec<Link>,
     /// Stored separately from the links, so that counting a use changes no other data.
     states: Vec<EntryState>,
+    /// Indexed by `Queue as usize`.
     queues: [List; 3],
     /// The first unused index. The others follow by `Link::next`.
     free: u32,

@@ -5,6 +5,11 @@
 //! a fill must exceed) are in a second vector, so that more nodes fit in the CPU cache. Together they form a
 //! [`Slot`]. A node has *ended* when all three have expired. Nodes without content are in the queue `Bare`.
 //! The others are in `Small` or `Main` under S3-FIFO, and in `Main` under LRU.
+//!
+//! Under S3-FIFO, new content starts in `Small`, and moves to `Main` if it is used more than once there. The
+//! *ghost* remembers keys that were evicted from `Small`; if they return, they start in `Main`.
+//!
+//! Times and durations are in milliseconds.
 
 use std::{
     borrow::Borrow,
@@ -31,6 +36,7 @@ pub(super) struct Shard<K, V> {
     /// These come first, in the cache line of the lock, so that a hit writes to no other line of the shard.
     counts: ShardStats,
     table: HashTable<u32>,
+    /// `None` at an index that is free for reuse.
     nodes: Vec<Option<Node<K, V>>>,
     links: LinkedQueues,
     /// The lease and the floor of the node at the same index.
@@ -88,8 +94,8 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         }
     }
 
-    /// Returns the entry, or the index of the node if it has nothing to serve. Unless `idle_ms` is 0, the
-    /// entry is kept for that long.
+    /// Returns the entry of `key`. A miss is `Err`, with the index of the key's node if there is one, for
+    /// `record_miss`. Unless `idle_ms` is 0, a hit extends the life of the entry; see `Slot::touch`.
     #[inline]
     pub(super) fn get<Q>(
         &mut self,
@@ -121,6 +127,8 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         self.remove_if_ended(lookup, index?)
     }
 
+    /// Requests a lease for `ms`. `seen` is the `fresh_until` of the content that the caller wants to
+    /// replace.
     pub(super) fn lease(
         &mut self,
         lookup: Lookup<'_>,
@@ -156,6 +164,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         content: Content<V>,
     ) -> (FillResponse, Evicted<K, V>) {
         let Some(index) = self.find(lookup.hash, key) else {
+            // Without a node there is no lease, so an empty slot refuses the fill.
             return (Slot::default().fill(lookup.now, token, content), None);
         };
 
@@ -193,6 +202,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         floor: Floor,
         keep_ms: u64,
     ) -> Evicted<K, V> {
+        // There is nothing to drop, and no floor to leave.
         if keep_ms == 0 && self.find(lookup.hash, key).is_none() {
             return None;
         }
@@ -315,7 +325,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         };
 
         if !self.links.has_free_index() && self.nodes.len() == self.nodes.capacity() {
-            // Double the capacity, but never beyond the maximum.
+            // Double the vectors, from 8 nodes on, but never beyond the capacity of the shard.
             let additional = self.nodes.len().max(8).min(self.capacity - self.nodes.len());
             self.nodes.reserve_exact(additional);
             self.admissions.reserve_exact(additional);
@@ -404,6 +414,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         let index = match self.policy {
             Policy::Lru => self.links.back(Queue::Main),
             // There may be far fewer entries than the capacity allows.
+            // The size of the small queue therefore follows from the actual number.
             Policy::S3Fifo => self.s3_fifo_victim(
                 lookup.now,
                 self.links.len(Queue::Small) + self.links.len(Queue::Main),

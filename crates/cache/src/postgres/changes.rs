@@ -34,14 +34,16 @@ const TRIM_BATCH: i64 = 5_000;
 /// trip for each.
 const INVALIDATIONS_PER_TASK: usize = 64;
 
-/// The `oid` under which the changes of the table `$1` are noted.
+/// The `oid` under which the changes of the table `$1` are logged. For a partition, it is that of its root.
 const TABLE_OID: &str = "coalesce(pg_partition_root(to_regclass($1)), to_regclass($1))::oid";
 
-/// How far a follower has come.
+/// How far a *follower*, one call of `follow_changes`, has come.
 #[derive(Default)]
 struct Progress {
     /// The changes of these transactions are handled, except for `pending`.
     seen: Snapshot,
+    /// The ranges of transaction ids that have ended, and whose changes are not yet handled, in ascending
+    /// order.
     pending: Vec<Range<i64>>,
     /// The last version that is handled of the first pending transaction.
     last_version: Option<i64>,
@@ -241,7 +243,8 @@ where
                 self.warn("entries outlive a TRUNCATE", &source.missing_trigger("TRUNCATE"));
             }
 
-            // Other followers have had a whole interval to see these.
+            // Delete only changes that this follower had handled at the previous maintenance. Other followers
+            // have had a whole interval to see them. A standby cannot delete.
             progress.trim_below = progress
                 .maintained
                 .map(|(_, oldest)| oldest)
@@ -251,6 +254,7 @@ where
 
         if let Some(below) = progress.trim_below.take() {
             match source.trim(below).await {
+                // Delete one batch in each call, until none is left.
                 Ok(deleted) => progress.trim_below = (deleted > 0).then_some(below),
                 Err(error) => self.warn("old changes are not deleted", &error),
             }
@@ -286,6 +290,7 @@ impl Progress {
             return self.pending.clear();
         };
 
+        // Continue within the transaction of the last change, after its version.
         self.pending.retain(|range| range.end > last.transaction);
         if let Some(first) = self.pending.first_mut() {
             first.start = last.transaction;
@@ -317,6 +322,7 @@ impl<K, V> PostgresSource<K, V> {
             .map(|range| (range.start, range.end))
             .unzip();
 
+        // -1 is below every version.
         let last_version = progress.last_version.unwrap_or(-1);
         let sql = format!(
             "SELECT change, version, key FROM patterns.row_changes_in1({TABLE_OID}, $2, $3, $4, {PAGE_SIZE})"
@@ -343,6 +349,8 @@ impl<K, V> PostgresSource<K, V> {
 
     /// Reads which triggers the table has.
     async fn triggers(&self) -> Result<Triggers> {
+        // `tgenabled` is `O` or `A` for a trigger that fires in ordinary sessions. `tgargs` holds its
+        // argument, the key column, followed by a zero byte.
         let sql = "SELECT coalesce(bool_or(tgfoid = 'patterns.row_changed1'::regproc), false),
                 coalesce(bool_or(tgfoid = 'patterns.rows_truncated1'::regproc), false),
                 EXISTS (SELECT FROM pg_inherits JOIN pg_class c ON c.oid = inhrelid WHERE inhparent = to_regclass($1) AND NOT c.relispartition)
@@ -373,7 +381,8 @@ impl<K, V> PostgresSource<K, V> {
         Error::new(ErrorKind::Config, BACKEND, OP, text)
     }
 
-    /// Deletes some of the changes that are older than an hour, and returns their number.
+    /// Deletes up to `TRIM_BATCH` changes that are older than an hour, of transactions below `below`. Returns
+    /// their number.
     async fn trim(&self, below: i64) -> Result<i64> {
         let sql = format!(
             "WITH gone AS (

@@ -101,6 +101,7 @@ fn canonical_uuid(key: &str) -> Option<Cow<'_, str>> {
         return None;
     }
 
+    // Insert from the right, so that the remaining indices stay valid.
     for index in [20, 16, 12, 8] {
         digits.insert(index, '-');
     }

@@ -35,8 +35,9 @@ pub(super) fn decode<V: DeserializeOwned>(
     })
 }
 
-/// The value of a field as `json_to_record` has to get it. Returns `None` if the column would store its JSON
-/// text instead.
+/// Converts the value of a field to the form that `json_to_record` needs for a column with this `content`.
+/// Returns `None` if the value does not suit the column, such as an object for a text column, which would
+/// store its JSON text.
 pub(super) fn encode(value: Json, content: Content) -> Option<Json> {
     match (content, value) {
         (Content::Bytes, Json::Array(numbers)) => {

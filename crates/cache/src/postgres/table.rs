@@ -16,9 +16,12 @@ use super::{BACKEND, key::KeyType};
 const OP: &str = "open";
 const VERSION: &str = "row_version";
 
-/// Describes the table `$1`; [`relation_field`] names the results. The last is the first table that lacks the
-/// trigger, of this one and those that inherit from it. Only partitions get the triggers of their parent.
-/// `tgtype` has the bits for ROW, BEFORE, INSERT and UPDATE.
+/// Describes the table `$1`; [`relation_field`] names the results.
+///
+/// `family` is the table and those that inherit from it, except partitions, which get the triggers of their
+/// parent. The last result is the first of these that lacks the version trigger, or NULL. That trigger must
+/// be enabled, and have neither a condition nor a list of columns. The mask 23 of `tgtype` is ROW (1), BEFORE
+/// (2), INSERT (4) and UPDATE (16).
 const RELATION: &str = "
 WITH RECURSIVE family (oid, depth) AS (
     SELECT to_regclass($1)::oid, 0
@@ -78,16 +81,17 @@ mod column_field {
 
 /// A table or a view. In its statements, `$1` is the key as text.
 pub(super) struct Table {
-    /// With its schema, in quotes.
+    /// The name with its schema, both in quotes.
     pub(super) name: String,
-    /// The schema of our functions, as SQL has it.
+    /// The schema of the functions of this crate, quoted if SQL needs that.
     pub(super) our_schema: String,
     pub(super) is_on_standby: bool,
     pub(super) columns: BTreeMap<String, Column>,
+    /// The name of the key column.
     pub(super) key: String,
     pub(super) key_type: KeyType,
-    /// The key as a value. A cast to the type of the column itself would cut or round it to the key of
-    /// another row.
+    /// The SQL expression that casts `$1` to the base type of the key. A cast to the declared type, such as
+    /// `varchar(5)`, would cut or round it to the key of another row.
     parameter: String,
     /// Whether `ON CONFLICT` can be used, which a deferrable constraint rules out.
     has_arbiter: bool,
@@ -201,7 +205,8 @@ impl Table {
         })
     }
 
-    /// Returns version and JSON of the row, or of two if the key is not unique.
+    /// Returns the statement that reads the version and the JSON of a row. `LIMIT 2` reveals a key that is
+    /// not unique.
     pub(super) fn select(&self) -> String {
         let Self { name, parameter, .. } = self;
         format!(
@@ -210,7 +215,8 @@ impl Table {
         )
     }
 
-    /// Returns the key as the row has it or would have it, in the form that the trigger notes.
+    /// Returns the statement that reads how the key is spelled in its row, or would be in a new one. The log
+    /// of changes uses the same spelling.
     pub(super) fn select_spelling(&self) -> String {
         format!(
             "SELECT to_jsonb(coalesce({}, {})) #>> '{{}}'",
@@ -219,7 +225,8 @@ impl Table {
         )
     }
 
-    /// Returns a version that is above that of the deleted row.
+    /// Returns the statement that deletes a row, and then draws a new version, which is above that of the
+    /// row. The `count(*)` makes the delete run first, and gives one result even if there was no row.
     pub(super) fn delete(&self) -> String {
         format!(
             "WITH gone AS (DELETE FROM {} t WHERE t.{} = {} RETURNING 1)
@@ -230,8 +237,9 @@ impl Table {
         )
     }
 
-    /// Writes the columns of these names, which include the key, from the JSON object `$2`. Returns the new
-    /// version, or no row if the key does not fit into its column.
+    /// Returns the statement that writes a row from the JSON object `$2`. It sets the columns for which
+    /// `has_column` is true, which include the key. Its result is the new version, or no row if the key does
+    /// not fit into its column.
     ///
     /// The update comes first, since an insert checks `NOT NULL` of the other columns even if it ends as an
     /// update.
@@ -239,7 +247,7 @@ impl Table {
         let mut definitions = Vec::new();
         let mut inserted = Vec::new();
 
-        // The trigger replaces the version.
+        // This keeps `SET` from being empty. The trigger then replaces the version.
         let mut updates = vec![format!("{VERSION} = t.{VERSION}")];
         let mut conflict_updates = updates.clone();
 
@@ -277,8 +285,8 @@ impl Table {
         )
     }
 
-    /// The key of the row. It fails if there are several: no index proves that in a view, or across tables
-    /// that inherit.
+    /// Returns a subquery for the key of the row. It fails if several rows match, which no index rules out in
+    /// a view, or across tables that inherit.
     fn stored_key(&self) -> String {
         let key = quote(&self.key);
         format!(
@@ -305,7 +313,8 @@ impl Column {
         let key_type = match category {
             _ if !has_exact_collation => KeyType::Other,
             "E" => KeyType::Text,
-            // Outside the search path, `=` compares it as text.
+            // `format_type` adds the schema if `citext` is outside the search path. `=` then compares it as
+            // text.
             _ if type_name == "citext" && base_type != type_name => KeyType::Other,
             _ => KeyType::from_type_name(type_name),
         };
@@ -347,6 +356,8 @@ pub(super) fn add_version_trigger(schema: &str, table: &str) -> String {
     )
 }
 
+/// Checks the column of `versions` and its trigger. `without_trigger` names a table that lacks the trigger.
+/// The error contains the SQL that repairs the table.
 fn check_versions(
     table: &str,
     schema: &str,

@@ -232,7 +232,7 @@ fn server_code(error: &Error) -> Option<&str> {
     driver_error(error).and_then(RedisError::code)
 }
 
-/// Returns whether the user may not run `MGET`, or a proxy does not support it.
+/// Returns whether `MGET` will keep failing: the user may not run it, or a proxy does not support it.
 fn is_permanent(error: &Error) -> bool {
     matches!(server_code(error), Some("NOPERM" | "CROSSSLOT" | "ERR"))
 }

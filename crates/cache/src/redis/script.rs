@@ -14,6 +14,7 @@ pub(super) enum Script {
     Touch,
 }
 
+/// Concatenates files of `lua/` into one script.
 macro_rules! lua {
     ($($file:literal)+) => {
         concat!($(include_str!(concat!("lua/", $file, ".lua"))),+)
@@ -62,7 +63,8 @@ impl Script {
     }
 }
 
-/// Creates a call. `script` is the hash for `EVALSHA`, and the text for `EVAL`.
+/// Creates a call on one key. `name` is `EVALSHA` with the hash as `script`, or `EVAL` with the text. `now`
+/// is the time in milliseconds, or 0 for the clock of the server.
 pub(super) fn command(name: &str, script: &str, key: &[u8], now: u64, arguments: impl Fn(&mut Cmd)) -> Cmd {
     let mut command = Cmd::new();
     command.arg(name).arg(script).arg(1).arg(key).arg(now);

@@ -57,7 +57,7 @@ impl<K: Key, V: Send + Sync + 'static> CqlSource<K, V> {
     }
 }
 
-/// The iterator of the caller panicked, or the runtime is shutting down.
+/// Resumes the panic of a writing task. A task that was cancelled means that the runtime is shutting down.
 fn join_error(error: JoinError) -> Error {
     match error.try_into_panic() {
         Ok(panic) => std::panic::resume_unwind(panic),

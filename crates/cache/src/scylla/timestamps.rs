@@ -1,4 +1,6 @@
 //! Timestamps for writes to CQL, which are also the versions of the rows.
+//!
+//! A write leaves a *floor* in the cache: the highest version that is now stale or in doubt.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},

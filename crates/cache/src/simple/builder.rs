@@ -148,6 +148,7 @@ where
     /// Builds a cache in the memory of this process.
     #[must_use]
     pub fn build(mut self) -> SimpleCache<K, V> {
+        // Without an expiry, no read needs the time.
         let expires = self.time_to_live.is_some() || self.time_to_idle.is_some();
         let shared = self.memory(if expires {
             ExpiryClock::Tokio(Instant::now())

@@ -46,7 +46,7 @@ pub(super) trait Lease<V>: Send + Sync {
     /// Keeps the lease valid until `deadline`, while the future is polled.
     fn renew_until(&self, deadline: Instant) -> BoxFuture<'_, Infallible>;
 
-    /// Fills the entry. Returns whether the lease was still valid.
+    /// Fills the entry. Returns `true` only if the lease was still valid.
     fn fill(&mut self, value: V) -> BoxFuture<'_, bool>;
 }
 
@@ -58,8 +58,8 @@ pub(super) struct Expiry {
 }
 
 impl Expiry {
-    /// Returns the entry for `value`. It expires when it has been idle, and reads postpone that for as long
-    /// as it is fresh.
+    /// Returns the entry for `value`. `keep` is the time to idle, by which each read postpones the expiry.
+    /// `fresh` is the time to live, beyond which the expiry is never postponed.
     pub(super) fn fill<V>(self, value: V) -> Fill<V> {
         Fill {
             value: Some(value),

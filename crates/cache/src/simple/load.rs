@@ -64,6 +64,7 @@ pub(super) async fn get_or_load<K: Clone + Eq + Hash, V: Clone, E>(
         let deadline = follower.deadline().unwrap_or(period.end);
         match timeout_at(deadline, follower.wait()).await {
             Ok(FlightResult::Value(Some(value), _)) => return Ok(value),
+            // There is no value that this caller may use. Try again, without counting a failure.
             Ok(FlightResult::Value(None, _) | FlightResult::Retry) => {}
             Ok(FlightResult::Failed(_) | FlightResult::Panicked) | Err(_) => failures += 1,
         }

@@ -102,6 +102,7 @@ where
         &self.counters
     }
 
+    /// Counts a miss. The caller has already tried `hit`, and there is no other place to look.
     fn get<'a>(&'a self, _: &'a K) -> BoxFuture<'a, Option<V>> {
         self.counters.misses.increment();
         Box::pin(ready(None))
@@ -109,6 +110,7 @@ where
 
     fn lease<'a>(&'a self, leader: &'a Leader<K, V>) -> BoxFuture<'a, LeaseOutcome<BoxLease<'a, V>, V>> {
         let key = leader.key();
+        // The token is the id of the flight plus 1, because a token cannot be 0.
         let token = LeaseToken(NonZeroU64::MIN.saturating_add(leader.flight_id()));
         let step = leader.begin_step();
 
@@ -169,7 +171,8 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryLease<'_, K, V> {
     /// Takes the lease again if a full store has evicted it. Otherwise, many concurrent loads would evict
     /// each other's leases, and none of their values would be cached.
     ///
-    /// Every change detaches the flight before it revokes the lease, which distinguishes it from an eviction.
+    /// An insert or an invalidation detaches the flight before it revokes the lease. If the flight is still
+    /// attached, a missing lease was therefore evicted.
     fn restore(&self) {
         let memory = &self.entries.shared.memory;
         let key = self.leader.key();
@@ -189,7 +192,7 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryLease<'_, K, V> {
 
 impl<K: Clone + Eq + Hash + Send + Sync, V: Clone + Send + Sync> Lease<V> for MemoryLease<'_, K, V> {
     fn renew_until(&self, _: Instant) -> BoxFuture<'_, Infallible> {
-        // The lease does not expire.
+        // The lease does not expire. This is called only once the load has had to wait, so record that.
         self.has_waited.store(true, Relaxed);
         Box::pin(pending())
     }

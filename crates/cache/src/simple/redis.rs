@@ -114,6 +114,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Serv
         // A caller waits for another process for the duration of a lease, and then still needs time for its
         // own load.
         let lease = (settings.load_timeout / 2).clamp(MIN_DURATION, LEASE);
+        // Values have no versions, so the floor that an invalidation leaves refuses nothing, and can be
+        // short.
         let Cache(cache) = Cache::builder(NoSource, store)
             .name(settings.name.as_str())
             .lease(lease)
@@ -160,7 +162,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Serv
     }
 }
 
-/// Returns whether a read postpones the expiry of `entry` by enough to be worth a write: a tenth of `idle`.
+/// Returns whether a read should postpone the expiry of `entry`, which costs a write. It should if more than
+/// a tenth of `idle` has passed since the last one, and the time to live (`fresh_ms`) leaves room.
 fn needs_touch<V>(entry: &Entry<V>, idle: Duration) -> bool {
     let expires_in = Duration::from_millis(entry.expires_ms);
     expires_in < idle - idle / 10 && entry.expires_ms.cast_signed() < entry.fresh_ms

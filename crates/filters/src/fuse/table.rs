@@ -4,6 +4,9 @@
 //! its fingerprint. The construction *peels* the keys: it repeatedly removes a key that is alone in one of
 //! its slots. In reverse order, each key can then set that slot without disturbing the others.
 //!
+//! A *mixed* hash is the hash of a key after `mix` has scrambled it with the seed of the table. The *rank* of
+//! a slot (0, 1 or 2) says which of the three slots of a key it is.
+//!
 //! Stored filters depend on how a hash maps to slots and to a fingerprint, so that must never change.
 
 use std::ops::BitXor;
@@ -60,6 +63,7 @@ impl Shape {
 
         let exponent = (keys.ln() / 3.33f64.ln() + 2.25).floor() as u32;
         let segment_len = (1 << exponent.min(31)).min(MAX_SEGMENT);
+        // The number of slots per key. Small sets need more than the 1.125 of large ones.
         let factor = (0.875 + 0.25 * 1e6f64.ln() / keys.ln()).max(1.125);
         let segments = ((keys * factor).round() as u32).div_ceil(segment_len);
         Self {
@@ -91,6 +95,8 @@ impl Shape {
         self.start_slots as u64 + 2 * self.segment_len as u64
     }
 
+    /// Returns the three slots of a key. The second and the third lie one and two segments after the first.
+    /// Each is moved within its segment by an exclusive or with other bits of the hash.
     #[inline(always)]
     const fn slots(self, mixed: u64) -> [usize; 3] {
         let first = reduce(mixed, self.start_slots as u64) as u32;
@@ -115,7 +121,7 @@ const fn mix(hash: u64, seed: u64) -> u64 {
     mixed ^ mixed >> 33
 }
 
-/// Returns a seed, by `SplitMix64`.
+/// Returns the seed of an attempt, by `SplitMix64`. Attempts count from 0.
 const fn seed(attempt: u64) -> u64 {
     let mut seed = (attempt + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15).wrapping_add(1);
     seed = (seed ^ seed >> 30).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -147,7 +153,9 @@ impl<T: Fingerprint> Table<T> {
         let had_no_duplicates = distinct.len() == hashes.len();
         let shape = Shape::of(distinct.len());
 
+        // Without duplicates, attempt 0 would only repeat the failure above, so start at 1.
         for attempt in u64::from(had_no_duplicates)..SEEDS {
+            // For small and medium sets, every fourth attempt uses shorter segments.
             let is_halved = attempt % 4 == 1 && (5..1_000_000).contains(&distinct.len());
             let shape = if is_halved { shape.halved() } else { shape };
             if let Some(table) = Self::attempt(&distinct, shape, attempt)? {
@@ -158,6 +166,7 @@ impl<T: Fingerprint> Table<T> {
         Ok(None)
     }
 
+    /// Builds the table with the seed of this `attempt`. Returns `None` if the keys cannot be peeled.
     fn attempt(hashes: &[u64], shape: Shape, attempt: u64) -> Result<Option<Self>> {
         let seed = seed(attempt);
 
@@ -214,6 +223,7 @@ fn peel(keys: &mut [u64], ranks: &mut [u8], shape: Shape) -> Result<bool> {
     let mut is_overfull = false;
     for mixed in &*keys {
         for (rank, slot) in (0..).zip(shape.slots(*mixed)) {
+            // Adding 4 counts one key. With 64 keys in a slot, the count wraps to 0.
             counts[slot] = counts[slot].wrapping_add(4) ^ rank;
             is_overfull |= counts[slot] < 4;
             sums[slot] ^= mixed;
@@ -238,6 +248,7 @@ fn peel(keys: &mut [u64], ranks: &mut [u8], shape: Shape) -> Result<bool> {
         stack_len -= 1;
         let slot = singles[stack_len] as usize;
         if counts[slot] >> 2 != 1 {
+            // The key of this slot was already peeled through another of its slots.
             continue;
         }
 
@@ -251,6 +262,7 @@ fn peel(keys: &mut [u64], ranks: &mut [u8], shape: Shape) -> Result<bool> {
         let [_, second, third] = rotate(shape.slots(mixed), rank);
         for (rank, slot) in [(rank + 1, second), (rank + 2, third)] {
             singles[stack_len] = slot as u32;
+            // A slot with two keys is about to have one, so it stays on the stack.
             stack_len += usize::from(counts[slot] >> 2 == 2);
             counts[slot] = (counts[slot] - 4) ^ (rank % 3);
             sums[slot] ^= mixed;

@@ -123,6 +123,7 @@ impl Epoch {
     }
 
     pub(super) fn expected_rate(&self) -> f64 {
+        // An absent key is a false positive unless both parts deny it.
         let denial_rate = |filter: &AnyFilter| 1.0 - filter.expected_rate();
         1.0 - denial_rate(&self.live) * self.base.get().map_or(1.0, denial_rate)
     }

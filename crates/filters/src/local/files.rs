@@ -58,7 +58,7 @@ impl Drop for Lock {
 pub(super) struct Journals {
     pub(super) serving: Option<Journal>,
     pub(super) next: Option<Journal>,
-    /// The number of additions so far.
+    /// The number of batches of keys that this process has added. Writers use it to wait for a sync.
     pub(super) added: u64,
 }
 
@@ -93,6 +93,7 @@ impl FilterDirectory {
         fs::create_dir_all(directory).map_err(|error| io_error("open", directory, error))?;
         let lock = Lock::take(directory)?;
 
+        // Each journal replaces `epoch` and `late_keys` by its own values.
         let header = JournalHeader {
             epoch: 0,
             boot_id: boot_id(),

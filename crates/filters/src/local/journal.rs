@@ -1,4 +1,5 @@
-//! The journal of keys that were added after a filter was stored.
+//! The journal of keys that were added after a filter was stored. Each version of the filter, an *epoch*, has
+//! a journal of its own.
 //!
 //! A header is followed by 12 bytes per key: its hash, and a check of 32 bits. The check is taken from the
 //! XXH3 of the hash, seeded by the epoch and the position. A clean shutdown is marked by a record that
@@ -148,6 +149,7 @@ impl Journal {
         // Remove a partial record that a killed process left, and the mark of a clean shutdown.
         journal.truncate_to_records()?;
         journal.file.sync_all()?;
+        // Rewrite the header with the boot id and the `synced` setting of this process.
         journal.file.seek(SeekFrom::Start(0))?;
         journal.file.write_all(&header.encode())?;
         journal.file.sync_all()?;
@@ -211,6 +213,8 @@ impl Journal {
         Ok(())
     }
 
+    /// Writes `buffer` to the file. After a failure, it removes what was written of it, so that the keys can
+    /// be written again.
     fn write(&mut self) -> io::Result<()> {
         let written = self.file.write_all(&self.buffer);
         if written.is_err() {
@@ -227,7 +231,8 @@ impl Journal {
     }
 }
 
-/// Returns the checksum of the record at `index`.
+/// Returns the checksum of the record at `index`, which counts from 0. `seed` is the epoch in a journal, and
+/// the fingerprint of the hasher in the ledger.
 pub(super) fn check(hash: u64, seed: u64, index: u64) -> u32 {
     xxh3_64_with_seed(&hash.to_le_bytes(), seed.rotate_left(40) ^ index) as u32
 }

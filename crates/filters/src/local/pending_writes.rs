@@ -142,6 +142,7 @@ impl PendingWrites {
         self.writes.lock().ledger.as_ref().map(Ledger::sync_handle)
     }
 
+    /// Ends a running write: removes it if it was `settled`, and otherwise puts it in doubt.
     fn finish(&self, id: u64, settled: bool) {
         let mut writes = self.writes.lock();
         let Some(write) = writes.running.remove(&id) else {
@@ -198,6 +199,7 @@ impl PendingWrite for RegisteredWrite {
 
 impl Drop for RegisteredWrite {
     fn drop(&mut self) {
+        // This does nothing if `settled` has already removed the write.
         self.pending_writes.finish(self.id, false);
     }
 }

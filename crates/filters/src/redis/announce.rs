@@ -1,7 +1,11 @@
 //! Adds (*announces*) keys to the Bloom filter on Redis.
 //!
 //! The filter is split into segments. Each segment has a head: the record on the server that names its
-//! current table, and the one that a rebuild fills. A key is added to both.
+//! current table, and the one that a rebuild fills. A key is added to both. Its hash is also appended to a
+//! *window*, a string of recently announced hashes, which a rebuild carries over.
+//!
+//! Each call of the script carries one *part*: some hashes of one segment. It also carries the head that this
+//! process has cached. If the server has another head, the call changes nothing and is repeated.
 
 use std::{future::poll_fn, ops::Range, pin::Pin, task::Poll};
 
@@ -40,7 +44,8 @@ struct SegmentHashes {
 /// The result of adding the hashes of one segment.
 enum Outcome {
     Done,
-    /// The head has changed since it was cached, so the hashes have to be added again.
+    /// The hashes have to be added again: the cached head was outdated, or no acknowledgement covered the
+    /// call.
     Outdated,
     /// The head does not exist.
     NoHead,
@@ -86,7 +91,7 @@ impl HostedBloom {
         ))
     }
 
-    /// Adds the keys once. Returns the parts whose head has changed.
+    /// Makes one attempt to add the `pending` parts. Returns the parts that must be repeated.
     async fn add_once(&self, hashes: &[u64], pending: &[SegmentHashes]) -> Result<Vec<SegmentHashes>> {
         let cached = self.cached.load_full();
         let head_of = |part: &SegmentHashes| cached[usize::from(part.segment)].clone();
@@ -155,7 +160,8 @@ impl HostedBloom {
         replies.into_iter().try_for_each(|reply| reply.map(drop))
     }
 
-    /// Splits a part so that each call fits into one command for the tables.
+    /// Splits a part so that the `BITFIELD` arguments of each call stay within `MAX_SCRIPT_ARGS` for each
+    /// table. A hash sets up to `positions` bits.
     fn split(&self, part: &SegmentHashes, cached: Option<&CachedHead>) -> Vec<SegmentHashes> {
         let positions = cached.map_or(1, |cached| {
             let positions =
@@ -241,13 +247,14 @@ impl HostedBloom {
                     Outcome::Outdated
                 })
             }
+            // This comes from `run_durably`, for a call that no acknowledgement covered.
             Value::Nil => Ok(Outcome::Outdated),
             _ => Err(self.unexpected_reply("announce")),
         }
     }
 
-    /// Runs the calls and returns their results in order. A result is `Nil` if the call ran but its
-    /// acknowledgement is unknown.
+    /// Runs `count` calls of the script, waits for replicas or disks, and returns the results in order. A
+    /// result is `Nil` if the call ran but its acknowledgement is unknown.
     async fn run_durably(
         &self,
         count: usize,

@@ -199,8 +199,10 @@ impl HostedBuilder {
             .map(|segment| SegmentKeys::new(&self.prefix, segment))
             .collect();
 
-        // Each segment remembers its recent keys in two windows of time, which share the limit. Each window
-        // begins with a mark of 8 bytes. Hashes are distributed unevenly, the more so the fewer there are.
+        // Each segment keeps its recent hashes in two strings, the *windows*, each for one period of time.
+        // All windows share the limit. A window gets a sixteenth more than its share, because hashes are
+        // distributed unevenly. It takes 8 bytes for each hash and 8 for a leading mark, up to the 512 MiB of
+        // a Redis string.
         let share = self.max_unsettled.div_ceil(2 * u64::from(self.segments));
         let window_bytes = share
             .saturating_add(share / 16)

@@ -46,11 +46,14 @@ pub(super) struct FilterSettings {
 /// The bits of one segment in one epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Table {
+    /// The number of the rebuild that created the table, counted from 1.
     pub(super) epoch: u64,
     /// A random number that distinguishes this table from every other one with the same epoch.
     pub(super) token: u64,
     pub(super) blocks: u64,
+    /// The planned number of keys of the whole filter, not of this segment.
     pub(super) planned: u64,
+    /// The number of bits that a key sets.
     pub(super) positions: u16,
 }
 
@@ -63,6 +66,7 @@ pub(super) struct Head {
 
 impl Table {
     /// Creates the table that each segment has under `plan`, if all segments together have `bits` bits.
+    /// Returns `None` if it would exceed the maximum length of a string.
     pub(super) fn new(plan: Plan, bits: u64, segments: u16, epoch: u64, token: u64) -> Option<Self> {
         let blocks = bits.div_ceil(rule::BITS * u64::from(segments)).max(1);
         let positions = u16::try_from(plan.positions()).ok()?;
@@ -103,7 +107,7 @@ impl Table {
         out.extend_from_slice(&positions.to_be_bytes());
     }
 
-    /// Returns `Err` for invalid bytes.
+    /// Returns `Ok(None)` for zeros, which mean that there is no table, and `Err` for invalid bytes.
     fn decode(bytes: &[u8]) -> Result<Option<Self>, ()> {
         let positions = u16::from_be_bytes([bytes[32], bytes[33]]);
         let epoch = read_u64(bytes, 0);
@@ -218,14 +222,14 @@ impl Head {
 /// The names of the keys of a segment.
 #[derive(Clone, Debug)]
 pub(super) struct SegmentKeys {
-    /// Includes the colon.
+    /// `{prefix:segment}:`. The braces put all keys of the segment into one slot of a cluster.
     key_prefix: String,
     pub(super) head: String,
     /// The keys that were announced in the current window of time, and in the one before.
     pub(super) recent: [String; 2],
     /// Temporary strings of the script that fills a table.
     pub(super) scratch: [String; 2],
-    /// Has a bit for each piece that a rebuild has sent.
+    /// A bitmap with a bit for each piece (range of bytes) of the new table that a rebuild has sent.
     pub(super) filled: String,
 }
 
@@ -243,14 +247,17 @@ impl SegmentKeys {
         }
     }
 
+    /// Returns the name of `table` once it is in use.
     pub(super) fn serving(&self, table: &Table) -> String {
         format!("{}e{}:{:016x}", self.key_prefix, table.epoch, table.token)
     }
 
+    /// Returns the name of `table` while it is being built.
     pub(super) fn building(&self, table: &Table) -> String {
         format!("{}b{}:{:016x}", self.key_prefix, table.epoch, table.token)
     }
 
+    /// Returns the name of the lock for rebuilds. Only that of segment 0 is used.
     pub(super) fn lock(&self) -> String {
         format!("{}rebuild", self.key_prefix)
     }

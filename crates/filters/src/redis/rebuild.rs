@@ -7,7 +7,7 @@
 //! 2. *Open* an empty table in each segment. From then on, writers add their keys to both tables. The keys
 //!    that were announced recently are carried over, because the scan may miss their rows.
 //! 3. Scan the database, and set the bits of its keys in the memory of this process.
-//! 4. Send these bits in *pieces*, which the server merges into the new tables.
+//! 4. Send these bits in *pieces* of up to 64 KiB, which the server merges into the new tables.
 //! 5. *Swap* the tables of each segment.
 //!
 //! The scripts in `lua/` document the order of their arguments.
@@ -80,7 +80,8 @@ struct Lock<'a> {
     is_released: bool,
 }
 
-/// The bits of all segments, as they will be sent.
+/// The bits of all segments, as they will be sent. `words` holds the table of segment 0, then that of segment
+/// 1, and so on. `table` describes each of them.
 struct SegmentBits {
     words: Box<[u64]>,
     table: Table,
@@ -106,7 +107,7 @@ impl SegmentBits {
         }
     }
 
-    /// Returns the pieces of a segment that have any bits set.
+    /// Returns the pieces of a segment that have any bits set, as ranges of `words`.
     fn pieces(&self, segment: u16) -> impl Iterator<Item = Range<usize>> {
         let len = self.words_of_segment();
         let first = usize::from(segment) * len;
@@ -155,6 +156,7 @@ impl<'a> Lock<'a> {
             _ => return Err(filter.unexpected_reply(OP)),
         }
 
+        // Renew after a third of the lease, which leaves time for further attempts.
         self.renew_at = Instant::now() + Duration::from_millis(filter.lease_ms.into()) / 3;
         Ok(())
     }
@@ -169,6 +171,7 @@ impl<'a> Lock<'a> {
         match self.acquire().await {
             Err(error) if error.kind() == ErrorKind::Conflict => Err(error),
             Err(_) => {
+                // Try again after a tenth of the lease.
                 self.renew_at = Instant::now() + Duration::from_millis(self.filter.lease_ms.into()) / 10;
                 Ok(())
             }
@@ -235,8 +238,8 @@ impl<'a> Lock<'a> {
         for (keys, cached) in filter.keys.iter().zip(cached.iter()) {
             let Some(table) = self.building else { break };
 
-            // The head differs if the segment was not started, was finished, or was taken over by another
-            // rebuild.
+            // The script acts only if the server has exactly this head. It has another one if the segment was
+            // not opened, was already swapped, or was taken over by another rebuild.
             let head = filter.next_head(cached.as_deref(), table);
 
             batch.push(&by_text(Script::Abandon, |command| {
@@ -285,6 +288,7 @@ impl Drop for Lock<'_> {
 
 impl HostedBloom {
     pub(super) async fn build(&self, plan: Plan, scan: &mut dyn Scan) -> Result<Rebuilt> {
+        // A closed handle fails here.
         self.redis.connection()?;
         if self.is_rebuilding.swap(true, Ordering::AcqRel) {
             return Err(self.conflict("another rebuild runs".to_owned()));
@@ -319,6 +323,7 @@ impl HostedBloom {
         };
 
         let mut bits = SegmentBits::new(table, self.settings.segments)?;
+        // While this is set, releasing or dropping the lock also deletes the unfinished tables.
         lock.building = Some(table);
         let built = self.fill_and_swap(&mut bits, scan, lock).await?;
         lock.building = None;
@@ -379,6 +384,8 @@ impl HostedBloom {
             let add_arguments = |index: usize, command: &mut Cmd| {
                 let keys = &self.keys[usize::from(pending[index])];
                 let cached = heads[usize::from(pending[index])].as_deref();
+                // An earlier rebuild may have left an unfinished table. If not, the head stands in for its
+                // key.
                 let stale = cached.and_then(|cached| cached.building.as_ref());
                 command
                     .arg(&keys.head)
@@ -398,6 +405,7 @@ impl HostedBloom {
             let mut retry = Vec::new();
             for (&segment, result) in pending.iter().zip(results) {
                 match result? {
+                    // The table is open. The reply has the *windows*: strings of recently announced hashes.
                     Value::Array(windows) => {
                         opened[usize::from(segment)] = Some(self.install(segment, new_head(segment)));
 
@@ -453,6 +461,8 @@ impl HostedBloom {
                 .arg(&heads[usize::from(*segment)].bytes[..])
                 .arg(bits.table.bytes());
 
+            // The remaining arguments: the offset of the piece in its table in bytes, its bits, and its
+            // number.
             let first = piece.start - usize::from(*segment) * bits.words_of_segment();
             command.arg(first * 8);
 
@@ -484,6 +494,7 @@ impl HostedBloom {
         let add_arguments = |segment: usize, command: &mut Cmd| {
             let keys = &self.keys[segment];
             let cached = &heads[segment];
+            // The head stands in for the key of a table that does not exist.
             let old = cached.serving.as_ref().map_or(&keys.head, |(_, name)| name);
 
             command
@@ -497,10 +508,12 @@ impl HostedBloom {
                 .arg(&cached.bytes[..])
                 .arg(next(segment).encode())
                 .arg(table.bytes());
+            // The script compares this with the number of pieces that have arrived.
             command.arg(bits.pieces(segment as u16).count());
         };
 
         let results = lock.run(Script::Swap, heads.len(), add_arguments).await?;
+        // Cache the head of every segment that was swapped, even if another segment failed.
         let mut swapped = Ok(());
         for (segment, result) in (0..).zip(results) {
             match result.and_then(|value| self.check_reply(&value)) {
@@ -528,6 +541,7 @@ impl HostedBloom {
         cached
     }
 
+    /// Turns a reply of `fill.lua` or `swap.lua` into a result.
     fn check_reply(&self, reply: &Value) -> Result<()> {
         match reply {
             Value::Int(DONE) => Ok(()),

@@ -49,7 +49,7 @@ impl Script {
         }
     }
 
-    /// Returns the number of keys in each call.
+    /// Returns how many of the arguments of a call are Redis keys.
     const fn keys(self) -> usize {
         match self {
             Self::Open => 6,
@@ -68,7 +68,7 @@ impl Script {
     }
 }
 
-/// The hashes that identify the scripts on a server.
+/// The SHA-1 hashes that identify the scripts on a server, in the order of the variants of `Script`.
 #[derive(Debug)]
 pub(super) struct Hashes([String; Script::ALL.len()]);
 

@@ -37,12 +37,15 @@ impl HostedBloom {
         };
 
         let max_per_segment = (MAX_COUNTED_BYTES / u64::from(self.settings.segments)).max(BLOCK_BYTES);
+        // The number of bytes to count in a table, in whole blocks.
         let counted = |table: &Table| table.bytes().min(max_per_segment / BLOCK_BYTES * BLOCK_BYTES);
         let mut batch = Batch::with_capacity(self.keys.len() * 4);
 
         // Four numbers for each segment: the set bits, the size of the table, and the sizes of both windows.
         let mut command = Cmd::new();
         for (keys, table) in self.keys.iter().zip(tables()) {
+            // A segment without a table uses its head as a placeholder, so that every segment has four
+            // replies.
             let (name, last) = table.map_or((&keys.head, 0), |(table, name)| (name, counted(table) - 1));
             command.clear();
             batch.push(command.arg("BITCOUNT").arg(name).arg(0).arg(last));
@@ -137,7 +140,7 @@ fn set_ratio_per_key(positions: u32) -> f64 {
 /// Estimates the number of keys in a block from the share of set bits. Keys are distributed over blocks as in
 /// a Poisson process, so `e^(-keys * set_ratio_per_key)` of the bits are zero.
 fn estimate_keys(set: u64, bits: u64, positions: u32) -> f64 {
-    // For a full table, this is the best possible estimate.
+    // A full table counts as having half a zero bit, which keeps the logarithm finite.
     let zero = (bits.saturating_sub(set) as f64).max(0.5) / bits as f64;
     -zero.ln() / set_ratio_per_key(positions)
 }

@@ -24,14 +24,15 @@ pub(super) struct Band {
 }
 
 impl Band {
-    /// Adds the equations of `sorted` to as many groups as `bumped` has elements. If an equation contradicts
-    /// the others, the equations of its group up to that offset are moved to `bumped_hashes`, and `bumped`
-    /// records the offset.
+    /// Adds the equations of `sorted`, group by group. `bumped` has one element for each group.
+    ///
+    /// If an equation contradicts the others, all equations of its group that start at or before its slot are
+    /// moved to `bumped_hashes`. The element of `bumped` is then the number of these start slots.
     ///
     /// Groups are processed from left to right, but the slots of a group from right to left. The equations
     /// left out thus start at the first slots of a group, which those of the previous group have filled.
     ///
-    /// Rows may lie in all `slots`. `next_block` is the solution of the block after them.
+    /// `slots` is the number of slots to solve. `next_block` is the solution of the block after them.
     pub(super) fn fill<const BITS: usize>(
         &mut self,
         sorted: &SortedEquations,
@@ -55,7 +56,8 @@ impl Band {
         }
     }
 
-    /// Adds all equations that start at `slot`, or none if one of them contradicts the others.
+    /// Adds all `equations` (mixed hashes), which start at `slot`. Returns `false`, and adds none, if one of
+    /// them contradicts the others.
     fn add<const BITS: usize>(&mut self, equations: &[u64], slot: usize, next_block: &[u32; BITS]) -> bool {
         self.added.clear();
         let mut redundant = 0;
@@ -85,6 +87,7 @@ impl Band {
                     break;
                 }
 
+                // Shift only the coefficients. The sum in the high half stays in place.
                 row = row >> 32 << 32 | u64::from(row as u32 >> zeros);
                 slot += zeros as usize;
             }
@@ -111,6 +114,8 @@ impl Band {
     /// Solves the rows from right to left, and writes the solution of each block to `columns`, with one word
     /// for each bit of a sum. `next_block` is the solution of the block after the segment.
     pub(super) fn solve<const BITS: usize>(&self, next_block: &[u32; BITS], columns: &mut [[u32; BITS]]) {
+        // For each bit of a sum, `window` holds the last 32 solved slots, with the latest in the lowest bit.
+        // A slot gets the value that makes the equation of its row hold, or 0 if it has no row.
         let mut window = *next_block;
         for (columns, rows) in columns.iter_mut().zip(self.rows.as_chunks::<WIDTH>().0).rev() {
             for row in rows.iter().rev() {
@@ -126,7 +131,7 @@ impl Band {
     }
 }
 
-/// Packs the bits of all columns, in order.
+/// Converts a sum from one byte for each of its `BITS` bits to an ordinary number.
 #[inline]
 fn pack<const BITS: usize>(spread: [u64; 2]) -> u64 {
     (0..BITS).fold(0, |packed, column| {

@@ -39,10 +39,12 @@ pub(super) const fn coefficients(mixed: u64) -> u32 {
     (mixed.wrapping_mul(0xD6E8_FEB8_6659_FD93) >> 32) as u32 | 1
 }
 
-/// One bit for each column, in a byte of its own; see [`LANES`].
+/// A sum with one byte for each column, whose lowest bit is the value. The first word has columns 0 to 7, and
+/// the second 8 to 15. [`LANES`] gives the order of the bytes in a word.
 pub(super) type Spread = [u64; 2];
 
-/// The byte that holds the bit of a column, for 8 columns.
+/// Column `c` of a `Spread` is in byte `LANES[c % 8]` of its word. The folding in `parity.rs` leaves the
+/// columns in this order.
 pub(super) const LANES: [u32; 8] = [0, 2, 4, 6, 1, 3, 5, 7];
 
 /// Returns the bits that the first `columns` of 8 columns have in one word of a [`Spread`].
@@ -57,7 +59,7 @@ const fn mask(columns: usize) -> u64 {
     mask
 }
 
-/// Returns bits that contain those of [`sum`].
+/// Returns the pseudo-random word from which [`sum`] takes its bits.
 #[inline]
 pub(super) const fn sums(mixed: u64) -> u64 {
     let product = mixed.wrapping_mul(0xA076_1D64_78BD_642F);

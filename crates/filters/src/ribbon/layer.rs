@@ -20,7 +20,8 @@ use crate::format;
 pub(super) struct Layer {
     /// The number of slots at which an equation can start.
     starts: u64,
-    /// Has one more block than keys can start in.
+    /// Word `block * bits + c` has column `c` of the 32 slots of `block`. One extra block follows the last in
+    /// which an equation can start.
     columns: Box<[u32]>,
     bumped: Box<[u8]>,
 }
@@ -138,7 +139,8 @@ impl Layer {
         let columns = &self.columns[block * BITS..][..2 * BITS];
         let row = coefficients(mixed);
 
-        // The coefficients span two blocks. `far` takes two shifts, because one by 32 bits would overflow.
+        // The coefficients span two blocks: `near` has those in the first, and `far` those in the second.
+        // `far` takes two shifts, because a single one would be by 32 bits if `offset` is 0, and overflow.
         let near = row << offset;
 
         let far = row >> 1 >> (WIDTH - 1 - offset);
@@ -149,7 +151,8 @@ impl Layer {
         }
     }
 
-    /// Prefetches the data that [`find`](Self::find) will read. Returns a value that depends on it.
+    /// Reads the ends of the data that [`find`](Self::find) will read, to bring it into the cache. The result
+    /// has no meaning. The caller must use it, so that the compiler keeps the reads.
     #[inline]
     pub(super) fn touch<const BITS: usize>(&self, mixed: u64) -> u32 {
         let start = start(mixed, self.starts) as usize;

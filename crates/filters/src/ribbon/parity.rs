@@ -36,14 +36,18 @@ pub(super) fn dot<const BITS: usize>(columns: &[u32], near: u32, far: u32) -> Sp
 /// Computes [`dot`] without vector instructions. It packs eight columns into one word while it folds them.
 #[inline(always)]
 fn scalar<const BITS: usize>(columns: &[u32], near: u32, far: u32) -> Spread {
-    /// XORs the two halves of each field. Stores the results for `low` in the lower halves, and those for
-    /// `high` in the upper halves.
+    /// Halves the width of the fields of two words, keeps their parities, and interleaves them in one word.
+    ///
+    /// A field has `2 * half` bits, and `lower` is the mask of the lower half of every field. The two halves
+    /// of each field are combined by exclusive or. The results for `low` go to the lower halves, and those
+    /// for `high` to the upper halves.
     const fn halve(low: u64, high: u64, half: u32, lower: u64) -> u64 {
         let swapped = (low >> half ^ high) & lower;
         low ^ high ^ swapped ^ swapped << half
     }
 
     let (first, second) = columns.split_at(BITS);
+    // `one`, `two`, `four` and `eight` each hold that many columns, in fields of 32, 32, 16 and 8 bits.
     let one = |column: usize| {
         if column < BITS {
             u64::from(first[column] & near ^ second[column] & far)
@@ -57,6 +61,7 @@ fn scalar<const BITS: usize>(columns: &[u32], near: u32, far: u32) -> Spread {
     for (index, found) in found.iter_mut().enumerate() {
         let four = |column: usize| halve(two(column), two(column + 1), 16, 0x0000_FFFF_0000_FFFF);
         let mut eight = halve(four(8 * index), four(8 * index + 4), 8, 0x00FF_00FF_00FF_00FF);
+        // Fold each byte into its lowest bit, which the mask in `found` keeps.
         eight ^= eight >> 4;
         eight ^= eight >> 2;
         eight ^= eight >> 1;
@@ -81,6 +86,7 @@ mod sse2 {
     #[inline]
     #[target_feature(enable = "sse2")]
     fn four(columns: &[u32], from: usize) -> __m128i {
+        // Near the end of the slice, load its last four columns, and shift the wanted ones down.
         let column = from.min(columns.len() - 4);
         let (Some(columns), missing) = (columns[column..].first_chunk::<4>(), from - column) else {
             return _mm_setzero_si128();
@@ -157,7 +163,8 @@ pub(super) mod avx2 {
 
     use super::super::equation::{LANES, sums};
 
-    /// For each number of four bits, whether its ones are odd, as the highest bit of a byte.
+    /// A shuffle table that maps a 4-bit number to its parity, in the highest bit of a byte. It is there
+    /// twice, once for each half of a vector.
     const IS_ODD: [u8; 32] = {
         let mut odd = [0; 32];
         let mut number = 0;
@@ -169,7 +176,8 @@ pub(super) mod avx2 {
         odd
     };
 
-    /// The byte of [`sums`] for each byte of a column. The highest bit selects none.
+    /// A shuffle table that moves the byte of [`sums`] for each column to the lowest byte of its 32-bit lane.
+    /// 0x80 sets a byte to zero.
     const SUM: [u8; 32] = {
         let mut bytes = [0x80; 32];
         let mut column = 0;
@@ -209,12 +217,15 @@ pub(super) mod avx2 {
         let sum = _mm256_shuffle_epi8(_mm256_set1_epi64x(sums(mixed) as i64), bytemuck::cast(SUM));
         let one: __m256i = _mm256_and_si256(_mm256_set1_epi32(1), exists);
         let ones = _mm256_xor_si256(selected, _mm256_and_si256(sum, one));
+        // Fold each byte into four bits, and look up their parity.
         let ones = _mm256_xor_si256(ones, _mm256_srli_epi16::<4>(ones));
         let odd = _mm256_shuffle_epi8(
             bytemuck::cast(IS_ODD),
             _mm256_and_si256(ones, _mm256_set1_epi8(15)),
         );
 
+        // `bytes` has the parity of each byte, four bits for each column. Fold these four into the lowest
+        // one.
         let bytes = _mm256_movemask_epi8(odd) as u32;
         let halves = bytes ^ bytes >> 2;
         (halves ^ halves >> 1) & 0x1111_1111 == 0

@@ -8,8 +8,8 @@ use backends::Result;
 use super::equation::{GROUP, start};
 use crate::format;
 
-/// The size of a segment. Solving takes about 30 bytes per slot, so the working memory of a segment fits in a
-/// cache.
+/// A segment has at least `2^SEGMENT_BITS` slots. Solving takes about 30 bytes per slot, so the working
+/// memory of a segment fits in a cache.
 const SEGMENT_BITS: u32 = 14;
 /// With more segments, distributing the equations would miss the cache and the TLB for each of them.
 const MAX_SEGMENTS: u64 = 2_048;
@@ -18,7 +18,7 @@ const MAX_SEGMENTS: u64 = 2_048;
 #[derive(Debug)]
 pub(crate) struct Segments {
     mixed: Box<[u64]>,
-    /// The end of each segment. The first one begins at 0.
+    /// The index in `mixed` at which each segment ends. The first one begins at 0.
     ends: Vec<usize>,
     /// A segment has `2^bits` slots.
     bits: u32,
@@ -69,7 +69,7 @@ impl Segments {
         self.ends.len()
     }
 
-    /// Returns the groups of segment `index`.
+    /// Returns the groups (of `GROUP` slots each) in segment `index`.
     pub(super) fn groups(&self, index: usize) -> Range<usize> {
         let size = (1 << self.bits) / GROUP;
         index * size..((index + 1) * size).min(self.starts as usize / GROUP)
@@ -105,6 +105,7 @@ impl Segments {
 #[derive(Debug, Default)]
 pub(super) struct SortedEquations {
     mixed: Vec<u64>,
+    /// For each slot, the index in `mixed` at which its equations end.
     ends: Vec<u32>,
 }
 

@@ -55,7 +55,8 @@ impl Vectors {
     }
 }
 
-/// Four lanes of a key: all bits set where the second word is selected, and the number of the bit.
+/// The positions of a key in four lanes. The first vector has all ones where a lane uses its second word. The
+/// second has the number of the bit in the word, counted from the highest bit.
 type LanePositions = (uint32x4_t, int32x4_t);
 
 #[inline]
@@ -77,7 +78,7 @@ fn lane_positions(hash: u64) -> [LanePositions; 2] {
     })
 }
 
-/// Returns the quarters of a line.
+/// Returns the 32-bit words of a line, four in each vector.
 #[inline(always)]
 fn load(line: &Line) -> [uint32x4_t; 4] {
     let (a, b, c, d): (uint32x4_t, uint32x4_t, uint32x4_t, uint32x4_t);
@@ -112,6 +113,7 @@ fn all_set(
 ) -> bool {
     let first = vshlq_u32(vbslq_u32(first_high, c, a), first);
     let second = vshlq_u32(vbslq_u32(second_high, d, b), second);
+    // The signed maximum is negative only if the highest bit is set in every lane.
     vmaxvq_s32(vreinterpretq_s32_u32(vandq_u32(first, second))) < 0
 }
 
@@ -141,6 +143,7 @@ fn set_all(lines: &mut Lines, hashes: &[u64]) -> u64 {
 
         let address: *mut u32 = line.0.as_ptr().cast_mut().cast();
         for (quarter, (is_high, bit)) in lane_positions.into_iter().enumerate() {
+            // A shift to the left by a negative count shifts to the right.
             let bit = vshlq_u32(vdupq_n_u32(1 << 31), vnegq_s32(bit));
             let low = vorrq_u32(words[quarter], vbicq_u32(bit, is_high));
             let high = vorrq_u32(words[quarter + 2], vandq_u32(bit, is_high));

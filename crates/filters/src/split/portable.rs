@@ -2,9 +2,9 @@
 //! This is the version without vector instructions. Stored filters depend on this mapping, so it must never
 //! change.
 //!
-//! Lane `i` of a line consists of its 32-bit words `i` and `i + 8`. A product of the low half of the hash,
-//! with a factor for each lane, selects the word by its highest bit, and the bit by the next five; the
-//! highest bit of the word is 0.
+//! Lane `i` of a line consists of its 32-bit words `i` and `i + 8`. The low half of the hash is multiplied by
+//! a factor for each lane. The highest bit of the product selects one of the two words. Its next five bits
+//! are the number of the bit in that word, counted from the highest bit.
 
 use crate::{
     lines::{Line, Lines, WORDS},
@@ -26,12 +26,14 @@ pub(super) const FACTORS: [u32; LANES] = [
     0x5C6B_FB31,
 ];
 
-/// Calls `each` with the word of 64 bits, and the bit in it, for every lane.
+/// Calls `each` for every lane, with the index of a 64-bit word of the line and the mask of the bit in it.
 #[inline(always)]
 pub(super) fn for_each_bit(hash: u64, mut each: impl FnMut(usize, u64)) {
     for (lane, factor) in FACTORS.into_iter().enumerate() {
         let product = (hash as u32).wrapping_mul(factor);
         let bit = 0x8000_0000 >> (product >> 26 & 31);
+        // A 64-bit word holds two 32-bit words: that of an even lane in its low half, and of an odd lane
+        // above.
         let word = (product >> 31) as usize * (WORDS / 2) + lane / 2;
         each(word, bit << (lane % 2 * 32));
     }
@@ -54,6 +56,7 @@ pub(super) fn contains_all(lines: &Lines, hashes: &[u64], found: &mut [bool]) {
     });
 }
 
+/// Sets the bits of all hashes, and returns the number of new keys.
 pub(super) fn set_all(lines: &mut Lines, hashes: &[u64]) -> u64 {
     let mut new = 0;
     lines.each(hashes, |line, hash| {

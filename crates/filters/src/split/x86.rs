@@ -21,7 +21,7 @@ use crate::lines::{Line, Lines};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Vectors(());
 
-/// A vector in one cache line, which loads faster than one in two.
+/// Aligns a vector so that it lies within one cache line, which makes it faster to load.
 #[repr(align(32))]
 struct Aligned([u32; LANES]);
 
@@ -68,6 +68,7 @@ impl Vectors {
             );
         }
 
+        // `set` has one bit for each of the eight lanes.
         set == 0xFF
     }
 
@@ -90,7 +91,8 @@ impl Vectors {
     }
 }
 
-/// The products of a hash, and the number of the bit in the selected word.
+/// Returns, for each lane, the product of the hash and the number of the bit in the selected word. Bits are
+/// counted from the highest one.
 #[inline]
 #[target_feature(enable = "avx2")]
 fn lane_positions(hash: u64) -> (__m256i, __m256i) {
@@ -149,6 +151,8 @@ fn all_set(low: __m256i, high: __m256i, products: __m256i, bits: __m256i) -> boo
     _mm256_movemask_ps(float(_mm256_sllv_epi32(_mm256_castps_si256(words), bits))) == 0xFF
 }
 
+/// Reinterprets a vector as floats, because AVX2 can select 32-bit lanes by their highest bit only for
+/// floats.
 #[inline]
 #[target_feature(enable = "avx2")]
 fn float(vector: __m256i) -> __m256 {
@@ -175,6 +179,7 @@ fn set_all(lines: &mut Lines, hashes: &[u64]) -> u64 {
         let [low, high] = load(line);
         new += u64::from(!all_set(low, high, products, bits));
 
+        // Turn the numbers of the bits into masks. `is_high` has all ones where a lane uses its second word.
         let bits = _mm256_srlv_epi32(_mm256_set1_epi32(i32::MIN), bits);
         let is_high = _mm256_srai_epi32::<31>(products);
 

@@ -251,6 +251,7 @@ async fn the_bound_holds_in_every_trailing_window(f: Fixture) {
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1_442_695_040_888_963_407);
 
+        // The last choice moves to the start of the next period.
         let step = [1, 500, 3_000, 20_000, 49_999, 100_000 - now % 100_000][(random >> 33) as usize % 6];
         let cost = 1 + (random >> 40) as u32 % 12;
         f.advance(Duration::from_micros(step)).await;

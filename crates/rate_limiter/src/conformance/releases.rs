@@ -1,4 +1,5 @@
-//! Releases with different limits of one name, during a rolling deployment.
+//! Cases for two releases of a service that use different limits of one name, as in a rolling deployment. A
+//! *part* of a limit is one quota with its algorithm.
 //!
 //! Each case gets a `Fixture`: a store with unused keys and a manual clock. `drain` takes tokens one by one
 //! until it is denied, and returns their number. `size` chooses a smaller figure for a slow store.
@@ -39,7 +40,8 @@ fn parse(text: &str) -> Limit {
     }
 }
 
-/// Both limits under one name: as this release stores them, and with the old one as release 0.1.0 does.
+/// Returns two ways in which `new` can follow `old` under one name, each as `(key, old limit, new limit)`. In
+/// the first, both limits are named. In the second, the old one is stored as release 0.1.0 stores it.
 fn deployments(old: &str, new: &str) -> [(String, Limit, Limit); 2] {
     // A limit whose name is derived from its parts has the format of 0.1.0, and its successor inherits the
     // name.
@@ -62,6 +64,7 @@ fn deployments(old: &str, new: &str) -> [(String, Limit, Limit); 2] {
 }
 
 async fn two_releases_admit_no_more_than_both_allow(f: Fixture) {
+    // `max` is the sum of what each limit admits alone.
     for (old, new, max) in [
         ("gcra 10/day", "gcra 10/day, gcra 1000/s", 20),
         ("gcra 10/day", "sliding-window-log 10/day", 20),
@@ -123,6 +126,7 @@ async fn parts_that_do_not_change_keep_their_state(f: Fixture) {
 }
 
 async fn a_changed_part_keeps_what_still_counts(f: Fixture) {
+    // `left` is what the new limit grants after 4 tokens were taken under the old one.
     for (old, new, left) in [
         ("gcra 10/day", "gcra 5/day", 3),
         ("gcra 10/day", "gcra 10/day burst 30", 26),
@@ -158,7 +162,8 @@ async fn a_named_limit_decides_as_an_unnamed_one(f: Fixture) {
     );
 }
 
-/// Makes the same random requests with a name and without one. The text of the limit is the key.
+/// Makes the same random requests with a name and without one, and compares the responses. `text` is both the
+/// limit and the key.
 async fn compare(f: &Fixture, text: &str, steps: u32) {
     let unnamed = parse(text);
     let named = parse(text).named("api");

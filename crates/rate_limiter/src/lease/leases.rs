@@ -3,6 +3,14 @@
 //! A lease is a batch of permits that this process has taken from a remote store, the source, and grants
 //! locally. At most one request for the next batch of a key is in progress; callers that find too few permits
 //! wait for it.
+//!
+//! A `Request` is what a caller asks for. Every other "request" here is one to the source, for a batch. It
+//! runs in a task (`permit_request.rs`), and passes through these calls:
+//!
+//! 1. `lookup` marks it as in progress, and returns its notifier.
+//! 2. `begin_request` chooses the size of the batch.
+//! 3. `finish_request` stores the permits, and wakes the callers. A dropped task calls `abandon_request`.
+//! 4. `end_request` tells `requests_ended` that nothing is left to give back.
 
 use std::{
     collections::HashMap,
@@ -45,6 +53,7 @@ type Shard = Mutex<HashMap<Box<[u8]>, Lease>>;
 
 /// The lease of a key. Times are microseconds on the clock of this process, except for `at`.
 struct Lease {
+    /// The permits that are left to grant.
     permits: u32,
     /// When the permits were taken, on the clock of the source.
     at: u64,
@@ -248,7 +257,7 @@ impl Leases {
         Ok((Lookup::InProgress(wait), is_new.then_some(notifier)))
     }
 
-    /// Begins a request: returns the rest of the previous batch, which has to be given back, and how many
+    /// Begins a request. Returns the rest of a lease that has ended, which has to be given back, and how many
     /// permits to take.
     pub(super) fn begin_request(
         &self,
@@ -289,8 +298,8 @@ impl Leases {
         (unused, lease.size.max(cost))
     }
 
-    /// Ends a request with its result. Returns `false` if there is no lease for it any more, because all have
-    /// ended.
+    /// Stores the result of a request, and wakes its waiters. Returns `false` if the store was closed in the
+    /// meantime; the caller must then give the permits back.
     pub(super) fn finish_request(
         &self,
         key: &[u8],
@@ -359,7 +368,8 @@ impl Leases {
         let _ = self.in_progress.subscribe().wait_for(|count| *count == 0).await;
     }
 
-    /// Returns `cost` permits to a lease that is still valid.
+    /// Adds `cost` permits back to the lease of `key`. Returns `false` if it has no lease that is still
+    /// valid.
     pub(super) fn put_back(&self, key: &[u8], now: u64, cost: u32) -> Result<bool> {
         if cost == 0 {
             return Err(Error::new(
@@ -389,7 +399,7 @@ impl Leases {
         counter.fetch_add(permits.into(), Ordering::Relaxed);
     }
 
-    /// Ends all leases.
+    /// Ends all leases, and returns the permits that have to be given back.
     pub(super) fn close(&self) -> Vec<UnusedPermits> {
         self.closed.store(true, Ordering::Relaxed);
         let mut all = Vec::new();

@@ -1,4 +1,5 @@
-//! A request to the source of permits, in a task of its own.
+//! A request for a batch of permits (tokens of a quota) to the remote store, the *source*. It runs in a task
+//! of its own, so that a caller that is dropped loses no permits.
 
 use std::sync::Arc;
 
@@ -15,8 +16,9 @@ use crate::Limit;
 pub(super) struct PermitRequest<S: PermitSource, C: Clock> {
     shared: Arc<Inner<S, C>>,
     key: Box<[u8]>,
-    /// The key of the lease.
+    /// The key of the lease: `key`, followed by the id of the limit.
     lease: Box<[u8]>,
+    /// Wakes the callers that wait for the batch. `None` once the source has responded.
     notifier: Option<RequestNotifier>,
 }
 

@@ -29,16 +29,17 @@ pub(crate) enum AnyState {
     Slots(Box<[Slot]>),
 }
 
-/// Parts with the same id and the same kind of state can share a state, whatever their tokens.
+/// Identifies a part (one quota) of a named limit across releases. Parts with the same id and the same kind
+/// of state can share a state, whatever their tokens.
 ///
-/// Others cannot: a rule takes a state that lasts much longer than its own for a clock that was set back, and
-/// shortens it.
+/// Parts with different ids cannot. If a state reaches much further into the future than a rule expects, the
+/// rule concludes that the clock was set back, and shortens it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PartId {
-    /// Microseconds.
+    /// The period of the quota, in microseconds.
     pub(crate) period: u64,
-    /// The periods in which a burst refills, rounded up, times 2^16; plus the number of earlier parts of the
-    /// limit that are alike.
+    /// `periods << 16 | index`. `periods` is the number of periods in which a burst refills, rounded up.
+    /// `index` counts the earlier parts of the limit with the same period, `periods` and kind of state.
     pub(crate) variant: u64,
 }
 
@@ -144,7 +145,8 @@ impl State for LimitState {
     }
 }
 
-/// The highest bits of a packed state, which distinguish a window from a bucket. Those of a bucket are below.
+/// The tag in the top four bits of a packed state, which marks a window or a counter. A bucket has no tag:
+/// all of its words are below `WINDOW`.
 #[derive(Clone, Copy)]
 pub(super) struct PackedKind(u64);
 

@@ -1,9 +1,13 @@
 //! The state of a named limit on a server, where releases with different limits meet.
 //! `redis/lua/get_named.lua` and `set_named.lua` mirror this.
 //!
-//! The state is a list of slots. A part uses the slot with its kind of state and its [`PartId`], and leaves
-//! all others as they are until they expire. So no release resets what another one has counted, and equal
-//! parts count together.
+//! A *part* is one quota of a limit, with its algorithm. The stored state is a list of *slots*, each the
+//! state of one part. A part uses the slot with its kind of state and its [`PartId`], and leaves all others
+//! as they are until they expire. So no release resets what another one has counted, and equal parts count
+//! together.
+//!
+//! Release 0.1.0 of this crate had no slots. It stored one state, or a list of states in the order of the
+//! parts.
 
 #![cfg_attr(
     not(all(feature = "postgres", feature = "redis")),
@@ -22,6 +26,7 @@ pub(crate) const UNNAMED: u64 = 0;
 const MAX_OTHERS: usize = 32;
 
 impl PartId {
+    /// The id of `part`, with an index of 0 in the low 16 bits of `variant`. `part_ids` sets that index.
     fn of(part: &Part) -> Self {
         // The burst as a multiple of the tokens of a period.
         let periods = part
@@ -39,6 +44,7 @@ impl PartId {
     /// Whether a part with this id could have written `state`: it does not reach further into the future than
     /// its own would.
     fn could_have_left(self, state: &AnyState, now: u64) -> bool {
+        // `variant >> 16` is the number of periods in which a burst refills. Allow one period more.
         let horizon = now.saturating_add(self.period.saturating_mul((self.variant >> 16) + 1));
         matches!(state, AnyState::Log(_)) || usage(state) <= horizon
     }
@@ -77,6 +83,7 @@ impl Limit {
 
     /// The ids of the parts, in their order.
     pub(crate) fn part_ids(&self) -> impl Iterator<Item = PartId> {
+        // All buckets have the same kind of state, and so count as one algorithm, `None`.
         let kind = |part: &Part| {
             (
                 PartId::of(part),
@@ -134,8 +141,8 @@ impl Limit {
         result
     }
 
-    /// The state of each part. One without a slot begins with a copy of the most used state that it could
-    /// have left itself.
+    /// The state of each part. A part without a slot inherits from the states that no part owns: of those
+    /// that it could have written itself, it copies the most restrictive one.
     fn states_in(&self, stored: &AnyState, now: u64) -> Vec<AnyState> {
         // `unowned` are the states that belong to no part of this limit: those of other releases.
         let (slots, unowned): (&[Slot], Vec<&AnyState>) = match stored {

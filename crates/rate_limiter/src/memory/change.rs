@@ -1,4 +1,8 @@
-//! Changes of a key's state. A thread repeats its change if another one comes first.
+//! The operations on a key's state in the store in memory. A thread repeats its operation if another thread
+//! changes the state first.
+//!
+//! A *packed* state is one 64-bit word, which is changed by compare-and-swap. A state is *ahead* if it looks
+//! as if it had been written after the time of the request.
 
 use std::cell::Cell;
 
@@ -61,7 +65,7 @@ pub(super) struct TakeUpTo<'a, R, C> {
     pub(super) rule: &'a R,
     pub(super) clock: &'a C,
     pub(super) max: u32,
-    /// The number of tokens that were requested in the end.
+    /// Receives the number of tokens that the last application tried to take.
     pub(super) taken: &'a Cell<u32>,
 }
 

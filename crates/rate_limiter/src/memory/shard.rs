@@ -24,8 +24,10 @@ const ENOUGH_SHARDS: usize = 256;
 
 /// The number of shards for `max_keys`, which is a power of two.
 pub(super) fn count_for(max_keys: usize) -> usize {
+    // Many shards reduce contention between cores, and small shards keep the pauses of rebuilds short.
     let for_cores = (max_keys / MIN_KEYS_PER_SHARD).clamp(1, ENOUGH_SHARDS);
     let for_pauses = max_keys.div_ceil(MAX_KEYS_PER_SHARD).next_power_of_two();
+    // `for_cores` is rounded down to a power of two.
     for_pauses.max((for_cores + 1).next_power_of_two() / 2)
 }
 
@@ -36,9 +38,9 @@ pub(super) struct Shard<S> {
     unpacked: HashTable<(Tag, S)>,
     /// Keys in the ring.
     in_ring: usize,
-    /// Slots of the ring that are not empty.
+    /// Slots of the ring that are not empty: keys, and the tombstones of removed ones.
     filled: usize,
-    /// The latest time at which a new key was added, in microseconds.
+    /// The time of the last attempt to add a key, in microseconds.
     latest: u64,
     crowded_out: u64,
     evicted: u64,
@@ -59,6 +61,7 @@ enum Keep<'a, R> {
     /// All keys, including those with a full quota, because their slots are not needed and they may be used
     /// again.
     All,
+    /// Only the keys that have not expired at this time.
     InUse(&'a RuleAt<'a, R>),
 }
 
@@ -108,7 +111,7 @@ impl<S: State> Shard<S> {
         }
     }
 
-    /// The latest time at which a new key was added, in microseconds.
+    /// The time of the last attempt to add a key, in microseconds.
     pub(super) const fn latest(&self) -> u64 {
         self.latest
     }
@@ -128,6 +131,7 @@ impl<S: State> Shard<S> {
         if let Some(slot) = ring.find(tag) {
             if let Some(changed) = slot.change(tag, change, None) {
                 if changed.expires_sooner {
+                    // The new expiry is not known here, so use the earliest possible one.
                     context.lower_next_expiry(0);
                 }
                 return Ok(changed.result);
@@ -186,6 +190,8 @@ impl<S: State> Shard<S> {
         tag: Tag,
         word: u64,
     ) -> bool {
+        // The shard may have more keys, but its ring is too full. A rebuild drops the tombstones, and grows
+        // it.
         if self.keys() < context.shard_capacity && !context.ring().has_capacity(self.filled) {
             self.rebuild(context, &Keep::All::<R>);
         }
@@ -197,7 +203,8 @@ impl<S: State> Shard<S> {
         true
     }
 
-    /// Puts a key into the ring. In a full shard, it can only replace an expired key on its probe sequence.
+    /// Puts a key into the ring, and returns whether that was possible. In a full shard, it can only replace
+    /// an expired key on its probe sequence.
     fn put(&mut self, context: &Context<'_>, now: u64, tag: Tag, word: u64) -> bool {
         let ring = context.ring();
         let has_capacity = self.keys() < context.shard_capacity;
@@ -268,7 +275,7 @@ impl<S: State> Shard<S> {
 
     /// Whether the clock was set back since the last new key.
     const fn was_set_back(&self, now: u64) -> bool {
-        /// Differences between concurrent threads are smaller.
+        /// One second. The readings of concurrent threads differ by less.
         const SET_BACK: u64 = 1_000_000;
         self.latest > now.saturating_add(SET_BACK)
     }
@@ -312,7 +319,7 @@ impl<S: State> Shard<S> {
         self.filled = rebuild_buffer.len();
         self.evicted += (before - self.keys()) as u64;
 
-        // Set before any thread can make a key fresh earlier.
+        // Store this before the keys are visible again. From then on, other threads may lower it.
         context.next_expiry.store(earliest_expiry, Ordering::Relaxed);
         context.slots.fill(context.shard, &rebuild_buffer);
     }

@@ -10,6 +10,13 @@
 //! `BUSY` is the only one of that key.
 //!
 //! A tag is the hash of a key. A word is its state, packed into 63 bits.
+//!
+//! One allocation has room for a ring of every size (8, 16, 32 slots and so on) for every shard. A shard uses
+//! one of its rings at a time. With two shards, A and B:
+//!
+//! ```text
+//! | A: 8 | B: 8 | A: 16 | B: 16 | A: 32 | B: 32 | ...
+//! ```
 
 use super::change::Change;
 use crate::{
@@ -72,10 +79,12 @@ pub(super) struct Changed<T> {
 }
 
 impl Slot {
-    /// Changes the state, if the slot belongs to `tag` and the new state fits in a word.
+    /// Changes the state. Returns `None` if the slot no longer belongs to `tag`, or the new state does not
+    /// fit in a word.
     ///
-    /// Fails if the state is ahead of `now`. If `now` is `None`, the clock is read after the state: a state
-    /// that is still ahead shows that the clock was set back.
+    /// With `Some(now)`, it also returns `None` if the state is *ahead*: it looks as if it had been written
+    /// after `now`. With `None`, the clock is read after the state. A state that is still ahead then shows
+    /// that the clock was set back, and the rule corrects it.
     #[inline(always)]
     pub(super) fn change<R: Rule, T: Change<R>>(
         &self,
@@ -123,7 +132,8 @@ impl Slot {
         }
     }
 
-    /// Removes the key if its quota is full at `now`. Needs the lock.
+    /// Marks the word as `BUSY` if the key's quota is full at `now`, and returns whether it did. Needs the
+    /// lock.
     fn evict<S: State>(&self, now: u64) -> bool {
         let word = self.word.load(Ordering::Acquire);
         S::packed_fresh_at(word & !GENERATION) <= now
@@ -133,7 +143,8 @@ impl Slot {
                 .is_ok()
     }
 
-    /// Removes the key, and returns its word. Needs the lock.
+    /// Marks the word as `BUSY`, so that no other thread changes it, and returns its last value. Needs the
+    /// lock.
     fn take_word(&self) -> u64 {
         self.word.fetch_or(BUSY, Ordering::AcqRel) & !GENERATION
     }
@@ -143,8 +154,9 @@ impl Slot {
 #[derive(Debug)]
 pub(super) struct Slots {
     all: Box<[Slot]>,
+    /// The size of the largest ring.
     per_shard: usize,
-    /// The start of each shard's ring, times 64, plus the binary logarithm of its size.
+    /// The current ring of each shard, as `start << 6 | log2(len)`, so that one load reads both.
     rings: Box<[AtomicU64]>,
 }
 
@@ -177,7 +189,8 @@ const fn fits(keys: usize, slots: usize) -> bool {
     keys * 3 <= slots * 2
 }
 
-/// The start of the rings of `len` slots, behind all smaller ones.
+/// The index at which the rings of `len` slots begin. The smaller rings before them take
+/// `8 + 16 + ... + len / 2` slots for each shard, which is `len - 8`.
 #[inline]
 const fn start_of(shards: usize, len: usize) -> usize {
     shards * (len - SMALLEST_RING)
@@ -192,6 +205,7 @@ impl Slots {
             per_shard *= 2;
         }
 
+        // The largest rings end where those of twice their size would begin.
         #[cfg(not(patterns_loom))]
         let all = bytemuck::allocation::try_zeroed_slice_box(start_of(shards, 2 * per_shard)).ok()?;
         #[cfg(patterns_loom)]
@@ -248,8 +262,8 @@ impl Slots {
         }
     }
 
-    /// Fills the empty ring of `shard` with `keys`, and leaves space for as many again if possible. Needs the
-    /// lock.
+    /// Fills the empty ring of `shard` with `keys`. It first moves to a larger ring if that is needed, and
+    /// possible, to leave space for half as many keys again. Needs the lock.
     pub(super) fn fill(&self, shard: usize, keys: &[(Tag, u64)]) {
         let mut len = self.ring(shard).len();
         while len < self.per_shard && !fits(keys.len() * 3 / 2, len) {

@@ -113,6 +113,7 @@ impl Client {
             .map(|reply| parse(&reply?, script::parse_response))
             .collect();
 
+        // The indices ascend, so each insertion restores the position of its request.
         for (index, error) in invalid {
             results.insert(index, Err(error));
         }
@@ -132,7 +133,8 @@ impl Client {
         let mut replies = connection.send("acquire", batch).await;
 
         // How many requests carry the text of the script in the next round. A single server gets it with the
-        // first request, because a proxy may close the connection at `SCRIPT LOAD`.
+        // first request, because a proxy may close the connection at `SCRIPT LOAD`. A cluster starts with 0,
+        // and gets `SCRIPT LOAD` instead.
         let mut with_text = usize::from(!self.is_cluster);
         loop {
             let unknown = unknown_script_indices(&replies);
@@ -176,7 +178,8 @@ impl Client {
         };
 
         if limit.name() != 0 {
-            // The tens of the first argument let the script find the key that the limit had without a name.
+            // The first argument is the operation, from 1 to 4. Its higher digits carry the length of the
+            // prefix plus 1, from which the script derives the key that the limit had without a name.
             arguments[0] += 10 * (self.prefix.len() as u64 + 1);
         }
         Ok(arguments)
@@ -184,14 +187,19 @@ impl Client {
 
     /// The key in Redis under which the state of `key` is stored.
     pub(super) fn redis_key(&self, key: &[u8], limit: &Limit) -> Vec<u8> {
+        // The braces, 16 digits and `+` take 19 bytes.
         let mut out = Vec::with_capacity(2 * self.prefix.len() + key.len() + 19);
         self.write_redis_key(&mut out, key, limit);
         out
     }
 
-    /// Writes `rl:{rl:alice}`, followed by the name of the limit in hexadecimal digits, and by `+` if its
-    /// state [has slots](Limit::has_slots). Without a name it writes `rl:alice`, which is the format of
-    /// releases without named limits. The braces keep all of them on one node of a cluster.
+    /// Replaces `out` by the Redis key. For the prefix `rl:` and the key `alice`, that is:
+    ///
+    /// - `rl:alice` for a limit without a name, as in releases without named limits;
+    /// - `rl:{rl:alice}NAME` for a named one, where `NAME` is the hash of the name in 16 hexadecimal digits;
+    /// - `rl:{rl:alice}NAME+` if its state [has slots](Limit::has_slots): a list with an id for each quota.
+    ///
+    /// The braces keep all three on one node of a cluster.
     pub(super) fn write_redis_key(&self, out: &mut Vec<u8>, key: &[u8], limit: &Limit) {
         out.clear();
         out.extend_from_slice(&self.prefix);

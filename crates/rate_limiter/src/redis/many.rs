@@ -51,7 +51,8 @@ pub(super) async fn decide(
         let end = results.len() + call.len();
         push_results(&mut results, call, reply);
 
-        // Placeholders, which are replaced below.
+        // Keys from the first refused one on have no result yet. They get placeholders, which are replaced
+        // below.
         undecided.extend(results.len()..end);
         results.resize_with(end, || Err(unexpected_reply()));
     }

@@ -2,6 +2,9 @@
 //!
 //! Such a proxy sends a script to the server of its first key. The other keys would get a second state there,
 //! and so a second quota.
+//!
+//! A *probe* writes some random keys one by one, and then lets one script delete them. Only on a single
+//! server does the script find them all.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -12,13 +15,15 @@ use backends::redis_1::{Batch, KeyedCommand, RedisConnection, Reply};
 use clock::{Clock as _, WallClock};
 use parking_lot::Mutex;
 
-/// The number of keys of a probe. Over two servers, all of them are on one in one of 2^31 probes.
+/// The number of keys of a probe. With two servers, all of them land on the same one with a probability of
+/// 2^-31.
 const KEYS: usize = 32;
 /// When the keys expire that the script did not reach, in milliseconds.
 const TTL: u64 = 10_000;
 /// How long a result is used, in microseconds. A proxy may get more servers.
 const INTERVAL: u64 = 60_000_000;
 
+/// Deletes its keys, and returns how many of them existed.
 const COUNT_KEYS: &str = "return { redis.call('DEL', unpack(KEYS)) }";
 
 /// Remembers the result of the latest probe.

@@ -40,7 +40,7 @@ pub const DAMAGED: &str = "RLCORRUPT";
 
 /// Numbers from here on are not exact in Lua.
 const EXACT: u64 = 1 << 53;
-/// More tokens in a window could exceed that limit when a cost is added.
+/// The maximum number of tokens in a window. With more, adding a cost could exceed `EXACT`.
 const MAX_TOKENS: u64 = 1 << 52;
 /// The state has one byte for the number of parts.
 const MAX_PARTS: usize = 255;
@@ -81,7 +81,7 @@ macro_rules! one {
     };
 }
 
-/// Wraps the file of an algorithm in a function, for limits of several parts.
+/// Wraps the file of an algorithm in a Lua function of the same name, for limits of several parts (quotas).
 macro_rules! function {
     ($file:literal) => {
         concat!(
@@ -107,15 +107,17 @@ macro_rules! functions {
     };
 }
 
-/// Builds a script for any number of parts, from the number of arguments in the id of a part, and the files
-/// around the algorithms.
+/// Builds a script for any number of parts. `$id_args` is the number of arguments that identify a part: 2 for
+/// a named limit, and otherwise 0. The two lists name the files before and after the functions of the
+/// algorithms.
 macro_rules! parts {
     ($id_args:literal, $($before:literal)+, $($after:literal)+) => {
         concat!(lua!("prelude" $($before)+), "local id_args = ", $id_args, "\n", functions!(), lua!($($after)+))
     };
 }
 
-/// The scripts for a limit with slots, for one key and for many.
+/// The scripts for a named limit, for one key and for many. They keep a *slot* for each part: its state,
+/// together with its `PartId`.
 const NAMED: [&str; 2] = [
     concat!(
         parts!("2", "log_entries", "one_named" "set" "reply"),
@@ -241,8 +243,8 @@ pub fn arguments(limit: &Limit, operation: Operation, now: Option<u64>) -> Resul
     arguments_with_ids(limit, operation, now, iter::empty())
 }
 
-/// The numbers in `ARGV` with the id of each part behind its own, as the scripts for a limit with slots need
-/// them.
+/// The numbers in `ARGV`. Each of `ids` follows the numbers of its part, as the scripts for a named limit
+/// need.
 pub(super) fn arguments_with_ids(
     limit: &Limit,
     operation: Operation,
@@ -253,6 +255,7 @@ pub(super) fn arguments_with_ids(
         Operation::Ask(TokenRequest::Take(cost)) => (1, cost, 0),
         Operation::Ask(TokenRequest::TakeUpTo(cost)) => (2, cost, 0),
         Operation::Ask(TokenRequest::Peek(cost)) => (3, cost, 0),
+        // The cap keeps the time exact in Lua.
         Operation::Refund { cost, taken_at } => (4, cost, taken_at.min(MAX_TOKENS)),
     };
 
@@ -268,6 +271,7 @@ pub(super) fn arguments_with_ids(
         )));
     }
 
+    // A part has at most 8 arguments: its code, five numbers, and two for its id.
     let mut arguments = Vec::with_capacity(4 + 8 * parts.len());
     arguments.extend([op, u64::from(cost), now.unwrap_or(0), taken_at]);
 
@@ -301,8 +305,8 @@ pub(super) fn arguments_with_ids(
     Ok(arguments)
 }
 
-/// Whether the ticks until a bucket is full, plus the largest difference between concurrent calls, stay
-/// exact.
+/// Whether the ticks until a bucket is full, plus one period, stay below 2^53. Concurrent calls may put a
+/// state ahead by up to that period.
 fn is_exact_in_lua([burst, scale, inflow, _, period]: [u64; 5]) -> bool {
     (burst * scale).div_ceil(inflow) + period < EXACT
 }
@@ -350,6 +354,7 @@ pub fn parse_response(reply: &[i64]) -> Result<Response> {
 ///
 /// [`Corrupt`](crate::ErrorKind::Corrupt) if no script of this release replies like this.
 pub fn parse_responses(reply: &[i64]) -> Result<Vec<Response>> {
+    // The reply begins with the time, which all keys share. Each key then has 5 numbers for a grant, or else 2.
     let Some((&at, mut rest)) = reply.split_first() else {
         return Err(unexpected_reply(reply));
     };

@@ -31,6 +31,7 @@ pub(super) struct Counters {
     never_fits: AtomicU64,
     no_key: AtomicU64,
     store_failed: AtomicU64,
+    /// The time of the last warning, in microseconds.
     warned_at: AtomicU64,
 }
 
@@ -72,6 +73,7 @@ impl Counters {
             return;
         }
 
+        // The caller counts the current request only after this call.
         let requests = self.read().store_failed + 1;
         tracing::warn!(%error, requests, "the store of a rate limit fails: requests {effect}");
     }

@@ -65,7 +65,7 @@ pub(super) fn check_name(name: &str) -> Result<()> {
 }
 
 impl Policies {
-    /// `name` must have been checked.
+    /// Prepares the policies of `limit`. `name` must have passed `check_name`.
     pub(super) fn new(name: &str, unit: QuotaUnit, limit: &Limit) -> Self {
         let has_one_part = limit.parts().len() == 1;
         let mut header = String::new();
@@ -159,10 +159,11 @@ impl Policies {
     }
 }
 
-/// The slowest part that can have `remaining` tokens. The figures hold for each part, as they are the minimum
-/// of all, and a store does not report which part they come from.
+/// Guesses which policy `remaining` and `reset_micros` describe, because a store reports only the combined
+/// figures of all parts. It chooses the slowest policy that is consistent with them.
 fn strictest(policies: &[Policy], remaining: u64, reset_micros: u64) -> &Policy {
     let is_candidate = |policy: &&Policy| {
+        // A bucket lacks more than this many tokens, which must be able to flow in before the reset.
         let missing = policy.burst.saturating_sub(remaining).saturating_sub(1);
         let fits = policy.is_windowed || policy.time_for(missing) <= reset_micros;
         policy.burst >= remaining && fits
@@ -176,8 +177,9 @@ fn strictest(policies: &[Policy], remaining: u64, reset_micros: u64) -> &Policy 
 }
 
 impl Policy {
-    /// The effective window `t`: the time in which `remaining` tokens flow in. A client that spreads its
-    /// requests over this time keeps to the rate.
+    /// The parameter `t`, in seconds: the time in which `remaining` tokens flow in. A client that spreads its
+    /// requests over this time keeps to the rate. For a windowed algorithm, it lasts at least until the
+    /// reset.
     #[inline]
     fn window(&self, remaining: u64, reset_micros: u64) -> u64 {
         let paced = self.time_for(remaining.max(1));
@@ -202,7 +204,7 @@ impl Policy {
         }
     }
 
-    /// The maximum time that a request of this cost may have to wait.
+    /// The maximum time in microseconds that a request of this cost may have to wait.
     fn max_wait(&self, cost: u32) -> u64 {
         if self.is_windowed {
             self.period_micros
@@ -295,7 +297,7 @@ fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos().div_ceil(1_000)).unwrap_or(u64::MAX)
 }
 
-/// The bytes are always ASCII. The fallback is an empty list, which is valid as well.
+/// Converts a field, which is always printable ASCII. Invalid bytes would give an empty list, which is valid.
 #[inline]
 fn header_value(bytes: &[u8]) -> HeaderValue {
     HeaderValue::from_bytes(bytes).unwrap_or_else(|_| HeaderValue::from_static(""))

@@ -18,7 +18,8 @@ pub(super) enum Field {
     Forwarded,
 }
 
-/// Each hop from the right; `None` for one that cannot be parsed.
+/// The addresses in the header `field`, from the nearest proxy backwards. An item is `None` if it cannot be
+/// parsed.
 pub(super) fn hops(headers: &HeaderMap, field: Field) -> impl Iterator<Item = Option<IpAddr>> {
     let (name, parse): (_, fn(&str) -> Option<IpAddr>) = match field {
         Field::XForwardedFor => (HeaderName::from_static("x-forwarded-for"), node),
@@ -32,8 +33,8 @@ pub(super) fn hops(headers: &HeaderMap, field: Field) -> impl Iterator<Item = Op
     elements.map(move |element| parse(str::from_utf8(element?).ok()?.trim_matches([' ', '\t'])))
 }
 
-/// Splits a list at its commas, except for those in quoted strings. An element with unbalanced quotes is
-/// `None`, and the last one.
+/// Splits a list at its commas, except for those in quoted strings, and yields the elements from right to
+/// left. Unbalanced quotes yield `None`, and end the iteration.
 struct ElementsFromRight<'a> {
     rest: Option<&'a [u8]>,
 }
@@ -87,6 +88,7 @@ fn forwarded_for(element: &str) -> Option<IpAddr> {
         }
 
         if found.is_some() {
+            // A second `for` makes the element ambiguous.
             return None;
         }
 

@@ -42,7 +42,8 @@ pub struct Plan(Arc<Inner>);
 struct Inner {
     name: String,
     limit: Limit,
-    /// The fields for each unit, which only the layer knows.
+    /// The header fields for each `QuotaUnit`. They are built on first use, because only the layer knows the
+    /// unit.
     in_requests: OnceLock<Policies>,
     in_bytes: OnceLock<Policies>,
 }

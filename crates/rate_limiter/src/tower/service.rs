@@ -211,6 +211,7 @@ impl<L, F, R> Inner<L, F, R> {
         };
 
         Verdict::Refuse(match decided {
+            // Not reached: `verdict` handles grants itself.
             Ok(Decision::Allowed { delay, .. }) => {
                 return Verdict::Pass {
                     delay,
@@ -225,7 +226,7 @@ impl<L, F, R> Inner<L, F, R> {
                 };
                 let mut response = self.refuse(&denial, fields(Some(exceeded.field)));
 
-                // Not before the end of the effective window.
+                // `Retry-After` equals the parameter `t` of `RateLimit`, unless `on_denied` has set it.
                 response
                     .headers_mut()
                     .entry(RETRY_AFTER)
