@@ -2,6 +2,18 @@
 //!
 //! A stored command consists of a byte for the version, a byte for its kind, the name of the board, the time,
 //! and the arguments of its kind. A release refuses kinds that it does not know; 0.1.0 knows the first four.
+//!
+//! | kind | arguments |
+//! |---|---|
+//! | `SAVE` | the settings and options |
+//! | `REMOVE` | none |
+//! | `REPORT` | a byte that says whether a request id follows, that id, then the entries up to the end |
+//! | `REPORT_WITH_DECIMALS` | a byte for the decimals, then as for `REPORT` |
+//! | `REMOVE_PARTICIPANT` | the id |
+//! | `REMOVE_SEASON` | the season |
+//! | `REMOVE_PARTICIPANT_FROM` | the id, then the season unless all are meant |
+//!
+//! `codec.rs` describes the bytes of numbers, texts and settings.
 
 use clock::Time;
 

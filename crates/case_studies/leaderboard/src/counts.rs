@@ -1,5 +1,8 @@
 //! Counts the participants with more than a given number of points: a counter for each number of points, and
 //! sums over blocks of these counters.
+//!
+//! There are three *levels*. Counter `i` of level 0 has the participants with `i` points. Counter `i` of each
+//! higher level is the sum of *block* `i` of the level below, which is 256 counters.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -28,7 +31,8 @@ impl Counts {
         })
     }
 
-    /// Moves a participant from `from` points to `to` points; zero means none.
+    /// Moves a participant from `from` points to `to` points. If `from` is zero, the participant was not
+    /// counted yet.
     pub(super) fn change(&self, from: u32, to: u32) {
         for (depth, level) in (0..).zip(&self.levels) {
             let from_block = from >> (BLOCK_BITS * depth);
@@ -65,7 +69,7 @@ impl Counts {
             from = end >> BLOCK_BITS;
         }
 
-        // A concurrent change can make the sum negative.
+        // Changes of one participant may be applied out of order, so the sum can be negative for a moment.
         u64::try_from(sum.cast_signed()).unwrap_or(0)
     }
 }

@@ -3,6 +3,9 @@
 //! Each command is appended to the table `leaderboard_journal`, and then applied to the [`State`] in memory.
 //! When the journal is long, a *checkpoint* saves the changed parts of the state in `leaderboard_parts`, and
 //! truncates the journal. A start loads the parts, and replays the journal.
+//!
+//! A *part* is the settings of a board, under season 0, or the table of one of its seasons. It is stored as
+//! numbered blocks. Commands are numbered by their rows in the journal.
 
 use std::{
     collections::VecDeque,
@@ -51,6 +54,7 @@ struct Inner {
     state: Mutex<State>,
     /// Commands that were written, and perhaps not committed. They are in the order of their numbers.
     pending: Mutex<VecDeque<PendingCommand>>,
+    /// The size of the commands that no checkpoint covers yet.
     journal_bytes: AtomicU64,
     /// The number of the last command in the checkpoint; 0 for the one that was loaded. Locked while a
     /// checkpoint is made.
@@ -164,15 +168,16 @@ impl Journal for DiskStore {
         let bytes = command.len() as u64;
         let outcome_slot = Arc::clone(&outcome);
 
-        // The task that wakes first applies all commands up to its own, so the outcome may come from another
-        // one.
+        // The command joins `pending` within its transaction, so `pending` has the order of the journal.
+        // After the commit, callers wake in any order, and each applies all commands up to its own. So
+        // another caller may be the one that fills `outcome`.
         let write = move |connection: &Connection| {
             let sql = "INSERT INTO leaderboard_journal (command) VALUES (?1)";
             connection.prepare_cached(sql)?.execute([&*command])?;
             let number = connection.last_insert_rowid().cast_unsigned();
             let mut pending = inner.pending.lock();
 
-            // The numbers of a transaction that has failed are assigned again.
+            // SQLite assigns the numbers of a failed transaction again, so its commands are dropped here.
             while pending.back().is_some_and(|last| last.number >= number) {
                 pending.pop_back();
             }
@@ -195,6 +200,7 @@ impl Journal for DiskStore {
             tokio::spawn(async move { inner.checkpoint().await });
         }
 
+        // `apply` has set the outcome and dropped the other reference to it.
         let lost = || Error::new(ErrorKind::Corrupt, "disk", op, "the command was not applied");
         Arc::into_inner(outcome)
             .and_then(OnceLock::into_inner)
@@ -218,6 +224,7 @@ impl Journal for DiskStore {
 backends::impl_debug!(DiskStore { disk: 0.disk });
 
 /// Loads the checkpoint and replays the journal. Returns the state, and the length of the journal in bytes.
+/// The outer error is that of SQLite; the inner one says that a stored value is damaged.
 fn load(connection: &Connection) -> rusqlite::Result<Result<(State, u64)>> {
     let mut state = State::default();
     let mut bytes = 0;
@@ -248,6 +255,7 @@ fn load(connection: &Connection) -> rusqlite::Result<Result<(State, u64)>> {
     Ok(Ok((state, bytes)))
 }
 
+/// Stores the state after the command with the number `last`, and deletes the journal up to that command.
 fn write_checkpoint(
     connection: &Connection,
     last: u64,

@@ -244,8 +244,11 @@ impl Inner {
                 return Ok(());
             }
 
-            // Records are deleted only after a complete snapshot. If the gap was known before the request for
-            // the end, the snapshot precedes that end.
+            // There is a gap: records were deleted before this process read them, and no snapshot has made up
+            // for that yet. Records are deleted only after a complete snapshot. So if the gap was known
+            // before `end` was requested, that snapshot would have been read by now, and the records are
+            // lost. For a newer gap, the loop asks for the end again. After `fail`, the next pass returns the
+            // error.
             if current.gap == before.gap {
                 self.fail(format!("records of the topic {} have been deleted", self.topic));
             }

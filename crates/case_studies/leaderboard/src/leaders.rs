@@ -6,7 +6,8 @@ use parking_lot::Mutex;
 
 use super::Score;
 
-/// The list is exact: points never decrease, so only a report of their own brings participants into it.
+/// The best `max_len` scores. The list is exact without a look at the other participants: points never
+/// decrease, so a participant can only enter it by a report of their own.
 #[derive(Debug)]
 pub(super) struct Leaders {
     max_len: usize,

@@ -3,6 +3,9 @@
 //!
 //! They differ only in how they keep commands, which is their [`Journal`]. This file makes a [`Store`] of
 //! every journal: a change becomes a command, and a read goes to the [`State`].
+//!
+//! The commands that remove a board, a season, or a participant from given seasons do not depend on the time,
+//! and pass `Time::default()`.
 
 use std::{
     fmt,

@@ -104,6 +104,7 @@ impl Leaderboard {
             return Ok(false);
         }
 
+        // Another thread may have raised the points since the load.
         let before = points.fetch_max(score.points, Ordering::Relaxed);
         if before >= score.points {
             return Ok(false);

@@ -53,9 +53,11 @@ impl Ranking {
 /// Gives consecutive rows their places and ranks.
 pub(crate) struct Numbering {
     ties: Ties,
-    /// The place, the rank and the merit of the previous row. Before the first row, `rank` is that row's.
+    /// The place of the previous row.
     place: u64,
+    /// The rank of the previous row. Before the first row, the rank that this one has if ties are shared.
     rank: u64,
+    /// The merit of the previous row; `None` before the first.
     merit: Option<i64>,
 }
 

@@ -194,6 +194,7 @@ impl Board for RedisBoard {
         };
 
         let mut command = KeyedCommand::new(["ZCOUNT"]);
+        // The parenthesis excludes the bound, so this counts those with more points.
         command.arg(format!("({points}")).arg("+inf");
         let above = self.send_to_all_parts("standing", &command).await?;
         Ok(Some(Standing {
@@ -247,7 +248,8 @@ fn parse_number(text: &[u8]) -> Option<u32> {
     str::from_utf8(text).ok()?.parse().ok()
 }
 
-/// The first number whose hash slot lies in this part of all slots.
+/// The hash tag of a part. The hash slots are divided into `CLUSTER_PARTS` equal ranges, and this is the
+/// first number whose slot lies in the range with the index `part`.
 fn hash_tag(part: u32) -> u32 {
     let is_in_part =
         |tag: &u32| u32::from(hash_slot(tag.to_string().as_bytes())) * CLUSTER_PARTS / HASH_SLOTS == part;

@@ -72,6 +72,7 @@ impl Requests {
         self.by_time.push_back((now, id));
     }
 
+    /// Writes the number of requests, then the time and the two hashes of each, the oldest first.
     pub(super) fn write(&self, writer: &mut Writer) {
         writer.number(self.by_time.len() as u64);
 

@@ -47,6 +47,7 @@ pub async fn search(
         after += page.len() as u64;
 
         for row in page.into_iter().filter(|row| is_match(row, &text)) {
+            // This match is one too many, so the next call has to begin with it.
             if rows.len() == max {
                 return Ok(Matches {
                     rows,

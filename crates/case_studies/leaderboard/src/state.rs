@@ -29,7 +29,8 @@ const BLOCK_BYTES: usize = 8 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct State {
     boards: BTreeMap<Box<str>, Board>,
-    /// What was removed and may still be saved, each with the number of the command that removed it.
+    /// Boards and seasons that were removed here, and that a store may still have saved. Each has the number
+    /// of the command that removed it.
     removals: BTreeMap<Removal, u64>,
     last_command: u64,
 }
@@ -44,6 +45,7 @@ struct Board {
     seasons: BTreeMap<u32, SeasonTable>,
 }
 
+/// The table of a season, with the number of the command that changed it last.
 #[derive(Debug)]
 struct SeasonTable {
     table: Table,
@@ -211,6 +213,7 @@ impl State {
         }
 
         let board = self.boards.get_mut(board).ok_or_else(corrupt)?;
+        // Command 0 stands for what was restored, which need not be saved again.
         let table = board.table_to_change(season, 0);
         for entry in entries(block) {
             // Each participant occurs once, so every scoring gives the same total.

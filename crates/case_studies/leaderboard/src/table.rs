@@ -3,6 +3,9 @@
 //! Participants are sorted by their *merit*: the points, negated if the lowest points win. A report only
 //! stores the merit and marks the participant as *moved*. The next read brings the order up to date, so a
 //! participant who gets points many times in between is sorted in once.
+//!
+//! The order consists of *keys*, each a merit and the index of a participant. Between equal merits, either
+//! the ids decide or the *arrivals*: who reached that merit first.
 
 use std::{cmp::Ordering, hash::BuildHasher, mem};
 
@@ -121,6 +124,8 @@ impl Table {
         let Some(first) = keys.peek() else {
             return Vec::new();
         };
+        // The first row may share its rank with rows before it, so that rank depends on those with more
+        // merit.
         let better = self.order.count_ahead(|other| other.merit > first.merit);
         let mut numbering = self.ranking.numbering(offset, better as u64);
 
@@ -257,6 +262,8 @@ impl Table {
         self.order = order;
     }
 
+    /// Builds a new order from the keys of `old` that are still valid, and new keys for those who have
+    /// `moved`.
     fn sort_all(&mut self, old: &Order<Key>, moved: &[u32]) -> Order<Key> {
         // The keys that stay are in order, which the sort makes use of.
         let mut keys: Vec<Key> = old
@@ -269,6 +276,8 @@ impl Table {
         Order::new(&keys)
     }
 
+    /// Removes the old key of a participant from `order`, and inserts the new one. The old key must go first:
+    /// it can only be found while the arrival by which it was sorted is unchanged.
     fn move_one(&mut self, order: &mut Order<Key>, index: u32) {
         let old = Key {
             merit: self.participants[index as usize].sorted_merit,

@@ -1,4 +1,8 @@
 //! Accepts notifications, and runs the workers that send them.
+//!
+//! A notification becomes one *message* for each of its channels. Messages wait in a `Queue`. Workers take
+//! them from there, and hand them to *providers*, such as a mail server. A *digest* merges several
+//! notifications, its *items*, into one.
 
 use std::{borrow::Cow, sync::Arc, time::Duration};
 
@@ -182,7 +186,8 @@ impl Center {
             return Err(Error::new(ErrorKind::Closed, "notification", "test", text));
         }
 
-        // The test acts as one more worker, so that an opt-out waits for it, too.
+        // A worker is inside its *gate* from checking the opt-outs until it has handed a message over, and an
+        // opt-out waits for all gates. The test takes a gate like one more worker.
         let Some(gate) = ReservedGate::reserve(&dispatcher.recipients, 1).and_then(|mut gates| gates.pop())
         else {
             let text = format!("the maximum is {MAX_WORKERS} workers");
@@ -204,6 +209,7 @@ impl Center {
             queued: now,
             expires: now + 2 * dispatcher.timeout,
             content: Some(content.into()),
+            // The message is in no queue, so nothing reads its handle.
             handle: 0,
         };
 

@@ -1,4 +1,6 @@
 //! The content of a notification, from which each channel makes its message.
+//!
+//! A *digest* is one message that is merged from several notifications, its *items*.
 
 use std::sync::Arc;
 
@@ -14,7 +16,9 @@ use std::sync::Arc;
 pub struct Content {
     /// The name of the template.
     pub template: Box<str>,
-    /// The names and values of the fields. A value is plain text, whatever is written in it.
+    /// The names and values of the fields. A value is plain text, whatever is written in it. The exception is
+    /// the name `{{html}}`, which is reserved for digests: its value may become the HTML of the message,
+    /// unescaped. So do not take names from untrusted input.
     pub fields: Vec<(Box<str>, Box<str>)>,
 }
 
@@ -32,8 +36,8 @@ impl Content {
         }
     }
 
-    /// The field in which an item of a digest has its finished HTML. Templates cannot refer to this name, and
-    /// the HTTP service refuses it.
+    /// The field in which a digest, and each of its items, has its finished HTML. The value is sent
+    /// unescaped. Templates cannot refer to this name, and the HTTP service refuses it in requests.
     pub(crate) const RENDERED_HTML: &'static str = "{{html}}";
 
     /// Merges the items of a digest into one message. Its subject is the first one, with the number of the

@@ -3,8 +3,15 @@
 //! It does no I/O: callers say what happened, and when. Durable queues also store its [`Change`]s.
 //!
 //! - An [`Entry`] is one notification. It lives in a *slot*, an index into `entries` that is reused later.
+//!   Its *generation* tells it from earlier entries in that slot.
 //! - A [`Delivery`] is the state of an entry on one channel, also called a *message*.
 //! - A message that is due waits in a *lane*: each channel has one for each priority.
+//! - An entry *starts* when it is due and its messages are queued. `Entry::at` is that time. Afterwards it
+//!   is the time of the next fallback, or zero.
+//! - A *route* lists the channels of an entry. They are used all at once, or each as a fallback for the last.
+//! - A *plan* makes an entry recurring, due at a local time, or an item of a *digest*, which merges several
+//!   notifications into one.
+//! - *Reserved* workers take only critical messages; *general* workers take all.
 //!
 //! The usual life of a message is `Held` (not due), `Queued` (in its lane), `Sending` (with a worker) and
 //! `Sent`. After a failure it is `Waiting` for a timer, which queues it again.
@@ -83,6 +90,7 @@ pub(crate) struct DeliveryQueue {
     /// The size of the contents of dead letters.
     dead_letter_bytes: usize,
     wakeups: Wakeups,
+    /// Whether a caller that was refused waits for a quarter of the capacity to be free.
     is_capacity_awaited: bool,
     /// Changes that have not been collected yet; `None` if nobody stores them.
     journal: Option<Vec<Change>>,
@@ -161,7 +169,8 @@ impl DeliveryQueue {
         let deliveries = entry.deliveries;
         let starts_by_timer = entry.starts_by_timer();
 
-        // Later versions were counted when they were new.
+        // The version counts changes. An entry above version 0 is a replacement or was loaded, and is not
+        // new.
         if entry.version == 0 {
             self.counts.accepted += 1;
         }
@@ -212,7 +221,8 @@ impl DeliveryQueue {
         self.free_slots.push(slot);
     }
 
-    /// Continues a message from the state in which it was stored.
+    /// Continues a message from the state in which it was stored. Does nothing for a new message, which is
+    /// `Held` or `Unasked`.
     fn resume(&mut self, now: Time, slot: u32, channel: Channel, stored: Delivery) {
         match stored.state {
             State::Sending => {
@@ -250,6 +260,7 @@ impl DeliveryQueue {
         batch.reserve(max.min(available as usize));
 
         let lanes = &mut self.lanes[channel as usize];
+        // The closure returns whether the message is still wanted.
         let taken = lanes.take(now, self.settings.aging, reserved, max, |queued| {
             let entry = &mut entries[queued.slot as usize];
             let delivery = &mut entry.deliveries[channel as usize];
@@ -286,6 +297,7 @@ impl DeliveryQueue {
         let version = old.version + 1;
         self.content_bytes -= old.content_bytes();
         self.counts.open -= 1;
+        // `Unasked` removes the old messages without counting them as cancelled.
         self.stop(slot, State::Unasked);
         self.release_slot(slot);
 
@@ -340,6 +352,7 @@ impl DeliveryQueue {
     /// Queues the messages of a notification that became `due`. If its route tries one channel after the
     /// other, this is called for each of them.
     fn start(&mut self, now: Time, due: Time, slot: u32) {
+        // A recurring notification is not sent itself: its plan queues a copy.
         if self.entries[slot as usize].plan.is_some() && !self.carry_out_plan(now, due, slot) {
             return;
         }

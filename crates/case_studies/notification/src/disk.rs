@@ -45,6 +45,7 @@ pub(super) const LOCK: &str = "notification.lock";
 #[derive(Clone, Debug)]
 pub struct Disk(pub(super) JournaledQueue<DiskJournal>);
 
+/// Writes the changes of the queue in memory to SQLite.
 #[derive(Debug)]
 pub(super) struct DiskJournal {
     directory: backends::Disk,

@@ -160,6 +160,7 @@ impl Email {
         }
 
         let category = self.recipients.categories().get(usize::from(message.category));
+        // Recipients cannot opt out of a binding category, so its mails get no link.
         if let Some(category) = category.filter(|category| !category.binding) {
             let link = self
                 .links
@@ -244,6 +245,7 @@ fn outcome_of(failure: Failure) -> Outcome {
         why,
     } = failure;
 
+    // In SMTP, 4xx replies are temporary and 5xx replies permanent. There is no code if no reply came.
     let is_permanent = code.is_some_and(|code| code >= 500);
     if stage == Stage::Connection || !is_permanent {
         // The fault is with the server or this account, not with the mail.
@@ -262,6 +264,7 @@ fn outcome_of(failure: Failure) -> Outcome {
         .unwrap_or_default()
         .trim_start_matches('#');
 
+    // A refused login is a fault of the configuration, so the mail waits until that is corrected.
     let mentions_login = stage != Stage::Mail && text.to_lowercase().contains("authenticat");
     if stage == Stage::Recipient && is_gone(enhanced_code) {
         Outcome::Gone { why }

@@ -30,8 +30,9 @@ pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Stores the changes of a queue.
 ///
-/// Each call begins at once, under the lock of the queue. So a journal that writes in the order of the calls
-/// writes in the order in which things happened. The future completes when the changes are stored.
+/// `record` and `replace` begin at once, under the lock of the queue. So a journal that writes in the order
+/// of the calls writes in the order in which things happened. The future completes when the changes are
+/// stored.
 pub(super) trait Journal: fmt::Debug + Send + Sync + 'static {
     fn backend(&self) -> &'static str;
 
@@ -124,6 +125,7 @@ impl<J> std::ops::Deref for JournaledQueue<J> {
 
 impl<J: Journal> JournaledQueue<J> {
     pub(super) fn new(journal: J, settings: Settings, clock: Arc<dyn Clock>, stored: StoredQueue) -> Self {
+        // With `true`, the state machine collects its changes for the journal.
         let queue = SharedQueue::new(settings, clock, journal.backend(), stored.last_id, true);
         queue.with(|queue, now| {
             for entry in stored.entries {
@@ -157,6 +159,7 @@ impl<J: Journal> JournaledQueue<J> {
     }
 
     /// Runs `work` to its end even if the caller is dropped, so that memory and journal stay consistent.
+    /// If the journal cannot write, the caller gets an error at once, while `work` goes on waiting.
     fn run_detached<'a, T: Send + 'static>(
         &'a self,
         op: &'static str,
@@ -263,8 +266,8 @@ impl<J: Journal> JournaledQueue<J> {
     }
 }
 
-/// A batch that no worker has yet. It goes back into its lane if it cannot be stored, or if the call is
-/// dropped.
+/// A batch that was taken from the queue, and that no worker has yet. It goes back into the queue if that
+/// cannot be stored, or if the call is dropped.
 struct TakenMessages<'a> {
     queue: &'a SharedQueue,
     messages: Vec<OutgoingMessage>,
@@ -282,7 +285,8 @@ impl Drop for TakenMessages<'_> {
             verdict: Verdict::postponed(Time::ZERO),
         });
 
-        // This is stored with the next change.
+        // The messages are due again at once. That is stored with the next change. No provider has seen them,
+        // so they were not recorded either (`false`).
         self.queue
             .with(|queue, now| queue.settle(now, returned.collect(), false));
     }

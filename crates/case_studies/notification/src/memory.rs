@@ -43,6 +43,7 @@ impl Memory {
     #[must_use]
     pub fn with(settings: Settings, clock: Arc<dyn Clock>) -> Self {
         Self {
+            // There is no last id of an earlier process (0), and no journal that stores changes (`false`).
             queue: SharedQueue::new(settings, clock, BACKEND, 0, false),
             keys: Mutex::default(),
         }
@@ -66,6 +67,8 @@ impl Memory {
             let mut receipts = Vec::with_capacity(notifications.len());
 
             for (id, notification) in (first_id..).zip(notifications) {
+                // `claim` returns the id of an earlier notification with this key, or else takes the key for
+                // `id`.
                 if let (Some(keys), Some(key)) = (&mut keys, &notification.key)
                     && let Some(id) = keys.claim(now, key, id, &queue.settings, drop)
                 {
@@ -105,6 +108,7 @@ impl Queue for Memory {
         max: usize,
     ) -> BoxFuture<'_, Result<Vec<OutgoingMessage>>> {
         Box::pin(async move {
+            // Nothing is stored, so the changes are dropped.
             let (batch, ()) = self.queue.take(channel, reserved, max, drop).await?;
             Ok(batch)
         })

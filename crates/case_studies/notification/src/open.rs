@@ -72,7 +72,8 @@ pub async fn open(backend: &Backend, name: &str) -> Result<(Arc<dyn Queue>, Arc<
     }
 }
 
-/// The backend keeps both under `name`. It replaces the queue if that was closed, which an empty `put` shows.
+/// Returns the queue and the store that `backend` keeps under `name`, so that all callers share them. A queue
+/// that was closed fails an empty `put`, and is then replaced by a new one.
 async fn open_in_memory(backend: &Backend, name: &str) -> Result<(Arc<dyn Queue>, Arc<dyn RecipientStore>)> {
     let check_queue = async |queue: Arc<dyn Queue>| queue.put(&[]).await.map(drop);
     let queue = backend

@@ -38,9 +38,11 @@ pub struct Preferences {
     free_gates: Mutex<Vec<usize>>,
 }
 
+/// The two words of one recipient. The number of the recipient is the index of the row.
 #[derive(Debug, Default)]
 struct Row {
     flags: AtomicU64,
+    /// `Quiet::to_bits`; zero if no quiet hours were set.
     quiet: AtomicU64,
 }
 
@@ -274,11 +276,13 @@ impl Preferences {
 
 backends::impl_debug!(Preferences {});
 
+/// The bits of `Flags` for opting out of `category` on `channels`.
 #[inline]
 fn opt_out_bits(category: u8, channels: Channels) -> u64 {
     u64::from(channels.bits()) << (category.min(MAX_CATEGORIES - 1) * 3)
 }
 
+/// The bits of `Flags` that mark the addresses on `channels` as gone. They follow those of the last category.
 #[inline]
 fn unreachable_bits(channels: Channels) -> u64 {
     u64::from(channels.bits()) << (MAX_CATEGORIES * 3)

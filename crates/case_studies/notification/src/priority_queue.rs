@@ -99,6 +99,8 @@ impl PriorityQueue {
         };
         match others {
             Some((since, priority)) if has_critical => {
+                // The share is how many other messages the critical ones have earned them. It is used only
+                // once it is worth a batch, and the first of these messages has waited for `aging`.
                 let share = self.critical_streak / CRITICAL_PER_OTHER;
                 if share >= MIN_SHARE && now.since(since) >= aging {
                     return Some((priority, max.min(share)));
@@ -111,7 +113,8 @@ impl PriorityQueue {
         has_critical.then_some((Priority::Critical, max.min(MAX_CRITICAL_BATCH)))
     }
 
-    /// The lane below CRITICAL whose turn it is, and since when its first message has been due.
+    /// The lane below CRITICAL whose turn it is, and since when its first message has been due. That is rule
+    /// 2 at the top of this file.
     fn next_non_critical(&self, aging: Duration) -> Option<(Time, Priority)> {
         let lanes = (0..).zip([Priority::High, Priority::Normal, Priority::Low]);
         let candidates = lanes.filter_map(|(steps_down, priority)| {
@@ -139,6 +142,7 @@ impl Lane {
         queue.front().map(|queued| queued.since)
     }
 
+    /// Passes messages to `accept`, tenant by tenant, until it has accepted `max`. Returns how many it has.
     fn take(&mut self, max: usize, accept: &mut impl FnMut(QueuedMessage) -> bool) -> usize {
         /// A longer queue is not reused, so that its memory is freed.
         const MAX_REUSED_CAPACITY: usize = 1 << 16;

@@ -213,6 +213,7 @@ const fn urgency(priority: Priority) -> &'static str {
 fn payload(message: &OutgoingMessage, rendered: &Message) -> String {
     const MAX_BYTES: usize = 3_900;
 
+    // 200 bytes of the subject leave most of the space to the text.
     let title = truncate(&rendered.subject, 200);
 
     // JSON may need several bytes for a character, so the text is shortened until the result fits.
@@ -311,6 +312,7 @@ fn seal(
     let key = LessSafeKey::new(UnboundKey::new(&AES_128_GCM, &key)?);
     key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut sealed)?;
 
+    // The header of RFC 8188 comes first: the salt, the record size, and the sender's key with its length.
     let length = u8::try_from(sender_key.len()).map_err(|_| Unspecified)?;
     Ok([
         &salt,

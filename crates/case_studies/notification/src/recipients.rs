@@ -242,6 +242,7 @@ impl Recipients {
         }
 
         let id = self.directory.read().next_id();
+        // Starts without opt-outs. This fails if the number is beyond the maximum, before anything is saved.
         self.preferences.restore(id, 0)?;
 
         let record = RecipientRecord {
@@ -388,6 +389,7 @@ impl Recipients {
         has_opted_out.then_some(DropReason::OptedOut)
     }
 
+    /// Any recipient with the address of `recipient` on `channel` who has opted out of `category` there.
     fn opted_out_with_same_address(
         &self,
         recipient: RecipientId,
@@ -405,6 +407,7 @@ impl Recipients {
         self.save(recipient).await
     }
 
+    /// Writes the current profile and opt-outs of `recipient` to the store, if there is one.
     async fn save(&self, recipient: RecipientId) -> Result<()> {
         let Some(store) = &self.store else {
             return Ok(());

@@ -83,6 +83,7 @@ impl Recurrence {
     pub fn first(self, zone: Zone, from: Time) -> Option<Time> {
         match self.rule {
             Rule::Every(_) | Rule::EveryDays(_) => self.before_end(from),
+            // `after` excludes its argument, so it gets the nanosecond before `from`.
             _ => self.after(zone, Time::from_nanos(from.as_nanos().saturating_sub(1))),
         }
     }
@@ -105,8 +106,8 @@ impl Recurrence {
         self.before_end(next)
     }
 
-    /// The first time at or after `from`, in the rhythm that begins when the clocks show `start`, which is at
-    /// `start_time`.
+    /// The first time at or after `from`, for a recurrence whose intervals count from an earlier start.
+    /// `start` is what the clocks of `zone` show then, and `start_time` is that instant.
     #[cfg(feature = "http")]
     pub(crate) fn first_since(
         self,
@@ -117,7 +118,7 @@ impl Recurrence {
     ) -> Option<Time> {
         let elapsed = from.since(start_time);
 
-        // A time of the rhythm that is shortly before `from`, or the first one after it.
+        // Skips the whole intervals that have passed. The loop below makes the remaining steps.
         let mut next = match self.rule {
             Rule::Weekly { .. } | Rule::Monthly { .. } => return self.first(zone, from.max(start_time)),
             Rule::EveryDays(days) => {
@@ -162,7 +163,7 @@ impl Recurrence {
 
 /// The first time after `last` at which the clocks show `minute` on a date that `matches`.
 fn next_on_date(zone: Zone, last: Time, minute: u16, matches: impl Fn(Date) -> bool) -> Option<Time> {
-    /// Every rule has a day in each month, and a zone may skip one.
+    /// Two months. Every rule matches a day in each month, but a time zone may skip that day.
     const MAX_DAYS: usize = 64;
 
     let first_date = zone.local_time(last).date();

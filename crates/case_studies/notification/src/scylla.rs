@@ -115,7 +115,7 @@ impl CqlRecipientStore {
         Ok(row.and_then(|(epoch,)| epoch))
     }
 
-    /// Changes the epoch of the partition to this one, if it is still `expected`.
+    /// Changes the epoch of the partition to this one, if it is still `expected`. Returns whether it was.
     async fn replace_epoch(&self, page: i32, expected: Option<i64>) -> Result<bool> {
         let epoch = self.epoch;
         let name = &*self.name;
@@ -171,6 +171,7 @@ impl Statements {
         let read = Consistency::Serial;
         let write = Consistency::Quorum;
         let columns = "name, choices, zone, quiet, email, phone, endpoint, p256dh, auth";
+        // `name = ?, choices = ?, .., auth`. The statement adds the last `= ?`.
         let assignments = columns.replace(',', " = ?,");
 
         Ok(Self {

@@ -1,8 +1,9 @@
 //! A queue and its recipients on a server.
 //!
-//! The process that owns the queue has the notifications in progress in memory. Each change is on the server
-//! before it takes effect. It proves that it is alive by renewing a *lease* with each write. Other processes
-//! stand by, and take over when the lease expires.
+//! The server is Redis, Kafka or PostgreSQL. The process that owns the queue has the notifications in
+//! progress in memory, and each change is on the server before it is acknowledged. The owner proves that it
+//! is alive by renewing a *lease* with each write. Other processes stand by, and take over when the lease
+//! expires.
 //!
 //! Each value has a kind and a key, whose texts are part of the stored format. The value begins with a byte
 //! for the version of its format; the rest is in the order of this table:
@@ -383,7 +384,9 @@ impl ServerQueueOptions {
         Box::pin(self.claim_and_load())
     }
 
+    /// Takes the lease, and loads the queue. Returns `None` if another process owns it.
     async fn claim_and_load(&self) -> Result<Option<ServerQueue>> {
+        // The time is read before the request, so the lease ends here no later than on the server.
         let claimed = Instant::now();
         if !self.storage.claim(self.lease).await? {
             return Ok(None);

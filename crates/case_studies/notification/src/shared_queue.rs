@@ -100,6 +100,7 @@ impl SharedQueue {
 
     /// Waits for messages, and takes up to `max` of them. `store` is called under the lock with the changes
     /// that have to be stored before they are sent; its result is returned with them.
+    /// A `reserved` worker takes only critical messages.
     pub(crate) async fn take<T>(
         &self,
         channel: Channel,
@@ -166,7 +167,7 @@ impl SharedQueue {
     /// Handles timers as they expire, until the queue is closed.
     pub(crate) async fn run_timers(&self) {
         const TIMERS_PER_LOCK: usize = 1_024;
-        /// A sleeping task would not see that the clock of the machine was set.
+        /// The task wakes up this often, since it would not notice otherwise that the system's clock was set.
         const MAX_SLEEP: Duration = Duration::from_secs(1);
 
         while !self.is_closed() {

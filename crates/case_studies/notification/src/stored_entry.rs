@@ -34,7 +34,9 @@ pub(crate) const DELIVERIES_LEN: usize = 3 * DELIVERY_LEN;
 // The flags of a delivery. 0.1.0 reads any of them as `MAY_HAVE_ARRIVED`, which has no effect on a message
 // that was sent.
 const MAY_HAVE_ARRIVED: u8 = 1;
+/// The provider has only recorded the message.
 const RECORDED: u8 = 2;
+/// The provider has sent the message. With neither of these two flags, that is unknown.
 const REALLY_SENT: u8 = 4;
 
 const DIGEST_PREFIX: &str = "digest ";

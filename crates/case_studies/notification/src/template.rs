@@ -1,4 +1,8 @@
 //! Templates, and the messages that are made from them.
+//!
+//! A notification has a `Content`: the name of a template, and the values of its fields. Rendering fills the
+//! subject, the text and the HTML of the template with these values, each escaped for where it stands. The
+//! one exception is the field `Content::RENDERED_HTML`, in which a digest carries finished HTML.
 
 use backends::Result;
 use linkify::{LinkFinder, LinkKind};
@@ -30,7 +34,7 @@ pub struct Template {
     pub html: Option<Box<str>>,
 }
 
-/// The message of a notification. The values of fields are plain text in all of its parts.
+/// The message of a notification. The values that fill a template are plain text in all of its parts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
     /// One line.
@@ -120,6 +124,10 @@ impl Templates {
         let text = fill(&template.text, content, Format::Text)?;
         let html = match (&template.html, content.field(Content::RENDERED_HTML)) {
             (Some(html), _) => fill(html, content, Format::Html)?,
+            // This field, named `{{html}}`, is trusted and not escaped. It holds HTML that this function has
+            // rendered earlier, for the items of a digest (several notifications that are sent as one).
+            // A client of the HTTP service cannot set it: `parse_fields` refuses names with `{{`. Rust code
+            // that builds a `Content` can, so it must not take the names of fields from untrusted input.
             (None, Some(rendered)) => rendered.to_owned(),
             (None, None) => text_to_html(&text),
         };
@@ -146,7 +154,8 @@ impl Templates {
 /// A piece of a template.
 enum Token<'a> {
     Literal(&'a str),
-    /// `{{name}}`, or `{{{name}}}` if it is raw.
+    /// `{{name}}`, or `{{{name}}}` if it is *raw*. A raw value is not percent-encoded within a URL. It is
+    /// still escaped in HTML.
     Field {
         name: &'a str,
         is_raw: bool,
@@ -184,6 +193,7 @@ fn fill(text: &str, content: &Content, format: Format) -> Result<String> {
     for token in parse(text).unwrap_or_default() {
         match token {
             Token::Literal(literal) => writer.push_literal(literal),
+            // In Mustache, three braces insert HTML. Here they do not, so this use of them is refused.
             Token::Field { name, is_raw: true } if writer.is_in_html_content() => {
                 let text = format!(
                     "template {template:?} cannot insert {name:?} as HTML; use two braces, not three"

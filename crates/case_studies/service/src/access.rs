@@ -46,6 +46,7 @@ pub struct Access {
     tokens: Tokens,
     guesses: Arc<RateLimiter<rate_limiter::Memory<IpAddr>>>,
     wrong_tokens: Arc<WrongTokens>,
+    /// Finds the address of the client, also behind trusted proxies.
     client: ClientIp,
     unlisted: Arc<UnlistedProxies>,
     /// The name of the cookie.
@@ -71,8 +72,9 @@ struct UnlistedProxies {
 }
 
 impl Access {
-    /// Lets everyone in who can reach the service, and 60 wrong guesses a minute per address. `cookie` is the
-    /// name of the cookie that keeps a token in the browser; services on one host need different names.
+    /// Lets everyone in who can reach the service, and allows each address 60 wrong guesses a minute.
+    /// `cookie` is the name of the cookie that keeps a token in the browser; services on one host need
+    /// different names.
     #[must_use]
     #[expect(clippy::missing_panics_doc, reason = "the quota is valid")]
     #[expect(clippy::unwrap_used, reason = "the quota is valid")]
@@ -238,6 +240,7 @@ impl Access {
     pub fn may_guess(&self, client: Option<IpAddr>) -> Result<(), Problem> {
         let Some(client) = client else { return Ok(()) };
         let limit = self.guesses.limit();
+        // `Peek` asks whether one more guess would be allowed, without charging it.
         let outcome = self
             .guesses
             .store()
@@ -292,8 +295,8 @@ impl Access {
 
     /// Refuses requests that a page of another site makes a browser send.
     pub(super) fn check_origin<B>(&self, request: &axum::http::Request<B>) -> Result<(), Problem> {
-        // A browser sends the cookie only to our own host name. Without tokens, the name itself must be
-        // checked.
+        // Another site can point its own host name to this service (DNS rebinding). With tokens that gains it
+        // nothing, since a browser sends the cookie only to our name. Without them, the name must be checked.
         if self.is_open() {
             origin::check_host(&self.public, request.headers())?;
         }
@@ -320,14 +323,16 @@ impl Access {
     }
 }
 
-/// Other schemes are not meant for this service: a browser sends `Basic` to a proxy that asks for a password.
+/// The token in `Authorization: Bearer ..`. Other schemes are ignored, as they are not meant for this
+/// service: a browser sends `Basic` to a proxy that asks for a password.
 fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     let value = text(headers, header::AUTHORIZATION)?;
     let (scheme, token) = value.split_once(' ').unwrap_or((value, ""));
     scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
 }
 
-/// Splits the header as bytes, since the cookies of other sites of the domain need not be ASCII.
+/// The value of the cookie `name`. Splits the header as bytes, since the cookies of other sites of the domain
+/// need not be ASCII.
 fn cookie_value<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     let lines = headers.get_all(header::COOKIE).iter();
     lines
@@ -433,6 +438,7 @@ impl fmt::Debug for UnlistedProxies {
     }
 }
 
+/// Tells `client` where to find the address of the connection's other end: in the `ConnectInfo` of axum.
 fn with_peer(client: ClientIp) -> ClientIp {
     client.peer(|extensions| Some(extensions.get::<ConnectInfo<SocketAddr>>()?.0.ip()))
 }

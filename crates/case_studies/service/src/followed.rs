@@ -98,6 +98,7 @@ impl<S: ?Sized, C: ?Sized> Followed<S, C> {
 
     fn set(&self, state: Arc<S>, change: Option<Arc<C>>) {
         self.0.send_modify(|frame| {
+            // The first state has no previous one to which a change could apply.
             let change = change.filter(|_| frame.state.is_some());
             *frame = Frame {
                 version: frame.version + 1,

@@ -1,4 +1,5 @@
-//! Holds a service to its OpenAPI description. Feature `http`.
+//! Refuses writes with query parameters that the OpenAPI description of a service does not list. Feature
+//! `http`.
 
 use std::sync::Arc;
 

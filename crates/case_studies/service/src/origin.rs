@@ -26,6 +26,7 @@ pub(crate) fn check_same_site<B>(public: &PublicUrl, request: &Request<B>) -> Re
         return Ok(());
     }
 
+    // `Sec-Fetch-Site: none` means that the user has started the request, and no page.
     let is_same_site = match (headers.get("sec-fetch-site"), headers.get(header::ORIGIN)) {
         (Some(site), _) => site == "same-origin" || site == "none",
         (None, Some(origin)) => *origin == *public.origin() || is_same_host(origin, headers),

@@ -59,7 +59,7 @@ pub fn lock(directory: &Path, file: &str, what: &str) -> Result<File> {
 
 #[cfg(feature = "lock")]
 fn try_lock(path: &Path) -> io::Result<File> {
-    // The file keeps the name of its holder until this process has the lock.
+    // The file is not truncated yet: if another process has the lock, its name has to stay there.
     let mut file = File::options()
         .write(true)
         .create(true)

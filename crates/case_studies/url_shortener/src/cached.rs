@@ -36,8 +36,9 @@ type LinkCache<S> = Cache<Code, Arc<DetailedLink>, LinkSource<S>, Memory<Code, A
 #[derive(Debug)]
 struct LinkSource<S>(S);
 
-// The cache orders the states of an entry by version. A link has two: other changes only drop its entry,
-// and end loads in progress.
+// The cache never replaces an entry by one with a lower version. A link has only these two versions, so a
+// slow load cannot bring a removed link back. Other changes need no version: they invalidate the entry, which
+// also discards loads in progress.
 const LIVE: Version = version(1);
 const REMOVED: Version = version(2);
 
@@ -72,7 +73,8 @@ impl<S: Store> Cached<S> {
         &self.cache.source().0
     }
 
-    /// Runs a write to a link, and then drops its entry.
+    /// Runs a write to a link, and then drops its entry from the cache. `Floor::UNKNOWN` tells the cache that
+    /// the write has no version.
     async fn write<T>(&self, code: &Code, write: impl Future<Output = Result<T>> + Send) -> Result<T> {
         let mut entry = StaleEntry(Some((self.cache.clone(), *code)));
         let written = write.await;
@@ -100,7 +102,8 @@ impl<S: Store> Drop for StaleEntry<S> {
 }
 
 impl<S: Store> Cached<S> {
-    /// Searches the texts in memory; returns `None` if they were not read yet.
+    /// Searches the texts in memory, and checks each hit against the current link. Returns `None` if the
+    /// texts cannot be used, for example before they are read; the store has to search then.
     async fn search_texts(
         &self,
         owner: &str,
@@ -199,7 +202,8 @@ impl<S: Store> Source<Code, Arc<DetailedLink>> for LinkSource<S> {
         })
     }
 
-    /// The only write that goes through the cache is the removal of a link.
+    /// Removes `link` from the store: `Cached::remove` is the only write that goes through the cache. The
+    /// result tells the cache that versions below `REMOVED` are stale now.
     async fn store(&self, code: &Code, link: Option<&Arc<DetailedLink>>) -> Result<Floor, SourceError> {
         if let Some(link) = link {
             self.0.remove(code, &link.link.owner).await?;
@@ -255,7 +259,8 @@ impl<S: Store> Store for Cached<S> {
         if text.trim().is_empty() {
             let links = self.store().search(owner, text, after, limit).await?;
             if links.len() == limit {
-                // A search may follow.
+                // The owner has more than a page of links, and may search them next. So their texts are read
+                // ahead.
                 self.load_texts(owner);
             }
             return Ok(links);

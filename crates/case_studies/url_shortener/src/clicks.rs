@@ -282,7 +282,7 @@ impl ClickQueue {
 /// A random number for a writer of batches.
 pub(super) fn new_writer_id() -> u64 {
     let both = u128::from_le_bytes(Key::random().to_bytes());
-    // SQL integers are signed.
+    // The id has 63 bits, since SQL integers are signed.
     (both as u64 ^ (both >> 64) as u64) >> 1
 }
 

@@ -2,6 +2,10 @@
 //!
 //! Each operation is a closure that [`Disk`] runs on a thread of its own, a write in one transaction. The
 //! closures therefore own their arguments.
+//!
+//! Each link has a *number*, in the order of creation. Its code is made from that number, unless it has
+//! an *alias*. A link `is_shared` if every request of its owner for its URL gets it. A removed link keeps its
+//! row, so that its code is not given out again.
 
 use std::sync::Arc;
 
@@ -218,6 +222,7 @@ impl Store for DiskStore {
             let mut statement = connection.prepare_cached(&sql)?;
             let mut rows = statement.query(params![owner, after.cast_signed()])?;
             let mut found = Vec::new();
+            // Computing the code of a row is slow, and needless if no code can contain the text.
             let fits_code = pattern.fits_code();
 
             while found.len() < limit

@@ -59,14 +59,18 @@ const BACKEND: &str = "memory";
 pub struct Memory {
     numbering: Numbering,
     numbers: NumberAllocator,
+    /// By number, in up to 2^16 segments of 2^16 slots each.
     slots: Segments<Slot, 16>,
+    /// By number: when the link was created, and the previous link of its owner.
     list_entries: Segments<ListEntry, 16>,
     owners: Owners,
     /// The numbers of shared links, by owner and URL.
     shared: Box<[Shard]>,
     hasher: DefaultHashBuilder,
     aliases: Aliases,
+    /// Titles, other details, and changed URLs.
     changes: Changes,
+    /// The responses to requests with an idempotency key.
     responses: Mutex<Responses>,
     clicks: Mutex<ClickTable>,
     is_closed: AtomicBool,
@@ -77,7 +81,8 @@ pub struct Memory {
 #[repr(align(128))]
 struct Shard(Mutex<HashTable<SharedEntry>>);
 
-/// A shared link. Its owner and URL are only in its slot; half of their hash saves most visits there.
+/// A shared link. Its owner and URL are only in its slot. `hash` is the high half of their hash, so a look-up
+/// seldom has to read the slot of another link.
 #[derive(Clone, Copy, Debug)]
 struct SharedEntry {
     hash: u32,
@@ -255,6 +260,7 @@ impl Memory {
             return Ok(Created::AliasTaken);
         }
 
+        // The slot is filled before the alias leads to it. If the claim fails, the slot stays unused.
         let (number, _) = self.take_number()?;
         self.fill_slot(number, owner, new, now);
 
@@ -264,6 +270,7 @@ impl Memory {
                 Ok(Created::New(*alias))
             }
             Err(Some(holder)) => Ok(self.compare_with_holder(holder, owner, alias, new)),
+            // The alias has become the code of a number meanwhile.
             Err(None) => Ok(Created::AliasTaken),
         }
     }
@@ -313,6 +320,7 @@ impl Memory {
     /// Stores the changed URL of a link in a slot of its own, to which no code leads; returns its number.
     fn store_changed_url(&self, url: &str) -> Result<u32> {
         let number = u32::try_from(self.numbers.take()).map_err(|_| full(BACKEND))?;
+        // No owner, no expiry and no code.
         self.slots.get_or_init(number).fill(url, 0, None, false);
         Ok(number)
     }
@@ -418,6 +426,7 @@ impl Memory {
             .get(number)?
             .previous
             .load(Acquire)
+            // The field holds the number plus one, and 0 at the end of the list.
             .checked_sub(1)
     }
 
@@ -566,6 +575,7 @@ impl Store for Memory {
             .list_from(newest)
             .filter(|(_, slot)| !slot.is_removed())
             .collect();
+        // The oldest first, so that the links keep their order in the new list.
         for (number, slot) in moved.iter().rev() {
             slot.set_owner(to);
             self.owners.push_link(to, *number, &self.list_entries);

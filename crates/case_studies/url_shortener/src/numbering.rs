@@ -1,5 +1,9 @@
 //! Converts numbers to codes of seven digits in base 62, and back. The conversion is one-to-one, so no two
 //! numbers share a code.
+//!
+//! A number is split into two *halves*: `high` for the first three digits, and `low` for the last four.
+//! To *scatter* it is to permute these halves with a secret key, so that consecutive numbers get unrelated
+//! codes.
 
 use std::{array, fmt};
 
@@ -85,7 +89,7 @@ impl Numbering {
     pub(super) fn id(&self) -> u32 {
         match self {
             Self::Sequential => 0,
-            // This input is never half of a code.
+            // The rounds never hash this input, so its hash says nothing about any code.
             Self::Scattered(key) => (key.sip([u64::MAX])[0] >> 32) as u32,
         }
     }
@@ -157,7 +161,8 @@ fn halves(code: &Code) -> Option<(u64, u64)> {
 /// adds a keyed hash of one half to the other. It works in the ranges of the digits, so it needs no cycle
 /// walking.
 impl Key {
-    /// The first round of each pair.
+    /// There are six rounds, in pairs: round `n` of this list changes `high`, and round `n + 1` changes
+    /// `low`.
     const ROUNDS: [u64; 3] = [0, 2, 4];
 
     /// Creates a key from secret random bytes.
@@ -196,6 +201,7 @@ impl Key {
     #[inline]
     fn hash<const N: usize>(self, round: u64, mut halves: [u64; N], bound: u64) -> [u64; N] {
         for half in &mut halves {
+            // The round is part of the input, so each round has a hash function of its own.
             *half |= round << 32;
         }
 

@@ -161,6 +161,7 @@ impl PostgresStore {
             .map_err(Error::mark_idempotent)?;
 
         rows.iter()
+            // `place` follows the eight columns of `SELECT_LINK`.
             .map(|row| Ok((column("list", row, 8)?, parse_link("list", row)?)))
             .collect()
     }
@@ -229,6 +230,9 @@ impl Store for PostgresStore {
             let request = new.request.map(|request| request.key);
             let digest = new.request.map_or(0, |request| request.digest.cast_signed());
 
+            // `$1` is the store. Then: the code, whether it is an alias, the owner, the URL, the expiry,
+            // whether the link is shared, the time, and the idempotency key with its digest and retention.
+            // Times are seconds.
             let values: [Value<'_>; 10] = [
                 (&code.as_str(), Type::TEXT),
                 (&new.alias.is_some(), Type::BOOL),

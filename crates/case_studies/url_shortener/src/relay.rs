@@ -9,6 +9,10 @@
 //! the same key in order: add partitions to the topic only while no clicks wait in it. The topic must keep
 //! clicks for longer than the store may be down, and for a month at most, since stores do not remember
 //! batches for longer. Clicks that are in the topic and not yet in the store are missing in all figures.
+//!
+//! A *writer* is a process that counts clicks, and numbers its batches. A batch is sent in *parts* of one
+//! message each. The store treats a part as a batch of its own, whose number has the index of the part in its
+//! low bits.
 
 use std::{fmt::Write as _, sync::Arc, time::Duration};
 
@@ -163,6 +167,7 @@ impl<S: ClickStore> ClickWorker<S> {
         loop {
             match self.store.add(batch).await {
                 Err(error) if error.retry() != Retry::Never => {
+                    // No pause was taken yet, so this is the first failure.
                     if backoff == BACKOFF {
                         on_error(error);
                     }

@@ -1,4 +1,7 @@
 //! The interface for a service. It validates requests, and leaves storage to a store.
+//!
+//! The *code* of a link is the path of its short URL: generated, or an *alias* that its owner chose. Clicks
+//! wait in a queue of this process, and go to the store in batches.
 
 use std::{error, fmt, sync::Arc, time::Duration};
 
@@ -198,7 +201,7 @@ impl Shortener {
             return Ok(created);
         };
 
-        // A repeated request must not undo later changes.
+        // A request with an idempotency key may be a repetition, which must not undo later changes.
         if request.request.is_some() {
             let stored = self.find_detailed(&code).await.map_err(CreateError::Store)?;
             if stored.is_none_or(|stored| stored.details != Details::default()) {
@@ -392,6 +395,7 @@ impl Shortener {
         candidates.sort_unstable();
         candidates.dedup();
 
+        // The store may also name owners that have no links left.
         let mut owners = Vec::new();
         for owner in candidates {
             if !self.list(&owner, None, 1).await?.is_empty() {
@@ -491,6 +495,8 @@ impl Shortener {
     ///
     /// Fails if the store is not available, or was closed.
     pub async fn close(&self) -> Result<()> {
+        // The first call repeats unconfirmed batches, if there are any, so the second can make the last
+        // batch.
         self.send(false).await?;
         self.send(true).await?;
         self.0.store.close().await

@@ -169,6 +169,7 @@ fn plain_host_len(text: &[u8]) -> Option<usize> {
 
     let mut label_start = 0;
     for (index, &byte) in text.iter().enumerate() {
+        // A label, the part between two dots, may end here if it is not empty and does not end with a dash.
         let is_label_complete = index > label_start && text[index - 1] != b'-';
         match byte {
             // The last label must begin with a letter, so that the host is not an IP address.
@@ -176,7 +177,8 @@ fn plain_host_len(text: &[u8]) -> Option<usize> {
                 return (index <= MAX_HOST_LEN).then_some(index);
             }
             b'.' if is_label_complete => label_start = index + 1,
-            // Two dashes may be Punycode, which has its own rules.
+            // A label must not begin with a dash. Two dashes in a row may be Punycode, which has its own
+            // rules.
             b'-' if !is_label_complete => return None,
             _ if ALLOWED[usize::from(byte)] & IN_HOST != 0 => {}
             _ => return None,

@@ -123,6 +123,7 @@ async fn read_rows(
     after: u64,
     limit: usize,
 ) -> backends::Result<(Vec<Row>, Option<u64>)> {
+    // One more row shows whether there is a next page.
     let mut rows = service.boards.rows(board, season, after, limit + 1).await?;
     let next = (rows.len() > limit).then_some(after + limit as u64);
     rows.truncate(limit);
@@ -245,8 +246,9 @@ async fn receive_points(
         key,
     };
 
-    // Most boards have no decimals, and querying a server for them would cost every report a round trip. A
-    // board refuses points with other decimals than its own, so nothing is counted wrongly by trying.
+    // The points are first reported with 0 decimals, as most boards have none, and querying a server would
+    // cost every report a round trip. A board refuses points with other decimals than its own, so nothing is
+    // counted wrongly. After a refusal, the report is repeated with the decimals of the board.
     let problem = match count_points(service, board, &upload, 0).await {
         Err(problem) if matches!(problem.status(), StatusCode::BAD_REQUEST | StatusCode::CONFLICT) => problem,
         result => return result,
@@ -425,7 +427,8 @@ pub(super) async fn remove_everywhere(
     }
 }
 
-/// A client that sends `season=1` as the body of a removal means less than what would be removed.
+/// Refuses a removal that has a body. A client may mean to limit the removal by it, as with `season=1`, and
+/// ignoring that would remove more than was meant.
 async fn refuse_body(request: Request) -> Result<(), Problem> {
     const MAX_BYTES: usize = 64;
 

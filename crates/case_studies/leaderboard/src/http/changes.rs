@@ -101,6 +101,7 @@ impl Changes {
             return Err(Problem::bad_request("the settings of a board are an object"));
         }
 
+        // A body with the member `board` is a whole response of `GET`.
         match request::json::<Probe>(body)?.board {
             Some(_) => Ok(request::json::<ReturnedLeaders>(body)?.board),
             None => request::json(body),
@@ -184,7 +185,8 @@ impl Changes {
         Ok(())
     }
 
-    /// The end that the client gives the present season, if it gives one.
+    /// The end that the client gives the present season: by `season_ends`, or else by `season.ends` of a
+    /// board that it writes back. `None` if it gives none that applies. `present` is `None` for a new board.
     fn new_end(&self, present: Option<Season>, now: Time) -> Result<Option<End>, Problem> {
         if let Member::Given(ends) = &self.season_ends {
             return End::parse(ends.as_deref()).map(Some);

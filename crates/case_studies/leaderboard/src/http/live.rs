@@ -41,7 +41,7 @@ pub(super) async fn events(State(service): State<Arc<Service>>, Names(name): Nam
     let live = Live::new();
     watched.insert(name.clone(), live.clone());
 
-    // This browser must follow before the task starts, which ends as soon as none does.
+    // This browser subscribes first, since the task ends as soon as it finds no viewers.
     let events = live.events();
     tokio::spawn(refresh(Arc::downgrade(&service), name, live));
     Ok(events)
@@ -49,6 +49,7 @@ pub(super) async fn events(State(service): State<Arc<Service>>, Names(name): Nam
 
 /// Sends the leaders of a board to its open pages, until no page is open or the service ends.
 async fn refresh(service: Weak<Service>, board: Box<str>, live: Live) {
+    // The last update that was published. An equal one is not sent again.
     let mut sent = None;
 
     while let Some(service) = service.upgrade() {

@@ -143,6 +143,7 @@ fn form_as_json(fields: HashMap<String, String>) -> String {
     let mut members = Map::new();
     for (field, value) in fields {
         let value = value.trim();
+        // The field `length` has either seconds, or a period of the calendar such as `week`.
         let (member, value) = match (&*field, value.parse::<u64>()) {
             _ if value.is_empty() => continue,
             ("length", Ok(seconds)) => ("season_length", Value::from(seconds)),
@@ -270,13 +271,15 @@ async fn read_matches(
     let name = &board.info.name;
     let mut matches = search(&*service.boards, name, season, &text, after, html::PAGE_ROWS).await?;
 
-    // The participant with exactly this id is on the first page, however far down the table the row is.
+    // A search covers only so many rows. The participant with exactly this id is looked up directly, and so
+    // is on the first page however far down the row is.
     if after == 0 && !matches.rows.iter().any(|row| *row.id == *text) {
         matches
             .rows
             .extend(service.boards.around(name, season, &text, 0).await?);
     }
 
+    // One match, on the first page, and no rows are left to search.
     if let ([only], 0, None) = (&matches.rows[..], after, matches.next) {
         return read_neighbours(service, board, season, only.id.to_string()).await;
     }

@@ -10,6 +10,11 @@
 //! snapshot, and continues from its mark: it gets the same boards as all others, since the snapshot has the
 //! effect of exactly the commands before the mark. An incomplete snapshot is ignored, and nothing was deleted
 //! for it.
+//!
+//! # Calls
+//!
+//! A *call* of this process stores a record with a random number in its key, and waits until that record is
+//! read back. The number finds the call in `Log::waiting`.
 
 use std::{collections::BTreeMap, mem};
 
@@ -112,6 +117,7 @@ impl Log {
         }
 
         let key = key.and_then(Key::read).ok_or(UNREADABLE)?;
+        // Offsets were skipped, so records were deleted before this process read them.
         if offset > self.next_offset {
             self.gap = Some(Gap {
                 first: offset,
@@ -129,6 +135,7 @@ impl Log {
             return Ok(false);
         };
 
+        // A snapshot is complete and ends the gap. The records after its mark are applied on top of it.
         let later = mem::take(&mut gap.later);
         self.gap = None;
         self.boards = State::from_snapshot(&snapshot).ok_or(UNREADABLE)?;
@@ -143,15 +150,18 @@ impl Log {
         Ok(needs_snapshot)
     }
 
+    /// Applies a record that follows no gap. Returns whether this process has to make a snapshot.
     fn apply(&mut self, offset: u64, key: Key, value: &[u8]) -> Result<bool, &'static str> {
         match key {
             Key::Command { call } => {
                 let intervals = self.command_bytes / SNAPSHOT_INTERVAL_BYTES;
                 self.command_bytes += value.len() as u64 + RECORD_OVERHEAD_BYTES;
                 let outcome = self.boards.apply(offset, value).map_err(|_| UNREADABLE)?;
+                // Snapshots have all boards, so the state need not remember removals.
                 self.boards.mark_saved(offset);
 
-                // One process makes the snapshot: the one whose command was the last.
+                // Only the process that wrote this command has a call waiting for it. So exactly one process
+                // makes the snapshot if the command crosses a multiple of the interval.
                 if let Some(caller) = self.waiting.remove(&call) {
                     // The caller may be gone.
                     let _ = caller.send(Response::Outcome(outcome));
@@ -173,6 +183,7 @@ impl Log {
                 let before = if number == 0 { 0 } else { self.snapshot_bytes };
                 self.snapshot_bytes = before + value.len() as u64;
             }
+            // The commands before the mark are deleted next, and no longer count.
             Key::Complete { mark, .. } => {
                 if let Some((_, before)) = self.open_mark.take_if(|(last, _)| *last == mark) {
                     self.command_bytes -= before;

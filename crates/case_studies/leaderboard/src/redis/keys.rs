@@ -10,7 +10,8 @@
 //! | `{shop/game}:boards1:GENERATION:r:KEY` | string | a hash of the content of the request with this key |
 //!
 //! The *generation* is a random number that a board gets when it is created, so a new board with the same
-//! name knows nothing of the old one. The braces put all keys of a board on one node of a cluster.
+//! name knows nothing of the old one. An *arrival* is a sequence number that says when a participant reached
+//! the present points. The braces put all keys of a board on one node of a cluster.
 
 /// The key of the names of all boards.
 pub(super) fn index(store: &str) -> String {

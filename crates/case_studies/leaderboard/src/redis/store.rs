@@ -3,6 +3,9 @@
 //! Most operations take two round trips. The first loads the settings of the board, from which this process
 //! computes the present season and the keys. The second runs a script. The scripts that save settings and
 //! count points check that the settings are still the loaded ones; otherwise the operation starts again.
+//!
+//! The table of a season is a sorted set. Its scores are the negated *merit*, which is the points, or their
+//! negative where the lowest points win. So the leader has the lowest score, and comes first.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -75,8 +78,8 @@ struct LoadedBoard {
     encoded: Vec<u8>,
 }
 
-/// The rows that `rows.lua` reads: from `first` to `last`, which count from the top of the table or else from
-/// the row of a participant.
+/// The rows that `rows.lua` reads: from `first` to `last`, both included. They count from 0 at the top of the
+/// table or, with `around_id`, from 0 at the row of that participant.
 struct RowRange<'a> {
     first: i64,
     last: i64,
@@ -151,6 +154,7 @@ impl Store for RedisStore {
             let is_new = old.is_none();
             let keys = [keys::board(&inner.name, board)];
             let arguments = [
+                // The settings that the script must still find; empty for a new board.
                 old.map(|old| old.encoded).unwrap_or_default(),
                 writer.bytes,
                 flag(changes_ranking),
@@ -411,6 +415,7 @@ impl Inner {
 
     async fn add_to_index(&self, op: &'static str, board: &str) -> Result<()> {
         let index = keys::index(&self.name);
+        // All names have the score 0, so the set sorts them by their text.
         self.query::<u32>(op, cmd("ZADD").arg(index).arg(0).arg(board))
             .await?;
         Ok(())
@@ -441,6 +446,7 @@ impl Inner {
             let season = board.settings.season(now);
             let [points_key, ..] = board.keys.season(season.number);
             counts.push(cmd("ZCARD").arg(points_key).take());
+            // The number of participants is filled in below.
             boards.push(board.settings.details(name, season, 0));
         }
 
@@ -488,7 +494,8 @@ impl Inner {
         self.parse_rows(reply.map_err(Error::mark_idempotent)?, ranking)
     }
 
-    /// Parses the reply of `rows.lua`.
+    /// Parses the reply of `rows.lua`: the number of rows before the first one, how many of them have more
+    /// merit, and then the id, the score and the name of each row.
     fn parse_rows(&self, reply: Value, ranking: Ranking) -> Result<Vec<Row>> {
         let op = "rows";
         let mut values = self.parse::<Vec<Value>>(op, reply)?.into_iter();
@@ -611,7 +618,8 @@ fn flag(is_set: bool) -> Vec<u8> {
     decimal(u8::from(is_set))
 }
 
-/// Says whether the members of a table begin with their arrival; see `report.lua`.
+/// Says whether each member of a table begins with its *arrival*, a sequence number by which the earlier of
+/// equal scores sorts first; see `report.lua`.
 fn arrivals_flag(ranking: Ranking) -> Vec<u8> {
     flag(ranking.ties == Ties::Earlier)
 }

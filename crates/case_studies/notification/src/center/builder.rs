@@ -35,7 +35,9 @@ pub struct Builder {
     recipients: Arc<Recipients>,
     queue: Option<Arc<dyn Queue>>,
     clock: Arc<dyn Clock>,
+    /// By channel, in the order in which they are tried.
     providers: [Vec<GuardedProvider>; 3],
+    /// By channel; `None` for what its first provider asks for.
     workers: [Option<WorkerConfig>; 3],
     backoff: Backoff,
     timeout: Duration,
@@ -137,6 +139,7 @@ impl Builder {
             .iter()
             .map(|config| config.general.saturating_add(config.reserved))
             .sum();
+        // Each worker needs a gate, by which an opt-out waits for a message that is just being handed over.
         let gates = ReservedGate::reserve(&self.recipients, worker_count)
             .ok_or_else(|| invalid("start", format!("the maximum is {MAX_WORKERS} workers")))?;
 

@@ -1,6 +1,10 @@
 //! One attempt to send a message: the checks before it, the call of a provider, and the verdict after it.
 //!
 //! An [`Outcome`] is what a provider reports. A [`Verdict`] is what the queue is to do with the message.
+//!
+//! A `Guard`, such as a rate limiter, decides whether a provider may be called now. Each worker has a `Gate`,
+//! and is inside it from checking the opt-outs until the provider has the message. An opt-out waits until the
+//! workers have left their gates, so no message slips through after it.
 
 use std::{
     future::poll_fn,
@@ -121,6 +125,7 @@ impl Dispatcher {
             Err(_) => panicked(),
         };
 
+        // A provider that refuses this one message still works. Guards such as circuit breakers are told so.
         let provider_works = !matches!(outcome, Outcome::Later { .. } | Outcome::Unknown { .. });
         if !provider_works {
             telemetry::attempt_failed(guarded.provider.name(), &self.recipients, message, &outcome);
@@ -155,6 +160,7 @@ impl Dispatcher {
         Some(Verdict::postponed(quiet_end.min(message.expires)))
     }
 
+    /// Awaits the call of a provider, up to the timeout. Leaves the gate after the first poll.
     async fn wait_for_outcome(
         &self,
         mut sending: BoxFuture<'_, Outcome>,
@@ -191,6 +197,7 @@ impl Dispatcher {
             Outcome::Unknown { why } => (None, why, true),
         };
 
+        // The seed gives each message a random pause of its own.
         let seed = mix(message.id) ^ message.channel as u64;
         let retry_at = now + self.backoff.pause(message.attempt, retry_after, seed);
         if retry_at >= message.expires {

@@ -66,6 +66,7 @@ pub(super) fn start(
 }
 
 struct Worker {
+    /// An opt-out waits at this gate while the worker hands a message to a provider.
     gate: ReservedGate,
     dispatcher: Arc<Dispatcher>,
     channel: Channel,
@@ -84,6 +85,7 @@ impl Worker {
         while let Some(batch) = self.next_batch(&mut shutdown).await {
             let verdicts = self.send_batch(&batch).await;
 
+            // A recording provider reaches nobody. The queue notes that, so that the status can say so.
             let settled = if self.dispatcher.is_recording(self.channel) {
                 queue.settle_recorded(verdicts).await
             } else {
@@ -94,6 +96,7 @@ impl Worker {
             if let Err(error) = settled {
                 telemetry::storage_failed("sent messages may be sent again", self.channel, &error);
             }
+            // With a queue in memory and a provider that never waits, this loop might not yield otherwise.
             yield_now().await;
         }
     }

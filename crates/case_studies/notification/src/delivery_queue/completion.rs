@@ -2,6 +2,9 @@
 //!
 //! A notification is *finished* when none of its messages is in progress. It is *retired* from its slot of
 //! the queue when it has no dead letter either; only its status is remembered then.
+//!
+//! A *message* is a notification on one channel. A *dead letter* is a message that was given up, and that an
+//! operator can send again.
 
 use clock::Time;
 
@@ -30,6 +33,7 @@ impl DeliveryQueue {
         }
     }
 
+    /// Whether `handle` still names the entry in its slot, and that entry is being sent on `channel`.
     fn is_with_worker(&self, handle: Handle, channel: Channel) -> bool {
         self.entries.get(handle.slot as usize).is_some_and(|entry| {
             entry.generation == handle.generation
@@ -82,7 +86,8 @@ impl DeliveryQueue {
     fn retry_later(&mut self, at: Time, slot: u32, channel: Channel) {
         let entry = &mut self.entries[slot as usize];
 
-        // Otherwise all occurrences within quiet hours would leave together at their end.
+        // An occurrence is one copy of a recurring notification. If the next one is due by `at`, an untried
+        // one is dropped. Otherwise all occurrences within quiet hours would leave together at their end.
         let is_superseded = matches!(entry.plan(), Some(Plan::Occurrence { next }) if next <= at);
 
         let delivery = &mut entry.deliveries[channel as usize];
@@ -142,6 +147,7 @@ impl DeliveryQueue {
         let entry = &mut self.entries[slot as usize];
         entry.is_stopped = true;
 
+        // `at` is zero unless a timer is set for the start, or for the next channel of the route.
         if entry.at > Time::ZERO {
             self.timers.remove(Timer::start(entry.at, slot));
             entry.at = Time::ZERO;
@@ -190,6 +196,7 @@ impl DeliveryQueue {
         }
     }
 
+    /// Frees the slot of a finished notification, and remembers its status if the settings ask for that.
     pub(super) fn retire(&mut self, slot: u32) {
         let entry = &self.entries[slot as usize];
         let id = entry.id;

@@ -70,7 +70,8 @@ impl DeliveryQueue {
         entry.is_stopped = false;
         entry.expires = entry.expires.max(now + self.settings.lifetime);
 
-        // A new round gives the message a new name, so that nobody takes it for a duplicate.
+        // The round counts how often a message was sent again from here. It is part of the name by which
+        // receivers recognize duplicates, so they take this message for a new one.
         let delivery = &mut entry.deliveries[channel as usize];
         *delivery = Delivery {
             round: delivery.round.wrapping_add(1),

@@ -34,7 +34,8 @@ pub(crate) struct Entry {
     /// By channel.
     pub(crate) deliveries: [Delivery; 3],
     pub(crate) content: Option<Arc<Content>>,
-    /// `None` for a notification that is simply sent at a fixed time.
+    /// Makes the notification recurring, due at a local time, or an item of a digest. `None` for one that is
+    /// simply sent at a fixed time.
     pub(crate) plan: Option<Arc<Plan>>,
 }
 
@@ -42,7 +43,7 @@ pub(crate) struct Entry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Delivery {
     pub(crate) state: State,
-    /// The attempts that have ended, at most 254.
+    /// The attempts that have ended, at most 254, so that the number of the next one fits into a byte.
     pub(crate) attempts: u8,
     /// How often it was sent again from the dead letters.
     pub(crate) round: u8,
@@ -98,6 +99,7 @@ impl Entry {
 
         Self {
             id,
+            // The queue sets it when it gives the entry a slot.
             generation: 0,
             version: 0,
             tenant: notification.tenant,

@@ -51,7 +51,8 @@ impl Entry {
     }
 }
 
-/// The id of the digest into which a notification with these deliveries was merged.
+/// The id of the digest into which a notification with these deliveries was merged. `end_as_merged` stores it
+/// in `retry_at`, as nanoseconds.
 pub(super) fn merged_into(deliveries: &[Delivery; 3]) -> Option<u64> {
     deliveries
         .iter()
@@ -204,6 +205,7 @@ impl DeliveryQueue {
         let digest_id = digest.id;
         let Some(key) = digest.digest_key() else { return };
 
+        // The other items still have their timers. That of `digest_slot` has just expired, and is gone.
         let mut items: Vec<u32> = self.timers.starting_at(due).collect();
         items.retain(|item| self.entries[*item as usize].digest_key() == Some(key));
         items.push(digest_slot);
@@ -243,7 +245,8 @@ impl DeliveryQueue {
     fn end_as_merged(&mut self, slot: u32, digest_id: u64) {
         let stopped = self.stop(slot, State::Unneeded);
 
-        // The stored format has no other field for the link to the digest.
+        // `retry_at` is no time here: it holds the id of the digest, since the stored format has no other
+        // field for that. `merged_into` reads it back.
         let item = &mut self.entries[slot as usize];
         for channel in stopped.iter() {
             item.deliveries[channel as usize].retry_at = Time::from_nanos(digest_id);

@@ -80,6 +80,7 @@ fn read_entry(row: &Row<'_>) -> Result<Entry> {
 
     let mut entry = Entry {
         id: unsigned(id),
+        // The queue sets it when it admits the entry.
         generation: 0,
         version,
         tenant,
@@ -176,7 +177,8 @@ fn claim_key(connection: &Connection, key: &str, id: u64, now: Time) -> Result<O
     Ok(None)
 }
 
-/// Replaces a notification. If a worker has taken the new one since, its progress stays as it is.
+/// Replaces a notification. If a worker has taken the new one since, the row has a version at least as high,
+/// and its progress (`at`, `expires`, `legs`) stays as it is.
 pub(super) fn replace(connection: &Connection, entry: &Entry) -> Result<()> {
     let mut replace = connection.prepare_cached(
         "UPDATE notification_queue SET
@@ -385,6 +387,7 @@ fn query<T>(
     connection.prepare_cached(sql)?.query_map(values, read)?.collect()
 }
 
+/// The value of the column `legs`: the version of the format, then the state on each channel.
 fn legs(deliveries: &[Delivery; 3]) -> Vec<u8> {
     versioned(&stored_entry::encode_deliveries(deliveries))
 }

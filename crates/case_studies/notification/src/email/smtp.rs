@@ -40,11 +40,13 @@ pub(super) struct Server {
 pub(super) enum Stage {
     /// There is no connection, or the login failed.
     Connection,
+    /// `MAIL FROM`.
     Sender,
+    /// `RCPT TO`.
     Recipient,
-    /// The server has nothing of the mail yet.
+    /// `DATA`. The server has nothing of the mail yet.
     Data,
-    /// The server may have all of the mail.
+    /// The text of the mail, after `DATA`. The server may have all of it.
     Mail,
 }
 
@@ -113,6 +115,7 @@ impl Server {
         })
     }
 
+    /// Sends one mail, over an idle connection if there is one. Takes another if that turns out to be closed.
     pub(super) async fn send(&self, from: &Address, to: &Address, mail: &[u8]) -> Result<(), Failure> {
         loop {
             let idle = self.take_idle();
@@ -143,7 +146,7 @@ impl Server {
     }
 
     fn take_idle(&self) -> Option<AsyncSmtpConnection> {
-        /// Servers keep idle connections for longer.
+        /// Older connections are dropped, before the server would close them.
         const MAX_IDLE_TIME: Duration = Duration::from_secs(60);
         let mut idle = self.idle.lock();
         idle.retain(|(_, since)| since.elapsed() < MAX_IDLE_TIME);

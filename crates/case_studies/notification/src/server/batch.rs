@@ -85,16 +85,20 @@ impl fmt::Display for Key {
 /// nothing.
 #[derive(Default)]
 pub(super) struct WriteBatch {
+    /// `None` removes the key.
     values: HashMap<Key, Option<Box<[u8]>>>,
+    /// The size of all values that were set, including those that were replaced since.
     bytes: usize,
 }
 
 impl WriteBatch {
-    /// Whether the batch is worth a round trip. A larger one would keep other clients of the server waiting.
+    /// Whether further changes belong in a new batch: at 4,096 keys or 1 MiB. A larger one would keep other
+    /// clients of the server waiting.
     pub(super) fn is_full(&self) -> bool {
         self.values.len() >= 4_096 || self.bytes >= 1 << 20
     }
 
+    /// Sets `key` to `value`, with the version of the format as a first byte.
     pub(super) fn set(&mut self, key: Key, value: impl AsRef<[u8]>) {
         let value = [&[VERSION], value.as_ref()].concat();
         self.bytes += value.len();

@@ -82,7 +82,7 @@ impl ServerJournal {
         values.iter().try_for_each(|value| self.check_size("put", value))
     }
 
-    /// Stores that `id` was assigned, unless another call has stored a greater one.
+    /// Adds the greatest id so far, which may be `id`, to the batch. The stored id thus never goes back.
     fn add_last_id(&self, batch: &mut WriteBatch, id: u64) {
         let last_id = self.last_id.fetch_max(id, Ordering::Relaxed).max(id);
         batch.set(Key::LastId, last_id.to_le_bytes());

@@ -72,7 +72,7 @@ struct Reader {
     is_at_end: bool,
     /// The owner of the queue, and how long it may be silent.
     lease: Option<(String, Duration)>,
-    /// How often the owner changed.
+    /// How often the owner changed, counting changes from and to no owner.
     owner_changes: u64,
     /// How many `lease` records it has read.
     renewals: u64,
@@ -136,6 +136,7 @@ impl KafkaStorage {
 
         let shape = TopicSpec {
             partitions: 1,
+            // The default of the brokers.
             replicas: -1,
             settings: &settings,
         };
@@ -165,7 +166,8 @@ impl KafkaStorage {
 
     /// Waits until it is clear whether another process owns the queue.
     async fn is_owned_by_another(&self, reader: &mut Reader) -> Result<bool> {
-        // Each process waits up to a quarter of the lease longer, so that several do not claim at once.
+        // Each process waits up to a quarter of the lease longer, so that several do not claim at once. The
+        // jitter is in 1,024ths of the lease.
         let jitter = (RandomState::new().hash_one(0) % 256) as u32;
         let mut renewals_at_start = None;
 
@@ -207,6 +209,7 @@ impl KafkaStorage {
                 )
             });
 
+        // The reader began without an owner, so the record at `offset` counts as the first change.
         let is_sole_owner = reader.holder() == Some(&self.holder) && reader.owner_changes == 1;
         drop_later(reader);
         read?.map(|()| is_sole_owner)
@@ -234,7 +237,8 @@ impl KafkaStorage {
         blocking(op, begin).await
     }
 
-    /// Writes `batch` in one transaction; returns `false` if another process has taken over.
+    /// Writes `batch` in one transaction; returns `false` if another process has taken over. The transaction
+    /// renews the lease for `lease`, or releases the queue if that is `None`.
     async fn send(&self, batch: &WriteBatch, lease: Option<Duration>) -> Result<bool> {
         let mut writer = self.writer.lock().await;
         let Some(writer) = &mut *writer else {
@@ -283,8 +287,9 @@ impl KafkaStorage {
                 let producer = self.fence("write").await?;
                 drop_later(mem::replace(&mut writer.producer, producer));
 
-                // If another process owned the queue meanwhile, it is fenced now, and neither of the two owns
-                // it.
+                // The new producer has fenced every other one, even that of a process that took over
+                // meanwhile. So the log has to show that none did. If one did, neither of the two owns the
+                // queue now.
                 self.is_sole_owner_since(writer.lease_offset).await
             }
         }
@@ -362,6 +367,7 @@ impl Reader {
         // This stays set if the call fails or is dropped.
         self.has_failed = true;
 
+        // Brokers delete the records of removals after `TOMBSTONE_RETENTION`. Half of it leaves a margin.
         if self.last_read_at.since(last) > TOMBSTONE_RETENTION / 2 {
             let text = "this process was frozen for so long that it may have missed records";
             return Err(Error::new(ErrorKind::Unavailable, BACKEND, "open", text));

@@ -35,7 +35,7 @@ pub(super) struct PostgresStorage {
     name: Box<str>,
     /// The name of this process in the lease, which no other process has.
     holder: String,
-    /// The number of the queue, once it was claimed.
+    /// The number of the queue in `notice_queues1`, once it was claimed; 0 before.
     queue: AtomicI32,
     /// The number of the last write. A write that was given up may still arrive, and must not undo later
     /// ones.
@@ -100,6 +100,7 @@ impl QueueStorage for PostgresStorage {
             let row = rows
                 .first()
                 .ok_or_else(|| Error::unexpected_reply(BACKEND, "open"))?;
+            // The function returns NULL if another process holds the lease.
             let queue: Option<i32> = column("open", row, 0)?;
             self.queue.store(queue.unwrap_or_default(), Ordering::Relaxed);
             Ok(queue.is_some())
@@ -125,7 +126,7 @@ impl QueueStorage for PostgresStorage {
 
         Box::pin(async {
             let mut loaded = LoadedValues::default();
-            // Each page begins after the last row of the one before.
+            // Each page begins after the last row of the one before. Kinds count from 0, so -1 is before all.
             let mut last_kind = -1;
             let mut last_key = Vec::<u8>::new();
             // `key` is shortened if it is too long for the index; `whole` has all of it then.

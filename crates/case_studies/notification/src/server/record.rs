@@ -2,6 +2,20 @@
 //!
 //! Numbers are little-endian, and times are nanoseconds since 1970. A text is its length in four bytes,
 //! followed by its bytes; a missing text has a length of all ones. Decoders return `None` for damaged bytes.
+//!
+//! The parts of each value, with their sizes in bytes:
+//!
+//! ```text
+//! progress       version 4, at 8, expires 8, deliveries 36
+//! notification   progress, tenant 4, recipient 4, category 1, priority 1, route 8,
+//!                plan (text), its zone (text), content (the rest; none if empty)
+//! dead letter    time 8, reason (the rest)
+//! key claim      id 8, time 8
+//! recipient      opt-outs 8, name (text), the seven texts of the profile
+//! ```
+//!
+//! `version` counts the changes of a notification. The *deliveries* are its states on the three channels. Its
+//! *plan* is a local time, a recurrence or a digest.
 
 use std::{str, sync::Arc};
 
@@ -26,6 +40,7 @@ pub(super) struct StoredNotification {
 }
 
 pub(super) fn encode_progress(progress: &Progress) -> Vec<u8> {
+    // The version and the two times take 20 bytes.
     let mut bytes = Vec::with_capacity(20 + DELIVERIES_LEN);
     bytes.extend(progress.version.to_le_bytes());
     bytes.extend(progress.at.as_nanos().to_le_bytes());

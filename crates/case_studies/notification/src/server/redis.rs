@@ -156,6 +156,7 @@ impl QueueStorage for RedisStorage {
 
             let lease = lease.as_millis().to_string();
             let removed_counts = removed.each_ref().map(|fields| fields.len().to_string());
+            // These count arguments, and each pair is two: a field and its value.
             let set_counts = set.each_ref().map(|pairs| (2 * pairs.len()).to_string());
 
             // `lua/write.lua` describes the arguments.

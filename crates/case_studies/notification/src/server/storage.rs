@@ -42,8 +42,8 @@ pub(super) trait QueueStorage: fmt::Debug + Send + Sync + 'static {
     fn remove(&self) -> BoxFuture<'_, Result<()>>;
 }
 
-/// The name of this process in a lease: a random token, and a description like `process 4711 on web-1`.
-/// Some builds write the token alone.
+/// The name of this process in a lease: a random token, and a description like `process 4711 on web-1`. A
+/// name that is read from a server may lack the description.
 pub(super) fn holder() -> String {
     let random = || RandomState::new().hash_one(0);
     format!("{:016x}{:016x} {}", random(), random(), ownership::this_process())

@@ -35,6 +35,7 @@ struct Inner {
     /// Wakes the task that writes.
     notify: Notify,
     status: watch::Sender<WriterStatus>,
+    /// When the queue was claimed.
     start: Instant,
     /// No other process can own the queue until this many nanoseconds after `start`.
     held_until: AtomicU64,
@@ -188,6 +189,7 @@ impl Inner {
         let end = loop {
             let (batch, number) = self.next_batch();
 
+            // Renewing after a third of the lease leaves time to try again.
             let renew_at = renewed_at + self.lease / 3;
             let batch = match batch {
                 Some(batch) => batch,
@@ -213,7 +215,8 @@ impl Inner {
         self.status.send_modify(|status| status.end = Some(end));
     }
 
-    /// Takes the oldest batch of the backlog, and returns it with its number.
+    /// Takes the oldest batch of the backlog, and returns it with its number. Without a batch, the number is
+    /// that of the last one, which is written already.
     fn next_batch(&self) -> (Option<WriteBatch>, u64) {
         let mut backlog = self.backlog.lock();
         let batch = backlog.batches.pop_front();
@@ -235,9 +238,10 @@ impl Inner {
                     });
                     return Ok(started);
                 }
+                // The server says that another process holds the lease.
                 Ok(false) => return Err(End::Lost),
                 Err(error) => {
-                    // A single failure may be that of a connection.
+                    // One failure may only be a broken connection, so callers learn of the second in a row.
                     if has_failed_before {
                         self.status
                             .send_modify(|status| status.failure = Some(Arc::new(error)));
@@ -255,7 +259,8 @@ impl Inner {
 
             sleep(RETRY_DELAY).await;
 
-            // The changes that wait may free memory on a server that is full.
+            // The next attempt includes the whole backlog. A server that is out of memory may accept that,
+            // since later changes can remove what this batch adds.
             let mut backlog = self.backlog.lock();
             for later in backlog.batches.drain(..) {
                 batch.add(later);

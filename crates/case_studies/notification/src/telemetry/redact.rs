@@ -44,7 +44,8 @@ fn redact<'a>(
 
     let mut redacted = String::new();
 
-    // The status of a reply is its first number. It stays, even if the message has the same number.
+    // The first word with three digits is taken for the status, like `550`. It stays, even if the message has
+    // the same number.
     let mut has_status = false;
     for word in words.take(MAX_WORDS) {
         let is_status = !has_status && count_digits(word) == 3;

@@ -95,6 +95,7 @@ impl Writer {
         }
 
         let mut value = match self.url_so_far() {
+            // An empty URL so far: the value is the start of a link's target, and so decides its scheme.
             Some("") if !has_safe_scheme(value.trim()) => "#".to_owned(),
             Some("") => value.trim().to_owned(),
             Some(url) if !is_url_encoded => encode_for_url(url, value),

@@ -76,6 +76,7 @@ pub(super) async fn publish_until_dropped(center: Weak<Center>, feeds: Feeds) {
     /// The number of intervals over which the rate is measured.
     const WINDOW: usize = 8;
 
+    // A ring of the last totals: `position` has the one from `WINDOW` intervals ago.
     let mut earlier_totals = [0; WINDOW];
     for position in (0..WINDOW).cycle() {
         let Some(center) = center.upgrade() else { return };
@@ -94,6 +95,7 @@ pub(super) async fn publish_until_dropped(center: Weak<Center>, feeds: Feeds) {
             return;
         }
 
+        // The task must not keep the center alive while it sleeps.
         drop(center);
         sleep(INTERVAL).await;
     }

@@ -128,6 +128,7 @@ impl Posted {
         })?;
 
         let timing = Timing::take_from(&mut members)?;
+        // `fields` is read from the body again, where its numbers are still as they were written.
         let has_fields = members.remove("fields").is_some();
         let mut rest: NewNotification = json::parse_members(&members).map_err(mention_timing_members)?;
         if has_fields {
@@ -162,6 +163,7 @@ impl Posted {
             });
         }
 
+        // All checks have passed, so new recipients may be added now.
         let is_single = targets.len() == 1;
         for (target, Addressed { notification, .. }) in targets.into_iter().zip(&mut addressed) {
             notification.to = match target.id {
@@ -192,6 +194,7 @@ impl Posted {
             None => Route::all(channels.iter().copied().collect()),
         };
 
+        // The recipient 0 is a placeholder, which `address` replaces.
         Ok(Notification::new(RecipientId(0))
             .category(category)
             .priority(posted.priority.unwrap_or(Priority::Normal))
@@ -224,7 +227,8 @@ impl Posted {
             return Ok(content);
         }
 
-        // A digest merges finished messages.
+        // A digest merges several notifications, which may have different templates. So each is stored as it
+        // was rendered, with its values escaped in the HTML.
         let mut item = Content::message(&rendered.subject, &rendered.text);
         item.fields
             .push((Content::RENDERED_HTML.into(), rendered.html.into()));
@@ -303,7 +307,8 @@ fn check_reachable(app: &AppState, target: &Target, notification: &Notification)
         return Ok(true);
     }
 
-    // Such a name was meant as an address, and its own fault is the better message.
+    // A new name with `@` or `+` was meant as an address. If it is not valid, the error of the parser says
+    // more than "no address".
     if target.id.is_none() && target.name.contains('@') {
         parse_address(Channel::Email, &target.name)?;
     } else if target.id.is_none() && target.name.starts_with('+') {
@@ -370,6 +375,7 @@ fn parse_fields(body: &[u8]) -> Result<BTreeMap<Box<str>, Box<str>>> {
 
     let mut fields = BTreeMap::new();
     for (name, raw) in raw.fields {
+        // This also keeps clients from setting `Content::RENDERED_HTML`, whose value is sent unescaped.
         if name.contains("{{") {
             return Err(invalid(
                 "read",

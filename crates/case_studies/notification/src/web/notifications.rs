@@ -32,6 +32,7 @@ pub(super) async fn accept(State(app): State<AppState>, headers: HeaderMap, body
         posted.rest.key = idempotency_key(&headers)?;
     }
 
+    // While this is held, no recipient moves to another time zone, which would miss this notification.
     let _zones_stay = if posted.timing.has_local_times() {
         Some(app.zone_lock.read().await)
     } else {
@@ -90,10 +91,12 @@ pub(super) async fn status(State(app): State<AppState>, Path(id): Path<u64>) -> 
             continue;
         }
 
+        // The last attempt of a message that was sent has not failed.
         let failed_attempts = status.attempts[index].saturating_sub(u8::from(state == DeliveryState::Sent));
         let mut described = json!({ "state": state.as_str(), "failed_attempts": failed_attempts });
 
-        // The service may have got or lost its server since the message left.
+        // "Recorded" means that no server was configured, so the message reached nobody. That may have
+        // changed since it left, so the current configuration counts only if the queue does not know.
         if was_recorded[index].unwrap_or_else(|| app.center.is_recording(channel)) {
             described["recorded"] = true.into();
         }
@@ -110,6 +113,7 @@ pub(super) async fn status(State(app): State<AppState>, Path(id): Path<u64>) -> 
 pub(super) async fn replace(State(app): State<AppState>, Path(id): Path<u64>, body: Bytes) -> HandlerResult {
     let posted = Posted::parse(&body)?;
 
+    // While this is held, no recipient moves to another time zone. A replacement has one recipient.
     let _zones_stay = app.zone_lock.read().await;
     for one in posted.address(&app, 1).await? {
         if !app.center.replace(id, one.notification).await? {

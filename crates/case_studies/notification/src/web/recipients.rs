@@ -87,6 +87,7 @@ pub(super) async fn put(
     let recipients = app.recipients();
     let members: Map<String, Value> = json::parse(&body)?;
 
+    // Only the response to `GET` has the member `reach`.
     let (details, choices) = if members.contains_key("reach") {
         let view: RecipientView = json::parse(&body)?;
         let known = recipients.find_any_spelling(&name);
@@ -147,6 +148,7 @@ pub(super) async fn opt_in(State(app): State<AppState>, path: ChoicePath, body: 
     choose(&app, path, &body, false).await
 }
 
+/// Opts the recipient in the path out, or in again. A recipient who is new is added.
 async fn choose(app: &AppState, path: ChoicePath, body: &[u8], is_opted_out: bool) -> HandlerResult {
     json::refuse_members(body)?;
     let Path((name, category, channel)) = path;

@@ -91,6 +91,7 @@ impl Timing {
             }
         };
 
+        // Unless the request names a zone, the schedule moves when the recipient changes theirs.
         notification.at = Some(if named_zone.is_some() {
             schedule
         } else {

@@ -2,6 +2,9 @@
 //!
 //! `axum::serve` does the same, but waits for a silent client for ever, and takes connections until the
 //! process has no file descriptor left.
+//!
+//! At the limit of connections, the one that has waited longest for its client is *evicted*: closed for a new
+//! one. A connection is *busy*, and safe from that, while the server works on its request or response.
 
 use std::{
     convert::Infallible,
@@ -75,7 +78,8 @@ pub fn serve(
             timeout_log: Throttle::default(),
         });
 
-        // The task of each connection has a receiver until it ends.
+        // The task of each connection has a receiver until it ends. So one channel both tells the tasks to
+        // close, and shows by `closed` when all have done so.
         let closing = watch::Sender::new(());
         tokio::select! {
             () = accept_all(listener, shared, &closing) => {}
@@ -119,6 +123,7 @@ async fn accept_all(listener: TcpListener, shared: Arc<Shared>, closing: &watch:
                 if error_log.count().is_some() {
                     tracing::warn!(target: SERVER_TARGET, "connections cannot be accepted: {error}");
                 }
+                // Closing a connection that waits for its client frees a descriptor.
                 connections.evict();
                 sleep(ACCEPT_RETRY_DELAY).await;
             }
@@ -139,6 +144,7 @@ async fn run_connection(
 
     let client_timeout = shared.limits.client_timeout;
     let connection = Arc::clone(&slot.connection);
+    // Writes get twice the timeout, as `Limits::client_timeout` documents.
     let socket = Socket::new(stream, slot, 2 * client_timeout);
 
     let has_sent_request = AtomicBool::new(false);
@@ -187,6 +193,7 @@ async fn respond(
     let response = shared.routes.clone().call(request).await?;
 
     let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+    // The body marks the connection as idle when it is dropped. A WebSocket has to stay busy.
     let connection = (!is_upgrade).then_some(connection);
     Ok(response.map(|body| ResponseBody { body, connection }))
 }

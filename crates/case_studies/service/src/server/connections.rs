@@ -85,6 +85,8 @@ impl Connections {
         true
     }
 
+    /// Evicts a connection, and waits for its permit. `None` if none waits for its client, or it is not
+    /// closed in time.
     async fn make_room(&self) -> Option<OwnedSemaphorePermit> {
         if let Some(connections) = self.overload_log.count() {
             tracing::warn!(

@@ -135,6 +135,7 @@ impl RequestBody {
         timer.as_mut().poll(cx)
     }
 
+    /// Takes the time that the handler has waited from the budget, and adds what `bytes` have earned.
     fn on_received(&mut self, bytes: usize) {
         if let Some(timer) = self.timer.take() {
             self.connection.set_busy();

@@ -44,13 +44,15 @@ pub(super) fn detect_separator(text: &str, columns: &[Column]) -> u8 {
     best.map_or(b',', |(separator, _)| separator)
 }
 
-/// The number of known labels in the header, and of the rows that a separator splits. `None` if the
-/// separator is only part of the content of some cells.
+/// How well a separator fits: the number of known labels in the header, then the number of rows that it
+/// splits. `None` if the separator is only part of the content of some cells.
 fn fitness(text: &str, separator: u8, columns: &[Column]) -> Option<(usize, usize)> {
     let rows = sample(text, separator);
     let header = header_index(&rows, columns).map(|index| &rows[index]);
     let split_rows = rows.iter().filter(|row| row.width() > 1).count();
 
+    // The comma is the default. Another separator must split the header or, without one, most rows. Tabs are
+    // so rare in cells that one split row is enough.
     let is_plausible = match header {
         _ if separator == b',' => true,
         Some(header) => header.width() > 1,

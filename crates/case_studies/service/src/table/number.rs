@@ -118,7 +118,10 @@ impl NumberFormat {
 
     /// Reads a cell of a column of whole numbers.
     pub(super) fn integer(self, cell: &str) -> Result<i128, String> {
-        // `1.234` is whole only if its mark groups thousands. `5.000` is whole either way.
+        // `1.234` is whole only if its mark groups thousands, but `5.000` may be 5000 or 5. The mark is taken
+        // for that of thousands unless all numbers of the column end in three zeros, as with three fixed
+        // decimals. A comma in a comma-separated file groups thousands in any case. `mark` is the decimal
+        // mark under this reading: the one that the cell does not have.
         let is_thousands = self.has_other_ending || (self.is_comma_separated && cell.contains(','));
         let mark = if cell.contains(',') {
             DecimalMark::Point

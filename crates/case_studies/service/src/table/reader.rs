@@ -90,7 +90,8 @@ impl<'a> Table<'a> {
         let declared = layout::declared_separator(&text);
         let separator = declared.unwrap_or_else(|| layout::detect_separator(&text, columns));
 
-        // This pass finds all errors of syntax, so that later ones cannot fail.
+        // This pass finds all errors of syntax, so that later passes cannot fail. `declaration_line` is 1 if
+        // the first line is like `sep=;`, which is no row, and otherwise 0.
         let mut max_width = 0;
         let declaration_line = u64::from(declared.is_some());
         for record in Records::new(&text, separator) {

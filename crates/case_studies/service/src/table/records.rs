@@ -86,6 +86,8 @@ impl<'a> Records<'a> {
     /// Reads a cell, up to the separator or line break after it.
     fn read_cell(&mut self) -> Result<Cow<'a, str>, LineError> {
         let (cell, rest) = self.split_at_cell_end(self.rest);
+        // The rest of the file from the first character of the cell that is not padding. If that is a
+        // quotation mark, the cell may go on beyond the separator at which `cell` ends.
         let from_content = &self.rest[cell.len() - cell.trim_start_matches(is_padding).len()..];
 
         if let Some(after_quote) = from_content.strip_prefix('"') {

@@ -157,6 +157,7 @@ fn parse_number(text: &str, zone: &TimeZone) -> Option<Timestamp> {
         return None;
     }
     let number: i64 = whole.parse().ok()?;
+    // The appended zero gives an empty fraction a digit.
     let fraction: f64 = format!("0.{fraction}0").parse().ok()?;
 
     match whole.len() {
@@ -173,7 +174,7 @@ fn parse_number(text: &str, zone: &TimeZone) -> Option<Timestamp> {
             let (date, time) = whole.split_at(8);
             zone.to_timestamp(format!("{date}T{time}").parse().ok()?).ok()
         }
-        // Unix time.
+        // Unix time: in seconds, milliseconds or microseconds.
         9 | 10 => Timestamp::new(number, (fraction * 1e9) as i32).ok(),
         12 | 13 => Timestamp::from_millisecond(number).ok(),
         16 => Timestamp::from_microsecond(number).ok(),

@@ -1,4 +1,7 @@
 //! The texts of links in memory, so that a search need not read all links of an owner from the store.
+//!
+//! The *text* of a link is its code, title and URL. The texts of an owner are read in the background, and
+//! read again when they are old. In between, each search adds the newest links with `add_newest`.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -110,7 +113,8 @@ impl Texts {
             return false;
         };
 
-        // Other processes may have removed the last ones.
+        // Finds the first of `newest` that has a text already; those before it are new. The search covers
+        // twice `limit` texts, since the last texts may belong to links that were removed since.
         let tail = &links[links.len().saturating_sub(2 * limit)..];
         let known = newest
             .iter()

@@ -27,7 +27,8 @@ fn record_batch(connection: &Connection, batch: &Batch) -> rusqlite::Result<bool
     let number = batch.number.cast_signed();
     let remembered = Batch::REMEMBERED.cast_signed();
 
-    // A repeated batch that is too old to be remembered was added before.
+    // The row of this batch may be deleted already: if the writer's last batch came after it, or a batch
+    // that is more than `REMEMBERED` ahead. Batches arrive in order, so it was added before in both cases.
     let sql = "SELECT 1 FROM short_click_batches WHERE writer = ?1 AND (number > ?2 AND is_last OR number > ?2 + ?3)";
     if connection
         .prepare_cached(sql)?

@@ -101,6 +101,8 @@ impl OwnedNewLink {
         number.optional()
     }
 
+    /// Creates a link with an alias. If the alias has a link already, that counts as the same one only if it
+    /// has this owner and URL, is not removed, and neither of the two expires.
     fn create_named(
         &self,
         connection: &Connection,

@@ -52,6 +52,7 @@ impl Service {
             return Err(Problem::bad_request("give either owner or all"));
         }
 
+        // To change the links of others, a token needs both roles: `write` here, and `operate` below.
         if needs_operator && !is_reading(request.method()) {
             self.access.permit(request, Role::Write)?;
         }
@@ -169,8 +170,8 @@ impl Service {
                 return Ok(Vec::new());
             };
 
-            // Continue with the owner of that link. If that owner has no links left, the next one starts
-            // anew.
+            // Owners are sorted, so the list continues with the owner of that link. If that owner has no
+            // links left, it continues with the newest link of the next owner.
             owners.retain(|owner| *owner >= last.owner);
             after = after.filter(|_| owners.first() == Some(&last.owner));
         }

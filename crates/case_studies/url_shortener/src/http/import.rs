@@ -8,6 +8,9 @@
 //!
 //! The last step also adds the title and the clicks that an existing link lacks. An interrupted import is
 //! therefore completed by the next one, and a repeated import changes nothing.
+//!
+//! A link is *named* if its row gives the path of its short URL, which becomes its alias. An *unnamed* link
+//! gets a generated code. An *own export* is a file that this service has written.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -155,7 +158,7 @@ impl Service {
             self.charge_quota(permit, u32::try_from(report.created).unwrap_or(u32::MAX))?;
         }
 
-        // Lists show the link that was created last at the top.
+        // Lists show the link that was created last at the top, so the oldest link is created first.
         if plan.is_newest_first() {
             plan.links.reverse();
         }
@@ -217,6 +220,7 @@ impl Service {
                 after = Some(last.code);
 
                 for stored in &page {
+                    // Any numbering would do: this only checks that the code has the form of a generated one.
                     let is_generated = Numbering::Sequential.number(&stored.code).is_some();
                     if is_generated {
                         plan.mark_unnamed_as_existing(stored);
@@ -228,7 +232,8 @@ impl Service {
         Ok(())
     }
 
-    /// Creates the links of a batch that do not exist, and returns the codes of all.
+    /// Creates the links of a batch that do not exist, and returns the codes of all. With `keeps_order`, they
+    /// are created in the order of the batch even on a server, which takes a round trip for each.
     async fn create_batch(&self, batch: &[PlannedLink], keeps_order: bool) -> Result<Vec<Code>, Problem> {
         // A server may run concurrent requests in any order.
         if keeps_order && self.shortener.is_on_server() {
@@ -281,7 +286,9 @@ impl Service {
 
         let mut missing = Vec::new();
         for ((link, code), stored) in links().zip(stored) {
-            // An export of this service may come from this very store, and then includes its own clicks.
+            // Only the clicks that the store lacks are added. An export of this service may come from this
+            // very store, so it is compared with all clicks of people. Other files are compared with earlier
+            // imports.
             let counted = if is_own_export {
                 stored.people
             } else {

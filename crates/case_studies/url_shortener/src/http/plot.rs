@@ -87,6 +87,7 @@ impl Period {
         }
 
         for (index, &clicks) in (0..).zip(sums) {
+            // The last bar ends with the current hour, which is at the start of `current_hour + 1`.
             let first_hour = (current_hour + 1).saturating_sub((self.bars - index) * self.hours_per_bar);
             svg += &self.bar(index, first_hour, clicks, y_of(clicks, top));
         }
@@ -112,7 +113,8 @@ impl Period {
 
         let is_near_right_edge = index + self.bars / 8 >= self.bars;
         if index.is_multiple_of(self.bars / 4) && !is_near_right_edge {
-            // Four labels must fit on a phone: show the time, the year and month, or the month and day.
+            // `from` is like `2026-12-21 13:30`. Four labels must fit on a phone, so each shows a part of it:
+            // the time, the year and month, or the month and day.
             let label = match self {
                 DAY => &from[11..],
                 YEAR => &from[..7],

@@ -20,6 +20,7 @@ pub(super) struct ClickCounts {
 
 impl Service {
     pub(super) async fn click_counts(&self, code: &Code) -> Result<ClickCounts, Problem> {
+        // The last `u32::MAX` hours are all of them.
         let (rows, bots) = without_bots(self.shortener.clicks(code, u32::MAX).await?);
         let imported = Referrer::imported();
 

@@ -37,6 +37,7 @@ pub(super) async fn visit(State(app): State<App>, request: Request) -> Response 
     }
 
     let client = app.access.client(&request);
+    // A client that has asked for too many unknown codes gets no link at all, so it cannot probe for codes.
     let found = match app.access.may_guess(client) {
         Ok(()) => app.find_live(&code, client).await,
         Err(problem) => Err(problem),
@@ -146,5 +147,6 @@ fn is_click(request: &Request) -> bool {
         .query()
         .is_some_and(|query| query.split('&').any(|pair| pair == NO_TRACK));
 
+    // `dnt` is Do Not Track, and `sec-gpc` is Global Privacy Control.
     request.method() == Method::GET && !is_one("dnt") && !is_one("sec-gpc") && !is_prefetch && !asks_not_to
 }

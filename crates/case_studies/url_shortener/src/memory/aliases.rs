@@ -44,7 +44,8 @@ impl Aliases {
         self.maps.read().aliases.get(&number).copied()
     }
 
-    /// Makes the alias of the link with this number available again.
+    /// Makes the alias of the link with this number available again. Returns `false` if that link does not
+    /// have it.
     pub(super) fn release(&self, alias: &Code, number: u32) -> bool {
         let mut maps = self.maps.write();
         maps.numbers.get(alias) == Some(&number) && maps.numbers.remove(alias).is_some()

@@ -57,8 +57,8 @@ impl Changes {
         self.by_number.read().get(&number)?.url_slot
     }
 
-    /// Changes a link, unless `is_live`, which is called under the lock, returns `false`. `url_slot` is the
-    /// slot of its new URL.
+    /// Changes a link, unless `is_live`, which is called under the lock, returns `false`. Returns whether it
+    /// did. `url_slot` is the slot of its new URL.
     pub(super) fn apply(
         &self,
         number: u32,

@@ -21,6 +21,7 @@ use super::{segments::Segments, slot::ListEntry};
 /// without an owner.
 #[derive(Debug)]
 pub(super) struct Owners {
+    /// In segments of 2^12 owners.
     by_id: Segments<Owner, 12>,
     next_id: AtomicU32,
     /// The ids by the hash of the name, in shards.
@@ -68,6 +69,7 @@ impl Owners {
     fn insert(&self, name: &str) -> Option<u32> {
         let hash = self.hasher.hash_one(name);
         let mut ids = self.ids[hash as usize % Self::SHARDS].write();
+        // Another thread may have added the owner since the look-up.
         if let Some(&id) = ids.find(hash, |&id| self.name(id) == name) {
             return Some(id);
         }
@@ -115,6 +117,8 @@ impl Owners {
         let newest = &self.by_id.get_or_init(id).newest;
         let entry = entries.get_or_init(number);
 
+        // Both `newest` and `previous` hold a number plus one, or 0 for no link. The entry points to the old
+        // head before it becomes the head, so readers always see a whole list.
         let mut previous = newest.load(Relaxed);
         loop {
             entry.previous.store(previous, Release);

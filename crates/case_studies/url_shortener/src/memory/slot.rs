@@ -50,6 +50,7 @@ impl Slot {
     pub(super) fn fill(&self, url: &str, owner: u32, expires: Option<Time>, has_code: bool) {
         self.owner_and_flags
             .store(if has_code { owner } else { owner | NO_CODE }, Relaxed);
+        // The maximum keeps an expiry at second 0 from meaning `NEVER`.
         self.expires.store(
             expires.map_or(NEVER, |expires| to_stored(expires).max(REMOVED)),
             Relaxed,

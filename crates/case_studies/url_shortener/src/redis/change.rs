@@ -34,6 +34,7 @@ impl Client {
         }
 
         let passes_query = change.passes_query.map(|passes| if passes { "1" } else { "0" });
+        // The script takes the owner that the link must have, then pairs of a field and its new value.
         let mut arguments = vec![owner.to_owned()];
         for (name, value) in [
             (field::URL, new_url),
@@ -113,6 +114,7 @@ impl Client {
                 .collect();
             self.send_all("reassign", &additions).await?;
 
+            // The script sets the field `OWNER` to `to` if the link still belongs to `from`.
             let arguments = [from, field::OWNER, to].map(str::to_owned);
             for stored in moving {
                 self.release_claim(stored).await?;

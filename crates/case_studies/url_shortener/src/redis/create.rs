@@ -20,6 +20,7 @@ use crate::{Code, Created, IdempotencyKey, NewLink, store::full, system::seconds
 impl Client {
     pub(super) async fn create(&self, new: &NewLink<'_>, now: Time) -> Result<Created> {
         if let Some(request) = &new.request
+            // With `None`, this only looks for an earlier response.
             && let Some(earlier) = self.exchange_response(new.owner, request, now, None).await?
         {
             return self.replay(new.owner, earlier).await;
@@ -77,6 +78,8 @@ impl Client {
                     .run("create", &self.scripts.put, self.keys.link(&code), &arguments)
                     .await?;
 
+                // The script stores the link only if its key is free. Otherwise it returns the link that is
+                // there.
                 match self.parse_link(code, reply)? {
                     None => return Ok((Created::New(code), number)),
                     // Someone has chosen this code as an alias.

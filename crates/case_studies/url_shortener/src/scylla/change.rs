@@ -81,6 +81,7 @@ impl Client {
                 .await?;
         }
 
+        // An alias may get another link later, whose clicks the tombstone of a partition would hide.
         if self.is_generated(code, number) {
             self.delete_click_partitions(code).await?;
         } else {
@@ -120,6 +121,7 @@ impl Client {
                 self.release_claim("reassign", link).await?;
 
                 let values = (to, &*self.name, link.code.as_str(), from);
+                // `false` may also mean that an attempt whose reply was lost has moved the link.
                 let is_moved = self
                     .transact("reassign", &self.statements.update_owner, values)
                     .await?

@@ -95,6 +95,7 @@ impl Client {
             *sums.entry(referrer.as_str().to_owned()).or_default() += count.cast_signed();
         }
 
+        // Batches count from 0, and timestamps from 1.
         let timestamp = update.batch + 1;
         let row = (
             name,
@@ -169,6 +170,8 @@ impl Client {
                 let client = Arc::clone(self);
                 let code = *code;
                 async move {
+                    // This is the timestamp with which the row was written. At equal timestamps, a deletion
+                    // wins.
                     let values = (last_batch + 1, &*client.name, code.as_str(), part, hour, writer);
                     client
                         .cql

@@ -95,6 +95,7 @@ impl Client {
             }
 
             match self.find(&code).await? {
+                // This call's own row: an attempt whose reply was lost has inserted it.
                 Some(own) if own.number == number => return Ok((Created::New(code), number)),
                 Some(other) if new.alias.is_some() => {
                     let is_same = new.is_satisfied_by(&other.link, now);
@@ -218,6 +219,8 @@ impl Client {
         let now_secs = seconds(now).cast_signed();
 
         loop {
+            // A compare-and-set on the time of the row, which is missing or has expired. If another request
+            // writes it first, the next pass reads that response.
             let stored = self.read_response(owner, request, now).await?;
             if let Some(earlier) = stored.response {
                 return Ok(earlier);

@@ -37,7 +37,8 @@ impl NumberRange {
         }
     }
 
-    /// The size of the range that has to replace this one at `second`; `None` while this one can be used.
+    /// The size of the range that has to replace this one at `second`; `None` while this one can be used. The
+    /// size doubles if this range is used up, and halves if its second has passed first.
     pub(super) fn size_of_next(&self, second: u64) -> Option<u64> {
         if self.next == self.end {
             Some((2 * self.size).min(MAX_SIZE))

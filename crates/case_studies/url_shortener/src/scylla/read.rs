@@ -147,6 +147,7 @@ impl Client {
             .rows::<(i64,)>("list", &self.statements.select_parts_up_to, key)
             .await?;
 
+        // The parts come newest first. Entries may be skipped, so a part is read until it has no more.
         let mut links = Vec::new();
         for (part,) in parts {
             while links.len() < limit {

@@ -3,8 +3,8 @@
 //! spread. A *writer* is a process that sends numbered batches of clicks; `up_to` is the last batch that a
 //! row includes.
 //!
-//! The tables of the keyspace. Every key includes the name of the store, so any number of stores can share
-//! the tables:
+//! Every key includes the name of the store, so any number of stores can share the tables. In the column
+//! "key", a semicolon separates the partition key from the clustering columns.
 //!
 //! | table | key | holds | written by |
 //! |---|---|---|---|
@@ -31,6 +31,9 @@ use ::scylla::{
 use backends::{Cql, ErrorKind, Result, scylla_1};
 
 /// Format version 1. Later releases must be able to open these tables.
+///
+/// In `short1_writers`, the static columns `old_*` are the sums over ended writers. `folds` counts these
+/// writers, and the transaction that adds one compares it.
 const TABLES: [(&str, &str); 8] = [
     ("short1_stores", "(name text PRIMARY KEY, key blob, next bigint)"),
     (

@@ -124,6 +124,8 @@ impl Client {
             .await
     }
 
+    /// Moves the totals of each ended writer into the static columns, and deletes its row in the same
+    /// transaction.
     pub(super) async fn fold_ended_writers(&self) -> Result<()> {
         loop {
             let AllWriters { folds, folded, rows } = self.read_all_writers().await?;

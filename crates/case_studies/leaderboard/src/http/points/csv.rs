@@ -205,6 +205,7 @@ fn check_split_number(table: &Table<'_>, row: &Row<'_>) -> Result<(), LineError>
     let name = row.get("name");
 
     let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    // `1,234` has the form of a group of thousands, and `9,58` that of a decimal comma.
     let could_be_thousands = name.len() == 3 && points.trim_start_matches('-').len() <= 3;
     let could_be_fraction = !table.has_header() && name.len() <= 3;
 

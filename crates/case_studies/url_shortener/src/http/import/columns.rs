@@ -20,7 +20,8 @@ pub(super) const CLICKS: &str = "clicks";
 pub(super) const BOTS: &str = "bots";
 pub(super) const OWNER: &str = "owner";
 
-// These columns restrict who can follow a link, or when. This service has no such restrictions.
+// These columns restrict who can follow a link, or when. This service has no such restrictions, so it reads
+// them to refuse the rows that use one.
 pub(super) const PASSWORD: &str = "password";
 pub(super) const BANNED: &str = "banned";
 pub(super) const DISABLED: &str = "disabled";
@@ -148,6 +149,7 @@ fn assign_by_content(table: &mut Table<'_>) -> Result<(), LineError> {
     let target = find_target_column(table).map_err(|message| LineError::new(line, message))?;
     table.assign(target, TARGET);
 
+    // With the target in column 0 or 1, `1 - target` is the other of these two.
     if table.has_header() {
         if table.width() == 2 && table.used().len() == 1 {
             assign_code_or_title(table, 1 - target);
@@ -169,7 +171,8 @@ fn assign_by_content(table: &mut Table<'_>) -> Result<(), LineError> {
 
 /// The position of the only column of URLs.
 fn find_target_column(table: &Table<'_>) -> Result<usize, &'static str> {
-    // The first rows name the candidates, so that a wide file is not read once for each column.
+    // Only columns with a URL in the first 100 rows are candidates, and at most 8 of them. Otherwise a wide
+    // file would be read once for each column.
     let mut candidates = Vec::new();
     for row in table.rows().take(100).flatten() {
         candidates.extend(

@@ -1,4 +1,6 @@
 //! The links that an imported file asks for, checked against each other but not yet against the store.
+//!
+//! A *name* is the path that a row wants for its short URL. A row may have several names, or none.
 
 use std::{collections::HashSet, hash::BuildHasher, sync::Arc};
 
@@ -143,6 +145,7 @@ impl Plan {
 
         let url: Arc<str> = row.url.into();
         let title: Arc<str> = row.title.into();
+        // A row without names makes one link, too.
         for position in 0..row.names.len().max(1) {
             // The clicks on all names of a row count for the first one.
             let is_first = position == 0;
@@ -208,6 +211,7 @@ impl Plan {
             expires: stored.expires,
         };
 
+        // A name may look like a generated code. Its link is then not the one for a row without a name.
         let belongs_to_named_row = self.find(&Identity::Named(stored.code)).is_some();
         if let Some(index) = self.find(&identity).filter(|_| !belongs_to_named_row) {
             self.links[index].existing.get_or_insert(stored.code);

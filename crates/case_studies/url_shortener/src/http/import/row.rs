@@ -115,13 +115,15 @@ impl RowReader<'_> {
             return Ok(());
         }
 
+        // The row has more cells than usual. If rows usually end with the URL, these are the rest of it.
         if usual_width == self.target_position + 1 {
             return Err(row.error(format!(
                 "this row goes on after its URL, unlike most others; {REMEDY}"
             )));
         }
 
-        // The last cell may be a title, or the name that the other rows end with.
+        // Otherwise the extra cell may be a title, which is harmless. But if the row ends with what could be
+        // a name, a comma in the URL may have moved that name to the right.
         if Code::new(row.cell(row.width() - 1)).is_some() {
             warnings.push(format!(
                 "this row has more cells than most others, and its URL may be cut; {REMEDY}"

@@ -146,7 +146,8 @@ fn change_form(DetailedLink { link, details }: &DetailedLink, refused: Option<(&
 }
 
 fn remove_form(code: &Code) -> String {
-    // Generated codes cannot be chosen, so no one needs theirs again.
+    // Only an alias can be freed for another link. This goes by the form of the code, seven letters or
+    // digits, so an alias of that form counts as generated.
     let is_generated = Numbering::Sequential.number(code).is_some();
     let free = if is_generated {
         ""
