@@ -38,6 +38,7 @@ impl Headers {
     }
 
     pub(crate) fn push(&mut self, name: &str, value: &[u8]) {
+        // The two lengths take 6 bytes.
         let mut bytes = BytesMut::with_capacity(self.0.len() + 6 + name.len() + value.len());
         bytes.extend_from_slice(&self.0);
         write(&mut bytes, name.as_bytes(), value);

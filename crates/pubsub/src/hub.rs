@@ -79,11 +79,11 @@ struct Channels {
 /// Subscriptions with equal keys share a channel.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum ChannelKey {
-    /// Each subscription gets every message.
+    /// Each subscription gets every message. The number is the capacity.
     Ring(Pattern, usize),
-    /// One subscription of the group gets each message.
+    /// One subscription of the group gets each message. The text is the name of the group.
     Group(Pattern, Arc<str>),
-    /// The channel is not shared.
+    /// The channel is not shared. Its own number makes the key unique.
     Exclusive(Pattern, u64),
 }
 
@@ -237,6 +237,7 @@ impl Hub {
             .channels
             .iter()
             .filter_map(|channel| channel.blocking_queue());
+        // `try_reserve` takes a slot in every blocking queue or in none. The pushes below use those slots.
         let result = if found.blocks && !queue::try_reserve(blocking_queues) {
             Err(Full(message))
         } else {
@@ -406,6 +407,7 @@ pub(crate) struct ChannelReader {
     hub: Arc<Inner>,
     key: ChannelKey,
     channel: Arc<Channel>,
+    /// The number by which the ring or queue knows this reader.
     index: usize,
 }
 

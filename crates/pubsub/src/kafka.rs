@@ -168,6 +168,8 @@ impl KafkaBus {
     }
 
     async fn send_all(&self, messages: Vec<Message>) -> Vec<Result<()>> {
+        // Three steps can fail a message: validation, finding its Kafka topic, and sending. A result stays
+        // `Ok` until one of them does.
         let mut results: Vec<_> = messages
             .iter()
             .map(|message| self.ensure_open("publish").and_then(|()| validate(message)))
@@ -229,7 +231,8 @@ impl Clone for KafkaBus {
 }
 
 impl Inner {
-    /// Returns the Kafka topic to which each message is sent, or the error for that message.
+    /// Returns the Kafka topic to which each message is sent, or the error for that message. Creates the
+    /// topics that do not exist.
     async fn targets(&self, messages: &[Message]) -> Vec<Result<Arc<PublishTarget>>> {
         let mut cached = Vec::with_capacity(messages.len());
         let mut missing = Vec::new();
@@ -269,6 +272,7 @@ impl Inner {
                 None => match created.get_mut(message.topic().first_token()) {
                     Some(Ok(target)) => Ok(Arc::clone(target)),
                     Some(Err(error)) => Err(take_and_copy(error)),
+                    // Not reached: each token without a cached target has a result in `created`.
                     None => Err(closed("publish")),
                 },
             })
@@ -287,6 +291,7 @@ impl Inner {
     /// Looks for new and re-created Kafka topics, as long as the bus exists.
     async fn discover(shared: Weak<Self>, interval: Duration, new_subscription: Arc<Notify>) {
         let mut delay = interval;
+        // When all topics of the brokers were last listed.
         let mut listed_at = Instant::now();
         let mut next = listed_at + delay;
 

@@ -208,6 +208,7 @@ impl Message {
     /// removed, because only the original message can be acknowledged.
     #[inline]
     pub(crate) fn stamped(self, origin: impl FnOnce() -> Origin) -> Self {
+        // A publisher of 0 marks a message that was never published.
         let is_new = self.0.origin.publisher == 0;
         if !is_new && self.0.receipt.is_none() {
             return self;
@@ -348,6 +349,7 @@ impl Publisher {
 impl Default for Publisher {
     fn default() -> Self {
         Self {
+            // `RandomState` is the source of randomness. The number 0 is reserved for unpublished messages.
             id: RandomState::new().hash_one(0).max(1),
             last_sequence: AtomicU64::new(0),
         }

@@ -71,7 +71,9 @@ struct Inner {
 /// The connections of the subscriptions. They end with the runtime on which they were opened.
 #[derive(Clone)]
 struct Subscriber {
+    /// Passes the messages that arrive to the subscriptions of this process.
     hubs: Arc<ChannelHubs>,
+    /// Subscribes to channels on the servers.
     channels: Arc<Channels>,
 }
 

@@ -106,6 +106,7 @@ impl<B: Bus> Requester<B> {
             .subscribe(&Pattern::parse(&format!("{inbox}.*"))?, Options::new())
             .await?;
         let pending = Arc::new(PendingRequests::default());
+        // The task owns this guard. When the task ends, the guard drops the senders of all waiting requests.
         let fail_on_end = FailOnEnd(Arc::downgrade(&pending));
 
         let task = tokio::spawn(async move {
@@ -141,6 +142,7 @@ impl<B: Bus> Requester<B> {
         self.pending.lock().insert(number, sender);
 
         let _guard = RequestGuard(&self.pending, number);
+        // Checked after the insert: a task that ends later removes the sender, which fails the wait below.
         if self.task.is_finished() {
             return Err(self
                 .error(ErrorKind::Closed, "the bus was closed")
@@ -168,6 +170,7 @@ impl<B: Bus> Requester<B> {
     }
 }
 
+/// Passes a reply to the caller that waits for it. The last token of its topic is the number of the request.
 fn dispatch_reply(pending: &Weak<PendingRequests>, reply: Message) {
     let number = reply
         .topic()

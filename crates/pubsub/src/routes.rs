@@ -54,6 +54,7 @@ struct StandbyTrie<T> {
 struct Change<T> {
     pattern: Pattern,
     value: T,
+    /// Whether the value is inserted; otherwise it is removed.
     is_insert: bool,
 }
 
@@ -118,6 +119,7 @@ impl<T: Clone + PartialEq> Routes<T> {
         })
     }
 
+    /// Applies a change to both copies. Returns `false` for the removal of a value that does not exist.
     fn change(&self, change: Change<T>) -> bool {
         let mut standby = self.standby.lock();
         // Get exclusive access to the standby copy, bring it up to date, and change it.

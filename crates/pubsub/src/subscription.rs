@@ -144,6 +144,7 @@ impl Subscription {
 
     #[inline]
     fn poll(&mut self, waker: Option<&Waker>) -> Poll<Option<Event>> {
+        // Only a subscription with a hook of its backend can get messages with receipts.
         if self.hook.is_some() {
             return self.poll_with_acks(waker);
         }
@@ -181,6 +182,7 @@ impl Subscription {
             {
                 // Skip a message that now belongs to another member of the group.
                 if !receipt.take() {
+                    // `refill` has already counted it.
                     self.taken.delivered -= 1;
                     continue;
                 }

@@ -43,8 +43,10 @@ use values::Values;
 /// ```
 #[derive(Clone)]
 pub struct Trie<T> {
+    /// One entry for each distinct pattern, by the hash of the pattern.
     entries: HashTable<Entry<T>>,
     nodes: Nodes,
+    /// The number of values.
     len: usize,
 }
 
@@ -134,12 +136,14 @@ impl<T> Trie<T> {
             && values.len() > 1
         {
             let value = values.swap_remove(index);
+            // Give memory back once three quarters are unused, but leave room to grow.
             if values.len() < values.capacity() / 4 {
                 values.shrink_to(values.len() * 2);
             }
             return Some(value);
         }
 
+        // This was the last value, so the pattern goes too.
         self.nodes.count(name, -1);
         match entry.remove().0.values {
             Values::One(value) => Some(value),
@@ -158,15 +162,18 @@ impl<T> Trie<T> {
 
         // The topic itself, if any pattern has no wildcard.
         if self.entries.len() > self.nodes.patterns() {
+            // The mask 0 replaces no token by `*`.
             search.visit(topic.hash, Derivation::exact(0, topic.tokens().len()));
         }
 
         // The pattern `>`.
         if self.nodes.has_tail {
+            // No stars, and no tokens before the tail.
             search.visit(extend_hash(EMPTY_HASH, TAIL_HASH), Derivation::with_tail(0, 0));
         }
 
         if let Some(root) = self.nodes.root() {
+            // Start with no tokens consumed and no stars.
             search.descend(root, 0, 0);
         }
     }
@@ -184,6 +191,7 @@ impl<'a, T, F: FnMut(&'a T)> Search<'a, '_, T, F> {
     /// each token whose bit is set in `stars`.
     fn descend(&mut self, node: &Node, depth: usize, stars: u32) {
         let token = self.topic.tokens()[depth].hash;
+        // The mask for the patterns that have `*` in place of this token.
         let star = stars | 1 << depth;
         let depth = depth + 1;
         let remaining = self.topic.tokens().len() - depth;
@@ -191,6 +199,7 @@ impl<'a, T, F: FnMut(&'a T)> Search<'a, '_, T, F> {
         // A pattern continues either with the token of the topic, or with `*`.
         for (step, token, stars) in [(&node.literal, token, stars), (&node.star, STAR_HASH, star)] {
             let hash = extend_hash(node.hash, token);
+            // The topic ends with this token, so the pattern must too.
             if remaining == 0 {
                 if step.ends > 0 {
                     self.visit(hash, Derivation::exact(stars, depth));
@@ -199,10 +208,12 @@ impl<'a, T, F: FnMut(&'a T)> Search<'a, '_, T, F> {
                 continue;
             }
 
+            // The pattern ends with `>` after this token.
             if step.ends_with_tail > 0 {
                 self.visit(extend_hash(hash, TAIL_HASH), Derivation::with_tail(stars, depth));
             }
 
+            // The pattern ends with a `*` for the last token of the topic.
             if step.ends_with_star > 0 && remaining == 1 {
                 self.visit(
                     extend_hash(hash, STAR_HASH),

@@ -90,7 +90,7 @@ fn options() -> Options {
     Options::new().retry_backoff(Duration::from_millis(5), Duration::from_millis(50))
 }
 
-/// Takes `keys` keys in turn.
+/// Returns the keys for `count` records, which cycle through `keys` different ones: `k0`, `k1`, and so on.
 fn keys(count: usize, keys: usize) -> impl Iterator<Item = String> {
     (0..count).map(move |number| format!("k{}", number % keys))
 }

@@ -228,6 +228,7 @@ impl Consumer {
         }
 
         let is_ready = queue.is_ready();
+        // `unsettled` counts the acknowledgements that are not stored yet.
         let unsettled = queue.unstored_acks();
         let has_retries = queue.can_start_retries();
         drop(queue);
@@ -284,6 +285,7 @@ impl Consumer {
         )
     }
 
+    /// Ends an attempt that did not succeed. Returns `false` if this consumer no longer holds the entry.
     fn end_attempt(&self, delivery: &Delivery, outcome: Outcome, reason: &str) -> bool {
         let reason = shorten(reason);
         let is_held = self
@@ -337,6 +339,7 @@ impl Consumer {
     ///
     /// Cancel safe: the acknowledgements are stored nevertheless.
     pub async fn flush(&self) -> Result<()> {
+        // Each call gets a number. The driver publishes the highest one that it has completed.
         let wanted = self.shared.flushes_requested.fetch_add(1, Ordering::AcqRel) + 1;
         self.shared.driver_wakeup.notify_one();
 
@@ -386,6 +389,7 @@ impl Consumer {
     ///
     /// Cancel safe: the consumer closes nevertheless.
     pub async fn close(&self) -> Result<()> {
+        // `false`: the consumer is not dropped, so the driver waits for its handlers.
         self.shared.stop(false);
 
         loop {
@@ -409,6 +413,7 @@ impl Consumer {
         self.crash();
     }
 
+    /// Stops the driver at once, so that it stores nothing more and does not leave the group.
     pub(crate) fn crash(&self) {
         self.driver.abort();
         self.shared.ended(Err(self.shared.unclean_end()));
@@ -426,6 +431,7 @@ impl Consumer {
 
 impl Drop for Consumer {
     fn drop(&mut self) {
+        // `true`: the consumer is dropped, so the driver does not wait for its handlers.
         self.shared.stop(true);
     }
 }

@@ -106,7 +106,7 @@ impl ConsumerState {
         self.origin + at.since(Time::ZERO)
     }
 
-    /// Asks the driver to end.
+    /// Asks the driver to end. With `is_dropped`, it does not wait for the handlers.
     pub(crate) fn stop(&self, is_dropped: bool) {
         let mut lifecycle = self.lifecycle.lock();
         match &mut *lifecycle {

@@ -20,6 +20,7 @@ const GROUP: &str = "redrive";
 pub(crate) const PREFIX: &str = "dead-";
 const STREAM: &str = "dead-stream";
 const FAILED_GROUP: &str = "dead-group";
+/// The id of the entry in its stream.
 const PLACE: &str = "dead-place";
 const ATTEMPTS: &str = "dead-attempts";
 const REASON: &str = "dead-reason";

@@ -86,8 +86,10 @@ struct Inner {
     /// The position of the next record.
     next: AtomicU64,
     groups: Mutex<Vec<Group>>,
+    /// The id of the latest member. Ids start at 1.
     last_member_id: AtomicU64,
     notifier: Notifier,
+    /// Time zero of the leases.
     origin: Instant,
     is_closed: AtomicBool,
     _lock: Arc<Lock>,
@@ -128,6 +130,7 @@ impl DiskStream {
         disk.migrate("streams", MIGRATIONS).await?;
         let stream = name.to_owned();
 
+        // `end` is the position after the last record.
         let (mut end, stored) = disk
             .read("open", move |connection| {
                 let end: Option<i64> = connection.query_row(
@@ -230,6 +233,7 @@ impl Inner {
         }
     }
 
+    /// The nanoseconds since the stream was opened.
     fn now(&self) -> u64 {
         self.origin.elapsed().as_nanos() as u64
     }
@@ -441,6 +445,7 @@ impl Stream for DiskStream {
             )?;
 
             if is_last {
+                // Without records and groups, a restart would otherwise count positions from 0 again.
                 let keep =
                     "INSERT OR REPLACE INTO streams_group (stream, name, progress) VALUES (?1, ?2, ?3)";
                 connection.execute(keep, params![stream, END_MARKER, end])?;

@@ -49,9 +49,13 @@ pub(crate) struct Driver {
     stream: Box<str>,
     options: Options,
     dead_letters: Option<DeadLetterWriter>,
-    /// The number of `flush` calls when the latest write of dead letters began.
+    /// The value of `flushes_requested` when the latest write of dead letters began.
+    ///
+    /// Calls of `Consumer::flush` are numbered from 1. A flush also waits until the entries that were given
+    /// up before it have been written to the dead letters, or that write has failed.
     flushes_before_write: u64,
-    /// The number of `flush` calls whose dead letters have had their write.
+    /// The same value for the latest write that has ended. Flushes up to this number wait for no dead
+    /// letters.
     flushes_with_letters: u64,
     /// The next request. Acknowledgements stay in it until they are stored.
     request: FetchRequest,
@@ -105,6 +109,7 @@ impl Driver {
 
     /// Runs until the consumer or its stream is closed.
     pub(crate) async fn run(mut self) {
+        // The error with which the backend has reported that the stream is closed or the group removed.
         let mut closed = None;
         while closed.is_none() && !self.is_time_to_leave() {
             match self.turn().await {
@@ -121,6 +126,7 @@ impl Driver {
         let was_running = self.close_deadline.is_none();
         let is_clean = self.leave().await;
 
+        // That error does not count if the consumer was closing anyway, and has stored everything.
         self.shared.ended(match closed {
             Some(error) if was_running || !is_clean => Err(error),
             _ if is_clean => Ok(()),
@@ -149,6 +155,7 @@ impl Driver {
         let mut queue = self.shared.queue.lock();
 
         if self.close_deadline.is_none() {
+            // The first call after the request to close stops the delivery of further entries.
             queue.set_assigned(&[]);
         }
 
@@ -188,6 +195,7 @@ impl Driver {
             ..FetchRequest::default()
         };
 
+        // One last exchange stores the acknowledgements, unless the backend is failing.
         if !last.done.is_empty()
             && self.backoff.is_none()
             && let Ok(fetched) = self.member.exchange(&last).await
@@ -254,6 +262,7 @@ impl Driver {
             self.shared.interrupted.notify_waiters();
         }
 
+        // The heartbeat has succeeded, so resume delivery. `pause` returns whether that changed the state.
         let was_paused = queue.pause(false);
         if was_paused && queue.is_ready() {
             self.shared.entries_ready.notify_waiters();
@@ -291,7 +300,8 @@ impl Driver {
             return;
         }
 
-        // Read before the entries, so that these are all that the flushes wait for.
+        // Read the counter before the entries. Every flush that it counts then finds its dead letters among
+        // them.
         let flushes = self.shared.flushes_requested.load(Ordering::Acquire);
         let entries = self.shared.queue.lock().dead();
         if entries.is_empty() || writer.is_backing_off() {
@@ -336,7 +346,8 @@ impl Driver {
         }
     }
 
-    /// How many calls of `flush` the next exchange can complete. Later ones wait for dead letters.
+    /// The number of the last `flush` call that the next exchange can complete. Later calls wait for the
+    /// write of dead letters that is in progress.
     fn completable_flushes(&self) -> u64 {
         if self
             .dead_letters
@@ -367,6 +378,7 @@ impl Driver {
         self.backoff = None;
         self.has_unstored_attempts = false;
 
+        // `acks` are those that were sent. The ones that the backend could not store stay in the request.
         let acks = mem::replace(&mut self.request.done, fetched.unsettled);
         let has_more = !fetched.entries.is_empty() || !self.request.again.is_empty();
 
@@ -479,6 +491,7 @@ impl Driver {
     /// Releases the revoked partitions whose handlers have ended, or have exceeded their deadline. Returns
     /// whether there were any.
     fn release_partitions(&mut self) -> bool {
+        // A partition is not handed over while acknowledgements wait to be stored.
         if self.revoked.is_empty() || !self.request.done.is_empty() {
             return false;
         }
@@ -513,6 +526,7 @@ impl Driver {
         let changes = queue.take_changed_attempts();
         drop(queue);
         self.save_attempts(changes);
+        // The heartbeat tells the backend of the release, so make it due at once.
         self.next_heartbeat = now;
         true
     }

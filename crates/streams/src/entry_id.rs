@@ -47,6 +47,7 @@ impl EntryId {
         self.position.0 == u64::MAX
     }
 
+    /// The id of a record that has no position yet. `u64::MAX` as the first number marks it.
     #[cfg(feature = "tokio-postgres-0_7")]
     pub(crate) const fn pending(partition: u32, id: u64) -> Self {
         Self {

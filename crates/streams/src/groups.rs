@@ -17,7 +17,7 @@ pub struct Group {
     pub consumers: usize,
 }
 
-/// Assumed for streams without a capacity: an unused group may keep half of this many records.
+/// The capacity, in records, that the health check assumes for a stream without one.
 pub(crate) const CAPACITY: usize = 1 << 20;
 
 impl Group {
@@ -32,13 +32,14 @@ impl Group {
     }
 }
 
-/// Returns an error if too many records are kept for a group without consumers, which it names, or for no
-/// group at all.
+/// Returns an error if half of `capacity` or more records are kept that nobody reads: for a group without
+/// consumers, which the error names, or in a stream without any group.
 pub(crate) async fn check(stream: &impl Stream, capacity: usize) -> Result<()> {
     let groups = stream.groups().await?;
     let max = (capacity as u64).div_ceil(2);
 
     let text = if groups.is_empty() {
+        // For a group that does not exist, `waiting` counts all records.
         let waiting = stream.waiting("").await?;
         (waiting >= max).then(|| format!("{waiting} records are kept, and no group reads them"))
     } else {

@@ -119,14 +119,17 @@ struct Inner<T> {
     target: T,
     hints: Arc<dyn crate::DynStream>,
     limits: HandoffBuilder,
-    /// Marks the hints of this run. In a hint, its number follows.
+    /// Identifies this run. The header `hint-run` of a hint is this text, followed by the number of the hint.
     run: Box<str>,
+    /// The numbers of this run's hints that are not released yet.
     counted: Mutex<CountedHints>,
-    /// Number of hints of each key.
+    /// The number of waiting hints of each key, by the hash of the key, in `SHARDS` maps. The hash 0 stands
+    /// for a message without a key, which is not counted here.
     keys: Box<[Mutex<HashMap<u64, u32>>]>,
     state: CachePadded<State>,
     /// When the oldest hint was written, in milliseconds since 1970; 0 without hints.
     oldest: AtomicU64,
+    /// Notified when the last hint is gone.
     drained: Notify,
     latencies: LatencyMeans,
     counts: Counts,
@@ -136,9 +139,10 @@ struct Inner<T> {
 #[derive(Debug, Default)]
 struct State {
     is_target_down: AtomicBool,
-    /// Number of hints.
+    /// Number of hints, including those that are reserved and not stored yet.
     pending: AtomicU64,
-    /// Number of those from earlier runs. Until they are delivered, their keys are unknown.
+    /// Number of those from earlier runs. Their keys are unknown, so every message waits until they are
+    /// delivered.
     inherited: AtomicU64,
 }
 
@@ -387,10 +391,11 @@ impl<T> Drop for Handoff<T> {
     }
 }
 
-/// A reserved position after the existing hints of a key, and space for a hint. Both are released on drop,
-/// unless the message was stored.
+/// Counts a message as a hint before it is stored, so that later messages of its key queue behind it. It also
+/// reserves the bytes of the hint. Both are released on drop, unless the message was stored.
 struct KeyReservation<'a, T> {
     shared: &'a Inner<T>,
+    /// The number of the hint in this run.
     number: u64,
     /// 0 for a message without a key.
     key_hash: u64,
@@ -410,7 +415,7 @@ impl<'a, T> KeyReservation<'a, T> {
         }
     }
 
-    /// Reserves space, and returns how much other hints have.
+    /// Reserves space, and returns how many bytes other hints had reserved before.
     fn reserve_bytes(&mut self, bytes: u64) -> u64 {
         self.bytes += bytes;
         self.shared.counts.bytes.fetch_add(bytes, Ordering::AcqRel)
@@ -431,7 +436,8 @@ impl<T> Drop for KeyReservation<'_, T> {
 }
 
 impl<T> Inner<T> {
-    /// Reserves a position after the hints of the key, if the message has to wait for them.
+    /// Reserves a hint if the message has to wait: the target is down, hints of earlier runs are left, or its
+    /// key has hints. `None` means that the message may be delivered at once.
     fn reserve_if_waiting(&self, key_hash: u64) -> Option<KeyReservation<'_, T>> {
         if self.state.pending.load(Ordering::Acquire) == 0 {
             // Without hints, the message itself probes the target.
@@ -449,12 +455,14 @@ impl<T> Inner<T> {
         }
 
         let mut keys = self.shard(key_hash).lock();
+        // A key without hints has no entry, and `?` returns `None`.
         *keys.get_mut(&key_hash)? += 1;
         drop(keys);
         self.state.pending.fetch_add(1, Ordering::AcqRel);
         Some(KeyReservation::new(self, key_hash))
     }
 
+    /// Reserves a hint for a message that has to be stored.
     fn reserve(&self, key_hash: u64) -> KeyReservation<'_, T> {
         // Count first: other calls look at the keys only while there are hints.
         self.state.pending.fetch_add(1, Ordering::AcqRel);
@@ -489,7 +497,7 @@ impl<T> Inner<T> {
         }
     }
 
-    /// Removes `count` hints.
+    /// Lowers the number of hints by `count`, and wakes the callers of `drained` if none is left.
     fn remove_hints(&self, count: u64) {
         let pending = &self.state.pending;
         let before = pending.fetch_update(Ordering::AcqRel, Ordering::Acquire, |pending| {
@@ -516,6 +524,7 @@ impl<T> Inner<T> {
         let now = self.now();
         let size = record.size_if(|name| !name.starts_with(PREFIX)) as u64;
         let refusal = |kind, text: &str| Error::new(kind, self.hints.capability().backend, "hint", text);
+        // The first hint sets `oldest`. For any later one the exchange fails, and returns that time.
         let oldest = self
             .oldest
             .compare_exchange(0, now, Ordering::AcqRel, Ordering::Acquire);

@@ -192,8 +192,8 @@ fn mix(mut bits: u64) -> u64 {
     bits ^ (bits >> 31)
 }
 
-/// An exact store in memory. It has one bit for each handled message, and drops the bits below the lowest
-/// open one.
+/// An exact store in memory. It has one bit for each sequence number of a publisher, and drops the bits below
+/// the lowest number that is not handled.
 #[derive(Debug)]
 pub struct Sequences(Box<[Mutex<HashMap<u64, Progress>>]>);
 

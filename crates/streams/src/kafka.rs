@@ -76,7 +76,7 @@ struct Inner {
     session: Duration,
     /// Distributes records without a key over the partitions.
     rotation: AtomicU64,
-    /// The lasting errors of each member, for `health`.
+    /// The errors of each member that keep it from reading, for `health`.
     faults: Mutex<Vec<Weak<Faults>>>,
     is_closed: AtomicBool,
 }
@@ -96,6 +96,7 @@ impl Default for KafkaBuilder {
     fn default() -> Self {
         Self {
             partitions: 16,
+            // -1 lets the brokers choose.
             replication: -1,
             session: Duration::from_secs(6),
             linger: Duration::from_millis(1),
@@ -188,7 +189,7 @@ fn producer_config(kafka: &Kafka, linger: Duration, max: usize) -> ClientConfig 
     let mut config = kafka.client_config();
     config
         // The broker refuses a batch as a whole, so a record that is too large must not share one with
-        // others.
+        // others. Batches therefore stay at 90% of the limit.
         .set(
             "batch.size",
             (max.min(MAX_RECORD_BYTES) / 10 * 9).max(1).to_string(),
@@ -275,6 +276,7 @@ impl Inner {
 
     /// Passes a record to the driver, once its queue has space.
     async fn produce(&self, record: &Record) -> Result<DeliveryFuture> {
+        // The headers that a dead letter adds do not count, so that any accepted record can become one.
         let bytes = record.size_if(|name| !name.starts_with(PREFIX));
         if bytes > MAX_RECORD_BYTES {
             let text = format!("a record of {bytes} bytes; the maximum is {MAX_RECORD_BYTES}");
@@ -390,13 +392,14 @@ async fn stored_id(delivery: Result<DeliveryFuture>) -> Result<EntryId> {
 fn progress(offset: Offset, metadata: &str) -> Option<Progress> {
     let Offset::Offset(low) = offset else { return None };
     let low = u64::try_from(low).ok()?;
+    // The metadata is the encoded progress in hexadecimal digits.
     let digits = metadata.as_bytes().chunks(2);
     let bytes = digits.map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok());
     let stored = bytes
         .collect::<Option<Vec<u8>>>()
         .and_then(|bytes| Progress::decode(&bytes));
 
-    // Another program may have moved the offset.
+    // Another program may have moved the offset. The metadata then no longer applies.
     Some(
         stored
             .filter(|progress| progress.low_watermark() == low)

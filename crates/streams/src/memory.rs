@@ -57,8 +57,10 @@ struct Inner {
     record_count: AtomicUsize,
     /// Distributes records without a key over the partitions.
     rotation: AtomicU64,
+    /// The id of the latest member. Ids start at 1.
     last_member_id: AtomicU64,
     notifier: Notifier,
+    /// Time zero of the leases.
     origin: Instant,
     is_closed: AtomicBool,
 }
@@ -73,9 +75,10 @@ struct GroupMembers {
 /// A partition.
 #[derive(Default)]
 struct Log {
-    /// The number of the oldest record.
+    /// The offset of the oldest record.
     first: u64,
     records: VecDeque<Record>,
+    /// One cursor for each group, at the index of the group.
     groups: Vec<Cursor>,
 }
 
@@ -199,6 +202,7 @@ impl Inner {
         self.partitions.iter().map(open).sum()
     }
 
+    /// The nanoseconds since the stream was created.
     fn now(&self) -> u64 {
         self.origin.elapsed().as_nanos() as u64
     }
@@ -362,12 +366,14 @@ impl Stream for Memory {
 
 struct MemoryMember {
     shared: Arc<Inner>,
+    /// The index of its group.
     group: usize,
     id: u64,
     lease: Duration,
     assigned: Vec<u32>,
     /// The count of the notifier before the last fetch.
     seen_notifications: u64,
+    /// The index in `assigned` of the partition that was read last.
     rotation: usize,
 }
 
@@ -403,7 +409,8 @@ impl MemoryMember {
             let was_member = assignor.contains(self.id);
             let assignment = assignor.heartbeat(now, self.id, lease, given_up);
 
-            // Other members may have had the partitions. The next response returns them as new ones.
+            // If the lease had ended, other members may have had the partitions meanwhile. Report them as
+            // lost. The next heartbeat returns them as new ones.
             if was_member || self.assigned.is_empty() {
                 assignment
             } else {
@@ -411,6 +418,7 @@ impl MemoryMember {
             }
         };
 
+        // Take over the new partitions. Reading starts at the first record that is not handled.
         for partition in assignment
             .partitions
             .iter()

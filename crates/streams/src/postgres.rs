@@ -232,13 +232,15 @@ impl Inner {
             .collect()
     }
 
-    /// The number of records that each group has not handled, and under an empty name of those that are kept.
+    /// The number of records that each group has not handled, by its name. The empty name has the number of
+    /// records that the stream still keeps for any group.
     async fn count_pending(&self, op: &'static str) -> Result<BTreeMap<String, u64>> {
         // The ends are read last, so no group is ahead of them.
         let sql = "SELECT name, partition, low, progress FROM patterns.stream_progress1 WHERE stream = $1";
         let rows = self.query(op, sql, &[]).await.map_err(Error::mark_idempotent)?;
         let ends = self.ends(op).await?;
 
+        // Sum over the partitions. Column 1 is the partition, and the progress begins at column 2.
         let mut open = BTreeMap::<String, u64>::new();
         for row in &rows {
             let end = ends.get(&column::<i32>(op, row, 1)?).copied().unwrap_or(0);
@@ -248,8 +250,8 @@ impl Inner {
         Ok(open)
     }
 
-    /// The members of a group, its revision, and the time of the server in milliseconds. `None` if there is
-    /// no such group.
+    /// The members of a group, the revision of its row, and the time of the server in milliseconds. `None` if
+    /// there is no such group. Each change of the members raises the revision, for compare-and-set.
     async fn members(&self, op: &'static str, group: &str) -> Result<Option<(Assignor, i64, u64)>> {
         let sql = "SELECT members, revision, (extract(epoch FROM clock_timestamp()) * 1000)::bigint
              FROM patterns.stream_groups1 WHERE stream = $1 AND name = $2";
@@ -330,7 +332,8 @@ impl Stream for PostgresStream {
         let sql = "SELECT patterns.stream_join1($1, $2)";
         self.0.query("join", sql, &[(&group, Type::TEXT)]).await?;
 
-        // Each `RandomState` has different keys. Other members know it by this number, which is not 0.
+        // A random id, because each `RandomState` has different keys. The shift makes it fit a positive
+        // `bigint`, and the lowest bit keeps it from being 0.
         let id = RandomState::new().hash_one(group) >> 1 | 1;
         Ok(Box::new(PostgresMember::new(
             Arc::clone(&self.0),
@@ -362,6 +365,7 @@ impl Stream for PostgresStream {
     async fn remove_group(&self, name: &str) -> Result<bool> {
         self.0.check_open("remove_group")?;
 
+        // The delete applies only to the revision that was read. If a member has come meanwhile, look again.
         loop {
             let Some((assignor, revision, now)) = self.0.members("remove_group", name).await? else {
                 return Ok(false);

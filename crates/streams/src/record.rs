@@ -77,6 +77,7 @@ impl Record {
 
     /// The body for a change, copied if other records share it.
     fn body_mut(&mut self) -> &mut Body {
+        // After this, the slice has only this record's body, at index 0.
         if self.batch.len() > 1 {
             *self = Self::from_body(self.body().clone());
         }

@@ -71,12 +71,18 @@ struct Inner {
     name: Box<str>,
     /// The key of each partition.
     keys: Box<[String]>,
+    /// The channel on which appends wake waiting members.
     channel: String,
+    /// The script that renews a lease and assigns partitions.
     assign: Script,
+    /// The script that deletes what all groups have handled.
     trim: Script,
+    /// The script that counts the members of a group.
     members: Script,
+    /// The script that reads the eviction policy, and the expiry of a key.
     eviction: Script,
     notifier: Arc<Notifier>,
+    /// The task that passes the messages of `channel` on to `notifier`.
     listener: AbortHandle,
     /// When members were last woken, in microseconds since the stream was opened.
     last_wakeup: AtomicU64,
@@ -134,7 +140,8 @@ impl RedisStream {
         };
 
         let created = query(cmd("HSETNX").arg(&meta_key).arg("partitions").arg(partitions)).await;
-        // A full server refuses to write, also if the stream exists.
+        // A full server refuses to write, even if the stream exists. So its error counts only if the read
+        // below finds nothing.
         let refusal = match created {
             Err(error) if !is_full(&error) => return Err(error),
             created => created.err(),
@@ -277,6 +284,7 @@ impl Inner {
                     .arg("CREATE")
                     .arg(key)
                     .arg(group)
+                    // The group starts with the oldest entry.
                     .arg(0)
                     .arg("MKSTREAM"),
             );
@@ -286,6 +294,7 @@ impl Inner {
             match created {
                 // A full server refuses the command before it looks for the group.
                 Err(error) if is_full(&error) && self.has_group(key, group).await => {}
+                // `BUSYGROUP` means that the group exists already.
                 Err(error) if error_code(&error) != Some("BUSYGROUP") => return Err(error),
                 _ => {}
             }
@@ -330,6 +339,7 @@ impl Stream for RedisStream {
         let mut partitions = Vec::with_capacity(records.len());
         for record in &records {
             let selector = match record.key_hash() {
+                // The record has no key.
                 0 => shared.rotation.fetch_add(1, Ordering::Relaxed),
                 selector => selector,
             };
@@ -367,7 +377,7 @@ impl Stream for RedisStream {
         self.0.check_open("join")?;
         self.0.create_group(group).await?;
 
-        // Each `RandomState` has different keys.
+        // A random name for the member, because each `RandomState` has different keys.
         let id = RandomState::new().hash_one(group);
         Ok(Box::new(RedisMember::new(
             Arc::clone(&self.0),
@@ -391,6 +401,7 @@ impl Stream for RedisStream {
         while let (Some(length), Some(groups)) = (replies.next(), replies.next()) {
             let Value::Int(length) = length? else { continue };
             count += match groups {
+                // If the group is unknown, or the server does not know its lag, all entries count.
                 Ok(groups) => reply::waiting(&groups, group).unwrap_or(length),
                 // The Redis stream does not exist.
                 Err(_) => length,

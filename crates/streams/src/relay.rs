@@ -11,8 +11,9 @@ const ID_HEADER: &str = "relay-id";
 const REDELIVERED_HEADER: &str = "relay-redelivered";
 /// The maximum number of records of one append.
 const MAX_BATCH: usize = 1_000;
-/// Appends have timeouts of their own. A partition stays with this process until they have ended, so that no
-/// other one repeats a record without knowing it.
+/// The ack timeout and the drain time of the relay. It is very long, because appends have timeouts of their
+/// own. A partition then stays with this process until its appends have ended. Otherwise another process
+/// could copy a record again without marking the copy.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(3_600);
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(5);
@@ -56,10 +57,11 @@ pub async fn relay(from: &impl Stream, group: &str, to: &impl Stream, stop: impl
     let consumer = &relay.0;
     let mut stop = pin!(stop);
 
-    // Records whose last append may have succeeded. They stay here until it surely has.
+    // Records whose last append may or may not have succeeded. They are repeated until one surely has.
     let mut ambiguous: Vec<Delivery> = Vec::new();
     let mut backoff = BACKOFF;
     loop {
+        // The pause before ambiguous records are repeated. Without any, it never ends.
         let pause = async {
             match ambiguous.len() {
                 0 => pending().await,
@@ -77,6 +79,7 @@ pub async fn relay(from: &impl Stream, group: &str, to: &impl Stream, stop: impl
             () = pause => Vec::new(),
         };
 
+        // The first `repeat_count` records of the batch are the ambiguous ones.
         let repeat_count = ambiguous.len();
         let batch: Vec<_> = ambiguous.drain(..).chain(taken).collect();
         let copies = batch
@@ -108,6 +111,7 @@ pub async fn relay(from: &impl Stream, group: &str, to: &impl Stream, stop: impl
     if ambiguous.is_empty() {
         consumer.close().await
     } else {
+        // Dropping `relay` ends the consumer as a crash does, so that its successor marks these records.
         Ok(())
     }
 }
@@ -122,6 +126,7 @@ impl Drop for Relay {
     }
 }
 
+/// The record to append for a delivery, with its id, and with a mark if it may have been copied before.
 fn copy(from: &impl Stream, delivery: &Delivery, is_ambiguous: bool) -> Record {
     let record = delivery.record();
     // A copy of a copy keeps its first id.

@@ -126,11 +126,13 @@ impl Consumer {
                 yield_now().await;
                 last_yield = Instant::now();
             } else {
-                // A paused clock never ends the time slice.
+                // With Tokio's paused clock, the time slice never ends. The task's budget makes it yield
+                // then.
                 consume_budget().await;
             }
         }
 
+        // Keep running the handlers while the consumer closes, because closing waits for them.
         let mut closed = pin!(self.close());
         loop {
             tokio::select! {
@@ -145,6 +147,7 @@ impl Consumer {
 struct Attempt<'a> {
     consumer: &'a Consumer,
     delivery: Delivery,
+    /// Whether the outcome was reported to the consumer.
     is_completed: bool,
 }
 
@@ -168,8 +171,8 @@ impl<'a> Attempt<'a> {
         } = &self;
         let interrupted = consumer.shared.interrupted.notified();
 
-        // The handler is dropped at the end of this statement. It may use up the budget of the task, which
-        // must not stop the timer.
+        // The handler is dropped at the end of this statement. It may use up Tokio's cooperative budget for
+        // the task, so the timer is `unconstrained`.
         let result = tokio::select! {
             biased;
             result = catch_panic(async { handle(delivery.clone()).await }) => Some(result),
@@ -198,13 +201,16 @@ impl<'a> Attempt<'a> {
         let ticket = self.delivery.ticket;
         let mut interrupted = pin!(interrupted);
 
-        // A handler that has finished its entry itself may go on.
+        // The queue has no deadline if the handler has acknowledged or failed the entry itself. The handler
+        // then still gets one ack timeout.
         let mut deadline = shared
             .queue
             .lock()
             .deadline(ticket)
             .unwrap_or(shared.now() + shared.ack_timeout);
 
+        // Wake at the deadline, or when any entry is taken away. Go on only if this one is still held, and
+        // its deadline lies ahead.
         loop {
             let _ = timeout_at(shared.instant(deadline), interrupted.as_mut()).await;
             interrupted.set(shared.interrupted.notified());

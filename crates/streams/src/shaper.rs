@@ -135,6 +135,7 @@ impl Shaper {
 
         let consumer = Arc::new(consumer);
         let shared = Arc::<Inner>::default();
+        // The capacity leaves room for several messages about each batch, so that neither side blocks.
         let (commands, command_receiver) = mpsc::channel(4 * MAX_BATCHES);
         let (reports, report_receiver) = mpsc::channel(4 * MAX_BATCHES);
         let pacer = Pacer::new(Arc::clone(&shared), nanos(interval), command_receiver, reports);

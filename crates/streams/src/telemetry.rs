@@ -151,7 +151,7 @@ pub(crate) fn appended(backend: &'static str, stream: &str, entries: usize) {
     let _ = (backend, stream, entries);
 }
 
-/// Passes on the number of entries that a group has not handled yet.
+/// Sets the gauge of the entries that a group has not handled yet, and returns that number.
 pub(crate) fn waiting(backend: &'static str, stream: &str, group: &str, entries: u64) -> u64 {
     #[cfg(feature = "metrics")]
     {

@@ -25,7 +25,7 @@ pub struct Accounts {
     symbols: usize,
     /// By trader.
     cash: Vec<Balance>,
-    /// By trader, and then by symbol.
+    /// One row for each trader, with one balance for each symbol: the index is `trader * symbols + symbol`.
     shares: Vec<Balance>,
 }
 
@@ -63,7 +63,7 @@ impl Accounts {
         }
     }
 
-    /// Settles a match of an order of `taker` with a resting order.
+    /// Settles a match of an order of `taker`, which is on `side`, with a resting order.
     #[inline]
     pub(super) fn settle(&mut self, taker: u32, symbol: u32, side: Side, event: MatchEvent) {
         match event {
@@ -95,6 +95,8 @@ impl Accounts {
                     }
                 }
             }
+            // The taker has met their own order. It leaves the book without a trade, so what it held is
+            // freed.
             MatchEvent::Own { price, quantity, .. } => {
                 self.release(taker, symbol, side.opposite(), price, quantity);
             }
@@ -134,6 +136,7 @@ impl Accounts {
             free: shares,
             held: 0,
         };
+        // Append the new balance to the row of each trader.
         let rows = self.shares.chunks(self.symbols);
         self.shares = rows.flat_map(|row| row.iter().copied().chain([new])).collect();
         self.symbols += 1;
@@ -159,8 +162,9 @@ impl Accounts {
         balance.held += amount;
     }
 
-    /// Checks that all traders together still have what they began with, `cash` and `shares` each, and that
-    /// they hold the same amounts as in `held`.
+    /// Checks that the total cash is still `cash` for each trader, and the total of each symbol `shares` for
+    /// each trader. Also checks that the held amounts equal those in `held`, which the caller has summed from
+    /// the books.
     pub(super) fn audit(&self, held: &Self, cash: u64, shares: u64) -> Result<(), String> {
         let traders = self.cash.len() as u128;
         let found = total(self.cash.iter());

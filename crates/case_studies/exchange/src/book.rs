@@ -37,9 +37,9 @@ use price_set::PriceSet;
 pub struct Book {
     /// Resting orders and free slots; slot 0 is neither.
     slots: Vec<Slot>,
-    /// The first free slot.
+    /// The head of the list of free slots; `NONE` if there is none.
     free: u32,
-    /// Indexed by price. The book is never crossed, so a price belongs to one side.
+    /// Indexed by price. Every bid is below every ask, so all orders at one price are on the same side.
     levels: Levels,
     /// The prices that have orders.
     prices: PriceSet,
@@ -89,6 +89,7 @@ struct Slot {
     whole: u32,
     /// The next order at the same price, or the next free slot; 0 without one.
     next: u32,
+    /// The previous order at the same price; 0 without one.
     previous: u32,
     is_buy: bool,
     is_post_only: bool,
@@ -166,6 +167,7 @@ impl Book {
             return Err(Refusal::WouldTrade);
         }
 
+        // The first number is how many shares would trade.
         if kind == Kind::FillOrKill && self.fillable(owner, side, limit, quantity).0 < quantity {
             return Err(Refusal::NotWhole);
         }
@@ -223,6 +225,7 @@ impl Book {
         }
 
         let side = slot.side();
+        // `whole - left` shares have already traded.
         let left = quantity.saturating_sub(slot.whole - slot.left);
         if left == 0 {
             self.unlink(index);
@@ -419,6 +422,8 @@ impl Book {
                 let maker = &mut self.slots[index as usize];
                 let order = order_id(index, maker.generation);
 
+                // How many shares leave the resting order. An order of the same owner is removed whole,
+                // without trading.
                 let quantity = if maker.owner == owner {
                     on_match(MatchEvent::Own {
                         order,
@@ -560,6 +565,7 @@ impl Book {
     /// Updates the best prices after the last order at a price has gone.
     #[inline]
     fn remove_level(&mut self, price: u32) {
+        // `remove` returns whether all 64 prices of the page are empty now.
         if self.prices.remove(price) {
             self.levels.remove_page(price);
         }
@@ -571,6 +577,7 @@ impl Book {
         }
     }
 
+    /// Frees the slot of an order that is in no level any more.
     #[inline]
     fn release(&mut self, index: u32) {
         free_slot(&mut self.slots[index as usize], index, &mut self.free);
@@ -589,7 +596,8 @@ const fn split_id(id: OrderId) -> (u32, u32) {
     (id.0 as u32, (id.0 >> 32) as u32)
 }
 
-/// Puts a slot at the head of the free list. A slot whose generation is used up is retired instead.
+/// Puts a slot at the head of the free list. A slot whose generation has reached `u32::MAX` is never used
+/// again, so that no id repeats.
 #[inline]
 fn free_slot(slot: &mut Slot, index: u32, free_list: &mut u32) {
     slot.left = 0;

@@ -187,6 +187,8 @@ impl Exchange {
             });
         };
 
+        // Only the command with the next number is executed. A repetition of the last one gets the same
+        // response again, an older one gets none, and one that skips a number is refused.
         if action == Action::Resume || number == last.number {
             return Reply::Known(*last);
         }
@@ -293,6 +295,7 @@ impl Exchange {
         };
 
         let side = before.side;
+        // The new quantity includes the shares that have already traded.
         let left = quantity.saturating_sub(before.whole - before.left);
 
         // The new order may use what the old one holds. A refusal holds it again.
@@ -373,7 +376,7 @@ impl Exchange {
         Ok(self.books.len() as u32 - 1)
     }
 
-    /// Writes everything but the setup, with all on which later commands depend.
+    /// Writes the state without the setup: the last response of each trader, the balances, and the books.
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         for response in &self.last {
             response.write(out);
@@ -441,6 +444,7 @@ impl Exchange {
             ..
         } = &self.setup;
 
+        // Sum up what the resting orders need, in accounts that start empty.
         let mut held = Accounts::new(*traders, symbols.len(), 0, 0);
         for (symbol, book) in (0..).zip(&self.books) {
             let orders = book.orders(Side::Buy).chain(book.orders(Side::Sell));

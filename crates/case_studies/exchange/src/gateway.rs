@@ -165,7 +165,8 @@ impl Trader {
 
         let last = match self.last {
             Some(last) => last,
-            // The exchange knows the number of this trader's last command.
+            // The exchange knows the number of this trader's last command. `Resume` asks for it, and ignores
+            // its own number.
             None => self.request(0, symbol, Action::Resume).await?.number,
         };
 
@@ -198,6 +199,7 @@ impl Trader {
             );
 
             state.queue.push(self.trader);
+            // The task that publishes empties the queue, so only the first entry has to wake it.
             if state.queue.len() == 1 {
                 self.pending.wake.notify_one();
             }
@@ -237,7 +239,8 @@ impl PendingCommands {
         let mut state = self.state.lock();
         let State { by_trader, queue, .. } = &mut *state;
 
-        // A trader in the queue may be gone, or have its response by now; then the message stays empty.
+        // A length of 1 means that the message has only its version byte. It stays so if the traders of a
+        // round are gone, or have their responses by now.
         let mut out = vec![VERSION];
         while out.len() == 1 && !queue.is_empty() {
             for trader in queue.drain(..queue.len().min(MAX_BATCH)) {
@@ -251,7 +254,7 @@ impl PendingCommands {
         (out.len() > 1).then_some(out)
     }
 
-    /// Schedules commands for repetition that have waited for more than `ticks` retry intervals.
+    /// Counts one more tick for each pending command, and queues those again that have more than `ticks`.
     fn repeat(&self, ticks: u32) {
         let mut state = self.state.lock();
         let State { by_trader, queue, .. } = &mut *state;

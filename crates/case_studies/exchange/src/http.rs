@@ -142,7 +142,8 @@ impl Service {
         self.context.sequencer.close().await;
         self.context.closing.send_replace(true);
 
-        // A client that reads nothing cannot be notified.
+        // Wait until all sockets have ended. One whose client reads nothing would never end, hence the
+        // timeout.
         let _ = timeout(CLOSE_TIMEOUT, self.context.closing.closed()).await;
     }
 }

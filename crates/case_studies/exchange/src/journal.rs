@@ -63,7 +63,7 @@ pub use crate::deprecated::{begin, note};
 pub struct Replay {
     market: Option<Market>,
     part: Part,
-    /// The length of the snapshot.
+    /// The length in bytes of the state in the snapshot; 0 without one.
     snapshot_len: u64,
 }
 
@@ -73,7 +73,8 @@ enum Part {
     /// Plain commands, with which a journal may begin.
     #[default]
     Commands,
-    /// A snapshot, with which it may begin, too: what was read so far.
+    /// A snapshot, with which a journal may begin instead. It holds the bytes of the state that were read so
+    /// far.
     Snapshot(Vec<u8>),
     /// Frames, with which every journal ends.
     Frames,

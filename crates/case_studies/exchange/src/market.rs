@@ -48,7 +48,9 @@ pub struct Market {
     exchange: Exchange,
     /// By number. An exchange may have further traders, without names.
     names: Vec<Arc<str>>,
+    /// The number of each trader, by name.
     numbers: HashMap<Arc<str>, u32>,
+    /// By the index of the symbol.
     symbols: Vec<SymbolHistory>,
     /// In milliseconds since 1970.
     time: u64,
@@ -89,6 +91,7 @@ struct SymbolHistory {
     trades: VecDeque<PastTrade>,
     /// The number of all trades.
     count: u64,
+    /// The number of shares in all trades.
     volume: u64,
 }
 
@@ -196,7 +199,7 @@ impl Market {
 
     /// Sets the time of the following entries.
     pub(super) fn set_time(&mut self, time: u64, journal: &mut Vec<u8>) {
-        // Clocks may be set back.
+        // Ignore a clock that was set back, so that the time never decreases.
         if time > self.time {
             self.time = time;
             Entry::Time(time).write(journal);
@@ -223,7 +226,8 @@ impl Market {
         }
 
         let trader = self.names.len() as u32;
-        // The journal of a load run has traders without names.
+        // The setup may have traders without a name, and the new name takes the first of them. The engine
+        // needs another trader only if none is left.
         if trader == self.exchange.setup().traders {
             self.exchange.add_trader()?;
         }
@@ -361,6 +365,7 @@ impl Market {
                 self.time = time;
                 return Ok(());
             }
+            // The entry is in the journal already, so what these calls write is discarded.
             Entry::Trader(name) => return self.admit(name, &mut Vec::new()).map(|_| ()),
             Entry::Symbol(name) => return self.add_symbol(name, &mut Vec::new()),
             Entry::Order(id, command) => (Some(id), command),
@@ -381,6 +386,7 @@ impl Market {
         }
     }
 
+    /// The number that the engine expects for the next command of this trader.
     fn next_number(&self, trader: u32) -> u64 {
         self.exchange.last(trader).map_or(0, |last| last.number) + 1
     }
@@ -413,7 +419,8 @@ impl Market {
         self.order(trader, id).ok_or(Rejection::Unknown)
     }
 
-    /// Executes a command, and updates the orders that it has matched.
+    /// Executes a command, and updates the orders that it has matched. `id` is the trader's id for a new
+    /// order.
     fn execute(&mut self, id: Option<&str>, command: &Command, on_event: &mut impl FnMut(Event)) -> Reply {
         let symbol = command.symbol;
         let reply = self.exchange.execute(command, |side, event| {

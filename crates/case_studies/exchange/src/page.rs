@@ -102,6 +102,7 @@ impl Page {
         let mut histories = self.0.symbols.lock();
         histories.resize_with(names.len(), History::default);
 
+        // `state` is for a browser that connects, and has the whole history. `change` has only what is new.
         let mut state = Snapshot {
             symbols: Vec::new(),
             figures,

@@ -40,6 +40,7 @@ pub struct Quote {
 #[derive(Debug)]
 pub struct Prices {
     quotes: Subscription,
+    /// The number of quotes that newer ones have replaced.
     skipped: u64,
 }
 

@@ -3,7 +3,7 @@
 //! | bytes | what |
 //! |---|---|
 //! | 1 | the format version: 1 |
-//! | 1 | flags for the optional parts: 1 key, 2 id, 4 headers. On Redis, the upper five bits hold the database plus one; on a cluster, the epoch of the slot map |
+//! | 1 | flags for the optional parts: 1 key, 2 id, 4 headers. The upper five bits are left to the backend: a single Redis server has the database plus one there, a Redis cluster the epoch of the slot map |
 //! | 8 | the publisher's number |
 //! | 8 | the sequence number of the message |
 //! | 2 + n | the topic: its length and its text |
@@ -22,7 +22,7 @@ const HAS_KEY: u8 = 1;
 const HAS_ID: u8 = 2;
 const HAS_HEADERS: u8 = 4;
 
-/// The size in bytes of a frame without topic, payload and optional parts.
+/// The size in bytes of the fixed fields: version, flags, publisher, sequence number and length of the topic.
 const FIXED_LEN: usize = 1 + 1 + 8 + 8 + 2;
 
 /// Returns the length of the frame of a message.

@@ -76,6 +76,7 @@ async fn a_message_needs_nothing_but_its_topic(fixture: Fixture) {
 
 async fn bytes_arrive_as_they_are(fixture: Fixture) {
     let mut subscription = fixture.subscribe("a").await;
+    // All byte values, and then bytes that look like the protocol of Redis.
     let bytes: Vec<u8> = (0..=255).chain(*b"\r\n$3\r\n\0").collect();
     let sent = Message::new(&topic("a"), bytes.clone())
         .with_key(bytes.clone())
@@ -92,6 +93,7 @@ async fn bytes_arrive_as_they_are(fixture: Fixture) {
 
 async fn a_large_message_arrives(fixture: Fixture) {
     let mut subscription = fixture.subscribe("a").await;
+    // 251 is prime, so the pattern does not line up with buffers whose size is a power of two.
     let large: Vec<u8> = (0..300_000_u32).map(|n| (n % 251) as u8).collect();
     done(
         fixture

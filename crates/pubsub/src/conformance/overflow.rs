@@ -54,6 +54,7 @@ async fn check_losses_are_reported_in_order(fixture: Fixture, overflow: Overflow
     let mut subscription = stalled(&fixture, overflow).await;
     fixture.publish_numbers("a", COUNT as usize).await;
 
+    // The number that the next message must have, if all losses so far were reported.
     let mut expected = 0;
     let mut sent = COUNT;
     while expected < COUNT {

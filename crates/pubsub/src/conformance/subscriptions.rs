@@ -162,6 +162,7 @@ async fn a_subscription_begins_in_the_middle_without_holes(fixture: Fixture) {
     fixture.publish("a", "3000").await;
 
     let mut last = receive(&mut subscription).await.origin().sequence;
+    // Sequence numbers start at 1, so the last of the 3,001 messages has this one.
     while last < 3_001 {
         let next = receive(&mut subscription).await.origin().sequence;
         assert_eq!(next, last + 1);

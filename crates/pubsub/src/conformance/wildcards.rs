@@ -53,6 +53,7 @@ pub(super) fn cases() -> Vec<Case> {
 /// their order. If the second message arrives first, the pattern did not match the topic.
 async fn check_match(fixture: Fixture, pattern: &str, topic: &str, matches: bool) {
     let first = topic.split('.').next().unwrap_or_default();
+    // Builds a topic that matches: the first token of `topic`, and `x` for each later wildcard.
     let fill = |(i, token): (usize, &str)| match token {
         _ if i == 0 => first.to_owned(),
         "*" | ">" => "x".to_owned(),

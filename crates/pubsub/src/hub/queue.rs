@@ -31,7 +31,8 @@ struct State {
     entries: VecDeque<Entry>,
     /// The number of entries that are messages.
     messages: usize,
-    /// Entries are numbered consecutively. This is the number of the first.
+    /// Entries are numbered consecutively. This is the number of the first. It may wrap around, because
+    /// entries that are put back count it down.
     first_number: u64,
     /// For [`Overflow::Conflate`]: the entry number of the queued message of each key.
     keys: HashMap<Key, u64>,
@@ -44,7 +45,8 @@ struct State {
     rejected: u64,
     readers: usize,
     last_reader_id: usize,
-    /// The number of returned messages that exceed the capacity, because new ones had used their permits.
+    /// Under `Overflow::Block`: how many queued messages hold no permit. A reader put them back after new
+    /// messages had taken their permits.
     over_capacity: usize,
     /// Wakers of waiting readers, by reader number.
     waiting: Vec<(usize, Waker)>,
@@ -55,7 +57,9 @@ struct State {
 enum Entry {
     /// A message, and how many messages with the same key it replaced.
     Message(Message, u64),
+    /// This many messages were dropped here.
     Lagged(u64),
+    /// The backend reported that an unknown number of messages may be missing here.
     Gap(Cause),
 }
 
@@ -117,6 +121,7 @@ impl Queue {
 
         let is_full = state.messages >= self.capacity;
         match self.overflow {
+            // The subscription has overflowed under `Disconnect`. Later messages are only counted.
             _ if state.rejected > 0 => state.rejected += 1,
             Overflow::Conflate => state.conflate(message, is_full),
             Overflow::DropNewest if is_full => {
@@ -250,6 +255,7 @@ impl Queue {
 
         if self.blocks() {
             let returned = state.messages - messages;
+            // The returned messages take their permits again, as far as there are any.
             state.over_capacity += returned - self.permits.forget_permits(returned);
         }
         wake(state);
@@ -282,7 +288,7 @@ impl Reservation<'_> {
 }
 
 impl State {
-    /// Returns whether only losses were added since the last gap.
+    /// Returns whether the last entry is a gap, or a gap followed only by a count of dropped messages.
     fn ends_with_gap(&self) -> bool {
         let mut last = self.entries.iter().rev();
         match last.next() {
@@ -322,6 +328,8 @@ impl State {
 
     /// Puts events, given in reverse order, in front of all others.
     fn put_back(&mut self, events: Vec<Event>) {
+        // Each entry is pushed to the front, so the last comes first. The order ends up as `events`, the lost
+        // messages, the gap, and the earlier entries.
         let gap = self.gap.take().map(Event::Gap);
         let lost = (self.lost > 0).then(|| Event::Lagged(mem::take(&mut self.lost)));
         for event in gap.into_iter().chain(lost).chain(events) {

@@ -60,8 +60,9 @@ struct State {
 struct ReaderPosition {
     /// The number of the next message to read.
     next: u64,
-    /// The last gap that was reported.
+    /// The id of the last gap that this reader has seen, or that was reported before it joined.
     last_gap: u64,
+    /// Whether its waker is in `State::waiting`.
     is_waiting: bool,
 }
 
@@ -169,6 +170,7 @@ impl Ring {
         }
 
         state.reader_count -= 1;
+        // The reader was counted in `readers_behind`.
         if position.next < state.release_mark {
             state.readers_behind -= 1;
             state.release_read();
@@ -203,6 +205,7 @@ impl Ring {
         let previous = position.next;
         let mut gap = None;
         let mut end = *first + messages.len() as u64;
+        // Skip the messages that were replaced before this reader got to them.
         position.next = position.next.max(*first);
 
         // Report the newest unreported gap up to this position, and read no further than the next gap.
@@ -244,6 +247,7 @@ impl Ring {
         }
 
         position.next = *first + end_index as u64;
+        // This read has passed the release mark.
         if previous < *release_mark && position.next >= *release_mark {
             state.readers_behind -= 1;
             state.release_read();
@@ -319,7 +323,8 @@ impl State {
         }
     }
 
-    /// Releases the messages that all readers have read.
+    /// Once no reader is behind the release mark, releases the messages before it and moves the mark on.
+    /// Repeats that until a reader is behind the new mark, or the ring is empty.
     fn release_read(&mut self) {
         while self.readers_behind == 0 && self.first < self.end() {
             if self.release_mark > self.first {

@@ -67,8 +67,11 @@ pub struct KafkaBuilder {
     in_flight: u32,
     linger: Duration,
     compression: Compression,
+    /// Whether a message with a key and an empty payload becomes a tombstone.
     tombstones: bool,
+    /// The interval at which subscriptions look for new Kafka topics and partitions.
     discovery: Duration,
+    /// How long subscribers of a group may take to acknowledge, at a close or a rebalance.
     drain: Duration,
     session: Duration,
 }
@@ -190,6 +193,7 @@ impl KafkaBuilder {
             self.session,
         );
 
+        // Only the producer compresses, so this is set after the readers have got their copy.
         config.set("compression.type", self.compression.as_str());
 
         let producer = Arc::new(Producer::new(

@@ -40,7 +40,8 @@ pub(super) struct Decoder {
     parts: Vec<MessageParts>,
 }
 
-/// The lengths of a message's payload, key, id and headers, which follow each other in the buffer.
+/// What is needed to cut one message out of the buffer. The numbers are the lengths in bytes of its parts;
+/// `None` stands for an absent part.
 #[derive(Debug)]
 struct MessageParts {
     topic: Topic,
@@ -89,7 +90,8 @@ impl Decoder {
             id = id.filter(|_| origin.is_none());
         }
 
-        // Skip a message of a bus with a longer prefix, but let the committed offset move past it.
+        // With the prefix `shop.`, the Kafka topic `shop.staging.orders` belongs to another bus, whose prefix
+        // is `shop.staging.`. Skip its message, but let the committed offset move past it.
         if origin.is_some() && is_of_another_bus(record.topic(), &source.stem) {
             buffer.truncate(start);
             receipt.acknowledge();
@@ -111,6 +113,7 @@ impl Decoder {
             id => buffer.extend_from_slice(id.unwrap_or_default()),
         }
 
+        // A message of a bus that has no id of its own stores none: its origin serves as the id.
         let has_id = id.is_some() || origin.is_none();
         parts.push(MessageParts {
             topic: topic.unwrap_or_else(|| source.stem.clone()),
@@ -158,6 +161,7 @@ fn split_headers<'a>(source: &mut SourceTopic, record: &'a Record, buffer: &mut 
     let mut has_source = false;
 
     for (name, value) in record.headers() {
+        // A skipped header is not passed on to the user.
         let is_skipped = match name {
             ID if id.is_none() => {
                 id = Some(value);
@@ -171,6 +175,7 @@ fn split_headers<'a>(source: &mut SourceTopic, record: &'a Record, buffer: &mut 
                 origin = parse_origin(value);
                 origin.is_some()
             }
+            // Only the first header of each of these names is skipped, and a source only if a bus wrote it.
             SOURCE => !mem::replace(&mut has_source, true) && value == record::OWN_SOURCE.as_bytes(),
             SPEC_VERSION => !mem::replace(&mut has_version, true),
             // The length of a name must fit in two bytes.

@@ -71,6 +71,7 @@ impl Poller {
             failed.reader.fail();
         }
 
+        // A fatal error ends all subscriptions. `AutoOffsetReset` means that the next record does not exist.
         match code {
             Code::Fatal => return self.hub.close(),
             Code::AutoOffsetReset => return self.mark_out_of_range(topic, partition),
@@ -88,6 +89,7 @@ impl Poller {
             _ => topic.into(),
         };
 
+        // A topic has at most one fault. A repeated report only renews it.
         let reported_at = Instant::now();
         let mut faults = self.state.faults.lock();
         if let Some(fault) = faults.iter_mut().find(|fault| fault.topic == topic) {
@@ -97,6 +99,7 @@ impl Poller {
         }
 
         if faults.is_empty() {
+            // The interval until the first recheck starts now.
             self.faults_checked_at = reported_at;
         }
 

@@ -43,7 +43,7 @@ use crate::backend::DeliveryBatch;
 /// How often acknowledged offsets are committed.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The start of a partition is unknown until its first record arrives.
+/// Stands for the start of a partition, which is unknown until its first record arrives.
 const UNKNOWN_OFFSET: i64 = -1;
 
 /// The state of a group member.
@@ -68,7 +68,9 @@ pub(super) struct GroupState {
 #[derive(Debug)]
 struct RevokedPartitions {
     partitions: TopicPartitionList,
+    /// The acknowledgements of those partitions.
     logs: Vec<Arc<AckLog>>,
+    /// When the partitions are handed back, even if acknowledgements are outstanding.
     deadline: Instant,
 }
 
@@ -137,7 +139,7 @@ impl Poller {
             .extend(topics.iter().filter(is_wanted).map(|topic| topic.name.clone()));
 
         if group.topics.len() > before {
-            // If this fails, the next list of topics triggers it again.
+            // If this fails, it is repeated only when a further topic is added.
             let _ = self.subscribe_consumer();
             self.publish_selection();
         }
@@ -169,11 +171,13 @@ impl Poller {
             .map_err(|error| kafka_error("subscribe", error));
         let StartOffsets { resumed, initial } = match loaded {
             Ok(found) => found,
-            // Without the offsets of the group, a member would repeat messages or leave some out.
+            // Without the offsets of the group, a member would repeat messages or leave some out. So the
+            // assignment is put back, and a later round tries again.
             Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Timeout) => {
                 self.consumer.context().put_back(Rebalance::Assigned(partitions));
                 return thread::park_timeout(COMMIT_INTERVAL);
             }
+            // After any other error, the driver chooses the offsets.
             Err(_) => StartOffsets::default(),
         };
 
@@ -181,6 +185,7 @@ impl Poller {
             self.add_partition(element.topic(), element.partition(), &resumed);
         }
 
+        // Share the new logs, and then confirm the assignment to the driver, which starts to fetch.
         self.publish_logs();
         Rebalance::Assigned(partitions.clone()).accept(&self.consumer);
 
@@ -212,6 +217,7 @@ impl Poller {
             offset: UNKNOWN_OFFSET,
         };
         let number = self.state.numbers.lock().number_of(start.log_name());
+        // `true`: the messages of a group are always acknowledged, so the partition needs an `AckLog`.
         let mut state = Partition::new(&start, self.topic_id(topic), number, true);
 
         let committed = resumed
@@ -285,7 +291,8 @@ impl Poller {
         start.map(|start| start.offset)
     }
 
-    /// Stops delivering messages of these partitions.
+    /// Stops delivering messages of these partitions. `finish_revocation` hands them back once subscribers
+    /// have acknowledged what they hold.
     fn begin_revocation(&mut self, partitions: TopicPartitionList) {
         let mut logs = Vec::new();
         for element in partitions.elements() {
@@ -408,6 +415,7 @@ fn commit(consumer: &Consumer, logs: &[Arc<AckLog>], mode: CommitMode) {
             uncommitted
         };
 
+        // The offset is negative while the start of the partition is unknown.
         if let Some(next) = next.filter(|&next| next >= 0) {
             let mut element = list.add_partition(&log.topic, log.partition);
             let _ = element.set_offset(Offset::Offset(next));

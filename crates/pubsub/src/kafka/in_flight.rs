@@ -33,7 +33,9 @@ struct Entries {
 
 #[derive(Debug, Default)]
 struct Entry {
+    /// The number of messages that were reserved, and so of the permits that the entry holds.
     messages: u32,
+    /// How many of them have no delivery report yet.
     unreported: u32,
     /// The errors, each with the index of its message.
     failed: Vec<(u32, KafkaError)>,

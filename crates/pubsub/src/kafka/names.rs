@@ -34,13 +34,14 @@ pub(super) struct TopicSelection {
     pub(super) names: BTreeSet<String>,
     /// Which further topics have to be found by listing.
     pub(super) others: Discovery,
-    /// The patterns that may match other topics.
+    /// The patterns that may match topics whose names are not in `names`.
     pub(super) patterns: Vec<Pattern>,
 }
 
 /// Which topics to find by listing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Discovery {
+    /// The known names are all there is to read.
     #[default]
     None,
     /// Topics of other producers with dots in their names.
@@ -165,9 +166,11 @@ pub(crate) fn is_prefix(prefix: &str) -> bool {
     is_legal(prefix) && !prefix.starts_with(INTERNAL_PREFIX)
 }
 
-/// Returns whether a record that some bus has written to this Kafka topic belongs to a bus with a longer
-/// prefix, as those in `shop.staging.orders` do for the prefix `shop.`. A bus writes only to topics with one
-/// token after its prefix. One without a prefix reads all records.
+/// Returns whether a record that a bus has written to this Kafka topic comes from a bus with a longer prefix.
+///
+/// A bus writes only to Kafka topics with one token after its prefix. For the prefix `shop.`, the records in
+/// `shop.staging.orders` (stem `staging.orders`) therefore come from another bus. For a bus without a prefix,
+/// the stem equals the name and the result is `false`: it reads all records.
 pub(super) fn is_of_another_bus(kafka_topic: &str, stem: &Topic) -> bool {
     stem.as_str().contains('.') && kafka_topic != stem.as_str()
 }
@@ -180,7 +183,8 @@ pub(super) fn is_legal(name: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
-/// Returns whether the names collide in Kafka, which then refuses to create the second topic.
+/// Returns whether two different names differ only in `.` and `_`. Kafka then refuses to create the second
+/// topic.
 pub(super) fn names_collide(name: &str, other: &str) -> bool {
     let same = |(a, b): (u8, u8)| a == b || [a, b] == *b"._" || [a, b] == *b"_.";
     name != other && name.len() == other.len() && name.bytes().zip(other.bytes()).all(same)

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 /// Offsets increase, but may skip numbers: transactions and compaction leave holes.
 #[derive(Debug)]
 pub(super) struct Offsets {
-    /// The messages from the first one on that is not done.
+    /// The offset and state of each message, in order, beginning with the first one that is not done.
     pending: VecDeque<(i64, State)>,
     /// The number of messages that subscribers hold and have not acknowledged.
     taken: usize,
@@ -26,6 +26,7 @@ enum State {
     Waiting,
     /// A subscriber holds the message.
     Taken,
+    /// Acknowledged, or dropped by the overflow policy.
     Done,
 }
 
@@ -45,6 +46,7 @@ impl Offsets {
     /// older offset.
     pub(super) fn restarted(start: i64) -> Self {
         Self {
+            // One less than `start`, so that `take_uncommitted` sees an advance.
             committed: start - 1,
             ..Self::new(start)
         }

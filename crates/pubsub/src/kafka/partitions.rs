@@ -55,6 +55,7 @@ impl Poller {
                 continue;
             }
 
+            // The number stands for the partition in the receipts of its messages.
             let number = self.state.numbers.lock().number_of(start.log_name());
             let id = self.topic_ids.get(&start.topic).copied().unwrap_or_default();
 
@@ -90,6 +91,7 @@ impl Poller {
 
     /// Continues with the oldest stored record where the brokers have deleted the next one.
     pub(super) fn recover_out_of_range(&mut self) {
+        // Deliver what was decoded before the loss, so that the gap follows it.
         self.deliver();
 
         for (name, source) in &mut self.sources {
@@ -150,9 +152,9 @@ impl Poller {
 
         let mut restarted = TopicPartitionList::new();
         for (&number, partition) in &mut source.partitions {
-            // Skip partitions that the driver has restarted itself, and those that are read from their first
-            // record on. A group may have resumed at an offset of the deleted topic, and have read nothing
-            // yet.
+            // Skip a partition that the driver has restarted itself, and one that is still at offset 0. The
+            // offset counts, not whether a record has arrived: a group may have resumed at an offset of the
+            // deleted topic.
             if partition.restart_grace == 0 && partition.is_past_start() {
                 partition.restart(0, id);
                 // The driver accepts no other offset here.
@@ -204,6 +206,7 @@ impl Poller {
         let mut recreated = Vec::new();
         for topic in topics.iter().filter(|topic| topic.id != UNKNOWN_TOPIC_ID) {
             match self.topic_ids.get_mut(&topic.name) {
+                // The id is unchanged, so this listing uses up one of the grace listings.
                 Some(id) if *id == topic.id => {
                     let source = self.sources.get_mut(&topic.name);
                     let partitions = source
@@ -255,7 +258,7 @@ impl Poller {
         }
 
         if !new.is_empty() {
-            // After a failure, the next discovery finds them as new again.
+            // A failure is ignored: no caller waits for the result of a discovery.
             let _ = self.assign(&new);
             self.publish_selection();
         }

@@ -4,8 +4,21 @@
 //! and delivers the messages to the [`Hub`], which queues them for the subscriptions. One thread does all of
 //! this, because a hand-over between threads would cost more than the work itself.
 //!
-//! If a subscription under `Overflow::Block` is full, the thread waits. After [`MAX_STALL`] it pauses its
-//! partitions.
+//! If a subscription under `Overflow::Block` is full, the thread waits: it is *stalled*. After [`MAX_STALL`]
+//! it pauses its partitions in the driver, so that it can poll again without receiving more records.
+//!
+//! A record takes this path:
+//!
+//! ```text
+//! driver -> `accept` -> `decoder` -> `ready` -> `deliver` -> `hub`
+//! ```
+//!
+//! A subscription that joins a running reader must not see records from before its start offsets. So the
+//! thread first *catches up*: it delivers those records to the existing subscriptions, and holds back later
+//! ones in `deferred`. Then it adds the subscription, and releases the records that it held back.
+//!
+//! A *gap* is the event that tells a subscription that messages may be missing. An *ack log* (`state.logs`)
+//! tracks which messages of one partition are acknowledged, and so knows the offset to commit.
 //!
 //! [`Poller`] has further methods in `group.rs` (rebalances and commits), `partitions.rs` (assignment and
 //! recovery) and `faults.rs` (errors that persist).
@@ -64,10 +77,15 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state of a reader's thread.
 pub(super) struct Poller {
+    /// What the thread shares with other threads: commands, ack logs and faults.
     pub(super) state: Arc<ReaderState>,
+    /// The driver's queue of fetched records, from which they are taken in batches. Members of a group do not
+    /// use it.
     fetched: RecordQueue<Rebalances>,
     pub(super) consumer: Arc<Consumer>,
+    /// Maps topics of the bus to Kafka topics.
     pub(super) names: Arc<Names>,
+    /// The counters of the whole bus.
     received: Arc<ReceivedCounts>,
     /// What the current poll has received. It is added to `received` afterwards.
     polled: KafkaStats,
@@ -76,12 +94,15 @@ pub(super) struct Poller {
     pub(super) wanted: HashMap<Pattern, usize>,
     /// The Kafka topics that are read, with their partitions.
     pub(super) sources: Sources,
+    /// Collects accepted records until they are decoded into `ready`.
     decoder: Decoder,
-    /// Records held back for a subscription that starts with them.
+    /// Collects the records that are held back while the thread catches up for a new subscription. It is
+    /// empty otherwise.
     deferred: Decoder,
     /// Decoded messages that wait for delivery.
     pub(super) ready: VecDeque<Message>,
     pub(super) role: Role,
+    /// Unparks this thread when a full subscription has capacity again.
     waker: Waker,
     /// Since when a full subscription has blocked the thread.
     stalled_since: Option<Instant>,
@@ -95,6 +116,7 @@ pub(super) struct Poller {
     pub(super) faults_checked_at: Instant,
     /// The ids of topics, by topic name.
     pub(super) topic_ids: HashMap<Box<str>, u128>,
+    /// Set once the bus is closed or dropped.
     stopping: Option<ShutdownSchedule>,
 }
 
@@ -103,7 +125,7 @@ pub(super) struct Poller {
 struct ShutdownSchedule {
     /// When the members of a group stop receiving messages.
     deliver_until: Instant,
-    /// How long subscribers may still acknowledge messages.
+    /// When the thread ends at the latest. Until then, subscribers may acknowledge messages.
     until: Instant,
 }
 
@@ -111,7 +133,9 @@ struct ShutdownSchedule {
 pub(super) enum Role {
     /// All subscriptions that start with new messages and drop messages when they are full.
     Shared,
-    /// A single subscription; `acknowledges` if it acknowledges messages in any order.
+    /// A single subscription outside of a group.
+    ///
+    /// `acknowledges` is set if it acknowledges messages in any order. Its partitions then need ack logs.
     Own { acknowledges: bool },
     /// A single member of a consumer group.
     Member(GroupState),
@@ -161,6 +185,8 @@ impl Poller {
 
     /// Runs until there are no subscriptions left.
     pub(super) fn run(mut self) {
+        // `try_end` closes the command queue, unless a command has just arrived. That one needs another
+        // round.
         while !self.is_over() || !self.state.try_end() {
             for command in self.state.take_commands() {
                 match command {
@@ -178,6 +204,7 @@ impl Poller {
                 .stopping
                 .is_some_and(|stop| stop.deliver_until <= Instant::now())
             {
+                // Subscribers receive no further messages, but may acknowledge those that they hold.
                 self.close_logs();
             }
 
@@ -186,8 +213,11 @@ impl Poller {
                 self.recover_out_of_range();
             }
 
+            // New records are polled only when all earlier ones are delivered, and not during the shutdown.
+            // Without new records the thread parks, until the driver or a command wakes it.
             if !self.deliver() {
-                // The group removes a consumer that does not poll.
+                // A subscription is full. The group removes a consumer that does not poll, so poll anyway
+                // once the partitions are paused and yield no records.
                 if self.is_paused {
                     self.poll();
                 }
@@ -206,6 +236,8 @@ impl Poller {
             return;
         }
 
+        // Messages are delivered during the first half of the time. The second half is left to acknowledge
+        // them.
         let now = Instant::now();
         let deliver_until = now + until.saturating_duration_since(now) / 2;
         self.stopping = Some(ShutdownSchedule { deliver_until, until });
@@ -231,7 +263,8 @@ impl Poller {
                 .all(|log| log.offsets.lock().is_done())
     }
 
-    /// Takes the records that the driver has fetched. Returns whether there was anything to do.
+    /// Takes the records that the driver has fetched, and decodes them into `ready`. Returns whether there is
+    /// work: a record has arrived, a message waits for delivery, or a rebalance is pending.
     fn poll(&mut self) -> bool {
         if self.is_member() {
             self.poll_events();
@@ -263,11 +296,12 @@ impl Poller {
                 Some(Err(KafkaError::MessageConsumptionFatal(_))) => return self.hub.close(),
                 Some(Err(error)) => {
                     if let Some(code) = error.rdkafka_error_code() {
-                        // These errors name neither the topic nor the partition.
+                        // These errors name neither the topic nor the partition; "" and -1 stand for unknown.
                         self.on_error("", -1, code);
                     }
                 }
-                // The first `None` may mean that the driver handled something other than records.
+                // A `None` may also mean that the driver handled an event other than a record. So only the
+                // second one ends the loop.
                 None if empty_polls == 0 => empty_polls = 1,
                 None => break,
             }
@@ -279,6 +313,7 @@ impl Poller {
         self.polled.records += 1;
         self.polled.bytes += (record.payload().len() + record.key().map_or(0, <[u8]>::len)) as u64;
 
+        // Ignore a record of a partition that is no longer read.
         let Some(source) = self.sources.get_mut(record.topic()) else {
             return;
         };
@@ -289,9 +324,12 @@ impl Poller {
 
         match partition.reader.check(&self.consumer, record) {
             Continuity::Continuous => {}
+            // The offset went backwards while the partition was read, so the topic was re-created.
             Continuity::Replaced if !partition.is_resumed => return self.accept_after_restart(record),
-            // Outside of groups, the driver reports deleted records as an error.
+            // Outside of groups, the driver reports deleted records as an error, which `on_error` handles.
             _ if !matches!(self.role, Role::Member(_)) => {}
+            // A group has lost records. Deliver the earlier ones, report a gap, and continue at this record.
+            // After the reset, the second call finds it continuous.
             Continuity::Replaced | Continuity::Deleted { .. } => {
                 partition.reader.reset(record.offset());
                 self.flush();
@@ -307,6 +345,7 @@ impl Poller {
             &mut self.deferred
         };
 
+        // `push` returns `true` when the buffer is full. `deferred` is not emptied here even then.
         if decoder.push(source, record, receipt) {
             self.ready.extend(self.decoder.take());
         }
@@ -316,13 +355,14 @@ impl Poller {
         }
     }
 
-    /// Delivers the records that have arrived so far.
+    /// Decodes and delivers the records that have arrived so far, except those that are held back.
     pub(super) fn flush(&mut self) {
         self.ready.extend(self.decoder.take());
         self.deliver();
     }
 
-    /// Delivers the decoded messages. Returns whether all of them were delivered.
+    /// Delivers the messages in `ready`, and resumes paused partitions once all are delivered. Returns
+    /// `false` if a full subscription has left some in `ready`.
     pub(super) fn deliver(&mut self) -> bool {
         let mut batch = DeliveryBatch::default();
         while let Some(message) = self.ready.pop_front() {
@@ -332,14 +372,17 @@ impl Poller {
             }
 
             if let Err(Full(message)) = self.hub.try_deliver(message, &mut batch) {
+                // Wake the subscribers, because only they can free capacity.
                 batch.wake();
                 self.ready.push_front(message);
                 if !self.wait_for_capacity() {
                     return false;
                 }
+                // `wait_for_capacity` has delivered a clone of this message.
                 self.ready.pop_front();
             }
 
+            // A member of a group may commit its offsets here.
             self.count_delivery(&mut batch);
         }
 
@@ -362,7 +405,11 @@ impl Poller {
             && !self.wanted.keys().any(|pattern| pattern.matches(message.topic()))
     }
 
-    /// Waits until the first message is delivered, or there is other work. Returns whether it was delivered.
+    /// Delivers a clone of the first message in `ready`, and waits for capacity to do so. Returns whether it
+    /// was delivered; the caller then removes the message.
+    ///
+    /// Gives up when a command arrives or the time is up. Pauses the partitions once the stall has lasted for
+    /// `MAX_STALL`.
     fn wait_for_capacity(&mut self) -> bool {
         let Some(message) = self.ready.front() else {
             return true;
@@ -376,6 +423,7 @@ impl Poller {
         };
 
         let mut batch = DeliveryBatch::default();
+        // This thread has no runtime, so it polls the future itself and parks in between.
         let mut delivery = pin!(self.hub.deliver(message.clone(), &mut batch));
 
         let mut context = Context::from_waker(&self.waker);
@@ -410,6 +458,7 @@ impl Poller {
         *self.wanted.entry(pattern.clone()).or_default() += 1;
         self.publish_selection();
 
+        // A member reads the partitions that its group assigns later. Any other reader catches up now.
         let started = match &mut self.role {
             Role::Member(group) => {
                 group.starts = mem::take(&mut offsets);
@@ -418,6 +467,7 @@ impl Poller {
             Role::Shared | Role::Own { .. } => self.read_from(&offsets),
         };
 
+        // Dropping the guard sends `Command::Leave`, which undoes the count above, also after an error.
         let guard = SubscriptionGuard::new(Arc::clone(&self.state), pattern.clone(), &offsets);
         let subscription = started.and_then(|()| {
             self.hub
@@ -426,7 +476,8 @@ impl Poller {
         });
 
         if is_truncated {
-            // Such a subscription does not share its hub, so no other one sees the gap.
+            // The subscription asked for messages that no longer exist. One that replays has a reader of its
+            // own, so no other subscription sees the gap.
             self.hub.gap(Cause::Expired);
         }
 
@@ -434,7 +485,8 @@ impl Poller {
             self.report_faults(&pattern);
         }
 
-        // From here on, records are delivered to the new subscription too.
+        // Release the records that were held back. `read_from` has emptied `decoder`, so the swap makes them
+        // the next to be delivered, and leaves `deferred` empty.
         mem::swap(&mut self.decoder, &mut self.deferred);
 
         for start in &offsets {
@@ -445,8 +497,8 @@ impl Poller {
         let _ = reply.send(subscription);
     }
 
-    /// Reads these partitions, and delivers the records before the given offsets to the subscriptions that
-    /// already read them.
+    /// Starts to read these partitions, and catches up with the given offsets: earlier records are delivered
+    /// to the existing subscriptions, and later ones are held back in `deferred`.
     fn read_from(&mut self, offsets: &[PartitionOffset]) -> Result<()> {
         self.assign(offsets)?;
         let until = Instant::now() + CATCH_UP_TIMEOUT;

@@ -115,6 +115,7 @@ impl Producer {
             has_hit_fatal_error: AtomicBool::new(false),
         };
 
+        // Create the driver of the first size class now, so that refused settings fail here.
         producer
             .working_driver(0)
             .map_err(|error| kafka_error("connect", error))?;
@@ -129,6 +130,8 @@ impl Producer {
             self.enqueue(target, message, size_class, reports.ticket(0));
 
             match reports.await.pop() {
+                // The entry has one message, and so at most one error. The empty arm goes around the loop
+                // again.
                 Some((_, error)) if self.should_resend(&error, target, message, size_class) => {}
                 Some((_, error)) => return Err(kafka_error("publish", error)),
                 None => return Ok(()),
@@ -142,6 +145,7 @@ impl Producer {
         messages: &[Message],
         targets: &[Arc<PublishTarget>],
     ) -> Vec<Result<()>> {
+        // The size class with which each message was last sent.
         let mut tried = current_size_classes(targets);
         let mut results = self.send_once(messages, targets, &tried).await;
         loop {
@@ -189,7 +193,7 @@ impl Producer {
         let mut results = Vec::with_capacity(messages.len());
         let mut pending = Vec::new();
 
-        // Several parts are in flight at the same time.
+        // A part takes a quarter of the capacity, so that several parts are in flight at the same time.
         let part_len = (self.max_in_flight / 4).max(1) as usize;
         while results.len() < messages.len() {
             let first = results.len();
@@ -220,6 +224,7 @@ impl Producer {
             }
         }
 
+        // The messages that got no capacity were not sent.
         results.resize_with(messages.len(), || Err(None));
         results
     }
@@ -288,7 +293,7 @@ impl Producer {
         match error.rdkafka_error_code() {
             // The driver failed permanently before it sent the message.
             Some(Code::PurgeQueue) => !self.in_flight.is_closed(),
-            // The batch was too large, not this message.
+            // The batch was too large, not this message. The next size class has smaller batches.
             Some(Code::MessageSizeTooLarge | Code::MessageBatchTooLarge)
                 if message.payload().len() < BATCH_SIZES[size_class] =>
             {
@@ -309,7 +314,8 @@ impl Producer {
 
         match message.key().filter(|key| !key.is_empty()) {
             Some(key) => record = record.key(&key[..]),
-            // Choose the partition by topic, so that messages of one topic keep their order.
+            // Without a key, or with an empty one, choose the partition by topic, so that messages of one
+            // topic keep their order.
             None => {
                 let partition =
                     xxh3_64(message.topic().as_str().as_bytes()) % target.partitions.max(1) as u64;
@@ -361,6 +367,7 @@ impl Producer {
         *created_at = Some(Instant::now());
 
         if failed.is_some() {
+            // Dropping a driver blocks, so it is not done here.
             drop_later(failed);
         }
         Ok(driver)

@@ -46,7 +46,8 @@ pub(super) struct Reader(pub(super) Arc<ReaderState>);
 pub(super) struct ReaderState {
     /// `None` once the thread has ended.
     commands: Mutex<Option<Vec<Command>>>,
-    /// The logs in which messages are acknowledged.
+    /// The acknowledgements of each partition that is read. Empty unless the reader is a member of a group,
+    /// or its subscription acknowledges messages in any order.
     pub(super) logs: Mutex<Vec<Arc<AckLog>>>,
     pub(super) numbers: Mutex<PartitionNumbers>,
     /// The topics that the thread reads or waits for.
@@ -64,6 +65,7 @@ pub(super) struct ReaderState {
 }
 
 pub(super) enum Command {
+    /// Adds a subscription.
     Join(NewSubscription),
     /// A subscription with this pattern has ended.
     Leave(Pattern),
@@ -100,6 +102,7 @@ impl Reader {
             };
 
             let thread = thread::current();
+            // The callback wakes the parked thread when the driver has records or events.
             consumer.set_nonempty_callback(move || thread.unpark());
             let consumer = Arc::new(consumer);
 
@@ -229,8 +232,9 @@ impl Drop for EndGuard {
     }
 }
 
-/// Numbers the partitions of all topics that a reader has read, so that one `u64` in the receipt of a message
-/// can hold both partition and offset.
+/// Numbers the partitions of all topics that a reader has read, from 0. One `u64` in the receipt of a message
+/// can then hold both partition and offset: `number << OFFSET_BITS | offset`. A partition's name is like
+/// `orders/3`.
 #[derive(Default)]
 pub(super) struct PartitionNumbers {
     by_name: HashMap<Arc<str>, usize>,
@@ -293,6 +297,7 @@ impl SubscriptionHook for SubscriptionGuard {
 
     fn pass(&mut self, position: u64) {
         let partition_number = (position >> OFFSET_BITS) as usize;
+        // The subscriber is done with this message, so its position is the offset after it.
         self.next.insert(partition_number, offset(position) + 1);
     }
 }

@@ -36,6 +36,7 @@ pub(super) fn headers(message: &Message) -> OwnedHeaders {
     let mut buffer = [0; MAX_ORIGIN_LEN];
     let origin = write_origin(message.origin(), &mut buffer);
 
+    // The capacity is only a hint: up to five headers of the bus, and a few of the user.
     let mut headers = OwnedHeaders::new_with_capacity(8)
         .insert(header(SPEC_VERSION, b"1.0"))
         .insert(header(TYPE, message.topic().as_str().as_bytes()));

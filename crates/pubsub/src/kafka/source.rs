@@ -51,13 +51,15 @@ pub(super) struct Partition {
     pub(super) is_resumed: bool,
     /// The log in which messages are acknowledged, if they are.
     pub(super) log: Option<Arc<AckLog>>,
-    /// Records from this offset on are held back for a subscription that starts there.
+    /// Records from this offset on are held back for a subscription that starts there. `i64::MAX` holds back
+    /// none.
     pub(super) deferred_from: i64,
     /// The next offset at the last check for partitions without progress.
     pub(super) last_checked_offset: i64,
     /// Whether the next record does not exist.
     pub(super) is_out_of_range: bool,
-    /// For how many more listings of topics the partition counts as restarted by the driver.
+    /// Nonzero after the driver has restarted the partition of a re-created topic. It counts down with each
+    /// listing of topics. Until it is 0, a new topic id does not restart the partition again.
     pub(super) restart_grace: u8,
 }
 
@@ -72,7 +74,7 @@ pub(super) struct AckLog {
     pub(super) name: Arc<str>,
     pub(super) topic: Box<str>,
     pub(super) partition: i32,
-    /// The id of the topic, if known.
+    /// The id of the topic, or 0 if it is unknown.
     pub(super) topic_id: u128,
     pub(super) offsets: Mutex<Offsets>,
     /// The leader epoch of the last record.

@@ -49,6 +49,7 @@ pub(super) struct Readers {
     config: ClientConfig,
     names: Arc<Names>,
     request_timeout: Duration,
+    /// How long subscribers of a group may take to acknowledge messages of revoked partitions.
     drain: Duration,
     /// The reader for all subscriptions that only need new messages.
     shared: AsyncMutex<Option<Reader>>,
@@ -70,6 +71,7 @@ impl Readers {
             .set("group.id", format!("{}pubsub", names.prefix))
             .set("enable.auto.commit", "false")
             .set("enable.auto.offset.store", "false")
+            // Deleted records are reported as an error, so that subscriptions get a gap.
             .set("auto.offset.reset", "error")
             .set("session.timeout.ms", session.as_millis().to_string())
             // The reader always polls in time, but the driver requires this to be at least the session
@@ -78,6 +80,7 @@ impl Readers {
                 "max.poll.interval.ms",
                 session.max(MAX_POLL_INTERVAL).as_millis().to_string(),
             )
+            // Three heartbeats fit into a session timeout.
             .set("heartbeat.interval.ms", (session / 3).as_millis().to_string())
             .set("partition.assignment.strategy", "cooperative-sticky")
             // A newly assigned partition is fetched only after the current request.
@@ -163,7 +166,9 @@ impl Readers {
 
         reader.update(topics.into());
         let starts = self.new_group_offsets(&reader, &options.start, topics).await?;
+        // Only a new group has start offsets.
         let is_first = !starts.is_empty();
+        // `false`: a member gets no gap for requested messages that no longer exist.
         let subscription = reader.join(pattern, options, (starts, false)).await?;
 
         if is_first {
@@ -256,7 +261,8 @@ impl Readers {
 
     async fn start(&self, mut config: ClientConfig, role: Role) -> Result<Reader> {
         if !matches!(role, Role::Member(_)) {
-            // When records are taken in batches, the driver prints its log messages.
+            // A reader outside of a group takes records in batches. The driver then prints its log messages
+            // itself, so turn them off.
             config.set_log_level(RDKafkaLogLevel::Emerg);
         }
 
@@ -349,6 +355,8 @@ fn query_start_offsets(
             let mut is_truncated = false;
             for partition in &mut start_offsets {
                 let log = partition.log_name();
+                // `partition.offset` is the oldest stored record. A partition that the position lacks starts
+                // there.
                 if let Some((_, offset)) = position.iter().find(|(name, _)| *name == log) {
                     is_truncated |= (offset as i64) < partition.offset;
                     partition.offset = partition.offset.max(offset as i64);

@@ -193,6 +193,7 @@ impl Topics {
             );
         };
 
+        // Look into the cache again: the call that held the lock before may have filled it.
         let known: Vec<_> = tokens.iter().map(|token| self.cached_target(token)).collect();
         let unknown = tokens.iter().zip(&known).filter(|(_, known)| known.is_none());
         let names = unknown
@@ -255,6 +256,7 @@ impl Topics {
         };
 
         let missing = self.describe("publish", names, results).await?;
+        // If no topic is missing, `missing` serves as the empty set.
         let mut created = if missing.is_empty() {
             missing
         } else {
@@ -386,6 +388,7 @@ impl Topics {
                 continue;
             };
 
+            // Choose the largest batch size within the limit.
             let size_class = BATCH_SIZES
                 .iter()
                 .position(|&bytes| max_bytes.is_none_or(|max_bytes| bytes <= max_bytes));

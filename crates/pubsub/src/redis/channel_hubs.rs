@@ -39,6 +39,7 @@ pub(super) struct ChannelHubs {
 
 #[derive(Debug, Default)]
 struct State {
+    /// The number and the use count of each channel that a subscription needs.
     uses: HashMap<Channel, ChannelUse>,
     /// The hubs by number. On a cluster, the number is the slot.
     hubs: HashMap<u64, ChannelHub>,
@@ -232,8 +233,10 @@ impl ChannelHubs {
 #[derive(Debug)]
 pub(super) struct HubSink {
     hubs: Arc<ChannelHubs>,
-    /// The hub of the last message.
+    /// The channel number and the hub of the last message. This saves the lock for a run of messages on one
+    /// channel.
     last: Option<(u64, Arc<Hub>)>,
+    /// Detects further losses after a failover in a cluster.
     reroutes: Reroutes,
 }
 
@@ -281,6 +284,8 @@ impl ChannelSink for HubSink {
             payload
         };
 
+        // The same bits of a frame hold the database on a single server, and the epoch of the publisher's
+        // slot map on a cluster. Only a cluster uses `epoch`.
         let is_same_database = self.hubs.names.is_same_database(&payload);
         let epoch = ChannelNames::tag(&payload);
         let message = frame::decode(payload);
@@ -301,7 +306,8 @@ impl ChannelSink for HubSink {
         };
 
         match message {
-            // A glob may also match the channels of a bus with a longer prefix.
+            // Drop a message of another database, since all databases share the channels. Also drop one of a
+            // bus with a longer prefix, whose channels a glob may match.
             Some(message) if !is_same_database || !hubs.names.is_channel_of(channel, message.topic()) => {}
             // This never waits for capacity, because the backend does not support `Overflow::Block`.
             Some(message) => drop(hub.try_deliver(message, &mut DeliveryBatch::default())),
@@ -340,6 +346,7 @@ impl ChannelSink for HubSink {
 
         if !self.hubs.names.is_cluster() {
             for (_, cause, hub) in &repaired {
+                // Only a cluster needs the list of slots.
                 self.hubs.report_gap(hub, *cause, &[]);
             }
             return;

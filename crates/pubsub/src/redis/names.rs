@@ -15,11 +15,12 @@ use crate::{Message, Pattern, Topic, frame};
 
 const SLOTS: usize = 16_384;
 
-/// Channels are common to all databases of a server, so a frame names its database: the number plus one, in
-/// the bits of its flags from this one on. Earlier releases ignore these bits and leave them zero, so both
-/// hear each other.
+/// The position of the tag in the flags of a frame.
+///
+/// All databases of a server share the channels, so the tag names the database: its number plus one. Release
+/// 0.1.0 ignores the tag and writes 0, which every database accepts.
 const TAG_SHIFT: u32 = 3;
-/// The highest number that fits. Higher ones share it.
+/// The highest database whose tag fits into five bits. Higher databases use the same tag.
 const MAX_DATABASE: u64 = 30;
 /// The index of the flags in a frame.
 const FLAGS_INDEX: usize = 1;
@@ -86,6 +87,7 @@ impl ChannelNames {
             self.database
         };
 
+        // The shift drops all but the low five bits of the tag.
         out[start + FLAGS_INDEX] |= tag << TAG_SHIFT;
     }
 

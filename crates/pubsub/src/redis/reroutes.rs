@@ -34,6 +34,7 @@ pub(super) struct Reroutes {
 #[derive(Clone, Copy, Debug)]
 struct Latest {
     sequence: u64,
+    /// The epoch of the publisher's slot map when it sent the message, modulo 32.
     epoch: u8,
 }
 
@@ -44,7 +45,7 @@ impl Reroutes {
         self.end = Some(end);
         self.slots.extend(slots.iter().map(|slot| (*slot, end)));
 
-        // That gap follows all earlier messages.
+        // The gap that was just reported covers any loss after the earlier messages, so forget them.
         self.latest
             .retain(|(slot, _), _| slots.binary_search(slot).is_err());
     }

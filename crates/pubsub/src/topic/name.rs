@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The maximum length in bytes. The end of a token then fits in a byte.
 const MAX_LEN: usize = u8::MAX as usize;
 
-/// The maximum number of tokens. A word then has one bit for each token to mark the wildcards.
+/// The maximum number of tokens. A `u32` then has one bit for each token, to mark the wildcards.
 const MAX_TOKENS: usize = 32;
 
 /// The hashes of the wildcards `*` and `>`. Other tokens are hashed by their text.
@@ -33,7 +33,9 @@ pub(crate) struct Name<T: ?Sized = [Token]> {
     /// The hash of all tokens.
     pub(crate) hash: u64,
     text: Box<str>,
+    /// The number of tokens.
     depth: u8,
+    /// Whether no token is a wildcard.
     is_literal: bool,
     /// The first `depth` entries are the tokens; the rest are empty.
     tokens: T,
@@ -42,12 +44,14 @@ pub(crate) struct Name<T: ?Sized = [Token]> {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Token {
     pub(crate) hash: u64,
+    /// The byte range of the token in the text.
     start: u8,
     end: u8,
 }
 
 /// Extends the hash of a name by the hash of another token.
 pub(crate) const fn extend_hash(hash: u64, token: u64) -> u64 {
+    // Multiply by a large odd constant, and fold the two halves of the product into one.
     let product = (hash ^ token) as u128 * 0xa076_1d64_78bd_642f_u128;
     let mixed = (product >> 64) as u64 ^ product as u64;
     // The tests use only a few different hashes, to show that the result does not depend on them.

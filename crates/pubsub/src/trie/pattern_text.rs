@@ -12,6 +12,7 @@ const MAX_INLINE_LEN: usize = 38;
 /// The text of a pattern. Short texts are stored inline.
 #[derive(Clone)]
 pub(super) enum PatternText {
+    /// The length of the text, and the text padded with zeros.
     Inline(u8, [u8; MAX_INLINE_LEN]),
     Boxed(Box<[u8]>),
 }
@@ -21,7 +22,7 @@ pub(super) enum PatternText {
 pub(super) struct Derivation {
     /// The tokens that `*` replaces. The lowest bit is the first token.
     pub(super) stars: u32,
-    /// The number of tokens that the pattern shares with the topic.
+    /// The number of tokens of the pattern, without a final `>`.
     pub(super) depth: usize,
     /// Whether `>` replaces the tokens after those.
     pub(super) has_tail: bool,
@@ -70,6 +71,8 @@ impl PatternText {
     pub(super) fn is(&self, topic: &Name, derivation: Derivation) -> bool {
         let text = topic.as_str().as_bytes();
         let tokens = topic.tokens();
+        // `rest` is what is left of the pattern, and `from` is the byte of the topic that it has to match
+        // next.
         let mut rest = self.as_bytes();
         let mut from = 0;
 

@@ -20,6 +20,7 @@ use crate::backend::Assignment;
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Assignor {
+    /// The lease of each member, by its id.
     members: BTreeMap<u64, Lease>,
     /// The member that owns each partition.
     owners: Vec<Option<u64>>,
@@ -28,7 +29,9 @@ pub struct Assignor {
 /// When the lease of a member ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Lease {
+    /// The time at which the lease ends.
     until: u64,
+    /// Its duration. The lease never ends later than this after `now`, even if the clock is set back.
     length: u64,
 }
 
@@ -62,6 +65,7 @@ impl Assignor {
     /// from now on. `now` and `lease` may be in any unit, the same for both. If the clock was set back,
     /// leases start again.
     pub fn heartbeat(&mut self, now: u64, member: u64, lease: u64, given_up: &[u32]) -> Assignment {
+        // Shorten leases that a clock which was set back has made too long, and drop those that have ended.
         self.members.retain(|_, Lease { until, length }| {
             *until = now.saturating_add(*length).min(*until);
             *until > now
@@ -78,6 +82,7 @@ impl Assignor {
             .filter(|(_, owner)| **owner == Some(member))
             .map(|(partition, _)| partition)
             .collect();
+        // The member is asked to give up its highest partitions.
         let leaving = partitions[partitions.len() - surplus..].to_vec();
         Assignment { partitions, leaving }
     }
@@ -98,6 +103,7 @@ impl Assignor {
         // Each member should have from `min` to `max` partitions.
         let min = self.owners.len() / self.members.len();
         let max = self.owners.len().div_ceil(self.members.len());
+        // While another member has less than its minimum, this one takes no more than the minimum.
         let is_other_short = self
             .members
             .keys()
@@ -129,8 +135,9 @@ impl Assignor {
         }
     }
 
-    /// The stored form: the number of members, each with the end and the length of its lease, and the owner
-    /// of each partition. An owner of 0 stands for none.
+    /// The stored form, in which each number is a big-endian `u64`: the number of members; for each member
+    /// its id, and the end and the length of its lease; and the owner of each partition. An owner of 0 stands
+    /// for none.
     #[cfg(any(test, fuzzing, feature = "postgres"))]
     pub(crate) fn encode(&self) -> Vec<u8> {
         let members = self
@@ -154,6 +161,7 @@ impl Assignor {
             .map(|number| Some(u64::from_be_bytes(number.try_into().ok()?)));
         let numbers = numbers.collect::<Option<Vec<_>>>()?;
         let (count, rest) = numbers.split_first()?;
+        // Each member has three numbers.
         let (members, owners) = rest.split_at_checked(usize::try_from(*count).ok()?.checked_mul(3)?)?;
 
         let (members, _) = members.as_chunks();

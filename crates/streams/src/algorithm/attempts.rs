@@ -36,7 +36,8 @@ pub(super) enum Status {
     New = 0,
     /// It failed or was postponed.
     Waiting = 1,
-    /// It has no outcome. A consumer that reads this knows that the previous one ended first.
+    /// It has started, and has no outcome yet. A consumer that loads this status knows that the consumer
+    /// which made the attempt ended before it could report one.
     Unanswered = 2,
     /// It has no outcome, and was the last attempt.
     LastUnanswered = 3,
@@ -68,7 +69,8 @@ const VERSION: u8 = 1;
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
 impl Attempts {
-    /// The stored form.
+    /// The stored form, with numbers in big endian: the version (1 byte), the status (1), the count (4), the
+    /// failures (4), and the due time in milliseconds (8).
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = vec![VERSION, self.status as u8];
@@ -96,8 +98,8 @@ impl Attempts {
         })
     }
 
-    /// The attempts of a record of which only the number of deliveries is known. The latest one has no
-    /// outcome.
+    /// The attempts of a record of which only the number of deliveries is known. The latest delivery has no
+    /// outcome, and all earlier ones count as failures.
     pub(crate) fn from_deliveries(count: u32) -> Self {
         let status = match count {
             0 => Status::New,
@@ -113,7 +115,8 @@ impl Attempts {
         }
     }
 
-    /// The value for [`Entry::tries`](crate::backend::Entry::tries), which is 0 only for a new record.
+    /// The value for [`Entry::tries`](crate::backend::Entry::tries), which is 0 only for a new record. A
+    /// record that was only postponed has a count of 0, and gets 1.
     pub(crate) fn tries(&self) -> u32 {
         if self.is_new() { 0 } else { self.count.max(1) }
     }
@@ -165,6 +168,7 @@ impl Attempts {
             Outcome::Rejected => Status::Rejected,
         };
 
+        // The pause doubles with each earlier failure. The limit of 30 keeps the shift within a `u32`.
         let pause = policy
             .first_pause
             .saturating_mul(1 << self.failures.min(30))
@@ -178,7 +182,8 @@ impl Attempts {
         }
     }
 
-    /// Whether a crash in the next attempt ends the record.
+    /// Whether the next attempt is a *last chance*: the previous one had no outcome, and this one reaches the
+    /// limit. If the consumer crashes in it, the record is given up.
     pub(crate) fn is_last_chance(&self, policy: &RetryPolicy) -> bool {
         matches!(self.status, Status::Unanswered | Status::LastUnanswered)
             && policy.max_attempts > 0

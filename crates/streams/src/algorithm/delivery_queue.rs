@@ -48,7 +48,7 @@ pub(crate) struct DeliveryQueue {
     is_paused: bool,
     /// New entries that may be delivered.
     ready: VecDeque<QueuedEntry>,
-    /// One lane for each key with an entry in progress.
+    /// One lane for each key with an entry in progress, by the hash of the key.
     lanes: HashMap<u64, Lane, BuildHasherDefault<IdentityHasher>>,
     /// Keys whose next entries may be delivered early. Some may no longer qualify.
     early_keys: VecDeque<u64>,
@@ -60,15 +60,17 @@ pub(crate) struct DeliveryQueue {
     in_flight: InFlight,
     /// Attempts that exceeded their time limit.
     timed_out: Vec<(EntryId, u32)>,
+    /// When `tick` next looks for handlers that have exceeded their time limit.
     next_timeout_check: Time,
     /// Number of entries in all these collections.
     buffered: usize,
     /// Acknowledgements that the driver has not taken yet.
     acks: Vec<EntryId>,
-    /// Acknowledgements that are not stored yet.
+    /// The number of acknowledgements that are not stored yet, including those that the driver has taken.
     unstored_acks: usize,
 }
 
+/// The limits of a queue.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules {
     /// Maximum number of entries that wait for delivery.
@@ -107,7 +109,7 @@ struct QueuedEntry {
     record: Record,
     /// The hash of its key; [`NO_KEY`] without one.
     lane: u64,
-    /// Without the attempt in progress, if there is one.
+    /// The earlier attempts. The one in progress is added when it ends.
     attempts: Attempts,
 }
 
@@ -157,6 +159,7 @@ impl DeliveryQueue {
         let capacity = prefetch
             .saturating_sub(waiting)
             .min(max_buffered.saturating_sub(self.buffered));
+        // Wait until a quarter of the prefetch is free, so that fetches are large, unless no entry is left.
         if capacity >= prefetch.div_ceil(4) || waiting == 0 {
             capacity
         } else {
@@ -166,6 +169,7 @@ impl DeliveryQueue {
 
     /// Adds an entry from the stream.
     pub(crate) fn push(&mut self, id: EntryId, record: Record, attempts: Attempts) {
+        // The backend may deliver an entry again that this consumer still has.
         if !attempts.is_new() && self.is_known(id) {
             return;
         }
@@ -181,6 +185,7 @@ impl DeliveryQueue {
 
         if item.lane != NO_KEY {
             let key = item.lane;
+            // If an entry of the key is in progress, this one waits in its lane.
             match self.lanes.entry(key) {
                 LaneEntry::Occupied(mut lane) => {
                     lane.get_mut().waiting.push(item);
@@ -193,12 +198,15 @@ impl DeliveryQueue {
         self.enqueue(item);
     }
 
-    /// Acknowledges an entry from the stream that is not meant for this group.
+    /// Queues the acknowledgement of an entry. It is called directly for an entry that is not meant for this
+    /// group, and so never reaches a handler.
     pub(crate) fn skip(&mut self, id: EntryId) {
         self.unstored_acks += 1;
         self.acks.push(id);
     }
 
+    /// Whether a handler should call `take`: there may be an entry for it, or a last chance waits until a
+    /// handler is free.
     pub(crate) fn is_ready(&self) -> bool {
         let has_new =
             (!self.ready.is_empty() || !self.early_keys.is_empty()) && !self.retries.reserves_handlers();
@@ -223,6 +231,7 @@ impl DeliveryQueue {
         }
 
         if taken.is_empty() {
+            // This caller is a free handler, so the driver may now store a waiting last chance.
             self.retries.offer_free_handler();
         }
 
@@ -246,6 +255,7 @@ impl DeliveryQueue {
         let count = (max - taken.len()).min(self.ready.len());
         self.retries.count_new_entries(count, self.ready.len() - count);
 
+        // If the caller works in order, the next entries of these keys may follow early.
         let allows_early = self.rules.max_in_flight_per_key > 1 && mode.is_in_order;
         for item in self.ready.drain(..count) {
             if allows_early && let Some(lane) = self.lanes.get_mut(&item.lane) {
@@ -270,7 +280,7 @@ impl DeliveryQueue {
             };
             lane.is_listed = false;
 
-            // Keys get equal parts.
+            // Keys get equal parts of the remaining space. The `+ 1` is this key, which has left the list.
             let part = (max - taken.len()).div_ceil(self.early_keys.len() + 1);
             for _ in 0..part {
                 let Some(item) = lane.pop_early(self.rules.max_in_flight_per_key) else {
@@ -314,6 +324,7 @@ impl DeliveryQueue {
         match self.lanes.get_mut(&item.lane) {
             // The next owner of the partition continues with the stored attempts.
             _ if !is_assigned => self.forget(&item),
+            // An earlier entry of the key is still in progress, so this one goes back to wait in the lane.
             Some(lane) if !is_first => {
                 lane.in_progress -= 1;
                 lane.waiting.put_back([item].into_iter());
@@ -348,6 +359,7 @@ impl DeliveryQueue {
             return 0;
         }
 
+        // Eight checks for each timeout, because a check scans all batches.
         self.next_timeout_check = now + self.rules.ack_timeout / 8;
         let mut count = 0;
         for TimedOut { ticket, is_handled } in self
@@ -455,8 +467,8 @@ impl DeliveryQueue {
         !self.acks.is_empty()
     }
 
-    /// Pauses delivery until the partitions of this member are known, and returns whether that changes
-    /// anything.
+    /// Pauses or resumes delivery, and returns whether the state has changed. The driver pauses it while it
+    /// does not know whether this member still owns its partitions.
     pub(crate) fn pause(&mut self, is_paused: bool) -> bool {
         mem::replace(&mut self.is_paused, is_paused) != is_paused
     }
@@ -470,8 +482,8 @@ impl DeliveryQueue {
         is_any
     }
 
-    /// Stops waiting for the handlers and the dead letters of partitions that are not
-    /// [assigned](Self::set_assigned). The attempts of these handlers count. Returns whether there were any.
+    /// Takes the entries of the affected partitions away from their handlers, and drops their unwritten dead
+    /// letters. The interrupted attempts count. Returns whether any handler was interrupted.
     pub(crate) fn interrupt(&mut self, is_affected: impl Fn(u32) -> bool) -> bool {
         let interrupted = self.in_flight.take_back(|item| is_affected(item.id.partition));
         for item in &interrupted {
@@ -492,7 +504,7 @@ impl DeliveryQueue {
         *self = Self::new(self.rules);
     }
 
-    /// How many entries were finished.
+    /// How many deliveries have ended, in any way.
     pub(crate) fn completed_count(&self) -> u64 {
         self.in_flight.completed_count()
     }
@@ -558,11 +570,12 @@ impl DeliveryQueue {
         }
     }
 
-    /// Whether a redelivered entry is being handled here, or was.
+    /// Whether the entry is with a handler, or has an acknowledgement that the driver has not taken yet.
     fn is_known(&self, id: EntryId) -> bool {
         self.acks.contains(&id) || self.in_flight.items().any(|item| item.id == id)
     }
 
+    /// Acknowledges an entry, and removes it from the queue.
     fn finish(&mut self, item: &QueuedEntry) {
         if !item.attempts.is_new() {
             self.changed_attempts.remove(&item.id);
@@ -577,7 +590,8 @@ impl DeliveryQueue {
         self.advance_lane(item.lane);
     }
 
-    /// Removes an entry of the key. If it was the last one in progress, the next one is queued.
+    /// Notes that an entry of the key is no longer in progress. If it was the only one, the next waiting
+    /// entry is queued, or the lane is removed if none waits.
     fn advance_lane(&mut self, key: u64) {
         if key == NO_KEY {
             return;
@@ -623,6 +637,7 @@ impl DeliveryQueue {
 
     /// Removes stale and repeated keys from the list when there are many.
     fn compact_early_keys(&mut self) {
+        // Each lane is listed at most once, so beyond this length most items are stale.
         if self.early_keys.len() <= 64 + 2 * self.lanes.len() {
             return;
         }
@@ -644,8 +659,9 @@ impl DeliveryQueue {
         }
     }
 
-    /// Takes back the entries of the same key that were delivered after `item`, and closes its lane. Returns
-    /// whether no earlier one is in progress.
+    /// Takes back the entries of the same key that were delivered after `item`, and stops early delivery for
+    /// the key. They wait in the lane again if the partition `is_assigned`, and are dropped otherwise.
+    /// Returns whether `item` is then the only entry of its key in progress.
     fn take_back_behind(&mut self, item: &QueuedEntry, is_assigned: bool) -> bool {
         let Some(lane) = self.lanes.get_mut(&item.lane) else {
             return true;
@@ -668,6 +684,7 @@ impl DeliveryQueue {
         lane.in_progress == 1
     }
 
+    /// Ends the delivery with this ticket, and returns its entry; `None` if it has already ended.
     fn take_back(&mut self, ticket: Ticket) -> Option<QueuedEntry> {
         let item = self.in_flight.remove(ticket)?;
         self.retries.ended(&item);

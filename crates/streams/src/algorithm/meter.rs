@@ -31,6 +31,7 @@ impl Meter {
     #[must_use]
     pub fn new(interval: Duration, burst: u32) -> Self {
         let interval = u64::try_from(interval.as_nanos()).unwrap_or(u64::MAX);
+        // The first event of a burst is on time. Each further one is another interval early.
         let tolerance = interval.saturating_mul(u64::from(burst.max(1)) - 1);
 
         Self {

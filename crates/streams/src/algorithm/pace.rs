@@ -13,7 +13,8 @@ pub(crate) struct Timeline {
 }
 
 impl Timeline {
-    /// Leases the next window of this length. Time that was not leased is lost.
+    /// Leases the next window of this length, and returns its start and end. Time that was not leased is
+    /// lost.
     pub(crate) fn lease(&mut self, now: u64, length: u64) -> (u64, u64) {
         let start = self.next.max(now);
         self.next = start.saturating_add(length);
@@ -21,8 +22,10 @@ impl Timeline {
     }
 }
 
-/// When entries may depart: within the leased windows, at least `interval` after the previous one, and at
-/// least `interval` before the end of a window, where that of another consumer may start.
+/// The times at which one consumer may let entries depart.
+///
+/// A departure lies within a leased window, and at least `interval` after the previous one. It also lies at
+/// least `interval` before the end of its window, because another consumer's window may start there.
 #[derive(Clone, Debug)]
 pub(crate) struct Slots {
     interval: u64,
@@ -69,8 +72,8 @@ impl Slots {
             .sum()
     }
 
-    /// The capacity of the current window, if another consumer has its turn before the next one of this
-    /// consumer.
+    /// The capacity of the first window, if a second one follows. Adjacent windows are merged, so the time
+    /// between the two may belong to other consumers.
     pub(crate) fn capacity_until_others(&self, now: u64) -> Option<u64> {
         let (first, _) = (self.windows.front()?, self.windows.get(1)?);
         Some(self.capacity_of(now, first))

@@ -24,10 +24,11 @@ pub(crate) struct Progress {
     base: u64,
     /// One bit for each entry from `base` on.
     words: VecDeque<u64>,
+    /// The attempts of entries that are not done, by offset. Most entries have none.
     attempts: BTreeMap<u64, Attempts>,
-    /// Entries before this number may have been delivered.
+    /// Entries before this offset may have been delivered.
     delivered_end: u64,
-    /// Entries before this number may have been delivered by a consumer that crashed.
+    /// Entries before this offset may have been delivered by a consumer that crashed.
     suspect_end: u64,
     /// A consumer may have fetched entries, whatever `delivered_end` says.
     is_active: bool,
@@ -36,6 +37,7 @@ pub(crate) struct Progress {
 impl Progress {
     /// All entries before `start` are done.
     pub(crate) fn new(start: u64) -> Self {
+        // Round down to a multiple of 64, and set the bits of the offsets from there up to `start`.
         let base = start & !63;
         let words = if start > base {
             VecDeque::from([(1 << (start - base)) - 1])
@@ -92,7 +94,7 @@ impl Progress {
         is_new
     }
 
-    /// Keeps the first open entry in the first word.
+    /// Drops leading words whose entries are all done. The low watermark is then always in the first word.
     fn drop_full_words(&mut self) {
         while self.words.front() == Some(&u64::MAX) {
             self.words.pop_front();
@@ -112,7 +114,9 @@ impl Progress {
         end.saturating_sub(self.base).saturating_sub(done)
     }
 
-    /// The value for [`Entry::tries`](crate::backend::Entry::tries).
+    /// How often an entry may have been delivered: the value for
+    /// [`Entry::tries`](crate::backend::Entry::tries). Without stored attempts, it is 1 for an entry before
+    /// `delivered_end`, and otherwise 0.
     pub(crate) fn tries(&self, offset: u64) -> u32 {
         self.attempts(offset)
             .map_or(u32::from(offset < self.delivered_end), |attempts| {
@@ -151,7 +155,8 @@ impl Progress {
         self.suspect_end = self.delivered_end;
     }
 
-    /// Notes that the owner returns its entries. The attempts of those that reached a handler are set.
+    /// Notes that the owner gives the partition up cleanly. It has stored the attempts of all entries that
+    /// reached a handler, so the others count as never delivered. Suspects of an earlier crash stay suspects.
     pub(crate) fn release(&mut self) {
         self.delivered_end = self.low_watermark().max(self.suspect_end);
         self.is_active = false;

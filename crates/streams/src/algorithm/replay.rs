@@ -22,10 +22,12 @@ pub(crate) struct LiveLatency {
     pub(crate) now: u64,
 }
 
+/// The share that stands for all of the time.
 const FULL_SHARE: u64 = 1_024;
 const MIN_SHARE: u64 = 8;
 const SHARE_STEP: u64 = 8;
-/// Small, so that live messages never wait long behind one batch.
+/// The batch size while there is live traffic. It is small, so that live messages never wait long behind one
+/// batch.
 const LIVE_BATCH: usize = 16;
 const MAX_BATCH: usize = 512;
 
@@ -59,6 +61,7 @@ impl ReplayThrottle {
             return 0;
         };
 
+        // With live traffic, the batch moves towards `LIVE_BATCH` from either side.
         self.batch = if self.batch > LIVE_BATCH {
             self.batch * 3 / 4
         } else {
@@ -72,6 +75,7 @@ impl ReplayThrottle {
             (self.share + SHARE_STEP).min(FULL_SHARE / 2)
         };
 
+        // The pause makes `elapsed` the fraction `share / FULL_SHARE` of batch and pause together.
         elapsed.saturating_mul(FULL_SHARE - self.share) / self.share
     }
 }

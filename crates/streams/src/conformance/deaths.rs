@@ -23,6 +23,8 @@ pub(super) fn cases() -> Vec<Case> {
     ]
 }
 
+/// After a crash, the next consumer gets the unacknowledged entries as second attempts, and each key keeps
+/// its order.
 async fn what_a_dead_consumer_had_goes_to_the_others_in_order(fixture: Fixture) {
     fixture.append(keys(300, 30)).await;
     let first = fixture.join_with("g", options()).await;
@@ -81,6 +83,7 @@ async fn a_member_that_was_missed_begins_anew(fixture: Fixture) {
 
     expect_ok(other.leave().await);
 
+    // The first heartbeat after the lease has ended reports all partitions as lost. The second returns them.
     assert_eq!(
         expect_ok(first.beat(&[]).await),
         Assignment::default(),
@@ -152,6 +155,7 @@ async fn a_leaving_member_hands_over_without_repeats(fixture: Fixture) {
     );
 }
 
+/// An entry that crashes every consumer becomes a dead letter, and none of the 59 others does.
 async fn an_entry_that_kills_goes_to_the_dead_letters_alone(fixture: Fixture) {
     const KILLER: usize = 17;
 

@@ -117,6 +117,7 @@ async fn each_group_gets_everything_and_each_member_a_part(fixture: Fixture) {
     expect_ok(one.close().await);
 }
 
+/// Only one entry of a key is delivered at a time. Its acknowledgement releases the next one.
 async fn each_key_has_one_entry_out_and_keeps_its_order(fixture: Fixture) {
     fixture.append(keys(9, 3)).await;
     let consumer = fixture.join("g").await;

@@ -19,6 +19,7 @@ pub(super) fn cases() -> Vec<Case> {
     ]
 }
 
+/// A failed entry is delivered again, and meanwhile blocks only the later entries of its own key.
 async fn what_fails_comes_again_and_holds_up_its_own_key_alone(fixture: Fixture) {
     fixture.append(keys(8, 2)).await;
     let consumer = fixture.join("g").await;
@@ -50,6 +51,7 @@ async fn what_fails_comes_again_and_holds_up_its_own_key_alone(fixture: Fixture)
     assert_eq!((consumer.stats().failed, consumer.stats().again), (3, 3));
 }
 
+/// An entry that always fails becomes a dead letter after its attempts, and a redrive delivers it again.
 async fn poison_goes_to_the_dead_letters_and_comes_back_when_asked(fixture: Fixture) {
     let ids = fixture.append(keys(30, 10)).await;
     let consumer = fixture
@@ -113,7 +115,8 @@ async fn poison_goes_to_the_dead_letters_and_comes_back_when_asked(fixture: Fixt
     consumer.ack(&again);
 }
 
-/// The last of the records that are taken together wait for longer than each may be handled.
+/// Entries that are taken together are handled one after the other. All of them take longer than the ack
+/// timeout, but none times out, because the limit applies to each.
 async fn what_waits_for_those_before_it_loses_no_time(fixture: Fixture) {
     const COUNT: usize = 6;
 
@@ -134,6 +137,7 @@ async fn what_waits_for_those_before_it_loses_no_time(fixture: Fixture) {
     assert_eq!((consumer.stats().failed, consumer.stats().late), (0, 0));
 }
 
+/// `extend` keeps an entry from timing out, while one that is not extended is delivered again.
 async fn handlers_have_as_long_as_they_ask_for(fixture: Fixture) {
     fixture.append(keys(2, 2)).await;
     let time = Duration::from_millis(400);
@@ -175,6 +179,7 @@ async fn handlers_have_as_long_as_they_ask_for(fixture: Fixture) {
     assert!(consumer.ack(&again));
 }
 
+/// With several entries of a key in flight, a failure takes back the later ones, which come again in order.
 async fn a_key_may_have_several_out_and_keeps_its_order_after_a_failure(fixture: Fixture) {
     fixture.append(keys(12, 1)).await;
     let consumer = fixture.join_with("g", options().max_in_flight_per_key(5)).await;

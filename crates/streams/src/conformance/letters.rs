@@ -37,6 +37,7 @@ fn reasons(letters: &[DeadLetter]) -> Vec<&str> {
 async fn letters_stay_until_they_are_sent_back_or_discarded(fixture: Fixture) {
     fixture.append(keys(4, 1)).await;
     expect_ok(reject(&fixture, "billing", 4).await.close().await);
+    // Another group reads all letters, which must not remove them.
     let viewer = expect_ok(Consumer::join(&fixture.dead, "viewer", options()).await);
     handle(&viewer, 4).await;
     expect_ok(viewer.close().await);
@@ -74,6 +75,7 @@ async fn a_letter_goes_back_to_the_group_that_failed_alone(fixture: Fixture) {
         expect_ok(crate::redrive(&fixture.dead, &fixture.stream).await).back,
         1
     );
+    // `billing` must skip the record that was sent back, so the next one that it gets is this one.
     expect_ok(fixture.stream.append_one(Record::new("1").with_key("k0")).await);
 
     assert_eq!(handle(&billing, 1).await["k0"], [1]);

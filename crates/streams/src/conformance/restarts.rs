@@ -26,6 +26,7 @@ async fn a_clean_stop_costs_fetched_records_no_attempt(fixture: Fixture) {
     fixture.append(keys(300, 300)).await;
     let options = || options().attempts(1).dead_letters(Arc::clone(&fixture.dead));
 
+    // The first two consumers fetch ahead, but handle only one record each.
     for count in [1, 1, 298] {
         let consumer = fixture.join_with("g", options()).await;
         let taken = take_all(&consumer, count).await;
@@ -56,6 +57,7 @@ async fn pauses_survive_a_stop_and_a_crash(fixture: Fixture) {
 
     // These records have no key, so they go to all partitions, and pass the ones that wait.
     let count = fixture.stream.capability().partitions as usize;
+    // The four records of the two failed keys must keep waiting through a crash, and through a clean stop.
     for is_crash in [true, false] {
         for _ in 0..count {
             expect_ok(fixture.stream.append_one(Record::new("99")).await);

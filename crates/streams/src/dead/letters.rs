@@ -64,6 +64,7 @@ pub struct Redriven {
     pub others: u64,
 }
 
+/// Selects the letters that a call works on.
 type Filter<'a> = &'a mut (dyn FnMut(&DeadLetter) -> bool + Send);
 
 /// Sends all dead letters of `stream` back, each to the group that gave it up. [`DeadLetters`] lists them,
@@ -181,6 +182,7 @@ impl<'a> DeadLetters<'a> {
 
     async fn redrive_from(&self, reader: &mut Reader<'_>, filter: Filter<'_>) -> Result<Redriven> {
         let mut redriven = Redriven::default();
+        // The name of a group that a selected letter belongs to, but that no longer exists.
         let mut removed_group = None;
         let mut sent = SentBack::default();
 
@@ -191,7 +193,7 @@ impl<'a> DeadLetters<'a> {
             selected.retain(|letter| !sent.contains(letter.origin.place));
 
             if let Some(groups) = self.groups().await? {
-                // Every group would skip such a record, and it would be lost.
+                // Leave the letters of removed groups where they are. Every group would skip their records.
                 let orphans = selected.extract_if(.., |letter| !groups.contains(&letter.origin.group));
                 removed_group = orphans.last().map(|letter| letter.origin.group).or(removed_group);
             }
@@ -256,6 +258,7 @@ impl<'a> DeadLetters<'a> {
         }
     }
 
+    /// Reads the next page, and selects the letters of this stream that match the filter; `None` at the end.
     async fn next_page(&self, reader: &mut Reader<'_>, filter: Filter<'_>) -> Result<Option<Page>> {
         let Some(entries) = reader.next_page().await? else {
             return Ok(None);

@@ -30,12 +30,14 @@ pub(super) struct Reader<'a> {
     stream: &'a dyn DynStream,
     member: Box<dyn Member>,
     next_heartbeat: Instant,
-    /// The number of entries after which the reader checks whether it has read all. It grows if letters
-    /// arrive.
+    /// When `read` reaches this number, the reader checks whether it has read all letters. It grows if new
+    /// ones arrive.
     expected: u64,
-    /// Ends the reading if letters arrive as fast as they are read.
+    /// The reading ends after this many entries, even if letters arrive as fast as they are read.
     max_read: u64,
+    /// The number of entries that were read.
     read: u64,
+    /// How many of them were acknowledged.
     removed: u64,
     is_at_end: bool,
 }
@@ -61,6 +63,7 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Waits until this member owns all partitions, and then counts the letters.
     async fn acquire(&mut self) -> Result<()> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
@@ -81,7 +84,8 @@ impl<'a> Reader<'a> {
             }
 
             if owned > 0 {
-                // Two readers have a part each, and would wait for each other.
+                // Two readers own some partitions each, and would wait for each other. So this one starts
+                // over.
                 self.member.leave().await?;
                 self.member = self.stream.join(GROUP, LEASE).await?;
             }
@@ -121,7 +125,8 @@ impl<'a> Reader<'a> {
             page.extend(entries);
 
             if self.read >= self.expected {
-                // New letters of one partition may have been counted in place of old ones of another.
+                // Count again: letters that arrived in one partition may have been read in place of older
+                // ones of another. `waiting` no longer includes the removed letters, but `read` does.
                 self.expected = self.removed + self.stream.waiting(GROUP).await?;
                 self.is_at_end = self.read >= self.expected.min(self.max_read);
             }

@@ -148,6 +148,7 @@ async fn append(
 /// Creates the group that keeps the letters. Without it, they would be deleted as soon as any other group has
 /// read them.
 async fn create_group(stream: &dyn DynStream) -> Result<()> {
+    // Joining creates the group. The member leaves at once, so any short lease will do.
     let mut member = stream.join(GROUP, BACKOFF).await?;
     member.leave().await
 }

@@ -93,6 +93,7 @@ impl InboxStore for DiskLedger {
     }
 
     async fn each(&self, visit: &mut (dyn FnMut(Id) + Send)) -> Result<()> {
+        // The `place` of the last row that was visited. Row ids start at 1.
         let mut last = 0_i64;
         loop {
             let inbox = self.inbox.to_string();

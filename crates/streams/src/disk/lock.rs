@@ -1,4 +1,14 @@
 //! A lock for each stream in a directory: a stream belongs to one process at a time.
+//!
+//! The lock has two jobs:
+//!
+//! - Between processes, it is an exclusive `flock` on the file `streams-NAME.lock`. The file contains the id
+//!   of the process that holds it, for the error message of another one.
+//! - Within a process, all calls that open the stream share one `Lock`. It remembers the state of the open
+//!   stream (`Inner`: the next position and the groups), so that they share that state too.
+//!
+//! To open a stream, a caller takes the lock with `take`, and asks `opened` for an existing state. If there
+//! is none, it loads one, and registers it with `keep`.
 
 use std::{
     collections::HashMap,
@@ -21,15 +31,18 @@ use super::{BACKEND, Inner};
 
 /// The right to use a stream. The operating system releases it when the process ends.
 pub(super) struct Lock {
+    /// The file on which the `flock` is held.
     file: File,
-    /// The handle that this process has already opened, which further ones share.
+    /// The state of the stream, while this process has it open. It is weak, because that state owns this
+    /// lock.
     opened: Mutex<Weak<Inner>>,
 }
 
-/// The locks of this process, which may open a stream several times.
+/// The locks that this process holds, by the path of their file. A second `flock` on the same file would
+/// conflict with the first. `None` until the first use.
 static PROCESS_LOCKS: Mutex<Option<HashMap<PathBuf, Weak<Lock>>>> = Mutex::new(None);
 
-/// How long another process may take to end.
+/// How long to wait for another process to release the lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -75,7 +88,10 @@ impl Lock {
         }
     }
 
-    /// The lock, or the id of the process that holds it.
+    /// Tries once to take the lock, or returns the one that this process already holds.
+    ///
+    /// The outer error is a failure of the file system. The inner error means that another process holds the
+    /// lock, and is the id of that process.
     fn try_take(path: &Path) -> std::io::Result<Result<Arc<Self>, String>> {
         let mut locks = PROCESS_LOCKS.lock();
         let locks = locks.get_or_insert_default();
@@ -83,18 +99,20 @@ impl Lock {
             return Ok(Ok(lock));
         }
 
+        // Do not truncate yet: the file may hold the id of another process that has the lock.
         let mut file = OpenOptions::new()
             .write(true)
             .create(true)
             .truncate(false)
             .open(path)?;
 
-        // Some file systems do not support locks. Their errors are ignored.
+        // Only `WOULDBLOCK` means that another process has the lock. Other errors come from file systems
+        // without locks, where the stream is used unlocked.
         if flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK) {
             return Ok(Err(fs::read_to_string(path)?));
         }
 
-        // On a full disk, the lock holds without the process id.
+        // Write the id of this process. That may fail on a full disk, and the lock holds anyway.
         let _ = file
             .set_len(0)
             .and_then(|()| file.write_all(std::process::id().to_string().as_bytes()));
@@ -108,15 +126,20 @@ impl Lock {
         Ok(Ok(lock))
     }
 
-    /// The handle that this process has, unless it was closed.
+    /// Returns the state of the stream if this process has it open. Returns `None` if the stream or its disk
+    /// was closed, so that the caller opens it anew.
     pub(super) async fn opened(&self) -> Option<Arc<Inner>> {
         let shared = self.opened.lock().upgrade()?;
+        // The health check only serves to find out whether the disk was closed.
         let is_closed = shared.is_closed() || is_closed(&shared.disk.health().await);
         (!is_closed).then_some(shared)
     }
 
-    /// Keeps `new` for later calls, unless another call was faster: then its handle is returned.
+    /// Registers `new` as the state of the stream, and returns it. If a concurrent call has registered a
+    /// state first, returns that one instead.
     pub(super) async fn keep(&self, new: Arc<Inner>) -> Arc<Inner> {
+        // This is a compare-and-swap. The mutex cannot be held across the `await`, so the loop stores `new`
+        // only if the registered state is still the one from before the check.
         loop {
             let before = Weak::clone(&self.opened.lock());
             if let Some(other) = self.opened().await {
@@ -132,6 +155,7 @@ impl Lock {
     }
 }
 
+/// Whether a health check has failed because the disk was closed.
 fn is_closed(health: &Result<()>) -> bool {
     health
         .as_ref()

@@ -75,6 +75,7 @@ impl DiskMember {
 
     /// Reads the next entries, if there are any.
     async fn fetch(&self, max_entries: usize) -> Result<Vec<Entry>> {
+        // Repeats while all records of a read turn out to be done already.
         loop {
             let from = {
                 let group = &self.shared.groups.lock()[self.group];
@@ -143,7 +144,8 @@ impl Member for DiskMember {
                     .heartbeat(now, self.id, self.lease.as_nanos() as u64, given_up);
 
             if !was_member && self.is_owner {
-                // Another member may have had the partition. The next response returns it as a new one.
+                // The lease had ended, so another member may have had the partition meanwhile. Report it as
+                // lost. The next heartbeat returns it as a new one.
                 assignment = Assignment::default();
             }
 
@@ -180,6 +182,7 @@ impl Member for DiskMember {
             self.shared.check_open("take")?;
             self.seen_notifications = self.shared.notifier.count();
 
+            // The only partition is being revoked if `leaving` has any.
             let max_entries = if request.leaving.is_empty() {
                 request.room
             } else {

@@ -10,7 +10,7 @@ use hashbrown::HashMap;
 #[derive(Debug, Default)]
 pub(super) struct CountedHints {
     next: u64,
-    /// Bitmaps of 64 numbers each, none of them empty.
+    /// Bitmaps of 64 numbers each, by `number / 64`. None of them is empty.
     words: HashMap<u64, u64>,
 }
 

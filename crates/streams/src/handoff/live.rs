@@ -11,6 +11,7 @@ use crate::algorithm::replay::LiveLatency;
 pub(super) struct LatencyMeans {
     /// Without a replay, in nanoseconds times [`SCALE`]; 0 before the first delivery.
     baseline: AtomicU64,
+    /// During a replay, in the same unit.
     during_replay: AtomicU64,
     /// When the last measured delivery ended.
     last: AtomicU64,
@@ -50,7 +51,8 @@ impl LatencyMeans {
         let previous = mean.load(Ordering::Relaxed);
         let elapsed = now.saturating_sub(start).max(1);
 
-        // Limits outliers, such as a delivery that the system has suspended.
+        // An exponential moving average. A sample counts as at most about 8 times the mean, which limits
+        // outliers such as a delivery that the system has suspended.
         let new = if previous == 0 {
             elapsed * SCALE
         } else {
@@ -62,6 +64,7 @@ impl LatencyMeans {
 
     /// Notes that a replay begins or ends.
     pub(super) fn set_replaying(&self, is_replaying: bool) {
+        // At the start of a replay, its mean starts from the baseline.
         if self.is_replaying.swap(is_replaying, Ordering::Relaxed) != is_replaying && is_replaying {
             self.during_replay
                 .store(self.baseline.load(Ordering::Relaxed), Ordering::Relaxed);

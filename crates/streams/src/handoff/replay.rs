@@ -32,7 +32,9 @@ pub(super) async fn replay<T: Target>(shared: Arc<Inner<T>>, consumer: Consumer)
     loop {
         let taken = match timeout(IDLE_TIMEOUT, consumer.take(throttle.batch())).await {
             Ok(Ok(taken)) => taken,
+            // The consumer was closed.
             Ok(Err(_)) => return,
+            // No hint has come in time, so the replay is over. The next one starts slowly again.
             Err(_) => {
                 shared.recount_inherited().await;
                 shared.latencies.set_replaying(false);
@@ -77,14 +79,16 @@ fn numeric_header(hint: &Delivery, name: &str) -> u64 {
 /// Compares the numbers of recently written and delivered hints.
 #[derive(Debug, Default)]
 struct BacklogTrend {
-    /// Total number of hints written at the last fetch.
+    /// Total number of hints written when the current sample began.
     before: u64,
+    /// The number of hints delivered since then.
     delivered: u64,
     is_growing: bool,
 }
 
 impl BacklogTrend {
-    /// Whether hints are written nearly as fast as they are delivered.
+    /// Adds a delivered batch; `written` is the total so far. Returns whether, in the last full sample, hints
+    /// were written more than half as fast as they were delivered.
     fn count(&mut self, written: u64, delivered: u64) -> bool {
         const SAMPLE_SIZE: u64 = 64;
 
@@ -132,6 +136,7 @@ impl<T: Target> Inner<T> {
                 backoff = BACKOFF;
             } else {
                 throttle.fail();
+                // Restart their ack timeout, so that an outage does not make the consumer fail them.
                 for hint in &remaining {
                     consumer.extend(hint);
                 }
@@ -177,7 +182,8 @@ impl<T: Target> Inner<T> {
         true
     }
 
-    /// The window of a target starts with its oldest hint, also after a restart.
+    /// Lowers the time of the oldest hint to `at`. The time for which new hints are accepted counts from the
+    /// oldest one, also after a restart.
     fn update_oldest(&self, at: u64) {
         let oldest = self.oldest.load(Ordering::Acquire);
         if oldest == 0 || at < oldest {
@@ -185,7 +191,8 @@ impl<T: Target> Inner<T> {
         }
     }
 
-    /// Acknowledges delivered hints, and releases their keys. Returns how many of them were counted.
+    /// Acknowledges delivered hints, and releases their keys. Returns by how many the number of waiting hints
+    /// has to fall: a hint that was delivered twice counts once.
     fn release_delivered(&self, consumer: &Consumer, hints: &[Delivery]) -> u64 {
         let mut own = 0;
         let mut inherited = 0;

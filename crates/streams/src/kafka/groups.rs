@@ -61,8 +61,8 @@ impl Inner {
                     continue;
                 };
 
-                // `orders.dead.doctor` may be a group of `orders.dead`, which has committed nothing for
-                // `orders`.
+                // The prefix is ambiguous: `orders.dead.doctor` may be the group `doctor` of the stream
+                // `orders.dead`. A group belongs to this stream only if it has committed an offset for it.
                 if let (waiting, true) = shared.waiting(name)? {
                     all.push(Group::new(name, waiting, group.members().len()));
                 }

@@ -71,6 +71,7 @@ pub(super) struct KafkaMember {
     next_commit: Instant,
     /// The index of the partition that is read first. It rotates.
     rotation: usize,
+    /// Collects the records of a read, so that they share one allocation.
     batch: RecordBatch,
     faults: Arc<Faults>,
     /// Records that were deleted before they were read, and are not reported yet.
@@ -127,7 +128,7 @@ impl KafkaMember {
         self.consumer.clone().ok_or_else(|| closed(BACKEND, "take"))
     }
 
-    /// The progress of a partition, for a change that the next commit stores.
+    /// The progress of a partition. The call marks it as changed, so that the next commit stores it.
     fn progress_mut(&mut self, partition: u32) -> Option<&mut Progress> {
         let state = self.assigned.get_mut(&(partition as i32))?;
         state.is_dirty = true;
@@ -169,9 +170,11 @@ impl KafkaMember {
                     return Err(error);
                 }
             }
+            // Even a revocation of nothing has to be confirmed to the driver.
             Some(Rebalance::Revoked(partitions)) if partitions.count() == 0 => {
                 self.unassign(Vec::new()).await?;
             }
+            // The next heartbeats report these as `leaving`, until the consumer gives them up.
             Some(Rebalance::Revoked(partitions)) => self.revoked = partition_numbers(&partitions),
             None => {}
         }
@@ -218,7 +221,7 @@ impl KafkaMember {
             }
         }
 
-        // If other members own them already, the commit fails.
+        // Commit synchronously. If other members own the partitions already, that fails, and is ignored.
         let _ = self.commit(true).await;
         self.assigned
             .retain(|partition, _| !partitions.contains(partition));
@@ -319,6 +322,7 @@ impl KafkaMember {
                     None
                 }
             };
+            // Move past missing offsets, and count the deleted records among them that were not handled.
             self.lost += state.skip_to(offset, first_kept);
 
             if let Some(tries) = state.accept(record) {
@@ -340,6 +344,7 @@ impl KafkaMember {
 
     /// Commits if that is due. Returns an error if a commit that the request relies on has failed.
     async fn commit_for(&mut self, request: &FetchRequest) -> Result<()> {
+        // A flush and a retry need a synchronous commit, and so does the first delivery from a partition.
         let has_retries = !request.again.is_empty();
         let mut is_sync = request.flush || has_retries;
         for state in self.assigned.values_mut() {
@@ -420,6 +425,7 @@ impl Member for KafkaMember {
                 .revoked
                 .extract_if(.., |partition| given_up.contains(&(*partition as u32)));
             self.released.extend(released);
+            // The driver takes back all partitions of a rebalance at once, so wait for the last of them.
             if self.revoked.is_empty() && !self.released.is_empty() {
                 let released = mem::take(&mut self.released);
                 self.unassign(released).await?;
@@ -455,6 +461,7 @@ impl Member for KafkaMember {
                 return Err(error);
             }
 
+            // Entries of revoked partitions are dropped. Their next owner reads them again.
             if !request.leaving.is_empty() {
                 entries.retain(|entry| !request.leaving.contains(&entry.place.partition));
             }
@@ -547,6 +554,7 @@ fn send_commits(
     }
 }
 
+/// Whether the brokers have refused a commit because the group has changed, or is changing.
 fn is_fenced(error: &KafkaError) -> bool {
     matches!(
         error.rdkafka_error_code(),

@@ -125,7 +125,8 @@ impl AssignedPartition {
         lost
     }
 
-    /// Accepts a record. Returns how often it was delivered, or `None` if it is handled.
+    /// Moves past a record, and marks it as delivered. Returns how often it may have been delivered before,
+    /// or `None` if it is already handled.
     pub(super) fn accept(&mut self, record: &Record) -> Option<u32> {
         let offset = record.offset() as u64;
         self.reader.advance(record);

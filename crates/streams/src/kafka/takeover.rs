@@ -95,7 +95,8 @@ fn fit_to_log(
     partition: i32,
     has_epoch: bool,
 ) -> Option<Error> {
-    // With an epoch, the seek finds lost records, and this request can be saved.
+    // With an epoch, the seek finds lost records. The end of the log is then needed only to limit the
+    // *suspects*: the entries that a crashed consumer may have fetched.
     if has_epoch && !progress.has_suspects() {
         return None;
     }

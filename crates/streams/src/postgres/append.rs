@@ -1,9 +1,9 @@
 //! Appends to a stream in PostgreSQL, where concurrent ones share a transaction. An append locks the
 //! partitions of its records until it commits.
 //!
-//! One task writes the records of all callers in batches. It does not wait for a partition that another
-//! transaction holds. The records of such a partition go to a queue of their own, whose task does, and later
-//! records follow them there until that queue is empty.
+//! One task writes the records of all callers in batches. It skips a partition that another transaction has
+//! locked. The records of such a *locked* partition go to a separate queue, whose own task waits for the
+//! lock. Later records of that partition follow them there until the queue is empty, which keeps their order.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -35,7 +35,9 @@ const MAX_BYTES: usize = 4 << 20;
 /// other work.
 const MAX_LOCK_WAITS: usize = 4;
 
+/// Waits for the locks of its partitions. Returns the first new position in each.
 const APPEND: &str = "SELECT partition, first FROM patterns.stream_append1($1, $2, $3, $4, $5)";
+/// Does the same, but leaves out the partitions that are locked, or have many records without a position.
 const TRY_APPEND: &str = "SELECT partition, first FROM patterns.stream_try_append2($1, $2, $3, $4, $5)";
 
 /// The queues of a stream.
@@ -43,6 +45,7 @@ pub(super) struct Appends {
     queue: Queue<Job<Outcome>>,
     /// The queues of locked partitions. Each lives as long as its task.
     locked: Mutex<BTreeMap<i32, Weak<LockedQueue>>>,
+    /// One permit for each connection that may wait for a lock.
     lock_waits: Semaphore,
     /// Distributes records without a key over the partitions.
     rotation: AtomicU32,
@@ -92,6 +95,7 @@ impl Inner {
         let (response, outcome) = oneshot::channel();
 
         match self.appends.queue.push(Job { records, response }, MAX_WAITING) {
+            // No task serves the queue at present, so start one.
             Ok(Some(worker)) => _ = tokio::spawn(Arc::clone(self).run(worker)),
             Ok(None) => {}
             Err(Full) => return fail_all(&overloaded(), count),
@@ -133,8 +137,8 @@ impl Inner {
             .await;
         let rows = rows.map_err(stale_snapshot)?;
 
-        // Pending records have a row each, with -1 as its partition. Otherwise there is one for each
-        // partition.
+        // *Pending* records get their positions after the commit. The result then has a row for each record,
+        // with -1 as its partition and a provisional id. Otherwise it has a row for each partition.
         let first: Option<i32> = rows.first().map(|row| column("append", row, 0)).transpose()?;
         if first != Some(-1) {
             return batch.all_ids(&rows);
@@ -168,10 +172,12 @@ impl Inner {
     /// unless it has to wait.
     async fn write_unlocked(&self, records: &[&Record]) -> Vec<(i32, Option<Result<EntryId>>)> {
         let keyed: Vec<Option<i32>> = records.iter().map(|record| self.partition_of(record)).collect();
+        // The partition 0 is a placeholder, which the first round replaces.
         let mut written: Vec<_> = records.iter().map(|_| (0, None)).collect();
         let mut locked = self.locked_partitions();
 
-        // Only records without a key have another round, in another partition.
+        // Each round writes what it can, and adds the partitions that turn out to be locked to `locked`.
+        // Records with a key then have to wait. Those without one try another partition in the next round.
         loop {
             let keyless = self.next_partition(&locked);
             let mut batch = Batch::default();
@@ -216,7 +222,8 @@ impl Inner {
         }
     }
 
-    /// Takes the entries of one caller's records from `written`, and queues the records that have no result.
+    /// Takes the results of one caller's records from the front of `written`. Passes the records without a
+    /// result to the queues of their locked partitions.
     fn queue_locked(
         self: &Arc<Self>,
         records: Vec<Record>,
@@ -298,6 +305,7 @@ impl Inner {
         }
     }
 
+    /// Wakes the members in this process, and counts the appended records.
     fn announce(&self, appended: usize) {
         self.notifier.notify();
         telemetry::appended(BACKEND, &self.name, appended);
@@ -397,8 +405,8 @@ fn batch_size<T>(waiting: &VecDeque<Job<T>>) -> usize {
     waiting.len()
 }
 
-/// A transaction that sees the tables as of its start finds the positions taken if another one has appended
-/// since. It may be repeated.
+/// Marks a conflict as safe to retry. It occurs if a transaction reads from a snapshot, and another one has
+/// appended since: the positions that it chooses are then taken.
 fn stale_snapshot(error: Error) -> Error {
     if error.kind() == ErrorKind::Conflict {
         error.with_retry(Retry::Safe)

@@ -60,7 +60,7 @@ struct AssignedPartition {
     next: u64,
     /// The progress has changed since it was stored.
     is_dirty: bool,
-    /// The table says that no entry is being handled.
+    /// The stored progress says that no entry is being handled. The next delivery has to change that.
     is_clean: bool,
 }
 
@@ -109,7 +109,7 @@ impl PostgresMember {
                 (&assignor.encode(), Type::BYTEA),
             ];
 
-            // Otherwise another member was faster.
+            // No updated row means that another member has changed the revision first. Then try again.
             if !self.shared.query(op, update, &values).await?.is_empty() {
                 return Ok((assignment, was_member));
             }
@@ -152,6 +152,7 @@ impl PostgresMember {
 
     /// Stores the changed progress, and reads up to `max_entries` entries of the partitions `read`.
     async fn store_and_read(&mut self, read: &[u32], max_entries: usize) -> Result<Vec<Entry>> {
+        // Three parallel arrays for the changed partitions: number, low watermark, and encoded progress.
         let mut saved = Vec::new();
         let mut lows = Vec::new();
         let mut stored = Vec::new();
@@ -173,7 +174,8 @@ impl PostgresMember {
         let max_entries = max_entries.min(MAX_FETCH);
         let max_per_partition = max_entries.div_ceil(read.len().max(1));
 
-        // On another server, the function is not called.
+        // `SERVER` identifies the running server. After a restart or a failover the condition is false, so
+        // nothing is stored or read. `query` adds the stream as `$1`.
         let sql = format!(
             "SELECT * FROM patterns.stream_take1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10) WHERE {SERVER} = $11"
         );
@@ -222,7 +224,7 @@ impl PostgresMember {
                     state.is_clean = state.progress.is_idle();
                 }
             } else {
-                // Another member has the partition by now.
+                // Another member has the partition by now, or the server has changed.
                 self.assigned.remove(&partition.cast_unsigned());
             }
         }
@@ -238,7 +240,7 @@ impl PostgresMember {
         let state = self.assigned.get_mut(&id.partition)?;
         let position = id.offset();
 
-        // Records that all groups have handled are deleted.
+        // Positions that were skipped belong to records that all groups had handled, and that are deleted.
         state.progress.skip(state.next, position);
         state.next = position + 1;
 
@@ -258,8 +260,9 @@ impl PostgresMember {
         })
     }
 
-    /// Deletes what all groups have handled. A crash without `synchronous_commit` may have lost records: then
-    /// others get their positions.
+    /// Deletes what all groups have handled. Returns an error if a partition now ends before the position
+    /// that was read: a crash without `synchronous_commit` can lose records, and new ones then get their
+    /// positions.
     async fn trim(&mut self) -> Result<()> {
         self.next_trim = Instant::now() + TRIM_INTERVAL;
 
@@ -313,8 +316,8 @@ impl Member for PostgresMember {
             let (assignment, was_member) = self.renew_lease("beat", self.lease, given_up).await?;
             let has_lease_ended = !was_member && !self.assigned.is_empty();
             if self.watch.has_changed(&self.shared).await? || has_lease_ended {
-                // Other members may have had the partitions, or the server has other records. The next
-                // response returns them as new ones.
+                // Other members may have had the partitions, or the server has other records. Report all
+                // partitions as lost. The next heartbeat returns them as new ones.
                 self.assigned.clear();
                 self.buffered.clear();
                 return Ok(Assignment::default());
@@ -382,7 +385,8 @@ impl Member for PostgresMember {
             self.buffered.extend(fetched);
 
             if !self.buffered.is_empty() {
-                // Only partitions in which nothing was being handled have something to store.
+                // Before the entries are returned, store that their partitions are in use. This makes a call
+                // only for partitions whose stored progress still says that nothing is being handled.
                 self.store_and_read(&[], 0).await?;
             }
 

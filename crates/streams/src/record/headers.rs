@@ -4,7 +4,8 @@ use bytes::Bytes;
 
 use crate::Record;
 
-/// Each header is encoded as the lengths of its name and value, followed by both.
+/// Encodes each header as the length of its name and the length of its value, each a big-endian `u32`,
+/// followed by the name and the value.
 pub(crate) fn encode(record: &Record) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (name, value) in record.headers() {

@@ -93,12 +93,13 @@ impl AttemptHash {
         Some(())
     }
 
-    /// Takes over an entry that is pending for `consumer` after `deliveries` by the server's count. Returns
-    /// its `tries`.
+    /// Takes over an entry that is pending for `consumer`, and that the server has counted `deliveries` for.
+    /// Returns how often it may have reached a handler.
     pub(super) fn inherit(&mut self, position: Position, consumer: &[u8], deliveries: u32) -> u32 {
         if let Inherited::Loaded { attempts, released } = &mut self.inherited {
-            // The server's count includes an attempt that was taken back. If it is greater still, release
-            // 0.1.0 has had the entry since.
+            // The server's count may be one ahead of the saved one, after an attempt that was counted and
+            // then taken back. If it is further ahead, a consumer of release 0.1.0, which saves no attempts,
+            // has had the entry since. The saved attempts are then outdated.
             if let Some(saved) = attempts
                 .remove(&position)
                 .filter(|saved| saved.next_number() >= deliveries)
@@ -107,6 +108,7 @@ impl AttemptHash {
             }
 
             let is_released = released.iter().any(|name| name.as_bytes() == consumer);
+            // After a clean release, a first delivery without saved attempts never reached a handler.
             if is_released && deliveries <= 1 {
                 return self.tries(position);
             }

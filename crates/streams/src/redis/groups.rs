@@ -95,7 +95,7 @@ impl Inner {
         let replies = self.each_partition("health", &self.eviction, "").await?;
 
         for (key, reply) in self.keys.iter().zip(replies) {
-            // The eviction policy, and the milliseconds until the key expires, or -1.
+            // The reply has the eviction policy, and the milliseconds until the key expires (-1 for never).
             let Value::Array(parts) = reply else { continue };
             let [Value::BulkString(policy), Value::Int(expiry)] = &parts[..] else {
                 continue;

@@ -159,8 +159,10 @@ impl RedisMember {
                 && partition.unclaimed.is_none()
             {
                 if reply::has_others(&pending, self.name.as_bytes()) {
+                    // Claim again, from the start of the partition.
                     partition.unclaimed = Some(Position::default());
                 } else if reply::last_pending(&pending) > partition.last_received {
+                    // This member has pending entries that it never received.
                     partition.recover_lost_reply();
                 }
             }
@@ -196,7 +198,8 @@ impl RedisMember {
         Ok(())
     }
 
-    /// Stores the attempts of partitions, and that their other pending entries have reached no handler.
+    /// Gives up the selected partitions. Stores their attempts, and a mark that their other pending entries
+    /// have reached no handler.
     async fn release(&mut self, is_released: impl Fn(u32) -> bool) -> Result<()> {
         let mut batch = Batch::default();
         for mut partition in self
@@ -213,7 +216,7 @@ impl RedisMember {
             return Ok(());
         }
 
-        // If this fails, the entries count as after a crash.
+        // If this fails, the next owner counts an attempt for each pending entry, as after a crash.
         for reply in self.shared.send("leave", &batch).await? {
             reply?;
         }
@@ -247,7 +250,8 @@ impl Member for RedisMember {
             let (mut assignment, joined_at) = self.renew_lease(self.lease, given_up).await?;
             let has_rejoined = self.joined_at.replace(joined_at) != Some(joined_at);
             if has_rejoined && !self.assigned.is_empty() {
-                // Other members may have had the partitions. The next heartbeat returns them as new ones.
+                // The lease had ended, so other members may have had the partitions meanwhile. Report them as
+                // lost. The next heartbeat returns them as new ones.
                 assignment = Assignment::default();
             }
             self.apply_assignment(&assignment.partitions);

@@ -38,8 +38,9 @@ struct ClockOffset {
     at: Time,
     /// Added to the server's time to get the local time, in nanoseconds.
     shift: i128,
-    /// The server's time in microseconds from which `shift` applies, and the shift before that.
+    /// The server's time in microseconds from which `shift` applies.
     from: u64,
+    /// The shift for windows that start earlier.
     before: i128,
 }
 
@@ -86,6 +87,7 @@ impl Permits for RedisPermits {
             .await?;
         let after = clock.now();
 
+        // The reply has the server's time and the start of the window, both in microseconds.
         let Some([now, start]) =
             kit::numbers(&granted).and_then(|numbers| <[u64; 2]>::try_from(numbers).ok())
         else {
@@ -117,6 +119,7 @@ impl ClockOffset {
 
     /// Replaces the measurement by a better one, for the window that begins at `start` and all later ones.
     fn update(&mut self, round_trip: u64, at: Time, shift: i128, start: u64) {
+        // The shift has jumped, so a clock was set. Start anew.
         if shift.abs_diff(self.shift) > u128::from(round_trip) + u128::from(self.round_trip) + MAX_DRIFT_NANOS
         {
             *self = Self::new(round_trip, at, shift);
@@ -131,9 +134,10 @@ impl ClockOffset {
         }
     }
 
-    /// Converts a window of the server's time to local time. No window starts before the previous one has
-    /// ended, even if the clocks were compared again in between.
+    /// Converts a window from microseconds of the server's time to local time. No window starts before the
+    /// previous one has ended, even if the shift has changed in between.
     fn local_window(&self, start: u64, length: u64) -> (Time, Time) {
+        // The shifts for the start and for the end. The first window after a change starts by the larger one.
         let (first, shift) = match start.cmp(&self.from) {
             Ordering::Less => (self.before, self.before),
             Ordering::Equal => (self.shift.max(self.before), self.shift),

@@ -50,14 +50,14 @@ pub(super) struct Feeder<P> {
     batch_entries: usize,
     commands: Sender<PacerCommand>,
     reports: Receiver<Report>,
-    /// Batches that the thread holds. The channels have capacity for all messages about them, so neither side
-    /// blocks the other.
+    /// The number of batches that the pacer holds. The channels have capacity for all messages about them, so
+    /// neither side blocks the other.
     batches: usize,
     /// The number of entries without leased time; negative if there is more time than entries.
     shortfall: i64,
     /// When the last window ends.
     leased_until: Time,
-    /// Grows when windows end too early.
+    /// The extra time of each window. It grows when the pacer runs out of time, and shrinks with each batch.
     slack: Duration,
     clock: PreciseClock,
 }
@@ -156,6 +156,7 @@ impl<P: Permits> Feeder<P> {
     async fn send_entries(&mut self, entries: Vec<Delivery>) -> bool {
         self.shortfall += entries.len() as i64;
         let mut window = None;
+        // Lease a window only if the shortfall is positive.
         if let Ok(count @ 1..) = u32::try_from(self.shortfall) {
             let length = self.interval.saturating_mul(count).saturating_add(self.slack);
             let Some((start, end)) = self.lease(length).await else {

@@ -28,11 +28,13 @@ pub(super) struct PacerCommand {
 
 /// A message from the thread.
 pub(super) enum Report {
-    /// All entries of a batch have departed. `done` are to be acknowledged, `kept` are handled elsewhere.
-    /// `shortfall` waiting entries lack time; negative if time is left over.
+    /// All entries of a batch have departed.
     Departed {
+        /// The entries for which the sink returned `true`. The feeder acknowledges them.
         done: Vec<Delivery>,
+        /// The other entries. The application acknowledges them itself.
         kept: Vec<Delivery>,
+        /// How many waiting entries have no leased time; negative if time is left over.
         shortfall: i64,
     },
     /// The leased time is used up, and this many entries wait.
@@ -133,8 +135,8 @@ impl Pacer {
             self.accept(command);
         }
 
-        // The receiver of a report may be scheduled on this CPU. If there are enough entries for all
-        // the time before another consumer's turn, the report can wait until this thread sleeps.
+        // A report wakes the feeder, which may take this thread's CPU. So put it off until this thread
+        // sleeps, if the waiting entries fill the current window anyway.
         let capacity = self.slots.capacity_until_others(self.clock.now().as_nanos());
         if capacity.is_some_and(|capacity| self.waiting as u64 >= capacity) {
             Some(())
@@ -150,7 +152,8 @@ impl Pacer {
         }
 
         let shortfall = match self.waiting {
-            // Unused time is over before further entries arrive.
+            // No entry waits. Leftover time will have passed before further ones arrive, so it is not
+            // reported.
             0 => 0,
             waiting => {
                 let capacity = self.slots.capacity(self.clock.now().as_nanos());
@@ -211,6 +214,7 @@ impl Pacer {
 
     /// Raises the time of spinning at once after a late wake-up, and lowers it slowly otherwise.
     fn adapt_spin(&mut self, oversleep: u64) {
+        // Shrink by a sixteenth, but cover the last oversleep with a margin of a quarter.
         let decayed = self.spin - self.spin / 16;
         let needed = oversleep + oversleep / 4;
         self.spin = decayed.max(needed).clamp(MIN_SPIN_NANOS, MAX_SPIN_NANOS);
@@ -225,6 +229,7 @@ impl Pacer {
             Err(_) => {
                 if !self.is_waiting_for_time {
                     self.is_waiting_for_time = true;
+                    // The `+ 1` is the entry that `next` has already taken out of `waiting`.
                     self.report(Report::OutOfTime(self.waiting as i64 + 1))?;
                 }
                 self.commands.blocking_recv()?

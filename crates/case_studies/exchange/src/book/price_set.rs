@@ -21,6 +21,8 @@ impl PriceSet {
             self.grow(price);
         }
 
+        // Set the bit in each layer, up to the first word that already had one: the layers above know of that
+        // word.
         let mut bit = price;
         for layer in &mut self.layers {
             let word = &mut layer[(bit / BITS) as usize];
@@ -37,6 +39,7 @@ impl PriceSet {
     /// Removes a price of the set. Returns whether it was the last one of the 64 prices in its word.
     #[inline]
     pub(super) fn remove(&mut self, price: u32) -> bool {
+        // Clear the bit in each layer, up to the first word that still has others.
         let mut bit = price;
         for (depth, layer) in self.layers.iter_mut().enumerate() {
             let word = &mut layer[(bit / BITS) as usize];
@@ -54,9 +57,11 @@ impl PriceSet {
     /// The lowest price in the set above `price`, which is at most the highest price that was inserted.
     #[inline]
     pub(super) fn above(&self, price: u32) -> Option<u32> {
+        // Climb until a word has a set bit after the current one, and descend from that bit.
         let mut bit = price;
         for (depth, layer) in self.layers.iter().enumerate() {
             let word = bit / BITS;
+            // The mask has the bits above `bit`. Two shifts avoid an overflow at bit 63.
             let higher_bits = layer[word as usize] & (u64::MAX << (bit % BITS) << 1);
             if higher_bits != 0 {
                 return Some(self.lowest_under(depth, word * BITS + higher_bits.trailing_zeros()));
@@ -74,6 +79,8 @@ impl PriceSet {
     /// The highest price in the set below `price`, which is at most the highest price that was inserted.
     #[inline]
     pub(super) fn below(&self, price: u32) -> Option<u32> {
+        // Climb until a word has a set bit before the current one. `ilog2` is the index of the highest set
+        // bit.
         let mut bit = price;
         for (depth, layer) in self.layers.iter().enumerate() {
             let word = bit / BITS;

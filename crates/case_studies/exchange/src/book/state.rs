@@ -45,6 +45,7 @@ impl Book {
     /// Reads what [`write`](Self::write) has written, for an exchange with that many traders.
     pub(crate) fn read(max_price: u32, traders: u32, from: &mut &[u8]) -> Result<Self, DecodeError> {
         let slots = u64::read(from)?;
+        // The table also has the slot 0, which holds no order.
         if !(1..=MAX_ORDERS as u64 + 1).contains(&slots) {
             return Err(DecodeError::Malformed);
         }
@@ -71,6 +72,7 @@ impl Book {
                 return Err(DecodeError::Malformed);
             }
 
+            // The orders come by priority, so appending each to its level restores their sequence.
             self.slots[index as usize] = Slot { generation, ..slot };
             self.link(index);
         }
@@ -78,6 +80,7 @@ impl Book {
         Ok(())
     }
 
+    /// Reads the free slots, and links them in the order in which they are listed.
     fn read_free_slots(&mut self, from: &mut &[u8]) -> Result<(), DecodeError> {
         let mut previous = NONE;
         while let Some((index, generation)) = self.read_id(from)? {

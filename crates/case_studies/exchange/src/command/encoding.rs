@@ -123,7 +123,7 @@ fn read_order(tag: u8, from: &mut &[u8]) -> Result<Order, DecodeError> {
 const PLACED: u8 = 0;
 const RESTING: u8 = 1;
 const CANCELLED: u8 = 2;
-/// The refusals follow this tag.
+/// The tag of a refusal is this number plus its index in `Refusal::ALL`.
 const REFUSED: u8 = 3;
 
 impl Wire for Response {

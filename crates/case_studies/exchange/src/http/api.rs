@@ -258,6 +258,7 @@ async fn list_symbols(State(app): App) -> Result<Response, Problem> {
     Ok(json(StatusCode::OK, &body))
 }
 
+/// The quotes of all symbols. `quote` returns `None` after the last one.
 fn all_quotes(market: &Market) -> Vec<Quote> {
     (0..).map_while(|symbol| market.quote(symbol)).collect()
 }

@@ -43,8 +43,8 @@ impl JournalWriter {
         self.journal.set_paused(is_paused)
     }
 
-    /// Begins a compaction if the journal is long, or completes one whose snapshot is written. All that led
-    /// to `market` has to be in the journal.
+    /// Begins a compaction if the journal is long, or completes one whose snapshot is written. Every change
+    /// of `market` must already be in the journal.
     pub(super) fn compact(&mut self, market: &Market) {
         if self.compaction.as_ref().is_some_and(JoinHandle::is_finished) {
             self.finish();
@@ -81,7 +81,7 @@ impl JournalWriter {
     }
 }
 
-/// The next owner of the journal may open it at once.
+/// Completes a running compaction, so that another process can open the journal right after the drop.
 impl Drop for JournalWriter {
     fn drop(&mut self) {
         self.finish();

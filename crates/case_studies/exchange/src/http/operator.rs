@@ -84,7 +84,8 @@ fn by_worth(market: &Market, offset: usize, limit: usize) -> Accounts {
     }
 }
 
-/// A symbol that has never traded has the last price 0, and so adds nothing.
+/// The cash of a trader, plus their shares at the last prices. A symbol that has never traded has the last
+/// price 0, and so adds nothing.
 fn worth(market: &Market, trader: u32, last_prices: &[u32]) -> u128 {
     let accounts = market.exchange().accounts();
 
@@ -107,7 +108,7 @@ struct Trading {
 }
 
 async fn get_trading(State(app): App, request: Request) -> Result<Response, Problem> {
-    // Traders may know it, too.
+    // Both operators and traders may read this, and neither role includes the other.
     let is_operator = app.access.may(request.headers(), Role::Operate);
     app.access
         .permit(&request, if is_operator { Role::Operate } else { Role::Read })?;

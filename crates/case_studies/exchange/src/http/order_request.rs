@@ -49,7 +49,7 @@ impl OrderRequest {
         self.action == Action::Place
     }
 
-    /// The id for an error to repeat; `None` if it is too long to be one.
+    /// The id to quote in an error. `None` if there is none, or it is more than twice as long as a valid one.
     pub(super) fn into_id(self) -> Option<Box<str>> {
         self.id.filter(|id| id.len() <= 2 * MAX_ID_LEN)
     }

@@ -55,6 +55,7 @@ impl Outbox {
         }
 
         queue.changes += 1;
+        // The client is too slow. Drop everything but the outcomes, until it has subscribed again.
         if queue.changes > MAX_CHANGES {
             queue.is_behind = true;
             queue.items.retain(|item| matches!(item, Item::Outcome(_)));

@@ -31,6 +31,7 @@ const DEPTH: usize = 20;
 const MAX_TRADES: usize = 50;
 
 pub(super) struct Publisher {
+    /// The feed for WebSockets. Its state has all books, and each change has those that have changed.
     books: Followed<Books, Books>,
     page: Page,
     /// By symbol.
@@ -96,6 +97,8 @@ impl Publisher {
                 continue;
             }
 
+            // A change has only the trades that are new. The full book has all recent ones, which are those
+            // after 0.
             changes.push((symbol, encode_book(market, symbol, feed.last_trade_sent)));
             feed.book = encode_book(market, symbol, 0);
             feed.is_current = true;

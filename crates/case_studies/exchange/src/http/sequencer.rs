@@ -92,6 +92,7 @@ impl Sequencer {
             reply,
         })
         .await?;
+        // The first `?` is for a worker that has ended, the second for a refusal.
         Ok(outcome.await.map_err(|_| closed())??)
     }
 

@@ -41,7 +41,7 @@ struct Socket {
     /// The symbols whose books it gets; `None` for all.
     symbols: Option<Vec<u32>>,
     outbox: Arc<Outbox>,
-    /// The requests whose outcome has not been sent yet.
+    /// The number of requests whose outcome has not been sent yet, including the refused ones.
     in_flight: usize,
 }
 
@@ -49,8 +49,8 @@ struct Socket {
 const MAX_IN_FLIGHT: usize = 4_096;
 /// The maximum length of a message, in bytes.
 const MAX_MESSAGE_LEN: usize = 256 << 10;
-/// The maximum length of a list of requests. More valid ones do not fit into a message, and each invalid one
-/// costs an error that is longer than itself.
+/// The maximum number of requests in one message. More valid requests would not fit into `MAX_MESSAGE_LEN`.
+/// The limit is for short invalid ones, each of which causes an error that is longer than itself.
 const MAX_REQUESTS_PER_MESSAGE: usize = 10_000;
 /// Proxies close silent connections.
 const PING_INTERVAL: Duration = Duration::from_secs(20);
@@ -63,7 +63,7 @@ pub(super) async fn open(
     Trader(trader): Trader,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    // A socket takes orders: with a misspelt `trader`, they would be those of another trader.
+    // Refuse unknown parameters. With a misspelt `trader`, the socket would place orders for another trader.
     let query = request.uri().query().unwrap_or_default();
     form(query.as_bytes(), &["trader", "symbols"])?;
 
@@ -110,6 +110,7 @@ impl Socket {
 
         let mut ping = interval(PING_INTERVAL);
         ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // Skip the first tick, which would come at once.
         ping.reset();
 
         if !self.subscribe().await {
@@ -128,6 +129,7 @@ impl Socket {
                     continue;
                 }
                 (items, is_behind) = self.outbox.take() => {
+                    // The outbox has dropped changes, so ask for all open orders again.
                     if is_behind && !self.subscribe().await {
                         return;
                     }
@@ -234,6 +236,7 @@ impl Socket {
 
     /// Encodes the items of the outbox.
     fn order_messages(&mut self, items: &[Item]) -> Vec<Message> {
+        // Each outcome completes one request.
         self.in_flight -= items
             .iter()
             .filter(|item| matches!(item, Item::Outcome(_)))
@@ -277,6 +280,7 @@ impl Socket {
             return None;
         }
 
+        // The books are JSON already, so they are only joined.
         Some(Message::text(format!(r#"{{"books":[{}]}}"#, wanted.join(","))))
     }
 

@@ -52,7 +52,7 @@ pub(super) enum Job {
         reply: oneshot::Sender<Result<()>>,
     },
     Read(Read),
-    /// Publishes the books, and does the housekeeping.
+    /// Publishes the books, forgets closed sockets, and compacts the journal if that is due.
     Tick,
     Close(oneshot::Sender<()>),
 }
@@ -86,11 +86,13 @@ pub(super) struct Worker {
 enum Notification {
     HttpOutcome(oneshot::Sender<Outcome>, Outcome),
     SocketOutcome(Arc<Outbox>, Outcome),
-    /// An order has changed. The socket `except` has requested it, and gets the outcome instead.
+    /// An order has changed. The socket `except` sent the request that changed it, and gets the outcome
+    /// instead.
     Change {
         change: Change,
         except: Option<Arc<Outbox>>,
     },
+    /// Sends the open orders to the outbox, and registers it for later changes.
     Subscribed {
         trader: Arc<str>,
         outbox: Arc<Outbox>,
@@ -167,6 +169,7 @@ impl Worker {
 
         while batch.requests < MAX_BATCH {
             if batch.close.is_some() {
+                // Accept no further jobs, but still execute those that are queued.
                 jobs.close();
             }
             let Ok(job) = jobs.try_recv() else { break };
@@ -230,6 +233,7 @@ impl Worker {
                 continue;
             }
 
+            // Whether this is the order that the request was about, not one that it has matched.
             let is_outcome = **owner == *name
                 && outcome
                     .as_ref()
@@ -243,6 +247,7 @@ impl Worker {
 
     /// Checks a request against the rules of the service, and passes it to the market.
     fn apply(&mut self, name: &str, request: &Request) -> Result<Accepted, Problem> {
+        // The first entry of a batch sets the time for all of its orders.
         if self.entries.is_empty() {
             let millis = WallClock.now().as_micros() / 1_000;
             self.market.set_time(millis, &mut self.entries);
@@ -297,7 +302,7 @@ impl Worker {
             return Ok(());
         }
 
-        // A client that repeats an order has to learn that it was placed.
+        // Let the repetition of a known order pass, so that its client learns that it was placed.
         if trader
             .zip(id)
             .is_some_and(|(trader, id)| self.market.order(trader, id).is_some())
@@ -347,7 +352,7 @@ impl Worker {
 
         for notification in self.notifications.drain(..) {
             match notification {
-                // A client that has gone sends its order again, with the same id.
+                // The send fails if the client has gone. It can repeat its order with the same id.
                 Notification::HttpOutcome(reply, outcome) => drop(reply.send(outcome)),
                 Notification::SocketOutcome(outbox, outcome) => outbox.push_outcome(outcome),
                 Notification::Change { change, except } => {

@@ -60,11 +60,12 @@ pub struct JournalFile {
     frame: Vec<u8>,
     /// The length of the snapshot with which the file begins; 0 without one.
     snapshot_len: u64,
-    /// The length of the file when a compaction last began that has not succeeded; else 0.
+    /// The length of the file at the start of the last compaction, until that succeeds; otherwise 0. After a
+    /// failure, the growth until the next attempt counts from here.
     len_at_attempt: u64,
     /// By how many bytes the file grows before it is compacted.
     compaction_threshold: u64,
-    /// Whether the file has replaced another one, and its directory is not on disk yet.
+    /// Whether a compaction has renamed this file into place, and the directory has not been synced since.
     is_renamed: bool,
 }
 
@@ -123,8 +124,8 @@ impl JournalFile {
         self.append(&[&header(setup), FRAMES].concat())?;
         self.sync()?;
 
-        // A journal that was deleted may have left its pause behind. This also puts the name of the new file
-        // on disk.
+        // A deleted journal of the same name may have left the marker file of a pause. Removing it also syncs
+        // the directory, which makes the name of the new file durable.
         self.set_paused(false)?;
         Ok(market)
     }
@@ -138,7 +139,9 @@ impl JournalFile {
         };
 
         self.truncated_bytes = incomplete;
+        // `read` has set `len` to the end of the last complete record.
         self.truncate(self.len)?;
+        // A journal that so far has only plain commands gets the marker after which frames follow.
         if !has_frames {
             self.append(FRAMES)?;
         }
@@ -241,6 +244,7 @@ impl JournalFile {
         self.file.seek(SeekFrom::Start(0))?;
         (&self.file).take(MAX_HEADER_LEN).read_to_end(&mut bytes)?;
 
+        // `end` is the length without trailing zeros.
         let end = bytes
             .iter()
             .rposition(|byte| *byte != 0)
@@ -257,7 +261,8 @@ impl JournalFile {
             return Ok(bytes.len() < MAX_HEADER_LEN as usize);
         };
 
-        // The header is whole. It is unfinished if only a part of the marker of frames, or zeros, follow it.
+        // The header is complete. The file is unfinished if nothing follows it but a part of the `FRAMES`
+        // marker, or zeros. A bare header is a valid journal without commands.
         let has_no_commands = header(market.exchange().setup()).len() + rest.len() == end;
         let is_cut = !rest.is_empty() || end < bytes.len();
         Ok(has_no_commands && is_cut && matches!(replay.part, Part::Commands) && FRAMES.starts_with(rest))
@@ -278,6 +283,7 @@ impl JournalFile {
                 .read_to_end(&mut bytes)
                 .map_err(read_error)?;
             total += read as u64;
+            // Keep the bytes of an incomplete record, which the next chunk continues.
             let rest = replay.read(&bytes, &mut on_event)?.len();
             bytes.drain(..bytes.len() - rest);
 
@@ -293,6 +299,8 @@ impl JournalFile {
     }
 
     fn write_frame(&mut self, content: Content, bytes: &[u8]) -> Result<()> {
+        // After a compaction, the rename must be durable before the new file gets a record that the old one
+        // lacks.
         if self.is_renamed {
             let synced = sync_directory(&self.path);
             synced.map_err(|error| io_error("write", ErrorKind::Unavailable, &self.path, error))?;
@@ -360,7 +368,7 @@ fn lock(file: &File) -> io::Result<()> {
     Ok(flock(file, FlockOperation::NonBlockingLockExclusive)?)
 }
 
-/// Waits until the name of a new file is on disk, which is in its directory.
+/// Syncs the directory of `path`, which makes the creation, removal or renaming of that file durable.
 fn sync_directory(path: &Path) -> io::Result<()> {
     let directory = path
         .parent()

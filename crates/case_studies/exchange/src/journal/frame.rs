@@ -17,9 +17,10 @@ use crate::{
     wire::{DecodeError, Wire},
 };
 
-/// Ends the plain commands of a journal. No command begins like this, so earlier releases refuse the file.
+/// The marker that ends the plain commands of a journal, after which frames follow. Its first bytes are a
+/// number too large for a trader, so it is no valid command, and releases without frames refuse the file.
 pub(super) const FRAMES: &[u8] = b"\xff\xff\xff\xff\xff\x7fexchange journal 2\n";
-/// Begins a snapshot. No command begins like this either.
+/// The marker that begins a snapshot. It is no valid command either.
 pub(super) const SNAPSHOT: &[u8] = b"\xfe\xff\xff\xff\xff\x7fexchange snapshot 1\n";
 
 /// The content of a frame.

@@ -155,7 +155,7 @@ impl Wire for ClientOrder {
         self.order.write(out);
         self.original.write(out);
 
-        // 0 stands for an order that does not rest.
+        // The id plus one; 0 stands for an order that does not rest.
         let resting = self.resting.map_or(0, |resting| resting.0 + 1);
 
         for number in [

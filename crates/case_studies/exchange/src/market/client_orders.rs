@@ -29,7 +29,7 @@ pub(crate) struct Change {
 pub(super) struct ClientOrders {
     /// By trader.
     traders: Vec<TraderOrders>,
-    /// The trader and the number of each resting order, by symbol and id.
+    /// The trader and the number of each resting order, by its symbol and the engine's id.
     resting: HashMap<(u32, OrderId), (u32, u64)>,
     /// The orders that changed since they were taken from here.
     pub(super) changes: Vec<Change>,
@@ -41,7 +41,7 @@ struct TraderOrders {
     by_number: BTreeMap<u64, ClientOrder>,
     /// The number of each order, by the id that the trader chose.
     ids: HashMap<Arc<str>, u64>,
-    /// The orders that cannot trade any more, the oldest first.
+    /// The numbers of the orders that cannot trade any more, in the order in which they ended.
     finished: VecDeque<u64>,
 }
 
@@ -126,7 +126,8 @@ impl ClientOrders {
         }
     }
 
-    /// Updates a resting order, if it has an id of its trader.
+    /// Updates a resting order. Does nothing for one that was placed by a plain command, without a trader's
+    /// id.
     fn update(&mut self, symbol: u32, resting: OrderId, update: impl FnOnce(&mut ClientOrder)) {
         let Some((trader, number)) = self.resting.get(&(symbol, resting)).copied() else {
             return;
@@ -241,6 +242,7 @@ impl ClientOrders {
             orders.push((order.number, order));
         }
 
+        // The length of the second list is not stored: it is the number of orders that are not open.
         let finished = orders
             .iter()
             .filter(|(_, order)| order.status != Status::Open)

@@ -21,10 +21,11 @@ pub(super) struct InFlight {
     /// The indexes of unused slots.
     free: Vec<u32>,
     batches: Vec<TakenBatch>,
+    /// The indexes of unused batches.
     free_batches: Vec<u32>,
     /// Number of batches so far.
     batch_number: u64,
-    /// Number of entries of each partition.
+    /// Number of entries in flight, indexed by partition.
     counts: Vec<usize>,
     /// Number of entries that have left the table.
     completed_count: u64,
@@ -39,12 +40,14 @@ struct Slot {
 
 struct InFlightEntry {
     item: QueuedEntry,
+    /// The index of its batch in `batches`.
     batch: u32,
-    /// Its position in the batch.
+    /// Its position in the batch, from 0.
     rank: u32,
 }
 
 struct TakenBatch {
+    /// Counts up with each batch, and so gives their order. Indexes are reused, numbers are not.
     number: u64,
     /// Entries that are not finished yet.
     unfinished: u32,
@@ -52,6 +55,7 @@ struct TakenBatch {
     taken: u32,
     /// When the time limit of the current entry started.
     timeout_start: Time,
+    /// The time limit of each entry. `Duration::MAX` stands for none.
     ack_timeout: Duration,
     /// Whether the time limit has to restart, because an entry was finished since then, or the batch waits
     /// for earlier batches.
@@ -68,7 +72,7 @@ pub(super) struct TimedOut {
 }
 
 impl InFlight {
-    /// Starts a batch, each of whose entries may be handled for `ack_timeout`.
+    /// Starts a batch, each of whose entries may be handled for `ack_timeout`. Returns its index.
     pub(super) fn begin_batch(&mut self, now: Time, ack_timeout: Duration) -> u32 {
         self.begin_batch_with(now, ack_timeout, Arc::default())
     }
@@ -176,7 +180,8 @@ impl InFlight {
         }
     }
 
-    /// Restarts the time limit of the batch that this entry belongs to.
+    /// Restarts the time limit of the batch that this entry belongs to. Returns `false` if the entry is not
+    /// held any more.
     pub(super) fn extend(&mut self, ticket: Ticket, now: Time) -> bool {
         let Some(batch) = self.entry(ticket).map(|entry| entry.batch) else {
             return false;
@@ -188,7 +193,8 @@ impl InFlight {
         true
     }
 
-    /// Starts the time limit of entries that were only waiting, `ack_timeout` for each.
+    /// Starts the time limit of entries that had none so far, `ack_timeout` for each. They move from their
+    /// batches into one new batch.
     pub(super) fn start_timeouts(&mut self, tickets: &[Ticket], now: Time, ack_timeout: Duration) {
         let mut new = None;
         for ticket in tickets {
@@ -231,6 +237,7 @@ impl InFlight {
     /// finished.
     pub(super) fn timed_out(&mut self, now: Time, in_order: bool) -> Vec<TimedOut> {
         let is_timed = |batch: &TakenBatch| batch.unfinished > 0 && batch.ack_timeout < Duration::MAX;
+        // The number of the oldest batch with a running time limit.
         let first = self
             .batches
             .iter()
@@ -246,10 +253,12 @@ impl InFlight {
             if in_order && Some(batch.number) != first {
                 batch.must_restart = true;
             } else if batch.must_restart {
+                // The restart happens here, so that an acknowledgement does not have to read the clock.
                 batch.timeout_start = now;
                 batch.must_restart = false;
             } else if batch.timeout_start + batch.ack_timeout <= now {
                 batch.timeout_start = now;
+                // Only the batch itself holds the handle, so all its deliveries were dropped.
                 let is_dropped = Arc::strong_count(&batch.handler) == 1;
                 timed_out.push((number, is_dropped));
             }
@@ -261,7 +270,8 @@ impl InFlight {
             .collect()
     }
 
-    /// The first unfinished entry of a batch, or all.
+    /// The first unfinished entry of a batch, or all of them with `are_all`. Only the first one counts as
+    /// handled.
     fn unfinished_entries(&self, batch: u32, are_all: bool) -> Vec<TimedOut> {
         let mut found: Vec<_> = self.find(|entry| entry.batch == batch).collect();
         found.sort_unstable_by_key(|(entry, _)| entry.rank);

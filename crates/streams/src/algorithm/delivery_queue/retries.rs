@@ -22,21 +22,23 @@ pub(super) struct Retries {
     policy: RetryPolicy,
     /// Entries in a pause, by its end and by arrival.
     paused: BTreeMap<(Time, u64), QueuedEntry>,
+    /// Counts the entries that were paused. It keeps the keys of `paused` unique.
     arrivals: u64,
+    /// Entries whose pause is over, except last chances.
     due: VecDeque<QueuedEntry>,
     /// Due entries that another crash would end. One of them is in progress at a time, so that a crash ends
     /// no other.
     last_chances: VecDeque<QueuedEntry>,
     is_last_chance_in_progress: bool,
-    /// Whether a handler is free for the next of them. If one was stored while all are busy, a crash would
-    /// end it without a call.
+    /// Whether a handler is free for the next last chance. If its attempt were stored while all handlers are
+    /// busy, a crash would give up the entry although no handler got it.
     has_free_handler: bool,
     /// Entries whose next attempt is being stored. It is stored before it starts, because the entry may crash
     /// its consumer.
     starting: VecDeque<QueuedEntry>,
     /// Entries whose next attempt is stored.
     ready: VecDeque<QueuedEntry>,
-    /// How many attempts are stored at once. It grows with each success.
+    /// How many attempts are stored at once. It doubles after each full batch.
     batch: usize,
     /// How many new entries are delivered before the next batch starts. Otherwise, retries that are always
     /// due would starve them.
@@ -97,8 +99,8 @@ impl Retries {
         self.due.len() + self.last_chances.len() + self.starting.len() + self.ready.len()
     }
 
-    /// A batch starts when handlers have taken the previous one. This limits the attempts that a crash counts
-    /// although no handler got them.
+    /// Whether `start` would move entries on. A batch starts only when handlers have taken the previous one.
+    /// This limits the attempts that a crash counts although no handler got them.
     pub(super) fn can_start(&self) -> bool {
         let has_turn = !self.due.is_empty() && self.new_entries_owed == 0;
         let has_batch = if self.is_last_chance_next() {
@@ -165,6 +167,7 @@ impl Retries {
     pub(super) fn pop_ready(&mut self) -> Option<QueuedEntry> {
         let item = self.ready.pop_front()?;
         self.has_free_handler = false;
+        // Each retry earns new entries one turn.
         self.new_entries_owed += 1;
         Some(item)
     }

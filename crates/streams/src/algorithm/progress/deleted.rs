@@ -32,7 +32,7 @@ impl Progress {
         (from.max(self.base)..to.min(end)).filter(|offset| self.is_done(*offset))
     }
 
-    /// Forgets entries from `end` on: other ones have their numbers now.
+    /// Forgets the entries from `end` on: the log has lost them, and gives their offsets to new ones.
     pub(crate) fn truncate(&mut self, end: u64) {
         if end <= self.low_watermark() {
             *self = Self {
@@ -44,6 +44,7 @@ impl Progress {
 
         let word = ((end - self.base) / 64) as usize;
         let bit = (end - self.base) % 64;
+        // Keep the word that contains `end`, and clear its bits from `end` on.
         self.words.truncate(word + 1);
         if let Some(last) = self.words.get_mut(word) {
             *last &= (1 << bit) - 1;

@@ -1,9 +1,19 @@
 //! The part of a group's stored progress in a partition that release 0.1.0 does not have: attempts with their
 //! times, and done entries beyond its bitmap.
 //!
-//! It is a sequence of LEB128 numbers: the version; whether a consumer was active; the end of the delivered
-//! entries; the runs of done entries; the unit of due times; and the runs of entries with equal attempts. A *run*
-//! is a range of neighbouring offsets. It begins with its distance from the previous one.
+//! It is a sequence of LEB128 numbers:
+//!
+//! 1. The version.
+//! 2. 1 if a consumer was active, otherwise 0.
+//! 3. The end of the delivered entries, relative to `base`, the offset of the first bit of the bitmap.
+//! 4. The number of runs of done entries. Each has a distance and a length.
+//! 5. The unit of due times, in milliseconds.
+//! 6. The number of runs of entries with equal attempts. Each has a distance, a length, the count of
+//!    attempts, `failures << 3 | status`, and the difference of its due time to that of the previous run
+//!    (zigzag).
+//!
+//! A *run* is a range of neighbouring offsets. Its *distance* is counted from the end of the previous run, or
+//! from `base`.
 
 use super::Progress;
 use crate::algorithm::attempts::{Attempts, Status, from_millis};
@@ -14,8 +24,10 @@ const MAX_HEADER_BYTES: usize = 32;
 /// Units of due times in milliseconds. With a larger one, more neighbours have equal attempts and share a
 /// run.
 const UNITS: [u64; 3] = [1, 1_000, 60_000];
-/// Limits on what is stored, so that damaged data cannot take all memory when it is read.
+/// The maximum distance of a stored offset from `base`. Damaged data could otherwise take all memory when it
+/// is read.
 const MAX_SPAN: u64 = 1 << 30;
+/// The maximum number of entries whose attempts are stored, for the same reason.
 const MAX_ATTEMPTS: usize = 1 << 22;
 
 /// Neighbouring entries with equal attempts.
@@ -36,8 +48,10 @@ impl Progress {
         let mut done = self.done_runs(first_word, usize::MAX);
         let mut done_bytes = encode_done(self.base, &done);
 
-        // A repeated record is worse than an early retry, so done entries get most of the space.
+        // A repeated record is worse than an early retry, so done entries get most of the space. Attempts get
+        // what these leave, and at least a third.
         let attempt_bytes = self.encode_attempts(capacity.saturating_sub(done_bytes.len()).max(capacity / 3));
+        // Drop the last eighth of the done runs until both parts fit.
         while !done.is_empty() && done_bytes.len() + attempt_bytes.len() > capacity {
             done.truncate(done.len() * 7 / 8);
             done_bytes = encode_done(self.base, &done);
@@ -109,6 +123,8 @@ impl Progress {
         let mut runs: Vec<(u64, u64)> = Vec::new();
 
         for (index, word) in words.skip(first_word).take(count) {
+            // Each round finds the lowest group of set bits, and clears it. A group that continues the last
+            // run, as at the start of a word, extends that run.
             let mut rest = *word;
             while rest != 0 {
                 let offset = rest.trailing_zeros();
@@ -138,8 +154,9 @@ impl Progress {
             }
         }
 
-        // Attempts without an outcome are kept first: without them, a record could crash its consumers for
-        // ever.
+        // Even the coarsest unit does not fit, so drop an eighth of the runs at a time. The sort puts those
+        // that only wait for a retry last. The others matter more: without its attempts, a record could crash
+        // its consumers for ever.
         runs.sort_by_key(|run| run.attempts.status == Status::Waiting);
 
         while !runs.is_empty() && bytes.len() > max_bytes {
@@ -152,6 +169,7 @@ impl Progress {
         bytes
     }
 
+    /// Groups the attempts into runs, with due times rounded up to `unit` milliseconds.
     fn attempt_runs(&self, unit: u64) -> Vec<AttemptRun> {
         let stored = self
             .attempts

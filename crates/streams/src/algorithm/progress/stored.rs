@@ -16,6 +16,7 @@ use crate::algorithm::attempts::Attempts;
 
 /// After a crash, this many entries may have been fetched since the progress was stored.
 const MAX_SUSPECTS: u64 = 4_096;
+/// The maximum number of words of the bitmap, and of runs, in the part that release 0.1.0 reads.
 const MAX_WORDS: usize = 96;
 const MAX_RUNS: usize = 48;
 const RUN_BYTES: usize = 16;
@@ -23,14 +24,15 @@ const EXTENSION_BYTES_PER_RUN: usize = 12;
 const VERSION: u8 = 1;
 
 impl Progress {
-    /// Marks numbers that no entry has, nor ever will have.
+    /// Marks the offsets from `from` up to `to` as done, because no entry has them or ever will.
     pub(crate) fn skip(&mut self, from: u64, to: u64) {
         if from >= to {
             return;
         }
 
         let done: u64 = self.words.iter().map(|word| u64::from(word.count_ones())).sum();
-        // No entry after the lowest open one is done.
+        // If all entries before `from` are done, and none after the low watermark, the bitmap can start anew
+        // at `to`. That takes constant time, however large the hole is.
         if self.low_watermark() >= from && done == self.low_watermark() - self.base {
             self.restart_at(to);
         } else {
@@ -89,10 +91,13 @@ impl Progress {
         }
 
         // A run of done entries takes about 3 bytes, and a word of the bitmap 8.
+        // Keep the form that is shorter for the done entries. The runs for release 0.1.0 are left out.
         let is_bitmap_shorter = self.done_runs(0, MAX_WORDS).len() * 3 > self.words.len().min(MAX_WORDS) * 8;
         self.encode_parts(if is_bitmap_shorter { MAX_WORDS } else { 1 }, 0, max_bytes)
     }
 
+    /// Encodes up to `max_words` of the bitmap and `max_runs` runs, and then an extension within `max_bytes`
+    /// in total.
     fn encode_parts(&self, max_words: usize, max_runs: usize, max_bytes: usize) -> Vec<u8> {
         let is_clean = !self.is_active && self.delivered_end <= self.low_watermark();
         let words = self.words.len().min(max_words);
@@ -110,6 +115,7 @@ impl Progress {
             bytes.extend(count.to_be_bytes());
         }
 
+        // There is nothing for an extension to add.
         if is_clean && words == self.words.len() && self.attempts.is_empty() {
             return bytes;
         }
@@ -121,6 +127,8 @@ impl Progress {
         {
             let mut padded = [0; EXTENSION_BYTES_PER_RUN];
             padded[..part.len()].copy_from_slice(part);
+            // Disguise 12 bytes as a run: 8 in place of the offset, a length of 0, and 4 in place of the
+            // count.
             bytes.extend(&padded[..8]);
             bytes.extend(0_u32.to_be_bytes());
             bytes.extend(&padded[8..]);
@@ -176,6 +184,7 @@ impl Progress {
         for run in runs.chunks(RUN_BYTES) {
             let first = big_endian(&run[..8]);
             let length = big_endian(&run[8..12]);
+            // A run of length 0 carries 12 bytes of the extension, and covers no entry.
             if length == 0 {
                 extension.extend(&run[..8]);
                 extension.extend(&run[12..]);
@@ -195,6 +204,7 @@ impl Progress {
         };
 
         progress.delivered_end = progress.delivered_end.max(progress.low_watermark());
+        // The consumer did not release the partition, so it may have fetched more than it has stored.
         if was_active {
             progress.delivered_end = progress.delivered_end.saturating_add(MAX_SUSPECTS);
         }

@@ -86,6 +86,7 @@ impl RedisMember {
             .iter()
             .all(|partition| failed.contains(partition.number));
         match failed.last_error {
+            // Another program has deleted the stream or the group.
             Some(error) if error_code(&error) == Some("NOGROUP") => self.recreate_group().await,
             Some(error) if have_all_failed => Err(error),
             _ => Ok(()),
@@ -160,6 +161,7 @@ impl RedisMember {
                 }
             };
 
+            // Only a full page can have a successor.
             let last_of_full_page = entries.get(PAGE_ENTRIES - 1);
             page.cursors
                 .push((partition, last_of_full_page.map(|last| last.position.next())));
@@ -183,14 +185,18 @@ impl RedisMember {
         let was_claim_reply_lost = is_own && self.claiming.contains(&id);
         let partition = self.partition_mut(id.partition)?;
 
+        // An earlier `XCLAIM` took the entry, but its reply was lost. The attempts were inherited then.
         if was_claim_reply_lost {
             return Some(partition.attempts.tries(id.position));
         }
+        // This member has read the entry itself. If it lies after the last one received, the reply of that
+        // read was lost, and no handler has seen it.
         if is_own && !partition.attempts.is_taking_over() {
             let was_read_reply_lost = partition.last_received < Some(id.position);
             return was_read_reply_lost.then_some(0);
         }
 
+        // The entry comes from an earlier owner.
         Some(
             partition
                 .attempts
@@ -278,6 +284,7 @@ impl RedisMember {
             };
 
             partition.unclaimed = cursor;
+            // `None` would mean that nothing is known yet. After a page, it is at least the lowest position.
             partition.last_received.get_or_insert_default();
             if cursor.is_none() {
                 partition.attempts.finish_takeover();

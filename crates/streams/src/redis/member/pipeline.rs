@@ -91,6 +91,7 @@ impl RedisMember {
 
         let command_count: usize = chunks.iter().map(|chunk| chunk.purposes.len()).sum();
         match failures.last_error {
+            // Another program has deleted the stream or the group.
             Some(error) if error_code(&error) == Some("NOGROUP") => self.recreate_group().await,
             Some(error) if failures.count == command_count || failures.has_unstored_retry => Err(error),
             // On a cluster, the other partitions continue.
@@ -154,6 +155,7 @@ impl RedisMember {
             .chunk_by(|one, next| one.partition == next.partition)
             .enumerate()
         {
+            // The acknowledgements of the partitions are dealt out to the chunks in turn.
             chunks[index % count].push(&self.ack_command(ids), Purpose::Ack(ids.to_vec()));
         }
 
@@ -177,6 +179,7 @@ impl RedisMember {
             let purpose = Purpose::Read {
                 partition: read.partition,
             };
+            // The reads are spread evenly over the chunks, in order.
             chunks[index * count / reads.len()].push(&self.read_command(read), purpose);
         }
 
@@ -295,9 +298,11 @@ impl RedisMember {
         match purpose {
             Purpose::Ack(ids) => self.response.unsettled.extend(ids),
             Purpose::CountRetry => failures.has_unstored_retry = true,
-            // A full server still counts deliveries. If retries waited for memory, none would be freed.
+            // A server that is out of memory refuses the attempts, but still counts deliveries. Retries go
+            // on, because only handled entries free memory.
             Purpose::SaveAttempts { .. } if error.as_ref().is_some_and(is_full) => {}
-            // Attempts other than those of retries go with the next exchange.
+            // Retries must not start without their stored attempts. Other attempts can wait for the next
+            // exchange.
             Purpose::SaveAttempts { .. } => failures.has_unstored_retry |= !request.again.is_empty(),
             Purpose::DeleteAttempts => {}
             // The server may have delivered entries in a reply that was lost.

@@ -45,7 +45,7 @@ impl JournalFile {
         self.compaction_threshold = bytes;
     }
 
-    /// Replaces the journal by a snapshot of the market, which has to be the one that the journal gives.
+    /// Replaces the journal by a snapshot of `market`, which must be the result of replaying this journal.
     /// Blocks the thread.
     ///
     /// # Errors
@@ -53,6 +53,7 @@ impl JournalFile {
     /// [`Unavailable`](ErrorKind::Unavailable) if the new file cannot be written. The journal is unchanged
     /// then, and can still be used.
     pub fn compact(&mut self, market: &Market) -> Result<()> {
+        // `snapshot` returns the function that writes the file, which is called at once.
         let snapshot = self.snapshot(market)()?;
         self.replace(snapshot)
     }
@@ -79,6 +80,7 @@ impl JournalFile {
 
         move || {
             let write_error = |error| io_error("compact", ErrorKind::Unavailable, &path, error);
+            // The state begins with the header of the journal, which is written outside of the frames.
             let (header, body) = state.split_at(header_len);
             let file = write(&path, header, body, &cancel_reasons).map_err(write_error)?;
             let len = file.metadata().map_err(write_error)?.len();
@@ -100,6 +102,7 @@ impl JournalFile {
     /// [`Unavailable`](ErrorKind::Unavailable) if the disk fails. The journal is unchanged then.
     pub(crate) fn replace(&mut self, mut new: Snapshot) -> Result<()> {
         let write_error = |error| io_error("compact", ErrorKind::Unavailable, &self.path, error);
+        // Copy the records that were appended since the snapshot was taken.
         let mut offset = new.old_len;
 
         let mut chunk = vec![0; CHUNK_LEN as usize];
@@ -115,8 +118,8 @@ impl JournalFile {
         new.file.sync_data().map_err(write_error)?;
         fs::rename(&new.path, &self.path).map_err(write_error)?;
 
-        // The next record is written once the new name is on disk. Until then, the old file has everything,
-        // too.
+        // `write_frame` syncs the directory before the next record. If a crash undoes the rename before that,
+        // the old file still has everything.
         self.is_renamed = true;
         self.len = new.len + self.len - new.old_len;
         self.snapshot_len = new.state_len;
