@@ -1,4 +1,8 @@
 //! The command line flags, and the rules for their combinations.
+//!
+//! The *store* (`--backend`) holds the cache's *entries*, and the *database* (`--db`) holds the *rows*. The
+//! *filter* is asked before both, to answer reads of absent keys. Its *plan* is its size and its number of
+//! *positions*, the bits that it sets for each key.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -122,6 +126,7 @@ impl crate::Args {
         }
 
         self.rows.size.check(MIN_PAYLOAD)?;
+        // Only to refuse a size that no filter can have.
         self.plan(self.planned())?;
 
         if self.filter.hash == HashName::Sip && self.filter_is_kept() {
@@ -247,6 +252,7 @@ impl crate::Args {
         !self.backend.is_memory() || self.filter.filter == FilterName::Hosted
     }
 
+    /// Whether the filter is stored outside this process, in a directory or on a server.
     fn filter_is_kept(&self) -> bool {
         self.filter.folder.is_some() || self.filter.filter == FilterName::Hosted
     }

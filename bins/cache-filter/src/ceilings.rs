@@ -1,4 +1,5 @@
-//! Measures the ceiling of each part alone, in a loop with the settings of the run.
+//! The filter and the database as parts that are measured alone. The throughput of each is a *ceiling*, with
+//! which the report compares the run.
 
 use std::{hint::black_box, sync::Arc};
 
@@ -17,6 +18,7 @@ pub(crate) struct Queries {
     pub(crate) filter: Arc<dyn DynMembership>,
     pub(crate) hasher: AnyHasher,
     pub(crate) keys: Keys,
+    /// The share of the queries that are for existing rows.
     pub(crate) present: f64,
     pub(crate) batch: usize,
 }
@@ -41,6 +43,7 @@ impl Part for Queries {
 
         if self.batch == 1 {
             let hash = hash();
+            // `look` answers without waiting, or returns `None` if the answer needs a round trip.
             return match black_box(self.filter.look(hash)) {
                 Some(_) => true,
                 None => self.filter.check(&[hash]).await.is_ok(),

@@ -1,4 +1,7 @@
 //! Checks after the run that the filter knows every row of the database, and that the cache finds them.
+//!
+//! The filter *denies* a key if it answers that the key is absent, which must never happen for an existing
+//! row. The filter is asked for all rows, and a sample of them is read through the cache.
 
 use bench::{Invariant, format::grouped};
 use binkit::wait_on;
@@ -124,6 +127,7 @@ impl<T: Store<u64, Bytes>> RunState<T> {
             }
         }
 
+        // A database on a server is reused by later runs, which expect only the initial rows.
         self.cache
             .source()
             .inner
@@ -133,7 +137,8 @@ impl<T: Store<u64, Bytes>> RunState<T> {
         Ok(())
     }
 
-    /// Queries the filter for every row of the database.
+    /// Asks the filter for every row of the database. Returns the number of rows and of denied ones; `None`
+    /// without a filter.
     async fn scan(&self) -> Result<Option<(u64, u64)>> {
         let Some(filter) = &self.filter else {
             return Ok(None);

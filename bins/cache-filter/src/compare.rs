@@ -23,11 +23,16 @@ const BATCH: usize = 1_024;
 /// A row of the table.
 struct Row {
     kind: Kind,
+    /// The memory of the filter in bytes.
     size: usize,
+    /// The false positives among the absent keys.
     observed: Observed,
+    /// The false-positive rate that theory predicts.
     theory: f64,
+    /// The number of present keys that the filter reported as absent, which must be 0.
     denied: u64,
     build: Duration,
+    /// Nanoseconds per query: of a present key, of an absent key, and of an absent key in a batch.
     hit_ns: f64,
     miss_ns: f64,
     batched_ns: f64,
@@ -106,6 +111,7 @@ fn measure(kind: Kind, plan: Plan, present: &[u64], absent: &[u64]) -> filters::
         typical(&clock, &hashes[..hashes.len().min(MAX_TIMED)], part)
     };
 
+    // Queries in batches. Returns the number of positive answers, and the nanoseconds per key.
     let found = |hashes: &[u64]| {
         let mut found = Vec::with_capacity(BATCH);
         let mut count = 0;
@@ -144,8 +150,8 @@ fn measure(kind: Kind, plan: Plan, present: &[u64], absent: &[u64]) -> filters::
     })
 }
 
-/// The nanoseconds for each of `hashes`: the median over several parts, since other processes slow down some
-/// of them.
+/// Calls `part` on up to 64 chunks of `hashes`, and returns the median of their nanoseconds per hash. Other
+/// processes slow down some of the chunks, which would distort a mean.
 fn typical(clock: &PreciseClock, hashes: &[u64], mut part: impl FnMut(&[u64])) -> f64 {
     const PARTS: usize = 64;
 

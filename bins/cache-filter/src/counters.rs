@@ -1,4 +1,7 @@
-//! Counts the requests, the answers, and the deviations from the expected answers.
+//! Counts the reads, the answers of the filter, and the deviations from the expected results.
+//!
+//! The filter *denies* a key if it answers that the key is absent. For an existing row, that is a false
+//! negative. An absent key that is not denied is a false positive.
 
 use std::sync::{
     Arc,
@@ -59,7 +62,7 @@ counts! {
     denied,
     /// Reads of existing rows that the filter denied.
     denied_present,
-    /// Reads of absent keys that the filter answered.
+    /// Reads of absent keys for which the filter gave any answer, rather than an error.
     answered_absent,
     /// Reads of absent keys that the filter did not deny.
     passed_absent,
@@ -100,7 +103,7 @@ fn increment(count: &AtomicU64) {
 }
 
 impl WorkerCounters {
-    /// Counts a completed read.
+    /// Counts a completed read. `answer` is that of the filter; `None` if there is none, or if it failed.
     pub(crate) fn read(
         &self,
         key: u64,

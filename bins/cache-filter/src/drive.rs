@@ -1,4 +1,8 @@
-//! Runs the benchmark: sets up a database, a store, a filter and a cache.
+//! Runs the benchmark: sets up a database with the rows, a store for the cache's entries, a filter of the
+//! existing keys, and the cache that uses all three.
+//!
+//! Before the run, each part is measured alone. Such a throughput is a *ceiling*, which the report compares
+//! with the run.
 
 use std::sync::Arc;
 
@@ -83,13 +87,14 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         },
     );
 
-    // This is necessary whether the run succeeded or not.
+    // Even after a failed run, a hosted filter must be removed from its server, and a stored one closed.
     let ended = opened.map_or(Ok(()), |filter| runtime.block_on(filter.end()));
     let status = status?;
     ended.context("the filter cannot be saved")?;
     Ok(status)
 }
 
+/// Measures the filter alone, opens the store, and continues with `measure`.
 fn run(args: &Args, mut parts: Parts<'_>) -> anyhow::Result<ExitStatus> {
     if let Some((filter, _)) = &parts.filter {
         let filter = Arc::clone(&filter.inner);
@@ -136,6 +141,7 @@ fn run(args: &Args, mut parts: Parts<'_>) -> anyhow::Result<ExitStatus> {
     )
 )]
 async fn database(args: &Args, config: &Config) -> anyhow::Result<(Database, Vec<Ceiling>)> {
+    // One call of the database in `every` is timed.
     let (rows, every, ceilings) = match args.db {
         #[cfg(feature = "scylla")]
         Db::Scylla | Db::ScyllaCluster => {
@@ -174,7 +180,8 @@ async fn database(args: &Args, config: &Config) -> anyhow::Result<(Database, Vec
     ))
 }
 
-/// The space for inserted rows, including the warm-up.
+/// The number of distinct rows that the run can insert. It is four times the estimate, which leaves out the
+/// warm-up.
 fn insert_capacity(args: &Args) -> u64 {
     match args.expected_inserts() {
         0 => 0,
@@ -182,6 +189,8 @@ fn insert_capacity(args: &Args) -> u64 {
     }
 }
 
+/// Builds the cache, starts the rebuilds, runs the workload, and writes the report. `extra_facts` is called
+/// after the run.
 fn measure<T: Store<u64, Bytes> + Clone>(
     args: &Args,
     parts: Parts<'_>,
@@ -297,7 +306,7 @@ async fn rebuild<T: Store<u64, Bytes>>(
 ) -> anyhow::Result<Rebuilt> {
     let filter = state.filter.as_ref().context("there is no filter")?;
 
-    // If more rows were inserted than planned, allow for a quarter more.
+    // Plan for the initial rows and a quarter more than were inserted, if that exceeds the first plan.
     let keys = settings
         .min_keys
         .max(state.keys.count() + state.inserts.begun() * 5 / 4);

@@ -1,4 +1,6 @@
-//! The filter in front of the cache, with its calls timed.
+//! Opens the filter in front of the cache, fills it with the keys of all rows, and times its calls.
+//!
+//! A filter is *local* (in memory, and optionally stored in a directory) or *hosted* on a Redis server.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,6 +23,7 @@ pub(crate) struct TimedFilter {
     /// Whether the filter answers without a round trip.
     is_local: bool,
     pub(crate) queries: Stage,
+    /// The times of the calls that add the keys of new rows.
     announces: Stage,
 }
 
@@ -42,6 +45,7 @@ impl TimedFilter {
         inner: Arc<dyn filters::DynMembership>,
         hosted: Option<Arc<HostedBloom>>,
     ) -> Result<Self, BoxError> {
+        // Only a filter in memory answers `look`, whatever the hash.
         let is_local = inner.look(0).is_some();
         let every = cachekit::timed_every(is_local);
 
@@ -81,6 +85,7 @@ pub(crate) async fn open(
     let inner: Arc<dyn filters::DynMembership> = match args.filter.filter {
         FilterName::None => return Ok(None),
         FilterName::Local(kind) => {
+            // Room for the keys that are added after the filter is built.
             let late = args.expected_inserts().max(64);
             let builder = Local::builder()
                 .kind(kind)
@@ -127,6 +132,7 @@ async fn fill(
     filter: &dyn filters::DynMembership,
 ) -> anyhow::Result<InitialFilter> {
     let state = filter.state().await?;
+    // The epoch is 0 until the filter is first built.
     if args.filter.folder.is_some() && state.epoch > 0 {
         return Ok(InitialFilter::Found { keys: state.len });
     }
@@ -169,11 +175,13 @@ impl Scan for LossyScan {
             let before = hashes.len();
             while self.scan.next(hashes).await? {
                 if self.share > 0.0 {
+                    // The draw depends only on the seed and the hash, so each scan omits the same keys.
                     let kept = |hash: &u64| Rng::new(self.seed ^ 0x6c6f_7365, *hash).unit() >= self.share;
                     let new: Vec<u64> = hashes.drain(before..).filter(kept).collect();
                     hashes.extend(new);
                 }
 
+                // If the whole batch was omitted, read the next one.
                 if hashes.len() > before {
                     return Ok(true);
                 }

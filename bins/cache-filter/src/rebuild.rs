@@ -53,6 +53,7 @@ impl Rebuilds {
     {
         let rebuilds = Arc::clone(self);
         let task = runtime.spawn(async move {
+            // The timeout is the pause between two rebuilds; a notification ends the loop.
             while timeout(interval, rebuilds.stop.notified()).await.is_err() {
                 let clock = PreciseClock::new();
                 let memory = MemoryWatch::watch();

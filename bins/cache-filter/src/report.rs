@@ -1,4 +1,7 @@
 //! The facts of the report about the filter and the cache.
+//!
+//! The filter *denies* a key if it answers that the key is absent, which saves the reads of the store and of
+//! the database. An absent key that it does not deny is a false positive.
 
 use bench::{
     ClassReport, Fact, Latency, Report,
@@ -26,6 +29,7 @@ pub(crate) struct FilterFacts {
     /// The state at the end of the run.
     pub(crate) state: Option<State>,
     pub(crate) name: FilterName,
+    /// The number of bits or counters that the filter sets for each key.
     pub(crate) positions: u32,
 }
 
@@ -38,8 +42,10 @@ impl FilterFacts {
     }
 }
 
-/// The theoretical rate of a table with this many bytes, for the kinds that are filled key by key.
+/// The theoretical false-positive rate of a filter of `bytes` with `keys` keys. `None` for the kinds that are
+/// built from all keys at once.
 pub(crate) fn theory(name: FilterName, bytes: u64, keys: u64, positions: u32) -> Option<f64> {
+    /// The size of a block in bytes.
     const BLOCK: u64 = 64;
 
     match name {
@@ -137,7 +143,7 @@ pub(crate) fn add<T: Store<u64, Bytes>>(
     report.facts.extend(measured.stages);
 }
 
-/// Formats `0.819 % (95 %: 0.813 to 0.825 %) of 9,000,000 absent keys; theory 0.819 %`.
+/// Formats a measured false-positive rate with its counts, its 95 % interval, and the theoretical rate.
 pub(crate) fn observed(observed: Observed, theory: Option<f64>) -> String {
     let (low, high) = observed.interval();
     let theory = theory.map_or_else(String::new, |theory| format!("; theory {}", percent(theory)));
@@ -205,6 +211,10 @@ fn keys(state: &State, initial: Option<&InitialFilter>) -> String {
 }
 
 /// The share of absent keys from which the filter is worth its query, based on the measurements of this run.
+///
+/// Every read pays for a `query`. Each denied read saves the `cost` of an absent key in the store and the
+/// database. So the filter pays off if `share * (1 - false-positive rate) * cost` exceeds `query`. All times
+/// are in nanoseconds.
 fn break_even(batch: usize, measured: &Snapshot, total: &Totals, report: &Report) -> Option<Fact> {
     /// The fewest operations for a meaningful mean.
     const MIN_SAMPLES: u64 = 30;
@@ -222,9 +232,11 @@ fn break_even(batch: usize, measured: &Snapshot, total: &Totals, report: &Report
             .map(typical)
     };
 
+    // Each measured time includes one reading of the clock, which is subtracted.
     let clock = report.harness.clock_ns;
     let query = measured.query.map(|mean| (mean - clock).max(0.1));
 
+    // Use the reads of absent keys that were not denied, or else the sum of the stages of a miss.
     let cost = match class.and_then(timed) {
         Some(mean) => (mean - clock - query.unwrap_or_default()).max(1.0),
         // Each of the four stages of a miss includes a reading of the clock.
@@ -260,7 +272,8 @@ fn break_even(batch: usize, measured: &Snapshot, total: &Totals, report: &Report
     Some(Fact::new("break-even", value))
 }
 
-/// The mean without the slowest 1 %, which other processes cause.
+/// The mean in nanoseconds without the slowest 1 %, which other processes cause. Each quantile is weighted by
+/// its distance from the previous one.
 fn typical(latency: &Latency) -> f64 {
     let mut sum = 0.0;
     let mut from = 0.0;

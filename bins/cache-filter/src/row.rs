@@ -1,4 +1,5 @@
-//! The keys and the values of rows.
+//! The keys and the values of rows. Keys lie in three ranges: initial rows from 0, rows that the run inserts
+//! from `INSERTED`, and keys without a row from `ABSENT`.
 
 use bytes::Bytes;
 

@@ -1,4 +1,5 @@
-//! The size of the filter, given by bits, rate or memory.
+//! Turns the flags for the size of the filter (bits, false-positive rate or memory) into a `Plan`: the number
+//! of keys, the bits for each, and the *positions* that a key sets, one for each hash function.
 
 use bench::format::{grouped, parse_count};
 use filters::{Kind, MAX_BITS, Plan};
@@ -99,6 +100,8 @@ impl Args {
         self.rows.items + self.expected_inserts()
     }
 
+    /// An estimate of the rows that the run inserts: 5 % above the mean, and at least 1,000 if it writes at
+    /// all.
     pub(crate) fn expected_inserts(&self) -> u64 {
         if self.rows.writes <= 0.0 {
             return 0;
@@ -115,6 +118,7 @@ impl Args {
     }
 }
 
+/// The bits per key of a filter of `bytes` for `items` keys.
 fn in_bits(bytes: u64, items: u64) -> Result<f64, String> {
     let bits = bytes as f64 * 8.0 / items as f64;
     if bits > MAX_BITS {
@@ -126,11 +130,11 @@ fn in_bits(bytes: u64, items: u64) -> Result<f64, String> {
         ));
     }
 
-    // A table consists of whole words. Subtract half a bit, so that rounding does not add another word.
+    // A table consists of whole 64-bit words. Subtract half a bit, so that rounding does not add another.
     Ok(((bytes / 8 * 64) as f64 - 0.5) / items as f64)
 }
 
-/// Parses sizes such as `95MB`, `64MiB` and `500k`.
+/// Parses sizes such as `95MB`, `64MiB` and `500kB`.
 pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {
     const UNITS: [(&str, u64); 7] = [
         ("GiB", 1 << 30),

@@ -33,7 +33,7 @@ pub(crate) struct RunState<T: Store<u64, Bytes>> {
     pub(crate) measured: parking_lot::Mutex<Snapshot>,
 }
 
-/// The inserted rows by number.
+/// The rows that the run inserts, numbered from 0. The key of a row is `INSERTED` plus its number.
 pub(crate) struct Inserts {
     begun: AtomicU64,
     /// The rows whose write has completed.

@@ -91,6 +91,7 @@ backends::impl_debug!(Table { items });
 pub(crate) struct TableScan {
     table: Arc<Table>,
     hasher: AnyHasher,
+    /// The next position: the initial rows come first, followed by one for each bit of `inserted`.
     next: u64,
 }
 
@@ -105,6 +106,7 @@ impl Scan for TableScan {
             let before = hashes.len();
 
             let end = table.items + table.inserted.end();
+            // Skip batches without rows, since an empty result ends the scan.
             while *next < end && hashes.len() == before {
                 let batch = *next..(*next + BATCH).min(end);
                 *next = batch.end;

@@ -1,4 +1,7 @@
 //! The workload: reads of existing rows and of absent keys, and inserts.
+//!
+//! Each read passes the filter first, which *denies* the key if it is certainly absent. `Trace` records for
+//! the current task what the filter answered and whether the store had an entry.
 
 use std::sync::Arc;
 
@@ -22,7 +25,8 @@ pub(crate) struct FilterWorkload<T: Store<u64, Bytes>>(pub(crate) Arc<RunState<T
 #[derive(Clone, Copy, Debug, Hash)]
 pub(crate) enum Request {
     Present(u64),
-    /// An inserted row, given by its position among them as a fraction of 2^64.
+    /// A row that the run has inserted, given by its position among those as a fraction of 2^64. Their number
+    /// is known only when the operation runs.
     Inserted(u64),
     Absent(u64),
     Insert,
@@ -89,13 +93,14 @@ const CLASSES: [Class; 9] = [
         kind: ClassKind::Success,
     },
 ];
-/// The number of classes in a run without inserts, and in a run with single keys.
+/// How many of `CLASSES` single operations can have: without inserts, and with them.
 const READS: usize = 5;
 const SINGLE: usize = 8;
 
 /// The class of absent keys that the filter did not deny.
 pub(crate) const NOT_DENIED_CLASS: &str = "in vain";
 
+// Indexes into `CLASSES`.
 const DENIED: u8 = 0;
 const HIT: u8 = 1;
 const MISS: u8 = 2;
@@ -284,7 +289,7 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
 
         let mut invariants = vec![total.none_denied(), total.none_wrong()];
         if !run.interrupted {
-            // Only one of the two counts includes dropped operations, so skip this after an interruption.
+            // An interruption drops operations that the cache has counted and the workers have not.
             invariants.push(total.adds_up(&measured.stats));
         }
 

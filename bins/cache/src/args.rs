@@ -1,4 +1,7 @@
 //! The command line flags, and the rules for their combinations.
+//!
+//! The *store* (`--backend`) holds the cache's *entries*. The *database* (`--db`) holds the *rows* of which
+//! they are copies.
 
 use std::{fmt, path::PathBuf, str::FromStr, time::Duration};
 

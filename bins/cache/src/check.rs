@@ -1,4 +1,7 @@
 //! Compares the entries of the store with the rows of the database after the run.
+//!
+//! Each write gives its row a higher version, and an absent row counts as version 0. An entry is *stale* if
+//! its version is below that of its row.
 
 use std::{sync::Arc, time::Duration};
 
@@ -95,10 +98,11 @@ impl FinalCheck {
     }
 }
 
-/// Waits until no operation is in progress, and then reads all keys of `written` and a sample of all `rows`:
-/// from the store alone, from the store `behind` it if it has copies of its own, and from the database.
-/// Entries may not be older than the version in `min_version`, even if other stale entries are excused;
-/// [`u64::MAX`] excuses none.
+/// Waits until no operation is in progress, and then compares entries and rows for all keys of `written` and
+/// a sample of all `rows`. If the store keeps local copies, the store `behind` it is compared as well.
+///
+/// `min_version` returns the version of a key's last acknowledged write. A stale entry that has at least this
+/// version is counted as `unacknowledged`, which is no failure. With [`u64::MAX`], every stale entry is one.
 pub(crate) async fn check<T: Store<u64, Value>>(
     cache: &Cache<u64, Value, Database, TimedStore<T>>,
     behind: Option<&Arc<dyn DynStore<u64, Value>>>,

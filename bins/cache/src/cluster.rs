@@ -5,14 +5,14 @@ use std::{path::Path, time::Duration};
 use anyhow::{Context, bail};
 use launcher::{RedisCluster, RedisServer, poll};
 
-/// Fewer masters cannot agree that one of them has failed.
+/// With fewer masters, the survivors are no majority that can declare one failed.
 const MASTERS: usize = 3;
 /// How long a master may be silent before it is replaced. This is longer than the delays on a busy machine.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a failover may take.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// Three masters on loopback, optionally with a replica each. They end with this value.
+/// Three masters on loopback, optionally with a replica each. Dropping this value stops them.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     nodes: RedisCluster,
@@ -100,7 +100,7 @@ impl Cluster {
         Ok(true)
     }
 
-    /// The next shard whose nodes both run.
+    /// The next shard in turn whose two nodes both run. An earlier failover may have swapped their roles.
     fn next_shard(&mut self) -> anyhow::Result<Option<Shard>> {
         for _ in 0..MASTERS {
             let first = self.next;

@@ -1,4 +1,8 @@
-//! Runs the benchmark: sets up a database, a store, and the cache between them.
+//! Runs the benchmark: sets up a database with the rows, a store for the cache's entries, and the cache that
+//! uses both.
+//!
+//! Before the run, each part is measured alone. Such a throughput is a *ceiling*, which the report compares
+//! with the run.
 
 use std::sync::{Arc, atomic::AtomicU64};
 
@@ -26,7 +30,7 @@ use crate::{
 /// A store with its servers.
 struct StoreSetup<T> {
     store: T,
-    /// The store behind `store`, if that has copies of its own.
+    /// For `--backend tiered`: the store on Redis, without the copies in memory.
     behind: Option<SharedStore>,
     private_servers: PrivateServers,
     ceilings: Vec<Ceiling>,
@@ -143,7 +147,7 @@ async fn database(args: &Args, config: &Config) -> anyhow::Result<(Database, Vec
     ))
 }
 
-/// The rows, every how many calls one is timed, and no ceiling.
+/// Returns the rows, the `n` such that one call in `n` is timed, and an empty list of ceilings.
 fn table_in_memory(args: &Args) -> (Rows, u64, Vec<Ceiling>) {
     let latency = args.faults.db_latency.unwrap_or_default();
     let table = Table::new(args.rows.rows, args.rows.size.payload, latency, args.run.seed);
@@ -155,6 +159,8 @@ fn table_in_memory(args: &Args) -> (Rows, u64, Vec<Ceiling>) {
     (Rows::Memory(table), timed_every(latency.is_zero()), Vec::new())
 }
 
+/// Starts the faults, builds the cache, runs the workload, and writes the report. `extra_facts` is called
+/// after the run.
 fn measure<T: Store<u64, Value> + Clone>(
     args: &Args,
     config: &Config,

@@ -91,6 +91,7 @@ impl Faults {
         let mut end = self.end.subscribe();
         let task = runtime.spawn(async move {
             let mut ticks = interval(STEP);
+            // The evictions that are owed; a fraction carries over to the next tick.
             let mut due = 0.0;
 
             let mut index = 0;
@@ -104,6 +105,7 @@ impl Faults {
                 while due >= 1.0 {
                     due -= 1.0;
                     index += 1;
+                    // The constant, "evic" in ASCII, separates these draws from others with the same seed.
                     let key = keys.choose(&mut Rng::new(seed ^ 0x6576_6963, index));
 
                     // A store that is down has nothing to lose.

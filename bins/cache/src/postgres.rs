@@ -42,7 +42,8 @@ impl PostgresRows {
         let postgres = Postgres::connect(&config).await?;
         let table = format!("\"{}\"", servers::run_name("cache"));
 
-        // The table is still missing, but this creates the function that sets versions.
+        // This call fails, since the table is still missing. It is made for its side effect: it creates the
+        // SQL function that sets the versions of rows.
         let _ = PostgresSource::<u64, Columns>::open(postgres.clone(), &table, "key").await;
         let run = async |sql: &str, values: &[Argument<'_>]| postgres.query("fill", sql, values).await;
         run(
@@ -51,7 +52,7 @@ impl PostgresRows {
         )
         .await?;
 
-        // The same bytes as `Value::new` has for the first write.
+        // The same bytes as `Value::new` with sequence 0: the key, the sequence, and `$2` filler bytes.
         let fill = format!(
             "INSERT INTO {table} SELECT key, int8send(key) || int8send(0)
                 || decode(repeat(lpad(to_hex(key * 31 & 255), 2, '0'), $2), 'hex')
@@ -62,6 +63,7 @@ impl PostgresRows {
         let filler = i32::try_from(args.rows.size.payload.saturating_sub(MIN_PAYLOAD)).unwrap_or(i32::MAX);
         run(&fill, &[(&rows, Type::INT8), (&filler, Type::INT4)]).await?;
 
+        // Adds the column `row_version` and what maintains it.
         for statement in PostgresSource::<u64, Columns>::versions("patterns", &table).split_inclusive(";\n") {
             run(statement, &[]).await?;
         }
@@ -103,6 +105,7 @@ impl PostgresRows {
         Ok((floor.version().get() + 1, floor))
     }
 
+    /// The current row of each key, in the order of `keys`.
     pub(crate) async fn latest_rows(&self, keys: &[u64]) -> Result<Vec<Row<Value>>> {
         let sql = format!(
             "SELECT t.row_version, t.bytes FROM unnest($1) WITH ORDINALITY u (key, position)
@@ -131,7 +134,7 @@ impl PostgresRows {
         rows.iter().map(row).collect()
     }
 
-    /// Measures bare selects, of which an operation on `batch` keys takes as many.
+    /// Measures the throughput of bare selects, where `batch` of them count as one operation.
     pub(crate) fn ceiling(&self, config: &Config, keys: &Keys, batch: usize) -> anyhow::Result<Ceiling> {
         let select = format!("SELECT bytes FROM {} WHERE key = $1", self.table);
         let selects = Selects {

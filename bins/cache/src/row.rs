@@ -1,4 +1,11 @@
-//! The values of rows: each contains its key, the write that it came from, and its version.
+//! The values of rows, which can be checked for damage and for their key.
+//!
+//! ```text
+//! key (u64, big-endian) | sequence (u64, big-endian) | one filler byte, repeated up to the payload size
+//! ```
+//!
+//! The *sequence* is a number that identifies the write, and the filler is computed from it and the key. The
+//! *version* is assigned by the database, and is kept beside these bytes.
 
 use std::sync::{
     Arc,
@@ -11,7 +18,7 @@ pub(crate) const MIN_PAYLOAD: usize = 16;
 /// A value in the cache: the bytes of a row, and the version that the database assigned to it.
 #[derive(Clone, Debug)]
 pub(crate) struct Value {
-    /// The position of the write among those of the row; zero before the row is written.
+    /// Grows with each write of the row; zero in a value that is yet to be written.
     pub(crate) version: u64,
     /// An `Arc` has its reference count beside the bytes, so a hit touches one allocation.
     pub(crate) bytes: Arc<[u8]>,
@@ -84,7 +91,7 @@ impl Value {
         };
 
         let filler = filler(key, sequence);
-        // Without an early end, the compiler compares many bytes at a time.
+        // Unlike `all`, a fold never stops early, so the compiler can vectorize it.
         let damaged = self.bytes[MIN_PAYLOAD..]
             .iter()
             .fold(0, |damaged, byte| damaged | (byte ^ filler));

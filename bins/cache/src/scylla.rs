@@ -58,7 +58,8 @@ impl CqlRows {
     ) -> std::result::Result<(u64, Floor), SourceError> {
         let bytes = value.map(|value| Bytes::from_owner(Arc::clone(&value.bytes)));
         let floor = self.rows.store(&key, bytes.as_ref()).await?;
-        // Timestamps are unique, so the floor is just below the timestamp of the write.
+        // The version of a row is the timestamp of its write. The floor (the version up to which loads are
+        // outdated) is just below it, since timestamps are unique.
         Ok((floor.version().get() + 1, floor))
     }
 
@@ -68,6 +69,7 @@ impl CqlRows {
         let mut loads = JoinSet::new();
 
         let mut keys = keys.iter().copied().enumerate();
+        // Keep up to `IN_FLIGHT` loads running: top them up, then wait for one.
         loop {
             for (index, key) in keys.by_ref().take(IN_FLIGHT - loads.len()) {
                 let all = Arc::clone(&self.all);

@@ -1,4 +1,7 @@
-//! The servers that store entries: connections, memory, and private servers.
+//! The Redis servers that store the cache's entries: starts them if the flags ask for it, connects to them,
+//! and reports their memory.
+//!
+//! A *private* server is one that this run has started. Only those are killed or frozen.
 
 use std::{
     path::{Path, PathBuf},
@@ -42,7 +45,7 @@ pub(crate) struct PrivateServers {
 /// A store on a server.
 pub(crate) struct ServerStore {
     pub(crate) store: SharedStore,
-    /// The store behind `store`, if that has copies of its own.
+    /// For `--backend tiered`: a second connection to the store on Redis, without the copies in memory.
     pub(crate) behind: Option<SharedStore>,
     /// The local copies, for their statistics.
     pub(crate) copies: Option<Arc<TieredStore>>,

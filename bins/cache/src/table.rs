@@ -1,4 +1,8 @@
-//! The database in memory: a version counter for each row.
+//! The database in memory: a version counter for each row, with simulated latency and an optional replica
+//! that lags.
+//!
+//! The replica stores no rows. Its version of a row is the current one, minus the number of the row's writes
+//! within the lag. The hexadecimal constants that are mixed into seeds only separate the random sequences.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -30,14 +34,16 @@ struct LaggingReplica {
     share: f64,
     delay: Duration,
     seed: u64,
+    /// The number of all loads so far, which seeds the next draw.
     loads: AtomicU64,
+    /// The number of loads that the replica answered.
     lagging: AtomicU64,
     clock: PreciseClock,
-    /// The recent write times of each row, which determine how many versions the replica is behind.
+    /// The recent write times of each row, in `SHARDS` maps that are locked separately.
     written: Box<[Mutex<WriteTimes>]>,
 }
 
-/// By key, in nanoseconds.
+/// For each key, the times of the writes that the replica may not have yet: in nanoseconds, oldest first.
 type WriteTimes = HashMap<u64, VecDeque<u64>>;
 
 /// The initial version of every row.
@@ -112,7 +118,8 @@ impl Table {
         self.row(key, |row| row.load(Ordering::Acquire))
     }
 
-    /// Increments the version of the row, and returns the new one.
+    /// Increments the version of the row. Returns the new version, and the floor just below it: loads that
+    /// have returned a version up to the floor are outdated.
     pub(crate) async fn store(&self, key: u64) -> Result<(u64, Floor)> {
         self.network_delay().await;
 
@@ -125,6 +132,7 @@ impl Table {
             ));
         };
 
+        // Both arms return the previous version.
         let version = 1 + match &self.lag {
             Some(lag) => lag.write(key, row),
             None => row.fetch_add(1, Ordering::AcqRel),

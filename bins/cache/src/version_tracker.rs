@@ -1,4 +1,7 @@
 //! Records the confirmed version of each key, and checks every read against it.
+//!
+//! A write is *confirmed* once it has completed and its entry is invalidated. A read that begins later must
+//! return that version or a higher one. Existing rows begin at version 1, and 0 stands for an absent row.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -7,7 +10,7 @@ use cachekit::Bits;
 
 use crate::row::Value;
 
-/// The limit for the memory of the checks, at eight bytes and a bit for each row.
+/// The most rows of a run. It bounds the memory of the checks, which take eight bytes and a bit per row.
 pub(crate) const MAX_ROWS: u64 = 200_000_000;
 
 /// The highest version of each row whose write has completed.

@@ -1,4 +1,8 @@
-//! The workload: single reads and writes through the cache, or batches of reads.
+//! The workload: reads and writes through the cache, singly or in batches.
+//!
+//! Each read first notes `min_version`, the version of the row's last confirmed write, and is *stale* if it
+//! returns a lower one. After the run, a final check looks for stale entries in the store. Staleness fails
+//! the run only if the protocol and the injected faults do not permit it; see `missing_guarantees`.
 
 use std::{
     cell::Cell,
@@ -31,6 +35,7 @@ tokio::task_local! {
     static HIT: Cell<bool>;
 }
 
+/// Marks the read that runs in this task as a hit. The store calls it when it finds an entry.
 pub(crate) fn record_hit() {
     // A background refresh belongs to no operation.
     let _ = HIT.try_with(|hit| hit.set(true));
@@ -42,7 +47,7 @@ pub(crate) struct CacheWorkload<T: Store<u64, Value>>(pub(crate) Arc<RunState<T>
 /// The state of a run, which the report also uses.
 pub(crate) struct RunState<T: Store<u64, Value>> {
     pub(crate) cache: Cache<u64, Value, Database, TimedStore<T>>,
-    /// The store behind the cache's store, if that has copies of its own.
+    /// For `--backend tiered`: the store on Redis, without the copies in memory.
     pub(crate) behind: Option<Arc<dyn DynStore<u64, Value>>>,
     pub(crate) keys: Keys,
     /// The composition of the operations.
@@ -51,7 +56,7 @@ pub(crate) struct RunState<T: Store<u64, Value>> {
     pub(crate) faults: Faults,
     /// Whether the run uses no server that could fail.
     pub(crate) in_memory: bool,
-    /// Whether the run uses a private server, which only the run itself can fail over.
+    /// Whether the run has started the server itself, so that it knows of every failover.
     pub(crate) has_private_server: bool,
     /// Whether replicas replace their masters during the run, so that only acknowledged writes are confirmed.
     pub(crate) fails_over: bool,
@@ -83,7 +88,10 @@ pub(crate) enum Output {
     },
 }
 
-/// The outcomes of an operation: in memory, with a server, and in batches.
+/// The outcomes of an operation. A run uses a prefix of them; see `IN_MEMORY` and `SINGLE`.
+///
+/// With "written", the row is in the database, but its invalidation is queued for a retry, has fewer
+/// acknowledgements than requested ("under"), or is lost.
 const CLASSES: [Class; 9] = [
     Class {
         name: "hit",
@@ -122,10 +130,11 @@ const CLASSES: [Class; 9] = [
         kind: ClassKind::Success,
     },
 ];
-/// The number of classes in memory, and for single operations.
+/// How many of `CLASSES` single operations can have: in memory, and with a server.
 const IN_MEMORY: usize = 5;
 const SINGLE: usize = 8;
 
+// Indexes into `CLASSES`.
 const HIT_CLASS: u8 = 0;
 const MISS: u8 = 1;
 const WRITE: u8 = 2;
@@ -156,6 +165,7 @@ impl<T: Store<u64, Value>> RunState<T> {
         self.versions.begin_write(key);
 
         let written = self.cache.write(&key, value).await;
+        // A write is confirmed if no later read may return an older version.
         let is_confirmed = match &written {
             Ok(_) => true,
             // A failover may undo this invalidation.
@@ -185,8 +195,8 @@ impl<T: Store<u64, Value>> RunState<T> {
     /// Everything that permits stale entries in this run, in words.
     pub(crate) fn missing_guarantees(&self) -> Vec<String> {
         let stats = self.cache.stats();
-        // A server that did not fail did not fail over either. A private server is empty after a restart, and
-        // its failovers are known.
+        // The risk of a failover counts only if one may have happened. For a private server, that is known; a
+        // restart does no harm, since it leaves the server empty. For another server, any error may be one.
         let failed = if self.has_private_server {
             self.faults.failed_over()
         } else {
@@ -205,6 +215,7 @@ impl<T: Store<u64, Value>> RunState<T> {
         gaps.chain(lost).chain(dropped).collect()
     }
 
+    /// Ends all faults, and compares the entries of the store with the rows of the database.
     fn check(&self) -> FinalCheck {
         self.faults.end();
         self.cache.store().recover();
@@ -218,6 +229,7 @@ impl<T: Store<u64, Value>> RunState<T> {
             }
 
             let rows = self.keys.count();
+            // After failovers, an entry may lack unconfirmed writes. Otherwise, no stale entry is excused.
             let min_version = |key| {
                 if self.fails_over {
                     self.versions.min_version(key)

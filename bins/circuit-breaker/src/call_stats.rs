@@ -1,6 +1,7 @@
 //! Records what callers saw, and checks whether the circuit kept its guarantees.
 //!
-//! The script is divided into [`INTERVALS`] of equal length. An *epoch* of the circuit lasts from one change
+//! The *script* is 100 simulated seconds in which the called service goes through phases of health and
+//! outage. It is divided into [`INTERVALS`] of equal length. An *epoch* of the circuit lasts from one change
 //! of its state to the next; a *probe* is a call that tests whether an outage is over.
 
 use std::{
@@ -31,7 +32,7 @@ pub(crate) enum CallOutcome {
     RejectedGood,
 }
 
-/// A caller that waits for this many microseconds or more has waited too long.
+/// A call that takes longer than this many microseconds is late.
 const LATE_MICROS: u64 = 200_000;
 
 impl CallOutcome {
@@ -99,7 +100,8 @@ pub(crate) struct CallStats {
     pub(crate) rules: RuleArgs,
 }
 
-/// Concurrent probes, by epoch: a new epoch begins when a lease is over.
+/// Counts the probes in flight. They are counted by epoch, since the circuit begins a new epoch and admits
+/// new probes when earlier ones have not returned within their lease.
 #[derive(Debug, Default)]
 pub(crate) struct Probes(Mutex<ProbeCounts>);
 
@@ -133,6 +135,7 @@ impl Probes {
     }
 }
 
+/// An empty histogram for waiting times in microseconds.
 fn waits() -> Option<Histogram<u64>> {
     const MINUTE: u64 = 60_000_000;
     Histogram::new_with_bounds(1, MINUTE, 2).ok()
@@ -168,7 +171,7 @@ impl CallStats {
         }
     }
 
-    /// Records a call at `now`.
+    /// Records a call at `now`, in microseconds of the script.
     pub(crate) fn count(&self, caller: usize, now: u64, outcome: CallOutcome, response: Response) {
         let mut shard = self.shards[caller % self.shards.len()].lock();
         if let Some(waits_without_circuit) = &mut shard.waits_without_circuit {
@@ -179,7 +182,7 @@ impl CallStats {
         let interval = &mut shard.intervals[index.min(INTERVALS - 1)];
         interval.counts[outcome as usize] += 1;
 
-        // The time for a rejection is negligible.
+        // A rejection takes no time to speak of, so it counts as the smallest value of the histogram.
         let waited = if matches!(outcome, CallOutcome::RejectedBad | CallOutcome::RejectedGood) {
             1
         } else {
@@ -195,12 +198,14 @@ impl CallStats {
         }
     }
 
-    /// Notes the first call of a caller that went through in this epoch.
+    /// Notes that a call went through in this epoch, and collects the new events of the circuit. Each caller
+    /// calls it once for each epoch.
     pub(crate) fn record_epoch(&self, epoch: u64, breaker: &CircuitBreaker<Timeline>) {
         self.epochs.lock().insert(epoch);
         self.collect(breaker);
     }
 
+    /// Copies the events of the circuit that are not in `events` yet.
     fn collect(&self, breaker: &CircuitBreaker<Timeline>) {
         let mut events = self.events.lock();
         let last = events.last().map_or(0, |event| event.number);
@@ -299,6 +304,7 @@ impl CallStats {
         let reported: u64 = self.shards.iter().map(|shard| shard.lock().reported).sum();
 
         let stats = breaker.stats();
+        // A late result is one that came after the circuit had changed its state.
         let ended = stats.successes + stats.failures + stats.late;
         let expected_ended = if breaker.mode() == Mode::Disabled {
             0

@@ -1,5 +1,14 @@
-//! Processes that share a circuit: measures how soon all of them know of an outage, and how many calls probe
-//! for its end.
+//! `--fleet`: simulated processes that share a circuit through a store. Measures how soon all of them know of
+//! an outage, and how many calls probe for its end.
+//!
+//! The circuit opens for all once `--agree` processes have seen the outage. The run has these steps:
+//!
+//! 1. One process fewer than that is cut off from the dependency. No other circuit may open.
+//! 2. `--agree` processes are cut off. The time until the other circuits open is measured.
+//! 3. All are cut off. At most one probe may be in flight in the whole fleet.
+//! 4. The outage ends. The time until all circuits are closed is measured.
+//!
+//! Steps 2 to 4 are repeated `--outages` times.
 
 use std::{
     sync::{
@@ -121,6 +130,7 @@ async fn start_processes(
             Arc::new(RedisStore::new(Redis::connect(&config).await?, &name)?)
         };
 
+        // Each process opens its own circuit after 5 failures in a row.
         let breaker = CircuitBreaker::new(5, OPEN_FOR);
         let member = FleetMember::join(&breaker, store, "dependency", rules);
         let calling = breaker.clone();
@@ -239,6 +249,7 @@ impl Process {
 /// The time until each other process was informed, after the last of the first `agree` processes had detected
 /// the outage.
 fn delays(processes: &mut [Process], agree: usize) -> Vec<Duration> {
+    // When a circuit opened, and whether the fleet has opened it rather than its own failures.
     let opened = |process: &mut Process| {
         let events = process.new_events();
         let opened = events.iter().find(|event| event.to == State::Open);

@@ -1,4 +1,7 @@
-//! The facts about the circuit in the report, and its timeline. Times of the script are in microseconds.
+//! The facts about the circuit in the report, and its timeline.
+//!
+//! The *script* is 100 simulated seconds in which the called service goes through *phases* of health and
+//! outage. Its times are in microseconds. An `Event` is a change of the circuit's state.
 
 use std::time::Duration;
 
@@ -184,7 +187,8 @@ fn time_to_first(events: &[Event], from: u64, to: u64, is: impl Fn(&Event) -> bo
         .map(|at| Duration::from_micros(at - from))
 }
 
-/// The time from `from` until all calls went through again, without another opening.
+/// The time from `from`, the end of an outage, until the circuit admitted all calls again after its last
+/// opening before `to`. `None` if it had not recovered by `to`.
 fn recovery(events: &[Event], from: u64, to: u64) -> Option<Duration> {
     let admits_all = |event: &Event| match event.cause {
         Cause::RampedUp | Cause::ByHand => true,
@@ -202,6 +206,7 @@ fn recovery(events: &[Event], from: u64, to: u64) -> Option<Duration> {
         .rfind(|event| event.to == State::Open && (from..to).contains(&event.at.as_micros()));
 
     match (before, last_opening) {
+        // The circuit admitted all calls already, and did not open again.
         (before, None) if before.is_none_or(admits_all) => Some(Duration::ZERO),
         (_, last) => {
             let after = last.map_or(from, |event| event.at.as_micros());
@@ -235,7 +240,8 @@ const fn letter(health: Health) -> char {
     }
 }
 
-/// A mark for the part of the calls that were rejected in this second.
+/// A mark for the second that begins at `at`: blank without calls, `.` if none was rejected, `o` if fewer
+/// than half were, and otherwise `O`.
 fn mark(intervals: &[Interval], at: u64) -> char {
     let index_of = |micros: u64| (micros * INTERVALS as u64 / SCRIPT_MICROS) as usize;
     let second = &intervals[index_of(at)..index_of(at + 1_000_000)];
@@ -253,6 +259,7 @@ fn mark(intervals: &[Interval], at: u64) -> char {
 /// The samples for the plots, up to the last interval that has calls.
 fn timeline(intervals: &[Interval]) -> Vec<Sample> {
     let length = SCRIPT_MICROS as f64 / 1e6 / INTERVALS as f64;
+    // The number of intervals up to and including that one.
     let last = intervals
         .iter()
         .rposition(|interval| interval.calls() > 0)

@@ -110,21 +110,23 @@ impl RuleArgs {
         Ok(Box::leak(Box::new(breaker)))
     }
 
-    /// Whether the circuit has to open in an outage of this length with this many calls, and to close after
-    /// it.
+    /// Whether a correct circuit with these flags certainly opens in an outage of this length with this many
+    /// calls, and closes after it. Only then does the run check that it did.
     pub(crate) fn must_react_within(&self, length: Duration, calls: u64) -> bool {
         let window = match self.window {
             Window::Time(window) => window,
+            // A window of so few calls is refilled in negligible time.
             Window::Calls(size) if size <= calls / 10 => Duration::ZERO,
             Window::Calls(_) => return false,
         };
 
-        // The margins leave a circuit that works well enough time and calls, on any machine.
+        // The margins in time and in calls are generous, so that a correct circuit passes on any machine.
         let reaction_time = window + self.open_at_most.max(self.open_for) + self.probe_lease + self.ramp_up;
         self.mode == ModeFlag::Automatic
             && reaction_time + Duration::from_secs(2) < length
             && self.min_calls <= calls / 100
             && u64::from(self.probes) <= calls / 100
+            // The script's slow calls take at least 300 ms, and must count as slow.
             && self.slow_after < Duration::from_millis(300)
     }
 

@@ -1,4 +1,5 @@
-//! The behaviour of the dependency, as a function of time and a random number. Times are microseconds.
+//! The *script*: how the simulated service behind the circuit responds, as a function of time and a random
+//! number. Times are microseconds.
 
 /// The length of the script.
 pub(crate) const SCRIPT_MICROS: u64 = 100_000_000;
@@ -23,6 +24,7 @@ pub(crate) struct Phase {
     pub(crate) to: u64,
 }
 
+/// A phase from and to these seconds.
 const fn phase(health: Health, from: u64, to: u64) -> Phase {
     Phase {
         health,
@@ -72,13 +74,16 @@ pub(crate) fn phase_at(at: u64) -> Phase {
 /// The result of a call at this time.
 pub(crate) fn response_at(at: u64, random: u64) -> Response {
     let Phase { health, from, to } = phase_at(at);
+    // Two draws from 0 to 999: `chance` selects the kind of response, and `spread` varies its duration.
     let chance = random % 1_000;
     let spread = (random >> 32) % 1_000;
+    // 1 to 5 ms, and one call in a thousand fails.
     let healthy = Response {
         duration: 1_000 + 4 * spread,
         fails: chance == 0,
     };
 
+    // A service that is down hangs, times out after 1 s, or refuses at once.
     let down = match chance {
         // Long enough to end after any recovery.
         0 => Response {
@@ -104,7 +109,8 @@ pub(crate) fn response_at(at: u64, random: u64) -> Response {
         Health::Failing => down,
         Health::Flapping if at % 1_000_000 < 500_000 => down,
         Health::Flapping => healthy,
-        // Other random bits than those that determine how it fails.
+        // The probability of a failure falls from 1 to 0 over the phase. The draw is shifted, so that it does
+        // not follow `chance`.
         Health::Recovering if (random >> 16) % (to - from) >= at - from => down,
         Health::Recovering => healthy,
     }

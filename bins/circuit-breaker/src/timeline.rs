@@ -1,4 +1,5 @@
-//! The time of the script, which is the clock of the circuit.
+//! The simulated time of the script, the 100 seconds of outages that a run plays. It is the clock of the
+//! circuit.
 
 use std::sync::{
     Arc, OnceLock,
@@ -74,6 +75,7 @@ impl Timeline {
         };
 
         let nanos = nanos as u64 / RESOLUTION_NANOS * RESOLUTION_NANOS;
+        // The load avoids a write to the shared cache line if the time is current.
         if nanos > self.0.nanos.load(Ordering::Relaxed) {
             self.0.nanos.fetch_max(nanos, Ordering::AcqRel);
         }

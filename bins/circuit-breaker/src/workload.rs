@@ -1,7 +1,9 @@
 //! The workload: each operation first reports the calls that have ended meanwhile, and then asks the circuit
 //! for a new one.
 //!
-//! An *epoch* of the circuit lasts from one change of its state to the next.
+//! Time is simulated. The *script* gives the duration and the result of a call, which then stays in its
+//! caller's heap until that time has come. An *epoch* of the circuit lasts from one change of its state to
+//! the next. A *probe* is a call that tests whether an outage is over.
 
 use std::{cmp::Ordering, collections::BinaryHeap, mem, sync::Arc};
 
@@ -22,7 +24,8 @@ pub(crate) struct CallWorkload {
     call_stats: Arc<CallStats>,
 }
 
-/// The outcomes in the report, in the order of [`CallOutcome`].
+/// The outcomes in the report, in the order of [`CallOutcome`]. A rejected call is "saved" if it would have
+/// failed or been late, and otherwise rejected "in vain".
 const CLASSES: [Class; 5] = [
     Class {
         name: "answered",
@@ -138,7 +141,7 @@ impl Workload for CallWorkload {
         }
 
         caller.reported += caller.ended.len();
-        // The rest of the time is that of the circuit.
+        // Measure the time that the circuit takes to record these outcomes and to admit the new call.
         let began = self.call_stats.circuit.begin();
 
         for RunningCall { outcome, permit, .. } in caller.ended.drain(..) {
@@ -203,7 +206,8 @@ impl Workload for CallWorkload {
     }
 }
 
-/// Calls in progress are dropped, which the circuit counts.
+/// The permits of calls in progress are dropped with the caller. The circuit counts them as ended, so they
+/// must count as reported here.
 impl Drop for Caller {
     fn drop(&mut self) {
         self.call_stats
@@ -211,7 +215,7 @@ impl Drop for Caller {
     }
 }
 
-/// The call that ends first is the greatest.
+/// Reversed, so that a `BinaryHeap` has the call that ends first on top.
 impl Ord for RunningCall {
     fn cmp(&self, other: &Self) -> Ordering {
         other.ends.cmp(&self.ends)

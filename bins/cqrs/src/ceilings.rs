@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use crate::decimal_key;
 
-/// The number of shards, which equals that of aggregates.
+/// As many locks as `cqrs::Aggregates` has.
 const SHARDS: u64 = 64;
 
 pub(crate) struct BareBalances {

@@ -2,7 +2,8 @@
 
 use cqrs::EventError;
 
-/// Replaces the text by a number. The formatter of the standard library takes longer than a command.
+/// Replaces `text` by the digits of `number`. The formatter of the standard library would take longer than
+/// the command that is measured.
 pub(crate) fn write(text: &mut String, mut number: u64) {
     let mut digits = [0_u8; 20];
     let mut at = digits.len();

@@ -1,4 +1,4 @@
-//! The directory for events, and the ceiling of its disk.
+//! Measures the *ceiling* of a directory, a throughput to compare the run with: plain inserts into SQLite.
 
 use std::{fs, path::Path};
 

@@ -1,5 +1,9 @@
-//! The expected contents of the read models, computed from the responses to clients and from the logs,
-//! without any code of the read side.
+//! The expected contents of the read models, computed in two ways that share no code with them.
+//!
+//! The `Oracle` adds up the commands that were acknowledged to clients. `Logs` adds up the events that are in
+//! the store. Both give a `Tally`, so they can be compared with each other and with the read models.
+//!
+//! The store has one *log* of events for each shard. A *stream* is the events of one account or order.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
@@ -17,7 +21,7 @@ use crate::{
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Tally {
     pub(crate) events: u64,
-    /// Balances in cents by account number; later accounts are empty.
+    /// Balances in cents by account number, without trailing zeros, so that equal tallies have equal lengths.
     pub(crate) accounts: Vec<i64>,
     pub(crate) products: Vec<Product>,
 }
@@ -26,6 +30,7 @@ pub(crate) struct Tally {
 #[derive(Debug, Default)]
 pub(crate) struct Logs {
     pub(crate) tally: Tally,
+    /// The position of the last event in each log.
     pub(crate) end: Checkpoint,
     pub(crate) streams: usize,
     /// The first inconsistency, if there is one.
@@ -37,7 +42,9 @@ pub(crate) struct Logs {
 pub(crate) struct Oracle {
     events: AtomicU64,
     accounts: Box<[AtomicI64]>,
+    /// For each product, the number of orders that reached each step.
     products: Box<[[AtomicU64; Step::ALL.len()]]>,
+    /// For each product, the revenue from shipped orders.
     cents: Box<[AtomicU64]>,
 }
 
@@ -175,11 +182,13 @@ impl Oracle {
         }
     }
 
+    /// Counts an acknowledged command on an account.
     pub(crate) fn account(&self, account: u64, event: AccountEvent) {
         self.events.fetch_add(1, Ordering::Relaxed);
         self.accounts[account as usize].fetch_add(event.change(), Ordering::Relaxed);
     }
 
+    /// Counts an acknowledged step of an order.
     pub(crate) fn order(&self, order: u64, step: Step) {
         let Item { product, cents } = Item::of(order);
         let product = usize::from(product);

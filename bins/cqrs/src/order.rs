@@ -68,6 +68,7 @@ impl Event for OrderEvent {
         Kind::new(self.step.name(), 1)
     }
 
+    /// The payload is the product (2 bytes) and the cents (4 bytes), little-endian.
     fn encode(&self, payload: &mut Vec<u8>) -> Result<(), EventError> {
         payload.extend_from_slice(&self.item.product.to_le_bytes());
         payload.extend_from_slice(&self.item.cents.to_le_bytes());

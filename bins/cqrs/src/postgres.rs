@@ -58,6 +58,7 @@ impl Part for Rows {
     }
 }
 
+/// Measures plain inserts into a temporary table: a throughput to compare the run with.
 fn ceiling(settings: &RunSettings<'_>, postgres: &Postgres, name: &str) -> anyhow::Result<Ceiling> {
     let table = format!("patterns.\"{name}\"");
     let run = |sql: String| settings.runtime.block_on(postgres.query("bare", &sql, &[]));

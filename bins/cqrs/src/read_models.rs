@@ -14,7 +14,8 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct Balances {
     pub(crate) accounts: Vec<Balance>,
-    /// An injected fault, which the checks must find: the read model skips this event.
+    /// An injected fault, which the checks must find: the read model skips the event with this number,
+    /// counted from 1 among the events of accounts.
     pub(crate) skipped_event: Option<u64>,
     events: u64,
 }

@@ -42,12 +42,14 @@ impl Part for Entries {
 
     async fn op(&self, key: &usize) -> bool {
         let mut add = Batch::with_capacity(1);
+        // `XADD key * p VALUE`, with a value of 32 bytes.
         let words: [&[u8]; 4] = [b"XADD", self.keys[*key].as_bytes(), b"*", b"p"];
         add.push_filled(&words, 32, |out| out.extend([b'x'; 32]));
         self.connection.send("bare", &add).await.iter().all(Result::is_ok)
     }
 }
 
+/// Measures plain `XADD`s to temporary streams: a throughput to compare the run with.
 fn ceiling(settings: &RunSettings<'_>, redis: &Redis, name: &str) -> anyhow::Result<Ceiling> {
     let keys: Vec<_> = (0..settings.args.shop.shards)
         .map(|shard| format!("{{{name}:{shard}}}:bare"))

@@ -59,6 +59,7 @@ pub(crate) struct FinalState {
 }
 
 pub(crate) struct Client {
+    /// A buffer for the key of the current command.
     key: String,
     /// The number of commands on accounts.
     count: u64,
@@ -85,6 +86,7 @@ pub(crate) enum Output {
     Failed(Error),
 }
 
+// Indexes into `classes`.
 const DONE: u8 = 0;
 const REFUSED: u8 = 1;
 const FAILED: u8 = 2;
@@ -111,6 +113,7 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
         Ok(())
     }
 
+    /// Waits until the read models have caught up, and compares the oracle, the stored events and them.
     async fn check(&self, run: &RunFacts) -> cqrs::Result<Vec<Invariant>> {
         let clock = PreciseClock::new();
         let logs = Logs::read(&self.store).await?;
@@ -140,6 +143,7 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
             .read(|balances| balances.accounts.iter().map(|balance| balance.cents).collect());
         let (products, open) = self.sales.read(|sales| (sales.products.clone(), sales.open()));
         let found = Tally::new(balances, products, expected.events);
+        // A read model parks a stream whose event it cannot apply.
         let parked = self.balances.parked().len() + self.sales.parked().len();
         let stale = self.stale.load(Ordering::Relaxed);
 
@@ -226,6 +230,7 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
 
     /// Of ten commands, six change accounts, and four take one order through all its steps.
     fn input(&self, index: u64, rng: &mut Rng) -> Input {
+        // Commands 6 to 9 of each ten are steps 0 to 3. One order in eight is cancelled instead of shipped.
         if let Some(step) = (index % 10).checked_sub(6) {
             let order = self.0.first_order + index / 10;
             let is_cancelled = Item::of(order).cents.is_multiple_of(8);
@@ -244,7 +249,7 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
         Input::Account {
             account,
             cents: (amount as u32) % 10_000 + 1,
-            // Nine of sixteen, so that balances grow slowly.
+            // The top four bits make nine of sixteen commands deposits, so that balances grow slowly.
             is_deposit: amount >> 60 < 9,
         }
     }

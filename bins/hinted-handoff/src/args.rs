@@ -1,4 +1,7 @@
 //! The command line flags.
+//!
+//! A *target* is a simulated service with outages. A *hint* is a request that is stored while its target is
+//! down, and delivered later. Targets recognize duplicates with the help of a Bloom filter.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -130,7 +133,8 @@ impl Args {
         run.concurrency.unwrap_or_else(bench::cpus)
     }
 
-    /// The plan of the Bloom filter.
+    /// The size and the number of hash functions of the Bloom filter. A run that ends by time is planned for
+    /// ten million requests.
     pub(crate) fn plan(&self) -> Result<Plan, String> {
         let items = if self.run.duration.is_some() {
             10_000_000

@@ -1,4 +1,10 @@
-//! A run: targets with outages, requests to them, and hints for unavailable targets.
+//! Sets up a run: simulated services (*targets*) with outages, and a stream for each of them.
+//!
+//! A request to a target that is down is stored in that stream as a *hint*, and *replayed* when the target is
+//! back. Targets keep a log of handled requests, with a Bloom filter in front, to ignore duplicates; `Plan`
+//! is the size of that filter.
+//!
+//! With `--kill`, the first process only supervises. It runs this code in child processes with `--resume`.
 
 use std::sync::{
     Arc,
@@ -85,7 +91,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     status
 }
 
-/// Opens the targets, and what they have handled before the process was killed.
+/// Creates the targets. After a kill, this also reads which requests they have handled already.
 async fn open(args: &Args, plan: Plan, hints: &Hints) -> anyhow::Result<RunState> {
     let known = match &hints.disk {
         Some(disk) if args.resume.is_some() => {
@@ -97,6 +103,7 @@ async fn open(args: &Args, plan: Plan, hints: &Hints) -> anyhow::Result<RunState
     let handled_log = Arc::new(HandledLog::open(plan, known, args.keys).await?);
     let done = (0..args.keys).map(|key| handled_log.handled(key)).collect();
 
+    // A run that ends by time must never run out of requests.
     let total = if args.run.duration.is_some() {
         u64::MAX / 2
     } else {
@@ -217,7 +224,7 @@ impl Hints {
         })
     }
 
-    /// Removes all streams from the server.
+    /// Removes all streams from the server, and closes the directory.
     async fn remove(&self) -> anyhow::Result<()> {
         for stream in &self.hosted {
             match stream {
@@ -248,7 +255,7 @@ fn redis_ceiling(args: &Args, config: &Config) -> Result<Option<Ceiling>, Usage>
     Ok(redis_config(args)?.and_then(|server| servers::redis_ceiling(&server, config.concurrency, 1)))
 }
 
-/// Measures what a target handles without hinted handoff.
+/// Measures the throughput of a target that gets its requests directly, without hinted handoff.
 fn target_alone(config: &Config, args: &Args, plan: Plan) -> anyhow::Result<Ceiling> {
     struct DirectDelivery {
         receiver: Receiver,

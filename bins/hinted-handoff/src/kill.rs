@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use crate::{Args, directory::StateDirectory};
 
-/// The name of the inbox in which the targets store handled requests.
+/// The name under which the worker process records the handled requests on disk.
 pub(crate) const INBOX: &str = "targets";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -39,6 +39,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
 
     let mut first = start()?;
     let runtime = Runtime::with_threads(1)?;
+    // Watch the worker's records. The result is its exit status if it ends before it is halfway.
     let ended = runtime.block_on(async {
         let disk = Disk::open(directory.path()).await?;
         let ledger = DiskLedger::open(disk.clone(), INBOX).await?;

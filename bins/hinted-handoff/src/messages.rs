@@ -1,4 +1,5 @@
-//! The payload of a request, which contains its key and number, so that the receiver can check the order.
+//! The payload of a request: its key and its number among the requests of that key, as two big-endian `u64`,
+//! and then filler. The receiver checks the order by them.
 
 use bytes::Bytes;
 use streams::{Record, inbox::Id};
@@ -22,7 +23,7 @@ impl Messages {
         }
     }
 
-    /// The request with this number of a key, counted from 1.
+    /// Creates the request of `key` with this `number`, which counts from 1.
     pub(crate) fn write(&self, key: usize, number: u64) -> Record {
         let mut payload = vec![b'.'; self.length];
         payload[..8].copy_from_slice(&(key as u64).to_be_bytes());
@@ -31,7 +32,7 @@ impl Messages {
     }
 }
 
-/// The id of a request, made of its key and number.
+/// The id of a request. The key takes the place of the id's publisher, and the number that of its sequence.
 pub(crate) fn read(payload: &[u8]) -> Option<Id> {
     let (publisher, rest) = payload.split_first_chunk()?;
     Some(Id {

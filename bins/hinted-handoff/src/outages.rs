@@ -1,4 +1,4 @@
-//! Outages of the targets, one after the other.
+//! Takes the simulated services (*targets*) down for a while, in turn and at even intervals.
 
 use std::{
     sync::{
@@ -35,6 +35,7 @@ impl Outages {
         total: u64,
         duration: Option<Duration>,
     ) -> Arc<Self> {
+        // `count` outages divide the run into `count + 1` equal parts.
         let every = duration.is_none().then(|| (total / (count + 1)).max(1));
         Arc::new(Self {
             targets,
@@ -61,7 +62,7 @@ impl Outages {
         });
     }
 
-    /// Counts a request.
+    /// Counts a request, and begins an outage if one is due.
     pub(crate) fn count(&self) {
         let number = self.requests.fetch_add(1, Ordering::Relaxed) + 1;
         if self.every.is_some_and(|every| number.is_multiple_of(every)) {

@@ -1,4 +1,7 @@
-//! A target, which handles each request once while it is available.
+//! A *target*: a simulated service that handles each request once, and refuses requests while it is down.
+//!
+//! The requests of each key are numbered from 1. An `Inbox` recognizes duplicates: it asks a Bloom filter
+//! first, and then the exact store of handled requests.
 
 use std::sync::{
     Arc,
@@ -18,7 +21,7 @@ use crate::messages;
 #[derive(Debug)]
 pub(crate) struct HandledLog {
     pub(crate) inbox: Inbox<HandledRequests>,
-    /// The number of the last request of each key.
+    /// For each key, the number of its last handled request; 0 if there is none.
     last: Box<[AtomicU64]>,
     out_of_order: AtomicU64,
     /// The number of requests that earlier processes have handled.
@@ -41,7 +44,7 @@ pub(crate) struct Receiver {
 }
 
 impl HandledLog {
-    /// Opens the log with the requests that are in `known`.
+    /// Opens the log with the requests that are in `known`. `plan` is the size of the Bloom filter.
     pub(crate) async fn open(plan: Plan, known: HandledRequests, keys: usize) -> Result<Self> {
         let mut last_numbers = vec![0_u64; keys];
         let mut out_of_order = 0;

@@ -1,4 +1,5 @@
-//! The facts about hints, the filter, and live latency in the report.
+//! The facts of the report: the *hints* (requests that were stored during an outage), the Bloom filter that
+//! finds duplicates, and the latency of *live* requests, which are delivered at once.
 
 use bench::{
     Report, Stage,
@@ -67,10 +68,12 @@ pub(crate) fn add(args: &Args, plan: &Plan, shared: &RunState, report: &mut Repo
     }
 }
 
-/// The mean false-positive rate that theory predicts while the filter fills.
+/// The mean false-positive rate that theory predicts while the filter grows from `before` keys by `count`.
+/// It is sampled in the middle of each of `STEPS` equal steps.
 fn expected(plan: &Plan, before: u64, count: u64) -> f64 {
     const STEPS: u64 = 1_000;
 
+    // The filter consists of whole 64-bit words.
     let bits = plan.total_bits().div_ceil(64) * 64;
     let at = |step: u64| {
         rate::bloom(

@@ -29,7 +29,7 @@ pub(crate) struct ReservedKey<'a> {
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
 
 impl Schedule {
-    /// A schedule for `total` requests, of which some are done.
+    /// A schedule for `total` requests. `done` has, for each key, the number that earlier processes handled.
     pub(crate) fn new(total: u64, done: Vec<u64>) -> Self {
         let schedule = Self {
             free: Mutex::default(),
@@ -56,6 +56,7 @@ impl Schedule {
 
     fn remaining_of(&self, key: usize) -> u64 {
         let keys = self.accepted.len() as u64;
+        // The first keys get one more each, so that the parts add up to `total`.
         let part = self.total / keys + u64::from((key as u64) < self.total % keys);
         part.saturating_sub(self.accepted(key))
     }

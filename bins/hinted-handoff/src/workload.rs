@@ -1,4 +1,8 @@
-//! Sends requests to the targets, and checks at the end that each was handled.
+//! Sends requests to the *targets*, simulated services with outages, and checks at the end that each request
+//! was handled.
+//!
+//! A request is *accepted* once it is delivered, or stored as a *hint* because its target is down. Hints are
+//! *replayed* when the target is back.
 
 use std::{sync::Arc, time::Duration};
 
@@ -43,6 +47,7 @@ const HINTED: u8 = 1;
 const FAILED: u8 = 2;
 
 impl RunState {
+    /// Sends the next request of a free key, and repeats it after errors.
     async fn send(&self) -> Result<Sent, Error> {
         let reserved = self.schedule.next().await;
         self.outages.count();
@@ -60,6 +65,7 @@ impl RunState {
             let began = live.begin();
             match target.send(request).await {
                 Ok(sent) => {
+                    // Only direct deliveries are timed.
                     live.end(began.filter(|_| sent == Sent::Delivered));
                     reserved.accept();
                     return Ok(sent);

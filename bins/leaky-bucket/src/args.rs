@@ -1,4 +1,7 @@
 //! The command line flags.
+//!
+//! Publishers append entries to a stream in bursts. An entry *departs* when a consumer releases it, and all
+//! consumers together keep to `--rate`. The *flood* is the extra entries of the first publisher.
 
 use std::time::Duration;
 

@@ -18,7 +18,9 @@ const APPEND_BATCH: u64 = 1_000;
 /// The results of each round, in entries per second.
 #[derive(Debug, Default)]
 pub(crate) struct Rounds {
+    /// With a `Consumer`.
     ours: Vec<f64>,
+    /// With the bare loop, in the same order of rounds.
     bare: Vec<f64>,
 }
 
@@ -45,7 +47,7 @@ impl Rounds {
         rates.push(count as f64 / seconds);
     }
 
-    /// Prints each round, and the median of the ratios.
+    /// Prints each round, and the median of the ratios. `bare` is the heading of the bare loop's column.
     pub(crate) fn print(&self, bare: &str, args: &Args) -> anyhow::Result<ExitStatus> {
         let pairs = || self.ours.iter().zip(&self.bare);
         let mut ratios: Vec<f64> = pairs().map(|(ours, bare)| ours / bare).collect();
@@ -98,8 +100,8 @@ pub(crate) async fn fill(stream: &impl Stream, args: &Args) -> anyhow::Result<u6
     Ok(args.publishers)
 }
 
-/// Takes and acknowledges all entries with a [`Consumer`], and returns the seconds that it took. If joining a
-/// group is slow, the time starts with the first entry.
+/// Takes and acknowledges `count` entries with a [`Consumer`], and returns the seconds that it took. The
+/// time starts after joining the group, or with `starts_with_first_entry` when the first entry has come.
 pub(crate) async fn consume(
     stream: &impl Stream,
     args: &Args,

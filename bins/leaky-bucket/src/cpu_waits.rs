@@ -36,7 +36,7 @@ impl CpuWaits {
         String::from_utf8_lossy(&text[..len]).into_owned()
     }
 
-    /// Reads the second number of the file.
+    /// Takes the total waiting time from the text of the file, and returns its increase since the last call.
     fn note(&mut self, stat: &str) -> u64 {
         let waited = stat
             .split_whitespace()

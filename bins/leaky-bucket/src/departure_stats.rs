@@ -1,8 +1,10 @@
-//! Records each arrival of an entry in the stream and each departure from a shaper, and checks them against
-//! the rate.
+//! Records each *arrival* (an entry is appended to the stream) and each *departure* (a shaper releases it),
+//! and checks the departures against the rate.
 //!
 //! Publisher 0 sends a *flood*, far more entries than the *others*. The use of the rate and the fairness are
 //! measured until the others have no entries left. After that, the flood departs alone.
+//!
+//! A *gap* is the time between two consecutive departures. Times are nanoseconds since the start of the run.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
@@ -14,7 +16,7 @@ use streams::{Delivery, Meter};
 
 use crate::{Args, cpu_waits::CpuWaits, drive::MIN_PUBLISHERS_FOR_FAIRNESS, payload, timeline::Timeline};
 
-/// Delays from this many nanoseconds on are examined for their cause.
+/// A departure that is this many nanoseconds late is checked for whether its thread waited for a CPU.
 const MIN_EXAMINED_DELAY: u64 = 50_000;
 
 #[derive(Debug)]
@@ -31,7 +33,7 @@ pub(crate) struct DepartureStats {
     pub(crate) repeated: AtomicU64,
     out_of_order: AtomicU64,
     pub(crate) spacing: Mutex<Spacing>,
-    /// The number of the last departed entry of each publisher.
+    /// For each publisher, the number of its last departed entry, from 1; 0 if none has departed.
     last_departed: Box<[AtomicU32]>,
     /// For all publishers except the first: how many entries have arrived, and how many have departed.
     others_arrived: AtomicU64,
@@ -44,7 +46,7 @@ pub(crate) struct DepartureStats {
     /// How long entries could not depart because a thread waited for a CPU, in nanoseconds.
     cpu_wait_nanos: AtomicU64,
     arrivals_metered: Mutex<Metered>,
-    /// When a consumer was killed.
+    /// When a consumer was killed; 0 if none was.
     pub(crate) killed: AtomicU64,
 }
 
@@ -53,25 +55,26 @@ pub(crate) struct DepartureStats {
 struct Snapshot {
     /// In nanoseconds since the start.
     at: AtomicU64,
-    /// The number of intervals between departures.
+    /// The number of gaps so far.
     gaps: AtomicU64,
     cpu_wait_nanos: AtomicU64,
     contested: AtomicU64,
 }
 
-/// The intervals between departures, in nanoseconds. Times count from the start of the run.
+/// The gaps between departures.
 #[derive(Debug)]
 pub(crate) struct Spacing {
+    /// The times of the first and of the latest departure; 0 before any departure.
     first: u64,
     pub(crate) last: u64,
-    /// Number of intervals that were too short, and the shortest one.
+    /// The number of gaps that were shorter than the interval of the rate, and the shortest gap.
     too_close: u64,
     min_gap: u64,
     pub(crate) gaps: Histogram<u64>,
     meter: Metered,
 }
 
-/// The leaky bucket as a meter, and how many events it found conforming.
+/// A leaky bucket that delays nothing and only judges events. An event *conforms* if it is within the rate.
 #[derive(Debug)]
 struct Metered {
     meter: Meter,
@@ -94,7 +97,8 @@ impl Metered {
 }
 
 impl Spacing {
-    /// Records a departure, and returns how late it was.
+    /// Records a departure, and returns by how many nanoseconds its gap exceeded `interval`. `now` and `at`
+    /// are the same moment: as a reading of the clock, and since the start.
     fn note(&mut self, now: Time, at: u64, interval: u64) -> u64 {
         self.meter.count(now, 1);
 
@@ -174,6 +178,7 @@ impl DepartureStats {
         }
 
         self.departures.add(at, 1);
+        // An unreadable payload fails the check of the order.
         let Some((publisher, number)) = payload::read(entry.payload()) else {
             self.out_of_order.fetch_add(1, Ordering::Relaxed);
             return;
@@ -235,6 +240,7 @@ impl DepartureStats {
         self.used_without(load(&self.others_done.cpu_wait_nanos))
     }
 
+    /// The time that the gaps would take at the full rate, divided by the time that they took.
     fn used_without(&self, cpu_wait_nanos: u64) -> f64 {
         let count = load(&self.others_done.gaps);
         let elapsed = load(&self.others_done.at).saturating_sub(self.spacing.lock().first);
@@ -312,8 +318,8 @@ impl DepartureStats {
             invariants.push(Invariant::new("each entry departed once", again == 0, detail));
         }
 
-        // If entries arrive more slowly than the rate, or a dead consumer holds them, a flood uses the
-        // remaining time.
+        // Fairness is checked only if publishers had to compete for the rate. If entries arrive more slowly
+        // than the rate, or a dead consumer holds them, the flood rightly takes the spare departures.
         let is_scarce = self.used() >= 0.9 && !args.kill_consumer;
         if args.flood() > 0 && args.publishers >= MIN_PUBLISHERS_FOR_FAIRNESS && !was_interrupted && is_scarce
         {

@@ -1,5 +1,9 @@
-//! A run of the benchmark: publishers append bursts to a stream, and shapers let the entries depart at a
+//! A run of the benchmark: publishers append bursts of entries to a stream, and shapers release them at a
 //! constant rate.
+//!
+//! A *shaper* is a consumer of the stream that passes one entry to a callback for each *permit* that it gets;
+//! the entry then *departs*. All shapers share one source of permits, so the rate holds for their sum. The
+//! key of an entry is its publisher, and a consumer serves the keys that it has fetched in turn.
 //!
 //! The first publisher also sends a *flood*, far more entries than the others, to check that it starves none
 //! of them.
@@ -21,11 +25,11 @@ use crate::{
     Args, bare, cpu_waits::CpuWaits, departure_stats::DepartureStats, facts, publishers::Publishers,
 };
 
-/// Number of entries that fit into memory.
+/// The number of unhandled entries that the stream in memory holds.
 const MEMORY_CAPACITY: usize = 1 << 20;
 const PARTITIONS: u32 = 16;
-/// Number of publishers that take turns, which is also the maximum lead of one over the others. If more of
-/// them are served within a tenth of a second, that number applies.
+/// The least number of entries that a consumer fetches ahead. Only publishers with a fetched entry can get
+/// a turn.
 const MIN_PREFETCH: usize = 8_192;
 
 /// Minimum number of publishers for which fairness is checked.
@@ -58,7 +62,8 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     }
 }
 
-/// Measures a run on `stream`, with permits that all consumers share.
+/// Starts a shaper for each of `--consumers`, runs the publishers, and writes the report. `ceilings` are
+/// throughputs for the report to compare the run with.
 pub(crate) fn measure<S: Stream + Clone + 'static>(
     args: &Args,
     runtime: &Runtime,
@@ -71,16 +76,18 @@ pub(crate) fn measure<S: Stream + Clone + 'static>(
 
     let mut shapers = runtime.block_on(async {
         let mut shapers = Vec::new();
+        // Fetch ahead at least the departures of a tenth of a second.
         let prefetch = MIN_PREFETCH.max(args.rate() as usize / 10);
 
         for _ in 0..args.consumers {
-            // A departed entry is complete, so the entries of a publisher may follow each other directly.
+            // The buffer is large, since a flood that fills it would block the other publishers.
             let mut options = Options::new()
                 .prefetch(prefetch)
                 .max_buffered(4 * MEMORY_CAPACITY)
                 .max_in_flight_per_key(max_in_flight_per_key(args));
 
             if args.kill_consumer {
+                // The others take over the entries of the killed consumer when its lease has expired.
                 options = options.lease(Duration::from_secs(1));
             }
 
@@ -90,6 +97,7 @@ pub(crate) fn measure<S: Stream + Clone + 'static>(
             let mut cpu_waits = CpuWaits::default();
             let sink = move |entry: &streams::Delivery, at| {
                 stats.depart(entry, at, &mut cpu_waits);
+                // The shaper is to acknowledge the entry.
                 true
             };
 
@@ -104,6 +112,7 @@ pub(crate) fn measure<S: Stream + Clone + 'static>(
         anyhow::Ok(shapers)
     })?;
 
+    // With `--kill-consumer`, one shaper ends as in a crash when half of all entries have departed.
     let killing = args.kill_consumer.then(|| {
         let victim = shapers.swap_remove(0);
         let stats = Arc::clone(&stats);
@@ -146,8 +155,9 @@ pub(crate) fn measure<S: Stream + Clone + 'static>(
     status
 }
 
-/// How many entries of one publisher may be in progress while no other waits. If fairness is checked, it is
-/// one, so that a flood gets no lead over later publishers.
+/// How many entries of one publisher a consumer may hand out before the first is acknowledged, while no other
+/// publisher waits. If fairness is checked, it is 1, so that the flood gets no lead over later publishers.
+/// Otherwise it is large, so that a few publishers can use the whole rate.
 fn max_in_flight_per_key(args: &Args) -> usize {
     if args.publishers < MIN_PUBLISHERS_FOR_FAIRNESS {
         MIN_PREFETCH

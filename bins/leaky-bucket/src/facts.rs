@@ -48,6 +48,7 @@ pub(crate) fn add(args: &Args, stats: &DepartureStats, report: &mut Report) {
     );
 
     let (of_arrivals, of_departures) = stats.conforming();
+    // There is one departure more than there are gaps between them.
     let count = stats.spacing.lock().gaps.len() + 1;
 
     let conform = format!(
@@ -73,7 +74,7 @@ pub(crate) fn add(args: &Args, stats: &DepartureStats, report: &mut Report) {
 fn add_recovery(stats: &DepartureStats, report: &mut Report) {
     let killed = stats.killed.load(Ordering::Acquire);
     if killed > 0 {
-        // The expected departures in a tenth of a second, minus 5 %.
+        // The rate is back when a tenth of a second has 95 % of the earlier departures: 0.1 * 0.95.
         let wanted = (stats.rate_before(killed) * 0.095).floor() as u32;
         let back = stats.departures.back_after(killed, wanted.max(1));
         let text = back.map_or("not before the end".to_owned(), |seconds| {

@@ -70,8 +70,8 @@ async fn compare(args: &Args, kafka: &Arc<Kafka>, name: &str) -> anyhow::Result<
     rounds.print("a bare poll loop", args)
 }
 
-/// Polls record by record, and commits ten times a second. Both measurements start with the first record,
-/// because the brokers determine how long joining a group takes.
+/// Polls `count` records one by one, commits ten times a second, and returns the seconds that it took. The
+/// time starts with the first record, because the brokers determine how long joining a group takes.
 fn bare_loop(mut config: ClientConfig, topic: &str, count: u64) -> anyhow::Result<f64> {
     let consumer: BaseConsumer = config
         .set("group.id", format!("{topic}.bare"))
@@ -106,9 +106,11 @@ fn bare_loop(mut config: ClientConfig, topic: &str, count: u64) -> anyhow::Resul
         };
 
         let clock = clock.get_or_insert_with(bare::Stopwatch::start);
+        // Kafka commits the offset of the next record to read.
         next_offsets[rdkafka::Message::partition(&record) as usize] = rdkafka::Message::offset(&record) + 1;
         left -= 1;
 
+        // Reading the clock for each record would slow down the loop.
         if left.is_multiple_of(1_024) {
             last_record = bare::Stopwatch::start();
             if clock.seconds() > last_commit + 0.1 {

@@ -1,12 +1,12 @@
-//! The payload of an entry, which contains its publisher and number, so that the receiver can check the
-//! order.
+//! The payload of an entry: the id of its publisher and its number among the entries of that publisher, as
+//! two big-endian `u32`, and then filler. The receiver checks the order by them.
 
 use streams::Record;
 
 /// The length of the header.
 pub(crate) const HEADER_BYTES: usize = 8;
 
-/// The record with this number of a publisher, counted from 1.
+/// A record of `length` bytes whose key is the publisher. `number` counts from 1.
 pub(crate) fn write(publisher: u32, number: u32, length: usize) -> Record {
     let mut payload = vec![b'.'; length];
     payload[..4].copy_from_slice(&publisher.to_be_bytes());

@@ -1,4 +1,5 @@
-//! Publishers that send bursts, and the end of the run.
+//! The workload: each operation is one publisher, which appends one burst of entries to the stream. The run
+//! ends when all entries have *departed*, that is, when the shapers have released them.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -14,8 +15,11 @@ use crate::{Args, departure_stats::DepartureStats, payload};
 pub(crate) struct Publishers<S> {
     pub(crate) stream: S,
     pub(crate) stats: Arc<DepartureStats>,
+    /// The number of entries that each publisher sends.
     pub(crate) burst: u64,
+    /// The number of entries that publisher 0 sends in addition.
     pub(crate) flood: u64,
+    /// The size of an entry in bytes.
     pub(crate) payload: usize,
     pub(crate) args: Arc<Args>,
 }
@@ -29,7 +33,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl<S: Stream> Publishers<S> {
-    /// Appends entries, and waits while the stream is full.
+    /// Appends entries, and waits while the stream is full. `numbers` count from 0, those in payloads from 1.
     async fn append(&self, publisher: u32, numbers: std::ops::Range<u64>) -> Result<()> {
         let write = |number| payload::write(publisher, number as u32 + 1, self.payload);
         let mut remaining: Vec<_> = numbers.map(write).collect();
@@ -49,7 +53,7 @@ impl<S: Stream> Publishers<S> {
         Ok(())
     }
 
-    /// Waits until all entries have departed.
+    /// Waits until all entries have departed, or until none has departed for `IDLE_TIMEOUT`.
     async fn departed(&self) {
         let mut before = 0;
         let mut idle_time = Duration::ZERO;

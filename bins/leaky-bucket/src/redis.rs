@@ -58,9 +58,11 @@ async fn compare(args: &Args, redis: &Arc<Redis>, name: &str) -> anyhow::Result<
     rounds.print("XREADGROUP and XACK alone, pipelined", args)
 }
 
-/// Reads all partitions in one round trip, together with the acknowledgements of the previous entries.
+/// Reads `count` entries, and returns the seconds that it took. Each round trip acknowledges the entries of
+/// the previous one, and reads from all partitions.
 async fn bare_loop(redis: &Redis, name: &str, count: u64) -> anyhow::Result<f64> {
     let connection = redis.connection()?;
+    // The keys under which `RedisStream` stores its partitions.
     let keys: Vec<String> = (0..PARTITIONS)
         .map(|number| format!("{{{name}:{number}}}:streams1"))
         .collect();
@@ -101,6 +103,7 @@ async fn bare_loop(redis: &Redis, name: &str, count: u64) -> anyhow::Result<f64>
         }
 
         let replies = connection.send("bare", &batch).await;
+        // The replies to the `XACK`s come first, then one for each partition.
         for (index, reply) in replies.into_iter().skip(acked).enumerate() {
             let ids = ids(reply?.into_value());
             remaining -= ids.len() as u64;

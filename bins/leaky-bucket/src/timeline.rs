@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 #[derive(Debug)]
 pub(crate) struct Timeline(Box<[AtomicU32]>);
 
-/// In nanoseconds.
+/// The time that one count covers: 10 ms.
 const STEP_NANOS: u64 = 10_000_000;
 const STEPS: usize = 60_000;
 const BARS: [char; 9] = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
@@ -33,14 +33,15 @@ impl Timeline {
         self.counts().take((at / STEP_NANOS) as usize + 1).sum()
     }
 
-    /// The time from `from` until `count` events came within a tenth of a second again; `None` if they never
-    /// did.
+    /// The seconds from `from` to the start of the first later tenth of a second that has `count` events;
+    /// `None` if there is none.
     pub(crate) fn back_after(&self, from: u64, count: u32) -> Option<f64> {
         let first = (from / STEP_NANOS) as usize + 1;
         let counts: Vec<u32> = self.counts().skip(first).collect();
         let index = counts
             .windows(10)
             .position(|window| window.iter().sum::<u32>() >= count)?;
+        // Each step is 10 ms.
         Some((index * 10) as f64 / 1e3)
     }
 

@@ -99,6 +99,7 @@ impl ChannelArgs {
 
         const BREAKER_OPEN_TIME: Duration = Duration::from_secs(10);
 
+        // By channel: the provider that really sends, if its server is named.
         let mut senders: [Option<Arc<dyn Provider>>; 3] = Default::default();
 
         if let Some(url) = &self.smtp {
@@ -130,7 +131,8 @@ impl ChannelArgs {
             senders[Channel::Push as usize] = Some(Arc::new(push));
         }
 
-        // Beside a channel that sends, the others get no provider, so that notifications fall back to it.
+        // Channels without a server record their messages, but only if no channel sends. Otherwise they get
+        // no provider, so that notifications fall back to a channel that sends.
         let others_record = self.is_demo || senders.iter().all(Option::is_none);
 
         for (channel, sender) in Channel::ALL.into_iter().zip(senders) {
@@ -146,8 +148,9 @@ impl ChannelArgs {
         Ok(builder)
     }
 
+    /// Adds a provider that records messages instead of sending them. `guards` are its rate limiters.
     fn add_recording(&self, mut builder: Builder, channel: Channel, guards: Vec<Arc<dyn Guard>>) -> Builder {
-        // A worker that waits for a rate limit must not hold up a large batch.
+        // A worker that waits for a rate limit must not hold up a large batch, so `lot`, its size, is small.
         if !guards.is_empty() {
             builder = builder.workers(
                 channel,

@@ -7,7 +7,7 @@ use bench::Rng;
 use notification::{Center, Channels, Content, Faults, Notification, Priority};
 use tokio::time::sleep;
 
-/// Failures now and then, so that there are retries and dead letters.
+/// Failures now and then, so that there are retries and dead letters. The shares are in parts per million.
 pub(crate) const FAULTS: Faults = Faults {
     seed: 1,
     later: 60_000,

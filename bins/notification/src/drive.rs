@@ -108,12 +108,13 @@ impl BenchArgs {
         load: Load,
         runtime: &Runtime,
     ) -> anyhow::Result<(RunState, Option<(RemoteQueue, ServerQueue)>)> {
-        /// The ids of a run that ends by time: enough for an hour at the highest rate.
+        /// The most notification ids that the ledger tells apart, at one bit for each id and channel.
         const MAX_IDS: u64 = 1 << 30;
 
         let requests = if self.run.duration.is_some() {
             MAX_IDS
         } else {
+            // The margin is for notifications beyond `--requests`, such as those of a warm-up.
             self.run.requests.saturating_add(MAX_IDS >> 7)
         };
 
@@ -125,6 +126,7 @@ impl BenchArgs {
         };
 
         let ledger = Ledger::new(ids, self.faults.unwrap_or_default()).map_err(anyhow::Error::from_boxed)?;
+        // All reminders wait in the queue at the same time.
         let in_flight = if load.reminders {
             self.run.requests + self.batch
         } else {
@@ -175,7 +177,7 @@ impl BenchArgs {
         Ok((shared, remote))
     }
 
-    /// Adds the flags that decide what is measured, and figures that only the center has.
+    /// Adds the flags that decide what is measured, the final counts of the queue, and the waiting times.
     fn add_facts(&self, shared: &RunState, report: &mut Report) {
         let Some(end) = shared.end.get() else { return };
         let Load {

@@ -9,7 +9,7 @@ use notification::{
     BoxFuture, Channel, Faults, Outcome, OutgoingMessage, Priority, Provider, Recording, WorkerConfig,
 };
 
-/// The first so many recipients opt out and in again all the time.
+/// The recipients with numbers below this one opt out and in again all the time.
 pub(crate) const TOGGLING_RECIPIENTS: usize = 64;
 
 /// The provider of all three channels.
@@ -62,7 +62,7 @@ impl Ledger {
 
     fn record_arrival(&self, message: &OutgoingMessage) {
         let words = &self.arrived[message.channel as usize];
-        // The length is a power of two.
+        // The length is a power of two, so the mask wraps the index around.
         let word = &words[(message.id / 64) as usize & (words.len() - 1)];
         let bit = 1 << (message.id % 64);
 
@@ -106,6 +106,7 @@ impl Provider for Ledger {
 
     fn try_send(&self, message: &OutgoingMessage) -> Option<Outcome> {
         let outcome = self.recording.try_send(message);
+        // A message with an unknown outcome counts as arrived, so its retry must be marked as a repeat.
         if matches!(outcome, Some(Outcome::Sent | Outcome::Unknown { .. })) {
             self.record_arrival(message);
         }

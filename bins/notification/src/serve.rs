@@ -1,5 +1,8 @@
-//! The command `serve`: opens the queue, starts a center on it, and serves its HTTP interface. While another
-//! process owns the queue, this one stands by.
+//! The command `serve`: opens the queue of notifications, starts a `Center` (the workers that send them) on
+//! it, and serves the HTTP interface.
+//!
+//! One process at a time *owns* the queue, by the lock of a directory or by a lease on a server. Any other
+//! *stands by*: it responds with 503 until it can take over.
 
 use std::{fs, future::pending, path::PathBuf, sync::Arc, time::Duration};
 
@@ -105,6 +108,7 @@ async fn run(args: &ServeArgs) -> anyhow::Result<()> {
         };
 
         let started = args.start(&server, &templates, &queue, &backend).await;
+        // Serves until the queue is lost or a signal comes. `Closed` means that it was lost during the start.
         let is_lost = match &started {
             Ok(_) => server.unless_asked(queue.lost()).await.is_some(),
             Err(error) => error
@@ -217,6 +221,7 @@ impl ServeArgs {
             Some(name) => Category::mandatory(name),
             None => Category::new(name),
         });
+        // A durable queue stores this secret only if it has none yet.
         let new = Links::new_secret()?;
 
         let (queue, store, secret): (Arc<dyn Queue>, Arc<dyn RecipientStore>, _) = match queue {

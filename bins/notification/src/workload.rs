@@ -1,5 +1,6 @@
 //! The load test: sends notifications to random recipients, waits until all have ended, and checks the
-//! counts.
+//! counts. A notification becomes one *message* on each channel. The `Center` sends these to the `Ledger`,
+//! which stands in for the providers and records what arrives.
 //!
 //! Two tasks run beside the measured operations. One lets some recipients opt out and in again. With
 //! `--backlog`, another keeps the queue filled with normal notifications, which the critical ones have to
@@ -48,6 +49,7 @@ pub(crate) struct Load {
     pub(crate) batch: usize,
     /// The number of NORMAL notifications that always wait, while the operations send CRITICAL ones.
     pub(crate) backlog: Option<u64>,
+    /// Whether all notifications are scheduled for the same second.
     pub(crate) reminders: bool,
 }
 
@@ -60,6 +62,7 @@ pub(crate) struct FinalState {
 }
 
 impl Load {
+    /// A random notification. With `due`, it is scheduled for a time within the second after that.
     fn notification(&self, rng: &mut Rng, due: Option<Time>) -> Notification {
         // One in a hundred goes to a recipient who may be opting out right now.
         let is_toggling = rng.below(100) == 0;
@@ -160,6 +163,7 @@ impl RunState {
                 return;
             }
 
+            // The flag is set only between the confirmed opt-out and the opt-in, when nothing may arrive.
             is_opted_out.store(true, Ordering::SeqCst);
             yield_now().await;
             is_opted_out.store(false, Ordering::SeqCst);
@@ -178,7 +182,7 @@ impl RunState {
         const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
         self.is_over.store(true, Ordering::Relaxed);
-        // The task that fills the backlog has ended once this lock is free.
+        // Wait for a batch of the backlog that is being added. No other follows, since `is_over` is set.
         drop(self.filling.lock().await);
 
         let mut counts = self.queue.counts().await.unwrap_or_default();

@@ -1,5 +1,5 @@
-//! The ceiling for the bus in memory: a broadcast channel of tokio, which sends everything to all
-//! receivers, without topics.
+//! The *ceiling* for the bus in memory, a throughput to compare it with: that of a broadcast channel of
+//! tokio, which sends everything to all receivers, without topics.
 
 use std::time::Duration;
 

@@ -2,6 +2,10 @@
 //!
 //! A *stream* is the messages of one publisher on one topic, numbered from 1. If a number is skipped, the bus
 //! must have reported a loss since the previous message of that stream; otherwise the loss is *silent*.
+//!
+//! The bus reports a loss as `Lagged`, with the number of messages, or as a `Gap` of unknown size. The
+//! *ledger* counts what was published. It gives a lower and an upper bound, since a failed call may have
+//! published its message.
 
 use clock::Time;
 use pubsub::{Event, Message, Overflow};
@@ -24,6 +28,7 @@ pub(crate) struct Published {
 /// The check of a subscription, or of a group, whose members share their messages.
 #[derive(Debug)]
 pub(crate) struct DeliveryCheck {
+    /// The index of its pattern in `Topics`.
     pub(crate) pattern: usize,
     seen: Seen,
     pub(crate) tally: Tally,
@@ -45,7 +50,9 @@ pub(crate) struct DeliveryCheck {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tally {
     pub(crate) delivered: u64,
+    /// Messages that were reported as lost.
     pub(crate) lost: u64,
+    /// Reported losses of unknown size.
     pub(crate) gaps: u64,
     /// Missing messages for which no loss was reported.
     pub(crate) silent: u64,
@@ -62,7 +69,7 @@ pub(crate) struct Tally {
     pub(crate) was_disconnected: bool,
 }
 
-/// The messages that were seen, by publisher and topic.
+/// The messages that were seen of each stream, at the index `publisher * topics + topic`.
 #[derive(Debug)]
 enum Seen {
     /// Messages of one publisher on one topic come in order.
@@ -101,7 +108,8 @@ impl DeliveryCheck {
         }
     }
 
-    /// Records an event. For a timed message, returns when publishing was due and when it began.
+    /// Records an event. For a timed message, returns when publishing was due and when it began. `is_over`
+    /// tells that the publishers have stopped, so that the end of the subscription is expected.
     pub(crate) fn record(
         &mut self,
         event: &Event,
@@ -168,6 +176,7 @@ impl DeliveryCheck {
                 let previous = &mut last_messages[stream];
                 let is_new = number > previous.number;
                 if is_new {
+                    // No loss was reported since the previous message, so any skipped numbers are silent.
                     if self.losses == previous.losses {
                         self.tally.silent += number - previous.number - 1;
                     }
@@ -218,6 +227,7 @@ impl DeliveryCheck {
         tally.was_disconnected = self.end.is_some();
         tally.expected = self.end.unwrap_or_else(|| self.bounds(published));
 
+        // Messages that are missing at the end of a stream are silent too, unless a loss was reported.
         if let Seen::InOrder(last_messages) = &self.seen {
             for (publisher, topic) in self.incomplete_streams(published) {
                 let previous = last_messages[publisher * published.topics.names.len() + topic];

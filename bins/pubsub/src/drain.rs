@@ -13,7 +13,7 @@ use crate::{delivery_check::DeliveryCheck, final_state::FinalState, state::RunSt
 const IDLE: Duration = Duration::from_millis(200);
 /// A last message that has not arrived by then is lost.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// If nothing is read for this long, a subscription does not end.
+/// If nothing is read for this long, the wait for the subscribers is given up.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl<B: Bus> RunState<B> {
@@ -24,6 +24,7 @@ impl<B: Bus> RunState<B> {
         let capability = self.buses[0].capability();
         self.reading.is_over.send_replace(true);
 
+        // On a server, messages may still be in flight, and closing would lose them.
         let took = if capability.shared {
             let _ = timeout(DELIVERY_TIMEOUT, self.wait_for_last_messages()).await;
             // Closing connections takes a while, in which nothing is read.
@@ -63,15 +64,17 @@ impl<B: Bus> RunState<B> {
                 Ok(None) => return,
                 Ok(Some(Err(error))) if error.is_panic() => resume_unwind(error.into_panic()),
                 Ok(Some(_)) => {}
+                // After a timeout, wait again only if the subscribers have made progress.
                 Err(_) if self.accounted() == accounted => return,
                 Err(_) => accounted = self.accounted(),
             }
         }
     }
 
-    /// Waits until all subscribers have the last message of each publisher. If one is missing, another
-    /// message shows whether it was lost.
+    /// Waits until all subscribers have the last message of each publisher on each topic. If nothing arrives
+    /// any more, this publishes one more message there: a subscriber notices a loss only by a later message.
     async fn wait_for_last_messages(&self) {
+        // No count has this value, so the first round only waits.
         let mut accounted = u64::MAX;
         loop {
             let incomplete_streams = self.incomplete_streams();

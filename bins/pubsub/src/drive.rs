@@ -25,7 +25,8 @@ use crate::{
 /// In memory, one message in this many is timed, since reading the clock costs as much as a delivery.
 const EVERY_IN_MEMORY: u64 = 16;
 
-/// The maximum number of combinations of publisher, topic and subscription, at 16 bytes each.
+/// The maximum number of combinations of publisher, topic and subscription. The check needs 16 bytes for
+/// each.
 const MAX_COUNTERS: usize = 1 << 27;
 
 /// Publishes messages, and checks what became of them.
@@ -72,6 +73,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         }
         _ => {
             let subscriptions = args.subscriptions(&topics);
+            // The broadcast for comparison gets as many receivers as a message has matching subscriptions.
             let receivers = (topics.matches(subscriptions).round() as usize).max(1);
 
             let ceiling = ceilings::measure(

@@ -67,6 +67,7 @@ impl Brokers {
         }
 
         let took = clock.now().since(began).as_secs_f64();
+        // Each measured round is one operation of each publisher.
         let operations = (rounds - 1) as f64 * publishers as f64;
         let name = format!("bare rdkafka producer, {in_flight} in flight");
         Ok(Ceiling {

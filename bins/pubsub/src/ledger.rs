@@ -44,8 +44,8 @@ impl Ledger {
         number
     }
 
-    /// Records whether a message was published. The number of one that was surely not published is used
-    /// again, if it is the last.
+    /// Records whether a message was published. A message with an unknown outcome stays begun and
+    /// unconfirmed. The number of one that was surely not published is used again, if it is the last.
     pub(crate) fn end(&self, publisher: usize, topic: usize, number: u64, published: &Result<()>) {
         let Count { begun, confirmed } = &self.0[publisher][topic];
         match published {

@@ -1,7 +1,8 @@
 //! The payload of a message. It has a number, which shows a subscriber what is missing before it.
 //!
 //! The header has five big-endian fields: publisher and topic (4 bytes each), then the number, the due time
-//! and the start of the call (8 bytes each). A fixed pattern of bytes follows, which shows damage.
+//! and the start of the call (8 bytes each). The times are nanoseconds, or 0 if the message is not timed. A
+//! fixed pattern of bytes follows, which shows damage.
 
 use bytes::Bytes;
 use clock::Time;
@@ -17,7 +18,7 @@ pub(crate) struct Stamp {
     pub(crate) times: Option<(Time, Time)>,
 }
 
-/// Payloads of one length.
+/// Writes and reads payloads of one length. It holds the bytes that follow the header.
 #[derive(Debug)]
 pub(crate) struct Payloads(Box<[u8]>);
 

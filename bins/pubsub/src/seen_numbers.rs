@@ -2,15 +2,16 @@
 
 use std::collections::VecDeque;
 
-/// The maximum number of words that are kept. A number that is missing before them stays missing.
+/// The maximum number of 64-bit words that are kept. Beyond it, the oldest are dropped, and their numbers
+/// count as seen.
 const MAX_WORDS: usize = 1 << 14;
 
 /// A bit set that slides forward as the lowest numbers become complete.
 #[derive(Debug, Default)]
 pub(crate) struct SeenNumbers {
-    /// Numbers up to this one are settled.
+    /// Numbers up to this one count as seen. Numbers begin at 1.
     low: u64,
-    /// A bit for each number after `low`.
+    /// A bit for each number after `low`: the lowest bit of the first word stands for `low + 1`.
     words: VecDeque<u64>,
 }
 

@@ -35,7 +35,8 @@ impl<B: Bus> RunState<B> {
         &self.reading.published
     }
 
-    /// The next message of a publisher on a topic, and its number.
+    /// Creates the next message of a publisher on a topic, counts it in the ledger as begun, and returns it
+    /// with its number. `times` are when it was due and when the call began, if it is timed.
     fn next(&self, publisher: usize, topic: usize, times: Option<(Time, Time)>) -> (u64, Message) {
         let published = self.published();
         let number = published.ledger.begin(publisher, topic);

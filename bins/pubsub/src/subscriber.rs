@@ -16,7 +16,7 @@ pub(crate) struct Subscriber {
     pub(crate) check: Arc<Mutex<DeliveryCheck>>,
     /// How long nothing is read after the first message.
     pub(crate) stall: Option<Duration>,
-    /// The number of messages until one is thrown away.
+    /// For `--lose-message`: counts down to the message that is discarded without being recorded.
     pub(crate) lose: Option<usize>,
 }
 
@@ -38,7 +38,7 @@ impl Subscriber {
     pub(crate) async fn run(mut self, reading: Arc<ReaderState>) {
         while let Some(event) = self.subscription.next().await {
             if self.record(event, &reading) {
-                // The runtime does not notice that there is always another event.
+                // A subscription that always has another event never suspends this task, so yield here.
                 tokio::task::yield_now().await;
             }
 
@@ -50,7 +50,8 @@ impl Subscriber {
         }
     }
 
-    /// Records an event, and those that are there already; returns whether there may be more.
+    /// Records an event, and those that are ready after it. Returns `false` if no more are ready, and `true`
+    /// if it stopped for the end of its turn or for the stall.
     fn record(&mut self, mut event: Event, reading: &ReaderState) -> bool {
         let check = Arc::clone(&self.check);
         let mut check = check.lock();
@@ -59,6 +60,7 @@ impl Subscriber {
                 let is_over = matches!(event, Event::Closed) && *reading.is_over.borrow();
                 if let Some((due, began)) = check.record(&event, &reading.published, is_over) {
                     reading.delivery.end(Some(began));
+                    // A due time of zero means that the run has no schedule.
                     reading.end_to_end.end((due > Time::ZERO).then_some(due));
                 }
             }
@@ -76,6 +78,7 @@ impl Subscriber {
         true
     }
 
+    /// Counts down `lose` for a message, and returns whether this is the one to discard.
     fn loses(&mut self, event: &Event) -> bool {
         let Some(remaining) = self.lose.as_mut().filter(|_| matches!(event, Event::Message(_))) else {
             return false;

@@ -1,5 +1,8 @@
 //! The topics of a run, and the patterns that match them. The matcher is independent of the one of the bus,
 //! which it checks.
+//!
+//! Both consist of tokens separated by dots. In a pattern, `*` matches one token, and a final `>` one or
+//! more.
 
 use std::{collections::HashSet, fmt, str::FromStr};
 
@@ -13,7 +16,7 @@ pub(crate) enum Patterns {
     List(Vec<Pattern>),
 }
 
-/// More patterns, with a thousand topics, would be too many to count by.
+/// The limit for generated patterns. The checks keep counters for each subscription and topic.
 const MAX_PATTERNS: u64 = 10_000;
 
 impl FromStr for Patterns {
@@ -74,12 +77,13 @@ impl fmt::Display for Patterns {
 pub(crate) struct Topics {
     pub(crate) names: Vec<Topic>,
     pub(crate) patterns: Vec<Pattern>,
-    /// Whether a pattern matches a topic: for each pattern, topic by topic.
+    /// Whether a pattern matches a topic, at the index `pattern * names.len() + topic`.
     is_match: Vec<bool>,
 }
 
 impl Topics {
-    /// Generates at most `count` topics, for each pattern in turn.
+    /// Generates a matching topic for each pattern in turn: `count` in all, but at least one per pattern.
+    /// Duplicates are dropped, so there may be fewer.
     pub(crate) fn new(patterns: Vec<Pattern>, count: usize, seed: u64) -> Self {
         let mut names = Vec::new();
         let mut unique = HashSet::new();
@@ -152,7 +156,8 @@ fn generate_topic(pattern: &Pattern, wanted: usize, rng: &mut Rng) -> String {
             "*" => tokens.push(word()),
             ">" => {
                 let last = word();
-                // Some topics have one token more.
+                // Some topics get a region before the last token. The length of the word decides, so the
+                // same word always gives the same topic.
                 tokens.extend(
                     REGIONS
                         .get(last.len() % (2 * REGIONS.len()))

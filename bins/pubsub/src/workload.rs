@@ -14,7 +14,7 @@ pub(crate) struct PublishWorkload<B>(pub(crate) Arc<RunState<B>>);
 pub(crate) struct Publisher {
     id: usize,
     clock: PreciseClock,
-    /// When the next operation is due, in an open loop.
+    /// When the next operation is due; only in a run with `--rate`.
     due: Option<Time>,
 }
 
@@ -45,7 +45,8 @@ impl<B: Bus + 'static> Workload for PublishWorkload<B> {
     }
 
     async fn worker(&self, id: usize) -> Result<Publisher, BoxError> {
-        // Subscribers share the CPUs with publishers.
+        // The first worker starts all subscribers, on the runtime of the run, so that they share the CPUs
+        // with the publishers.
         for subscriber in self.0.subscribers.lock().drain(..) {
             self.0
                 .readers
@@ -72,6 +73,7 @@ impl<B: Bus + 'static> Workload for PublishWorkload<B> {
         let shared = &*self.0;
         let topics = shared.published().topics.names.len() as u64;
         let mut rng = Rng::new(*seed, 0);
+        // One operation in `every` is timed. Its messages carry the due time, or zero, and the start time.
         let times = (rng.below(shared.every) == 0)
             .then(|| worker.clock.now())
             .map(|began| (worker.due.unwrap_or_default(), began));

@@ -106,7 +106,7 @@ impl crate::Args {
         args
     }
 
-    /// The expected number of decisions per second in a closed loop.
+    /// A rough guess of the decisions per second at full speed, from which the default quota is calculated.
     pub(crate) fn expected_rate(&self) -> f64 {
         match (self.backend, self.server.lease, self.server.batch()) {
             (Backend::Memory, ..) => 10e6,

@@ -1,4 +1,5 @@
-//! The ceilings of a run: the minimum cost of a decision in memory, and bare requests to a database.
+//! The *ceilings* of a run: throughputs of simpler operations, which the limiter cannot exceed. These are the
+//! minimum work of a decision in memory, and bare requests to a database.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

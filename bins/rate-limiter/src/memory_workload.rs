@@ -43,7 +43,7 @@ impl<C: Clock> MemoryWorkload<C> {
         }
     }
 
-    /// Records a decision on the busiest key for the minimum of grants, and for the worst burst.
+    /// Records a decision on the busiest key, for the lower bound on its grants and for the worst burst.
     fn observe(&self, observer: &mut Observer, decision: Decision) {
         if let Some(min_grants) = &self.min_grants {
             observer.end(min_grants, decision.is_allowed(), || self.clock.now());

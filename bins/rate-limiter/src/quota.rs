@@ -1,4 +1,8 @@
-//! Calculates a quota that admits about half of the requests, so that both paths are measured.
+//! Calculates a quota that admits about half of the requests, so that grants and denials are both measured.
+//!
+//! A key is granted the smaller of its requests and its allowance for the whole run, called `grants` below.
+//! The distribution gives the requests of each key, and a bisection finds the allowance. That is then split
+//! into a burst and a refill rate.
 
 use std::time::Duration;
 
@@ -16,7 +20,7 @@ const MAX_GRANTS: f64 = 1e9;
 /// requests.
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// Returns the quota for `keys` drawn from `distribution`. A closed loop is expected to make
+/// Returns the quota for `keys` drawn from `distribution`. A run at full speed is expected to make
 /// `closed_loop_rate` decisions per second. Without `has_own_burst`, the burst equals the tokens of a period,
 /// which every algorithm supports.
 pub(crate) fn admitting_half(
@@ -76,6 +80,7 @@ fn key_groups(keys: u64, distribution: KeyDistribution) -> Vec<(f64, f64)> {
         }
         KeyDistribution::Zipf { exponent } => {
             let groups = rank_groups(keys);
+            // Each key of a group gets the Zipf weight of the group's middle rank.
             let weight = |(first, keys): (f64, f64)| (first + keys / 2.0).powf(-exponent);
             let sum: f64 = groups.iter().map(|group| group.1 * weight(*group)).sum();
             groups
@@ -86,8 +91,9 @@ fn key_groups(keys: u64, distribution: KeyDistribution) -> Vec<(f64, f64)> {
     }
 }
 
-/// Divides the ranks into groups whose size grows with the rank. Returns the first rank minus 0.5, and the
-/// size.
+/// Divides the ranks `1..=keys` into groups of about a 64th of their first rank, in which the probabilities
+/// are nearly equal. Returns for each group its first rank minus 0.5, and its size. So the first number plus
+/// half of the second is the middle rank.
 fn rank_groups(keys: u64) -> Vec<(f64, f64)> {
     let mut groups = Vec::new();
     let mut first = 1;
@@ -100,7 +106,7 @@ fn rank_groups(keys: u64) -> Vec<(f64, f64)> {
     groups
 }
 
-/// The number of grants per key with which half of `requests` are admitted in total.
+/// Finds by bisection the allowance per key with which half of `requests` are admitted in total.
 fn grants_for_half(groups: &[(f64, f64)], requests: f64) -> f64 {
     let granted = |grants: f64| -> f64 {
         groups

@@ -50,7 +50,8 @@ pub(crate) fn drive(
     measured
 }
 
-/// Measures bare requests to the server, unless leases keep most decisions away from it.
+/// Measures the throughput of bare requests to the server, for comparison. Returns `None` with `--lease`,
+/// since most decisions then do not reach the server.
 fn measure_ceiling(
     args: &Args,
     config: &RunConfig,

@@ -26,7 +26,7 @@ use crate::{
 pub(crate) enum Strategy {
     /// With one round trip per decision.
     Each(Arc<dyn DynStore>),
-    /// With one round trip per batch of decisions.
+    /// On Redis, with one round trip per batch of decisions.
     Many(Arc<RedisStore>),
     /// With one round trip per decision, which waits until this many replicas have received it.
     Acknowledged(Arc<RedisStore>, u32),

@@ -19,7 +19,7 @@ use rate_limiter::Limit;
 
 use crate::min_grants::BUSIEST_KEY;
 
-/// The limit for the memory of the counts, at 16 bytes per key.
+/// The most keys of a run. It bounds the memory of the counts, which take 16 bytes per key.
 pub(crate) const MAX_KEYS: u64 = 200_000_000;
 
 /// Workers count the keys below this by themselves; lower keys are the more frequent ones.

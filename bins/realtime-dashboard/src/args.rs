@@ -84,9 +84,9 @@ pub(crate) enum Command {
     Bench(Box<BenchArgs>),
 }
 
-/// The default of `--requests`.
+/// The default of `--requests` in `RunArgs`. With this value, the flag is taken as not given.
 const DEFAULT_REQUESTS: u64 = 10_000_000;
-/// The duration of a run without an end.
+/// 30 days, which stands for a run that only Ctrl-C ends.
 const UNTIL_INTERRUPTED: Duration = Duration::from_secs(30 * 24 * 3600);
 
 impl Args {

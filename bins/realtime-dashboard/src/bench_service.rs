@@ -119,7 +119,8 @@ struct ServiceWorkload {
     acknowledged: Box<[AtomicI64]>,
     /// The points of requests without a response, which may or may not count.
     unanswered: Box<[AtomicI64]>,
-    /// The seed of each worker's request that has no result yet. An interrupted run drops it.
+    /// For each worker, the seed of its request that has no result yet. If an interruption drops the request,
+    /// its points count as unanswered.
     in_flight: Box<[Mutex<Option<u64>>]>,
 }
 
@@ -141,6 +142,7 @@ impl Hash for Request {
     }
 }
 
+// Indexes into `classes`.
 const COUNTED: u8 = 0;
 const REFUSED: u8 = 1;
 const UNANSWERED: u8 = 2;
@@ -165,7 +167,8 @@ impl ServiceWorkload {
         }
     }
 
-    /// Compares all points of the board with the count.
+    /// Reads the whole board. Each participant must have at least the acknowledged points, and at most those
+    /// plus the unanswered ones.
     async fn compare(&self) -> anyhow::Result<Invariant> {
         for request in &self.in_flight {
             if let Some(seed) = request.lock().take() {
@@ -227,6 +230,7 @@ impl ServiceWorkload {
 impl Workload for ServiceWorkload {
     type Worker = Worker;
     type Input = Request;
+    /// An error has the class of the outcome, and the reason.
     type Output = Result<(), (u8, Box<str>)>;
 
     fn classes(&self) -> &'static [Class] {

@@ -1,5 +1,8 @@
 //! Ends a load test of a single board, and checks its invariants: the leaders that were shown, the open
 //! pages, and the final ranks.
+//!
+//! A *report* is a call that sends scores to the board. The *watcher* is the task that reads the leaders
+//! regularly, and a *page* is a simulated browser to which it shows them. `run.game` has the true points.
 
 use std::{mem, time::Duration};
 
@@ -103,6 +106,7 @@ async fn check_ranks<B: Board>(run: &RunState<B>) -> Result<Invariant> {
     let mut compared = 0;
     for participant in (0..participants).step_by(step) {
         let points = all_points[participant as usize];
+        // Participants with equal points share a rank, and those without points have none.
         let rank = all_points.iter().filter(|other| **other > points).count() as u64 + 1;
         let expected = (points > 0).then_some(Standing { rank, points });
 

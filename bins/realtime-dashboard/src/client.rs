@@ -16,7 +16,9 @@ use tokio::{
 pub(crate) struct Target {
     /// Host and port.
     address: String,
+    /// The path below which the service is, which precedes that of each request.
     path: String,
+    /// The whole header line with its line break; empty without a token.
     authorization: String,
 }
 
@@ -27,6 +29,7 @@ impl Target {
             return Err(Usage("--url: only http:// is measured".to_owned()).into());
         };
 
+        // The colons inside the brackets of an IPv6 address do not count.
         let has_port = host
             .rsplit_once(':')
             .is_some_and(|(_, port)| !port.ends_with(']'));

@@ -119,7 +119,8 @@ struct LoadTest<'a> {
 }
 
 impl LoadTest<'_> {
-    /// Runs the test on a board, and reports it. `server_facts` is called after the run.
+    /// Runs the test on a board, and reports it. `bus_replica` is there if the board is built from the
+    /// messages of a bus. `ceilings` are throughputs to compare with. `server_facts` is called after the run.
     fn measure<B: Board + Clone + 'static>(
         &self,
         board: &B,

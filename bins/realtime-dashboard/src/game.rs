@@ -11,7 +11,7 @@ use leaderboard::Score;
 /// The points of all participants.
 pub(crate) struct Game(Box<[AtomicU32]>);
 
-/// The max points that a participant can have.
+/// The most points that a participant can have.
 pub(crate) const MAX_POINTS: u32 = 1 << 26;
 
 impl Game {
@@ -23,6 +23,7 @@ impl Game {
     pub(crate) fn win(&self, participant: u32, points: u32) -> Score {
         let before = self.0[participant as usize].fetch_add(points, Ordering::Relaxed);
         let points = before.saturating_add(points).min(MAX_POINTS);
+        // Undo the excess, so that the counter cannot overflow.
         if points == MAX_POINTS {
             self.0[participant as usize].store(MAX_POINTS, Ordering::Relaxed);
         }

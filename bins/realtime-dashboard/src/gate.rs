@@ -45,7 +45,8 @@ impl Gate {
     pub(crate) async fn enter(&self, worker: usize) -> GatePass<'_> {
         let state = &self.workers[worker];
         loop {
-            // Both sides write before they read, so at least one of them sees the other.
+            // The worker sets `is_inside` and then reads `is_closed`; `close` does the reverse. So at least
+            // one of them sees the flag of the other.
             state.is_inside.store(true, Ordering::SeqCst);
             let inside = GatePass(state);
 
@@ -54,6 +55,7 @@ impl Gate {
             }
 
             drop(inside);
+            // Create the future before the second check, so that an opening in between is not missed.
             let opened = self.opened.notified();
 
             if self.is_closed.load(Ordering::SeqCst) {

@@ -1,4 +1,7 @@
 //! Opens pages as browsers do, to measure when updates arrive there.
+//!
+//! A page reads server-sent events, the *feed*. Each event is a numbered list of leaders, a *board*: either
+//! whole, or as the `change` from the previous one.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -60,7 +63,7 @@ pub(crate) async fn open_feed(address: SocketAddr) -> anyhow::Result<TcpStream> 
     Ok(stream)
 }
 
-/// Puts a leader of an event at its index in the list.
+/// Puts a leader of an event at its place in the list, which counts from 0.
 fn apply_entry(leaders: &mut Vec<Score>, entry: &Value) {
     let member = |name: &str| entry[name].as_u64().unwrap_or_default();
     let score = Score {

@@ -22,6 +22,7 @@ pub(crate) struct Watcher<B> {
     pub(crate) shared: Arc<RunState<B>>,
     pub(crate) page: Page,
     pub(crate) interval: Duration,
+    /// The number of leaders that are shown.
     pub(crate) leaders: usize,
     /// Used if the board is made from messages of a bus.
     pub(crate) bus: Option<BusReplica>,
@@ -60,7 +61,7 @@ impl<B: Board + 'static> Watcher<B> {
 
         let mut due = Instant::now();
         loop {
-            // Workers have half of the time, however long the reads take.
+            // Pause for at least half of the interval, so that slow reads cannot keep the gate closed.
             due = (due + self.interval).max(Instant::now() + self.interval / 2);
             let has_ended = tokio::select! {
                 () = async { drop(is_over.wait_for(|is_over| *is_over).await) } => true,
@@ -171,6 +172,7 @@ impl<B: Board + 'static> Watcher<B> {
     /// Reads the messages that are still in flight on the bus.
     async fn drain_bus(&mut self) {
         let Some(bus) = &mut self.bus else { return };
+        // `gate.updates()` is the number of scores that the workers have sent successfully.
         let has_all_points = |bus: &BusReplica| bus.points.iter().copied().eq(self.shared.game.points());
         while bus.scores < self.shared.gate.updates() || !has_all_points(bus) {
             if !matches!(timeout(IDLE_TIMEOUT, bus.read()).await, Ok(Ok(()))) {

@@ -27,9 +27,11 @@ impl<B> ScoreWorkload<B> {
 }
 
 impl<B: Board + 'static> Workload for ScoreWorkload<B> {
+    /// The index of the worker.
     type Worker = usize;
     /// The seed that decides which participant wins how many points.
     type Input = u64;
+    /// The class of the outcome.
     type Output = Result<u8>;
 
     fn classes(&self) -> &'static [Class] {
@@ -74,6 +76,7 @@ impl<B: Board + 'static> Workload for ScoreWorkload<B> {
                 .map(|_| RANKED);
         }
 
+        // The watcher closes the gate to compare the board with the true points, which must not change then.
         let _inside = shared.gate.enter(*worker).await;
         if shared.is_remote {
             let scores = (0..shared.batch).map(|_| self.win(&mut rng)).collect();

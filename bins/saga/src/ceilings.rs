@@ -1,4 +1,5 @@
-//! The ceiling of a log: the writes of a saga with three steps, without a saga.
+//! Measures the *ceiling* of a saga log, a throughput that sagas cannot exceed: the four writes of a saga
+//! with three steps, without an engine or steps.
 
 use bench::Rng;
 use binkit::Part;
@@ -18,12 +19,14 @@ impl<L: SagaLog> Part for Writes<L> {
 
     async fn op(&self, id: &u64) -> bool {
         let id = SagaId::from(*id);
+        // The lease and the times are placeholders, since nothing recovers these sagas.
         let lease = Lease {
             owner: "floor".into(),
             until: 1,
         };
 
         let mut is_done = self.0.begin(&id, &lease, &RECORD, 1).await.unwrap_or_default();
+        // The first record has place 0, and each step appends one.
         for place in 1..=3 {
             let phase = if place == 3 { Phase::Ended } else { Phase::Running };
             let append = Append {

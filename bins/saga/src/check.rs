@@ -1,4 +1,7 @@
 //! Compares money and stock with the outcomes of all sagas.
+//!
+//! Each saga orders one *piece* of an item. It ends as completed, as *undone* (its steps were compensated),
+//! or as *parked* (a step or a compensation keeps failing, and an operator must decide).
 
 use std::sync::atomic::Ordering;
 
@@ -10,7 +13,7 @@ use crate::{
     state::{FinalState, RunState},
 };
 
-/// Later than the end of any lease.
+/// A time in microseconds after the end of any lease, at which every running saga counts as due.
 const FAR_FUTURE: u64 = 1 << 53;
 
 /// Finishes the sagas that are left, and reads the totals.
@@ -72,6 +75,7 @@ pub(crate) fn invariants<L>(shared: &RunState<L>, end: &FinalState, was_interrup
         let parked = shared.parked.load(Ordering::Relaxed) + recovered.parked;
         let sold = totals.sold - shared.before.sold;
 
+        // A saga is parked here because its refund fails, so its piece is never released.
         invariants.push(Invariant::new(
             "each completed saga has one piece, and no undone one has any",
             sold == (completed + parked).cast_signed(),

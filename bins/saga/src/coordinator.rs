@@ -1,5 +1,8 @@
-//! The coordinator that runs the sagas. It crashes after a number of writes: its log refuses further ones,
-//! and the next coordinator takes over.
+//! The coordinator that runs the sagas, and its simulated crashes.
+//!
+//! A coordinator is a saga engine. With `--crash-every`, it sees the saga log through a `LimitedLog`, which
+//! refuses all writes after that many. That is its crash. A new engine on the same log then replaces it, and
+//! *takes over* the sagas that it has left unfinished.
 
 use std::sync::{
     Arc,
@@ -29,6 +32,7 @@ pub(crate) struct Coordinator<L> {
     /// The number of writes after which a coordinator crashes.
     writes_until_crash: Option<u64>,
     current: Mutex<RunningCoordinator<L>>,
+    /// The tasks in which new engines finish the sagas of crashed ones.
     takeovers: Mutex<JoinSet<Result<Recovered>>>,
 }
 
@@ -68,7 +72,7 @@ impl<L: SagaLog + Clone> Coordinator<L> {
         }
     }
 
-    /// Lets another coordinator take over, once for each crash.
+    /// Replaces the crashed coordinator `number`. Many sagas notice one crash, and only the first call acts.
     fn replace(&self, number: u64) -> Result<()> {
         let mut current = self.current.lock();
         if current.number == number {
@@ -111,6 +115,7 @@ impl<L: SagaLog + Clone> Coordinator<L> {
         for _ in 0..MAX_FINAL_ROUNDS {
             let round = new_engine(&self.ledger, &self.log, None)?.take_over().await?;
             total += round;
+            // `failed` sagas met an error of the log, and `taken` ones were claimed by another engine.
             if round.failed + round.taken == 0 {
                 break;
             }

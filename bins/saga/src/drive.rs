@@ -29,6 +29,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
             args,
             &runtime,
             ledger,
+            // One log for the run, and one whose bare writes are measured for comparison.
             [Memory::new(), Memory::new()],
             String::from("order-"),
             None,
@@ -47,7 +48,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let ceiling_log = runtime.block_on(open("floor"))?;
     let ledger = Arc::new(Ledger::Disk(runtime.block_on(OnDisk::open(&disk, &args.shop))?));
 
-    // The ids of a run are new, since each can be used once in a directory.
+    // A directory keeps the sagas of earlier runs, and an id can be used only once. So ids include the time.
     let prefix = format!("order-{}-", WallClock.now().as_micros() / 1_000);
     let status = measure(args, &runtime, ledger, [log, ceiling_log], prefix, None, Vec::new);
     runtime.block_on(disk.close());

@@ -22,8 +22,10 @@ use crate::{
     workload::OrderWorkload,
 };
 
-/// Runs the load on the first log, and measures the writes of the second one alone. `operator_flags` has the
-/// flags with which an operator reaches the first log after the run.
+/// Runs the orders on `log`, and measures bare writes to `ceiling_log` for comparison.
+///
+/// `ledger` has the accounts and the stock, and `prefix` begins the id of each saga. `operator_flags` are the
+/// flags with which an operator reaches `log` after the run. `server_facts` is called after the run.
 pub(crate) fn measure<L: SagaLog + Clone>(
     args: &Args,
     runtime: &Runtime,

@@ -1,4 +1,8 @@
 //! The commands of an operator, who lists and shows sagas, and decides about parked ones.
+//!
+//! A saga is *parked* if a step or a compensation has failed in all its attempts. The *pivot* is the first
+//! step that cannot be undone. A decision is only written to the saga log; an engine acts on it at its next
+//! recovery.
 
 use std::path::{Path, PathBuf};
 
@@ -176,6 +180,7 @@ async fn list(operator: &Operator<Log>, parked: bool, limit: u64) -> anyhow::Res
     let mut text = format!("{:<40} {:<9} {:>7}  last record\n", "saga", "", "records");
     for head in &heads {
         let phase = match head.phase {
+            // No engine holds the lease of this saga any more.
             Phase::Running if head.lease.until < now => "left",
             Phase::Running => "running",
             Phase::Parked => "parked",

@@ -18,7 +18,7 @@ pub(crate) struct Order {
     pub(crate) item: u64,
     pub(crate) cents: u64,
     /// The fault of this order.
-    // Sagas that are stored in a directory or on a server have this name.
+    // The field keeps this name in stored sagas, so that those of earlier runs can still be read.
     #[serde(rename = "plot")]
     scenario: Scenario,
     /// The number of the payment, as the bank returned it.
@@ -28,17 +28,21 @@ pub(crate) struct Order {
 
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]
 enum Scenario {
+    /// No fault.
     Nothing,
+    /// The last step is refused, so the others are compensated.
     Refused,
     /// The response to the reservation is lost.
     LostStock,
     /// The first response to the payment is lost.
     LostMoney,
+    /// The customer cancels during the first step.
     Cancelled,
+    /// The last step is refused, and the refund always fails, so the saga waits for an operator.
     Stuck,
 }
 
-/// The price of an item, in cents.
+/// The price of an item in cents: an arbitrary function of its number.
 pub(crate) const fn price(item: u64) -> u64 {
     199 + item * 37 % 5_000
 }

@@ -1,4 +1,7 @@
-//! A run with its log on a server, and the logs that an operator opens there.
+//! A run with its saga log on a server, and the saga logs that an operator opens there.
+//!
+//! A run creates two logs: one for the orders, and one whose bare writes are measured for comparison (the
+//! *ceiling*). A *parked* saga is one that cannot continue until an operator decides.
 
 use std::{sync::Arc, time::Duration};
 
@@ -106,7 +109,8 @@ async fn redis_memory(args: &Args) -> Vec<Fact> {
 }
 
 impl Server {
-    /// `is_for_run` says that the connection is for a run, which needs no keyspace that others know.
+    /// Connects to the server. If the URL of a CQL server names no keyspace, a run (`is_for_run`) creates a
+    /// temporary one, and an operator gets an error.
     #[cfg_attr(not(feature = "scylla"), allow(unused_variables, reason = "for keyspaces"))]
     async fn connect(backend: Backend, url: Option<&str>, is_for_run: bool) -> anyhow::Result<Self> {
         let url = url.unwrap_or_else(|| backend.url());
@@ -190,7 +194,7 @@ impl Server {
             return keyspace.url(args.backend, args.url.is_some());
         }
 
-        // The URL may have a password.
+        // The URL may have a password, so only a placeholder is shown.
         if args.url.is_some() {
             " --url URL".to_owned()
         } else {
@@ -201,6 +205,7 @@ impl Server {
     /// Removes everything that the run has left.
     async fn clean_up(self, logs: [BoxFuture<'static, saga::Result<()>>; 2]) -> anyhow::Result<()> {
         #[cfg(feature = "scylla")]
+        // Dropping a keyspace that the run has created removes both logs.
         if let Self::Cql(keyspace) = &self
             && keyspace.remove().await?
         {
@@ -227,7 +232,7 @@ async fn forget(log: Log) {
             .as_micros()
             .saturating_sub(RETENTION.as_micros() as u64);
 
-        // What fails now is tried again the next time.
+        // A full page means that there may be more. After an error, the next tick tries again.
         while let Ok(PAGE) = SagaLog::forget(&log, before, PAGE).await {}
     }
 }

@@ -77,11 +77,13 @@ pub(crate) struct Totals {
 /// Accounts and stock in memory. Keys are spread over several barriers, as over several servers.
 #[derive(Debug)]
 pub(crate) struct InMemory {
+    /// The pieces that are left of each item.
     stock: Vec<AtomicI64>,
     /// The stock of each item at the start.
     initial_stock: i64,
     balances: Vec<AtomicI64>,
     revenue: AtomicI64,
+    /// The number of the next payment.
     payments: AtomicU64,
     reserved: [Barrier; 16],
     /// Remembers the number and the cents of each payment.
@@ -93,7 +95,7 @@ impl InMemory {
         let initial_stock = i64::try_from(args.pieces).unwrap_or(i64::MAX);
         let balance = i64::try_from(INITIAL_BALANCE).unwrap_or(i64::MAX);
 
-        // Calls are in flight for moments, so each barrier remembers only a few.
+        // A barrier needs to remember only recent keys, since a call is repeated or undone within moments.
         Self {
             stock: (0..args.items).map(|_| AtomicI64::new(initial_stock)).collect(),
             initial_stock,
@@ -106,9 +108,9 @@ impl InMemory {
     }
 }
 
-/// The barrier that a saga uses.
+/// The index of the barrier for a saga.
 fn shard(key: Key<'_>) -> usize {
-    // Ids end with a number.
+    // Ids end with a counter, so their last byte varies most.
     usize::from(key.saga.bytes().next_back().unwrap_or_default() % 16)
 }
 

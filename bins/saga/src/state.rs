@@ -24,7 +24,7 @@ pub(crate) struct RunState<L> {
     pub(crate) completed: AtomicU64,
     pub(crate) undone: AtomicU64,
     pub(crate) parked: AtomicU64,
-    /// A saga that its last step has refused, for the timeline.
+    /// A saga whose last step was refused. The HTML report shows its history.
     pub(crate) sample: Mutex<Option<SagaId>>,
     pub(crate) end: Mutex<FinalState>,
 }

@@ -1,4 +1,7 @@
-//! Orders, each of which is a saga.
+//! The workload: each operation is an order, which runs as a saga.
+//!
+//! A saga ends as completed, as *undone* (its steps were compensated), or as *parked* (it waits for an
+//! operator). If its coordinator crashes, the next coordinator finishes it.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -9,6 +12,7 @@ use crate::{check, order::Order, state::RunState};
 
 pub(crate) struct OrderWorkload<L>(pub(crate) Arc<RunState<L>>);
 
+// Indexes into `classes`.
 const COMPLETED: u8 = 0;
 const UNDONE: u8 = 1;
 const PARKED: u8 = 2;

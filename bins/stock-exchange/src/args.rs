@@ -1,4 +1,12 @@
-//! The command line: the commands `serve` and `bench`, and the flags of the load run that needs no service.
+//! The command line. The binary has three uses:
+//!
+//! - `serve` runs the exchange as a service.
+//! - `bench` sends orders to such a service.
+//! - Without a command, a *load run* measures an exchange and simulated traders within this process. The
+//!   flags of `Args` are for this use.
+//!
+//! The *engine* matches orders. Its *journal* is a file of all commands, from which it can be restored.
+//! Prices and cash are in *ticks*, the smallest unit of money.
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -76,14 +84,15 @@ pub(crate) enum Command {
     Bench(socket_load::Args),
 }
 
-/// The default of `--requests`.
+/// The default of `--requests` in `RunArgs`. With this value, the flag is taken as not given.
 const DEFAULT_REQUESTS: u64 = 10_000_000;
-/// The duration of a run that only Ctrl-C ends.
+/// 30 days, which stands for a run that only Ctrl-C ends.
 const UNTIL_INTERRUPTED: Duration = Duration::from_secs(30 * 24 * 3600);
 
 impl Args {
     /// Fails if the flags contradict each other.
     pub(crate) fn check(&self) -> Result<(), String> {
+        // Of the backends, only Kafka is an optional feature of this binary.
         self.backend
             .check(self.url.as_deref(), "stock-exchange", |feature| {
                 feature != "kafka" || cfg!(feature = "kafka")
@@ -96,8 +105,8 @@ impl Args {
         self.run.check()
     }
 
-    /// The settings of the run. A run with `--serve` lasts until it is interrupted, unless the flags limit
-    /// it.
+    /// The settings for the load runner, with one worker for each trader. A run with `--serve` lasts until it
+    /// is interrupted, unless `--duration` or `--requests` limits it.
     pub(crate) fn run(&self) -> RunArgs {
         let is_unlimited = self.serve.is_some() && self.run.requests == DEFAULT_REQUESTS;
         RunArgs {
@@ -107,11 +116,14 @@ impl Args {
         }
     }
 
+    /// The initial state of the exchange in a load run.
     pub(crate) fn setup(&self) -> Setup {
         Setup {
             traders: self.traders,
             symbols: self.symbols.0.clone(),
+            // The highest price of an order, in ticks.
             highest: 1 << 20,
+            // What each trader begins with: cash in ticks, and shares of each symbol.
             cash: 10_000_000_000,
             shares: 100_000,
         }

@@ -1,7 +1,10 @@
 //! Dispatches the commands, and sets up the load run that needs no service.
 //!
-//! That run has four parts on one bus: the exchange in a task of its own, a gateway for the simulated
-//! traders, and a fast and a slow subscriber of the prices.
+//! That run has four parts on one message bus: the exchange in a task of its own, a gateway through which the
+//! simulated traders send orders, and a fast and a slow subscriber of the prices.
+//!
+//! It ends in two steps. `is_over` is set when all traders have their responses, and `is_delivered` when both
+//! subscribers have the final prices.
 
 use std::{
     net::SocketAddr,
@@ -215,7 +218,7 @@ fn add_facts(state: &RunState, report: &mut Report) {
     }
 }
 
-/// Measures the upper limit of the engine: a third of a second of orders in one thread, without a bus.
+/// Measures the upper limit of the engine: 0.3 s of orders in one thread, without a bus.
 fn measure_engine(setup: Setup) -> anyhow::Result<Ceiling> {
     const DURATION: Duration = Duration::from_millis(300);
 
@@ -240,6 +243,7 @@ fn measure_engine(setup: Setup) -> anyhow::Result<Ceiling> {
                 quantity: 1 + rng.below(100) as u32,
             };
 
+            // The traders take turns, and each numbers its commands from 1.
             let number = orders / traders + 1;
             let symbol = rng.below(symbols) as u32;
 

@@ -77,7 +77,8 @@ impl<B: Bus + Clone> ExchangeTask<B> {
                     self.journal.events.add(&batch.events);
                     self.count(&batch.events, batch.repeated, &mut trades);
                     if self.restart.is_some_and(|after| clock.now().since(began) >= after) {
-                        // No trader got a response to these orders, so all of them come again.
+                        // Simulates a crash after the journal was written: the responses to this batch are
+                        // never sent, so the traders send these orders again.
                         self.restart().await?;
                         continue;
                     }
@@ -94,7 +95,7 @@ impl<B: Bus + Clone> ExchangeTask<B> {
             }
         }
 
-        // Prices are final once they have been sent.
+        // No more orders come, so these prices are final. `true` sends all, changed or not.
         let _ = self.venue.publish_quotes(true).await;
         let last: Arc<[Quote]> = self.venue.quotes().collect();
         self.final_quotes.send_replace(Some(last));

@@ -17,7 +17,8 @@ use exchange::{
 };
 use xxhash_rust::xxh3::Xxh3;
 
-/// The journal. A batch is written before its responses and prices are sent.
+/// The file of all commands, from which the exchange can be restored. A batch of commands is written before
+/// its responses and prices are sent.
 pub(crate) struct Journal {
     file: JournalFile,
     /// Whether the file remains after the run, so that its content has to survive a crash.

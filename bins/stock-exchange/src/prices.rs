@@ -16,12 +16,13 @@ use tokio::{
     time::{MissedTickBehavior, interval, sleep},
 };
 
-/// What the traders think that symbols are worth.
+/// What the traders think that each symbol is worth, by the index of the symbol.
 pub(crate) struct Values(Box<[Value]>);
 
 struct Value {
+    /// The value in ticks, the unit of prices.
     ticks: AtomicU32,
-    /// Decisions since the value last changed.
+    /// How often traders have read the value since it last changed.
     decisions: AtomicU32,
 }
 
@@ -39,13 +40,14 @@ const MIN_DECISIONS: u32 = 1_000;
 impl Values {
     pub(crate) fn new(symbols: usize) -> Self {
         let value = |symbol| Value {
+            // Arbitrary initial values, which differ between symbols.
             ticks: AtomicU32::new(2_000 + 3_700 * (symbol % 16) as u32),
             decisions: AtomicU32::new(0),
         };
         Self((0..symbols as u64).map(value).collect())
     }
 
-    /// The value of a symbol, for a decision.
+    /// The value of a symbol in ticks. Counts the call as a decision of a trader.
     pub(crate) fn get(&self, symbol: u32) -> u32 {
         let value = &self.0[symbol as usize];
         value.decisions.fetch_add(1, Ordering::Relaxed);
@@ -64,7 +66,7 @@ impl Values {
         }
     }
 
-    /// Changes the values that traders have used often enough, by up to two thousandths.
+    /// Moves each value that traders have used often enough up or down, by at most 0.2 % plus 2 ticks.
     fn change(&self, rng: &mut Rng) {
         for value in &self.0 {
             if value.decisions.load(Ordering::Relaxed) < MIN_DECISIONS {

@@ -60,7 +60,8 @@ pub(crate) enum Response {
     Refused(Box<str>),
 }
 
-/// What the client reads of a message.
+/// The fields that the client reads of a message from the service: the trader's orders that have changed,
+/// refusals, and order books.
 #[derive(Deserialize)]
 struct Update<'a> {
     #[serde(default, borrow)]
@@ -97,6 +98,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 impl SocketClient {
     /// Connects as a trader, who has a token or just a name. Needs a Tokio runtime.
     pub(crate) async fn connect(service: &Url, name: &str, token: Option<&str>) -> anyhow::Result<Self> {
+        // An empty list of symbols: this connection needs no order books.
         let (sink, stream) = open(service, name, token, Some("")).await?.split();
         let (orders, queue) = mpsc::channel(MAX_BATCH);
         let waiting = Arc::new(Mutex::new(Some(HashMap::new())));

@@ -140,7 +140,7 @@ struct OrderWorkload {
     run: String,
 }
 
-/// A trader and the connection.
+/// A trader's connection, and the numbers of its orders.
 struct Account {
     client: SocketClient,
     numbers: Mutex<Numbers>,
@@ -151,6 +151,7 @@ struct Account {
 struct Numbers {
     lowest: u64,
     highest: u64,
+    /// The number of placed orders. `lowest` and `highest` mean nothing while it is 0.
     orders: u64,
     /// The orders that were refused. They may have used up numbers, too.
     refused: u64,
@@ -232,7 +233,7 @@ impl Workload for OrderWorkload {
         })
     }
 
-    /// Every buyer pays what every seller asks for, so the books remain small.
+    /// Every bid is at least as high as every ask, so orders match and the books remain small.
     fn input(&self, _index: u64, rng: &mut Rng) -> OrderInput {
         let is_buy = rng.below(2) == 0;
         let distance = rng.below(3) as u32;

@@ -36,7 +36,7 @@ pub(crate) struct RunState {
     pub(crate) executed_before: u64,
     /// Orders that have a response.
     pub(crate) answered: AtomicU64,
-    /// Responses to another order than the last one.
+    /// Responses whose number did not follow that of the trader's previous response.
     pub(crate) mismatched: AtomicU64,
     pub(crate) counts: Arc<Mutex<Counts>>,
     /// Set when all traders have their responses.
@@ -54,7 +54,7 @@ pub(crate) struct TraderState {
     trader: Trader,
     /// The number of the last command.
     number: Option<u64>,
-    /// Orders that may still be in the book, the oldest first.
+    /// The symbol and the id of each order that may still be in the book, the oldest first.
     resting: Vec<(u32, OrderId)>,
 }
 
@@ -70,7 +70,7 @@ const MAX_RESTING: usize = 8;
 const FINAL_QUOTES_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl RunState {
-    /// The next command of a trader.
+    /// Chooses the next command of a trader: the index of a symbol, and the action.
     fn decide(&self, trader_state: &mut TraderState, rng: &mut Rng) -> (u32, Action) {
         let symbol = rng.below(self.symbols.into()) as u32;
         let choice = rng.below(100);
@@ -186,7 +186,8 @@ impl RunState {
     }
 }
 
-/// A price that mostly lies a little on the passive side of `value`, and sometimes crosses it.
+/// A price that is mostly a little below `value` for a buyer and above it for a seller, so that the order
+/// rests in the book. It is up to 0.02 % on the other side, where orders match, and up to 0.36 % on this one.
 fn price_near(rng: &mut Rng, value: u32, side: Side) -> u32 {
     let overlap = value / 5_000;
     // The product of two draws is usually small.
@@ -198,7 +199,8 @@ fn price_near(rng: &mut Rng, value: u32, side: Side) -> u32 {
     }
 }
 
-/// The number of commands that an exchange has executed.
+/// The number of commands that an exchange has executed. Each trader numbers its commands from 1, so the
+/// number of its last one is their count.
 pub(crate) fn executed_commands(exchange: &Exchange) -> u64 {
     (0..exchange.setup().traders)
         .filter_map(|trader| exchange.last(trader))

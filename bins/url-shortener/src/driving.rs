@@ -65,9 +65,9 @@ enum Phases {
 
 binkit::shown_as_flags!(Phases);
 
-/// The maximum number of links that a run by time may create, and that exist before a run that follows links.
+/// The most links whose codes a run records for its checks.
 const MAX_LINKS: u64 = 1 << 27;
-/// The default of `--requests`.
+/// The default of `--requests` in `RunArgs`. With this value, the flag is taken as not given.
 const DEFAULT_REQUESTS: u64 = 10_000_000;
 /// How long searches take, unless the flags say it.
 const DEFAULT_SEARCH_DURATION: Duration = Duration::from_secs(10);
@@ -146,11 +146,12 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         (None, None) => StoreAccess::memory(args.run.seed),
     };
 
+    // The ledger records the code of each link, for the checks and for the phase that follows links.
     let ledger = Ledger::new(args.run.duration.map_or(args.run.requests, |_| MAX_LINKS) as usize);
     let status = match args.work {
         Phases::Search => return search(args, &runtime, store),
         Phases::Resolve => {
-            // This phase is not measured.
+            // The links must exist before they can be followed. Creating them is not measured.
             let unpaced = RunArgs {
                 rate: None,
                 duration: None,
@@ -222,6 +223,7 @@ fn resolve(args: &Args, store: StoreAccess, ledger: Ledger) -> anyhow::Result<Ex
     let links = ledger.end();
     let keys = binkit::keys(links as u64, args.distribution)?;
     let ceiling = binkit::in_batches(alone(&config, "an array of URLs", Array::new(links))?, batch);
+    // A separate shortener in memory only counts the clicks; links are followed in `store`.
     let clicks = args
         .clicks
         .then(|| Shortener::builder(Memory::new(Numbering::Scattered(Key::random()))).build());

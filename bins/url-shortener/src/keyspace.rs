@@ -1,4 +1,4 @@
-//! The keyspace in a URL.
+//! Creates the keyspace that a URL of ScyllaDB or Cassandra names.
 
 use anyhow::Context;
 use backends::{Config, Cql, ErrorKind};
@@ -14,6 +14,7 @@ pub(crate) async fn prepare(flag: &str, url: &str, config: &Config) -> anyhow::R
         ))
     })?;
 
+    // A missing keyspace is an error of the configuration. Any other result is final.
     match Cql::connect(config).await {
         Err(error) if error.kind() == ErrorKind::Config => {}
         connected => return Ok(connected.map(drop)?),
@@ -27,6 +28,7 @@ pub(crate) async fn prepare(flag: &str, url: &str, config: &Config) -> anyhow::R
     Ok(())
 }
 
+/// Whether CQL accepts this name for a keyspace.
 fn is_name(keyspace: &str) -> bool {
     keyspace.len() <= 48 && keyspace.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }

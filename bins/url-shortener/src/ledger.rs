@@ -23,13 +23,14 @@ pub(crate) fn url(seed: u64, number: u64) -> [u8; URL_LEN] {
 
     // Multiplying by an odd number is reversible, so URLs are unique.
     let mixed = (number ^ seed).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    // Write it as 16 hexadecimal digits.
     for (index, byte) in url[24..].iter_mut().enumerate() {
         *byte = b"0123456789abcdef"[(mixed >> (60 - 4 * index)) as usize & 15];
     }
     url
 }
 
-/// The last eight bytes of a URL with the right length, which identify it.
+/// The last eight bytes of a URL, by which the checks recognize it; `None` if its length is wrong.
 #[inline]
 pub(crate) fn suffix(url: &str) -> Option<u64> {
     url.as_bytes()

@@ -71,7 +71,7 @@ impl Workload for ResolveWorkload {
 
     async fn worker(&self, id: usize) -> Result<(), BoxError> {
         if let Some(shortener) = self.clicks.clone().filter(|_| id == 0) {
-            // The task suffixes with the runtime of the run.
+            // The task ends with the runtime of the run.
             binkit::spawn(async move {
                 let mut ticks = tokio::time::interval(Duration::from_millis(50));
                 loop {
@@ -143,6 +143,7 @@ impl Workload for ResolveWorkload {
             }
         };
 
+        // `offered` are all clicks, and `waiting` those that are not in the store yet.
         let sum = totals.counted + totals.dropped + totals.waiting;
         let [offered, counted, dropped] =
             [totals.offered, totals.counted + totals.waiting, totals.dropped].map(grouped);

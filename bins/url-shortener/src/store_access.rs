@@ -24,6 +24,7 @@ const CACHED_LINKS: usize = 1 << 20;
 
 impl StoreAccess {
     pub(crate) fn memory(seed: u64) -> Self {
+        // The key that scatters the codes follows from the seed, so that a run can be repeated.
         let key = (u128::from(seed) << 64) | u128::from(!seed);
         Self::Memory(Arc::new(Memory::new(Numbering::Scattered(Key::from_bytes(
             key.to_le_bytes(),
@@ -77,7 +78,7 @@ impl StoreAccess {
         }
     }
 
-    /// The newest links of an owner that have a text.
+    /// The newest links of an owner that match the search for `text`.
     pub(crate) async fn search(
         &self,
         owner: &str,

@@ -99,6 +99,7 @@ pub(crate) fn import(args: &ImportArgs) -> anyhow::Result<ExitStatus> {
         storage.backend = Some("memory:".to_owned());
     }
 
+    // The outer result is that of the storage, and the inner one that of the import.
     let report = storage.run(async |service, _| Ok(service.import_with(&file, &options).await))?;
     let report =
         report.map_err(|problem| anyhow!("{file_name}: {problem}; run the import again to complete it"))?;

@@ -102,6 +102,7 @@ impl Args {
     pub(super) fn check_flags(&self) -> Result<(), String> {
         for name in self.flag_names() {
             let own_flag = match name {
+                // Some commands accept other names for the same flags.
                 "backend" | "url" | "cluster" => "backend",
                 "requests" | "numOfRequest" => "requests",
                 "duration" | "durations" => "duration",

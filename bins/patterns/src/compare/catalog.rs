@@ -1,6 +1,9 @@
 //! What `patterns compare` runs and shows for each pattern: the workload, the variants with their flags, the
 //! backends, and the pattern's own measures by their ids in the JSON report of its command.
 //!
+//! A *variant* is one choice within a pattern, given by its name, its flags, and advice on when to choose it.
+//! `main()` marks the variants that `compare all` runs. `pattern.rs` explains the other fields.
+//!
 //! Concurrency and batch sizes are absent, because each command chooses what loads its backend.
 
 use super::{

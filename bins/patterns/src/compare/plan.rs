@@ -34,7 +34,7 @@ pub(super) struct Plan {
     requests: Option<u64>,
     duration: Duration,
     seed: u64,
-    /// Whether the pattern was selected by `all`.
+    /// Whether the pattern was selected by `all`, which runs only its main variants.
     is_overview: bool,
     /// The flags after `--`.
     user_flags: Vec<String>,

@@ -41,6 +41,7 @@ pub(super) fn run(plan: &Plan, runner: &Runner, progress: &mut Progress) -> Comp
                 state.run(plan, round, runner, progress);
             }
 
+            // Dropping the storage stops the private servers of the case.
             if state.fault.is_some() || round + 1 == plan.rounds {
                 state.storage = None;
             }

@@ -45,7 +45,7 @@ impl Keyspace {
 
     /// The flag with which an operator reaches the keyspace: ` --url ..`.
     pub(super) fn url(&self, backend: Backend, is_given: bool) -> String {
-        // The URL may have a password.
+        // A given URL may have a password, so only a placeholder is shown.
         let server = if is_given { "URL" } else { backend.url() };
         let own = self
             .own

@@ -1,7 +1,10 @@
 //! Accounts and stock in SQLite tables beside the saga log.
 //!
-//! A row has what was taken from an item or an account, so there are no rows at the start. Each change runs
-//! in the transaction of a barrier, which rolls it back if the step refuses.
+//! A row has the total that was taken from an item's stock or from an account, so there are no rows at the
+//! start. Each change runs in the transaction of a *barrier*, which remembers the keys of calls, so that a
+//! repeated call has no second effect. The barrier rolls the change back if the step refuses.
+//!
+//! The closures for barriers return nested results: the outer one is SQLite's, and the inner one the step's.
 
 use backends::{
     Disk,
@@ -41,7 +44,8 @@ impl OnDisk {
     }
 }
 
-/// Adds to a row; returns whether it is still at most `limit`.
+/// Adds `count` to the row `id` by `sql`, which is `SELL` or `SPEND`. Returns whether the new total is at
+/// most `limit`.
 fn add_within_limit(
     connection: &Connection,
     sql: &str,

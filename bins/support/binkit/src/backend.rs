@@ -84,7 +84,7 @@ impl Backend {
     }
 
     /// Checks that the backend can be used with `url`; otherwise the error names a command that works. `has`
-    /// returns whether `binary` was built with a feature.
+    /// returns whether `binary` was built with the Cargo feature of that name.
     ///
     /// # Errors
     ///

@@ -74,6 +74,7 @@ impl<P: Part> Workload for Loop<P> {
     }
 
     fn settle(&self, (): &mut (), _: P::Input, done: bool) -> Outcome {
+        // Class 0 is "done", and class 1 is "failed".
         Outcome::Class(u8::from(!done))
     }
 

@@ -77,6 +77,7 @@ pub fn concurrency_and_batch(
     batch: Option<usize>,
 ) -> (RunArgs, usize) {
     let (single, batched) = loads(command, backend);
+    // `--concurrency` and `--rate` are both absent.
     let is_unconstrained = run.concurrency.is_none() && run.rate.is_none();
 
     match (batch, batched) {

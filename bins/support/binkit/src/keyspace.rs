@@ -14,6 +14,7 @@ const MAX_REPLICAS: usize = 3;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Splits a URL into the URL without its keyspace, and the keyspace, if it has one.
+// For example, `scylla://h/shop?timeout=2s` gives `scylla://h?timeout=2s` and `shop`.
 #[must_use]
 pub fn split(url: &str) -> (String, Option<&str>) {
     let (server, options) = url.split_at(url.find('?').unwrap_or(url.len()));
@@ -40,6 +41,7 @@ pub async fn create(server: &str, keyspace: &str) -> anyhow::Result<(Cql, usize)
         *nodes.entry(node.datacenter.clone()).or_default() += 1;
     }
 
+    // The smallest datacentre limits the number of replicas.
     let replicas = nodes.into_values().min().unwrap_or(1).min(MAX_REPLICAS);
     let create = format!(
         "CREATE KEYSPACE IF NOT EXISTS \"{keyspace}\" WITH replication = \
@@ -88,6 +90,7 @@ impl OwnKeyspace {
         };
 
         let name = servers::run_name(binary).replace([':', '-'], "_");
+        // Only to report a malformed URL as a mistake in the flag.
         servers::config("--url", &server)?;
         let (admin, _) = create(&server, &name).await?;
         let (nodes, options) = server.split_at(server.find('?').unwrap_or(server.len()));

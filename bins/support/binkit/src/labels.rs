@@ -1,8 +1,11 @@
 //! The stable ids of the invariants, facts and ceilings of every command, and their texts for people.
 //!
+//! A command adds an entry to its report under a *name*. `Label::new(id, name)` gives that entry an id. A `*`
+//! in the name matches any text, and the first label that matches counts.
+//!
 //! Scripts look entries up by id or by name, so neither may change: docs/report-ids.md lists both, and a test
 //! compares it with this file. To reword an entry, leave its name in the command as it is, and give it a text
-//! here by [`Label::shown_as`]. A class of outcomes is listed only for its text. The first match counts.
+//! here by [`Label::shown_as`]. A class of outcomes is listed only to give it such a text.
 
 use bench::Label;
 
@@ -14,7 +17,7 @@ pub(crate) fn of(command: &str) -> Vec<Label> {
     tables.flat_map(|(_, labels)| *labels).copied().collect()
 }
 
-/// Each table with the commands that use it; none stands for all commands.
+/// Each table with the commands that use it; an empty list stands for all commands.
 const TABLES: &[(&[&str], &[Label])] = &[
     (&["rate-limiter"], RATE_LIMITER),
     (&["leaky-bucket"], LEAKY_BUCKET),

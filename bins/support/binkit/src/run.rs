@@ -29,6 +29,7 @@ pub fn drive(
 }
 
 /// Runs `workload` as the benchmark `name`, and returns its report, whose entries have their ids.
+/// `complete` is called after the run, to add the flags and facts of the binary to the report.
 ///
 /// # Errors
 ///

@@ -1,11 +1,16 @@
-//! The servers of a run.
+//! Helpers for benchmarks that use a server: parsing its URL, a unique name for the data of a run, and two
+//! measurements of Redis for the report, its memory and its throughput of plain reads.
+//!
+//! In a report, a `Fact` is a named line of text, a `Measurement` is a number with an id, and a `Ceiling` is
+//! the throughput of a simpler operation, with which the run is compared.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use backends::{BoxFuture, Config, Redis};
 use bench::{Ceiling, Fact, Measurement, Usage, resp};
 
-/// Parses the URL of `flag`. For PostgreSQL, the `PG*` variables fill in what it leaves out.
+/// Parses `url`, the value of the command line flag `flag`, which errors name. For PostgreSQL, the `PG*`
+/// environment variables fill in what the URL leaves out.
 ///
 /// # Errors
 ///
@@ -14,14 +19,15 @@ pub fn config(flag: &str, url: &str) -> Result<Config, Usage> {
     Config::parse_with_env(url, env).map_err(|error| Usage(format!("{flag}: {error}")))
 }
 
-/// Looks up an environment variable. Bytes that are not UTF-8 are replaced, so that such a value is refused
-/// rather than ignored.
+/// Looks up an environment variable. Bytes that are not UTF-8 become U+FFFD. With `std::env::var`, such a
+/// variable would look unset, and a default would silently apply.
 #[must_use]
 pub fn env(name: &str) -> Option<String> {
     std::env::var_os(name).map(|value| value.to_string_lossy().into_owned())
 }
 
-/// The memory of each Redis node, as reported by the node.
+/// Asks each Redis node for its memory, and returns one fact for each. If that fails, the only fact has the
+/// error.
 #[must_use]
 pub fn memory(config: &Config) -> BoxFuture<'_, Vec<Fact>> {
     Box::pin(query_memory(config))
@@ -38,7 +44,7 @@ async fn query_memory(config: &Config) -> Vec<Fact> {
     }
 }
 
-/// The unit that follows the used memory in the fact of a node.
+/// The text that follows the used memory in the fact of a node. `total_memory` finds the number by it.
 const USED_UNIT: &str = " MB of data and buffers";
 
 fn memory_fact(node: &str, used_bytes: u64, resident_bytes: u64) -> Fact {
@@ -50,8 +56,10 @@ fn memory_fact(node: &str, used_bytes: u64, resident_bytes: u64) -> Fact {
     )
 }
 
-/// The sum of the used memory in those of `facts` that come from [`memory`], to a tenth of a megabyte for
-/// each node.
+/// Adds up the used memory of all nodes; `None` if no fact comes from [`memory`].
+///
+/// A report keeps facts only as text, so this parses the number before `USED_UNIT` in each.
+/// The sum is therefore exact to a tenth of a megabyte for each node.
 pub(crate) fn total_memory(facts: &[Fact]) -> Option<Measurement> {
     let used = facts
         .iter()
@@ -65,8 +73,9 @@ pub(crate) fn total_memory(facts: &[Fact]) -> Option<Measurement> {
     ))
 }
 
-/// Measures bare reads on a Redis server, for a run of `workers` whose operations are `batch` requests each.
-/// `None` if the server needs TLS or a login.
+/// Measures plain `GET`s on a Redis server, with as many in flight as the run has: `workers` times `batch`.
+/// The result counts `batch` requests as one operation. `None` if the measurement fails, as it does if the
+/// server needs TLS or a login.
 #[must_use]
 pub fn redis_ceiling(config: &Config, workers: usize, batch: usize) -> Option<Ceiling> {
     /// About the size of a counter or a score, in bytes.
@@ -75,7 +84,8 @@ pub fn redis_ceiling(config: &Config, workers: usize, batch: usize) -> Option<Ce
     resp::gets(&config.to_string(), PAYLOAD, workers.saturating_mul(batch), batch)
 }
 
-/// Returns a unique name that begins with `name:`, so that a run never uses the data of another.
+/// Returns `name:TIME-PID`, with the Unix time in microseconds and the process id in hexadecimal. A run
+/// stores its data under this name, so that it never uses the data of another.
 #[must_use]
 pub fn run_name(name: &str) -> String {
     #[expect(clippy::disallowed_methods, reason = "the time makes the name unique")]

@@ -155,7 +155,8 @@ impl SizeArgs {
     }
 }
 
-/// Returns `run` with the concurrency that loads the store and the database, unless a flag sets it.
+/// Returns `run` with the default concurrency for the slowest of the store and the database, unless a flag
+/// sets it.
 #[must_use]
 pub fn run_with_defaults(command: &str, run: &RunArgs, uses_redis: bool, db: Db, batch: usize) -> RunArgs {
     let slowest = match db {

@@ -30,7 +30,7 @@ impl Bits {
             .is_some_and(|word| word.load(Ordering::Acquire) & (1 << (number % 64)) != 0)
     }
 
-    /// One past the highest number.
+    /// One past the highest number for which there is room.
     #[must_use]
     pub const fn end(&self) -> u64 {
         self.0.len() as u64 * 64

@@ -18,7 +18,7 @@ pub use self::{
     store::TimedStore,
 };
 
-/// Every how many calls one is timed: rarely in memory, where reading the clock costs as much as a call.
+/// Returns `n` such that one call in `n` is timed. In memory, reading the clock costs as much as a call.
 #[must_use]
 pub const fn timed_every(is_in_memory: bool) -> u64 {
     if is_in_memory { 16 } else { 1 }

@@ -1,4 +1,5 @@
-//! The ceiling of a store of cache entries: reads of one entry that is always there.
+//! Measures the *ceiling* of a cache's store, a throughput that the cache cannot exceed: reads of one entry
+//! that is always there.
 
 use std::{marker::PhantomData, time::Duration};
 

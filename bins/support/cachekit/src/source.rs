@@ -85,7 +85,8 @@ where
     let began = clock.now();
 
     loop {
-        // An interrupted run leaves writes in progress, each of which ends with its invalidation.
+        // An interrupted run leaves writes in progress. Such a write has reached the database, but the cache
+        // counts it only after its invalidation. So the difference of the two counts is still outstanding.
         let source = cache.source();
         let written = source
             .writes

@@ -21,6 +21,7 @@ pub struct TimedStore<T> {
     /// The leases and fills.
     pub fills: Stage,
     invalidations: Stage,
+    /// Called when `get` has found an entry.
     on_hit: fn(),
     loss: Loss,
 }
@@ -97,6 +98,7 @@ impl Loss {
         }
 
         let draw = self.drawn.fetch_add(1, Ordering::Relaxed);
+        // The constant, "lose" in ASCII, separates these draws from others with the same seed.
         let lost = Rng::new(self.seed ^ 0x6c6f_7365, draw).unit() < self.share;
         self.lost.fetch_add(u64::from(lost), Ordering::Relaxed);
         lost
@@ -138,6 +140,7 @@ impl<V: Send + Sync + 'static, T: Store<u64, V>> Store<u64, V> for TimedStore<T>
 
     async fn invalidate(&self, key: &u64, floor: Floor, keep: Duration, ack: Ack) -> Result<Acks> {
         if self.loss.loses_next() {
+            // Claim every replica and the disk, so that any requested acknowledgement seems to be met.
             return Ok(Acks::new(u32::MAX, true));
         }
         self.invalidations

@@ -1,6 +1,7 @@
 //! A table of numbered rows in ScyllaDB or Cassandra, which later runs reuse.
 //!
-//! Filling it takes minutes, so one more row records how far that has come.
+//! Filling it takes minutes, so an extra row under `PROGRESS_KEY` records how many rows have been written,
+//! as a big-endian `u64`.
 
 use std::{
     sync::{
@@ -98,7 +99,7 @@ impl CqlTable {
     }
 
     /// Writes the missing rows, continuing where an earlier run stopped. `binary` prefixes the progress
-    /// messages.
+    /// messages; with `None`, there are none.
     ///
     /// # Errors
     ///
