@@ -1,12 +1,16 @@
 //! A circuit as shared by its callers: one word that all of them read, separate counters for each thread, and
-//! a lock for changes.
 //!
-//! While the circuit is closed, a successful call reads the word twice and counts itself in the stripe of its
-//! thread. While it is open, a call reads the word and the end of the interval. All other cases take the
-//! lock, apply the rule, and write a new word.
+//! The *word* is `epoch << CODE_BITS | code`, where the code says how calls are handled. The *epoch* is a
+//! number that grows when the circuit changes its state or mode. A call carries the epoch in which it was
+//! admitted, in its `Ticket`, and its outcome is ignored in any other. A *stripe* is the counters of one
+//! thread. A *probe* is a trial call through a half-open circuit.
 //!
-//! The epoch is a number that grows with each change of the circuit. A call carries the epoch in which it was
-//! admitted, and its outcome is ignored in any other. A probe is a trial call through a half-open circuit.
+//! While the circuit is closed, a successful call reads the word twice and counts itself in its stripe. While
+//! it is open, a call reads the word and the end of the open interval. All other cases take the lock, apply
+//! the state machine of `rule.rs`, and write a new word.
+//!
+//! In the names `admit_slow` and `finish_slow`, "slow" means the slow path. Elsewhere, a *slow* call is one
+//! that took longer than the setting `slow_after`. A *bad* call is one that failed or was slow.
 
 use std::{hash::BuildHasher, time::Duration};
 
@@ -56,9 +60,11 @@ struct CachePadded<T>(T);
 struct LockedState {
     circuit: Circuit,
     mode: Mode,
+    /// The recent bad calls. Timely successes are counted in the stripes.
     window: Window,
+    /// The failures in a row.
     streak: Streak,
-    /// Slow successes in this epoch.
+    /// Slow successes in this epoch. The stripes do not count them, but they end a streak of failures.
     slow_successes: u64,
     /// Whether the circuit would be open if its mode were not [`Mode::MetricsOnly`].
     would_be_open: bool,
@@ -92,6 +98,7 @@ pub(crate) struct Ticket {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
+    /// An ordinary call, whose outcome goes into the window.
     Counted,
     Probe,
     /// A call through a disabled circuit.
@@ -117,6 +124,7 @@ impl LockedState {
             (Mode::ForcedOpen, _) => FORCED_OPEN,
             (Mode::Disabled, _) => DISABLED,
             (Mode::MetricsOnly, _) => METRICS_ONLY,
+            // In a closed circuit, `due` is the end of the ramp-up, or 0 without one.
             (Mode::Automatic, State::Closed) if self.circuit.due == 0 => CLOSED,
             (Mode::Automatic, State::Closed) => RAMPING,
             (Mode::Automatic, State::Open) => OPEN,
@@ -206,9 +214,9 @@ impl<C: Clock> AtomicCircuit<C> {
             METRICS_ONLY => return Ok(self.ticket(word, Kind::Counted)),
             FORCED_OPEN => return Err(self.reject(State::Open, self.settings.timing.open)),
             OPEN | FULL => {
-                // No change is needed, so no lock either.
+                // While the interval lasts, the call is rejected without the lock.
                 if let Some(remaining) = self.remaining() {
-                    // The interval may belong to a newer state.
+                    // `due` may already belong to a newer state, so the word is read again.
                     let current = self.word.load(Ordering::Acquire);
                     if current != word {
                         return if current & CODE_MASK == CLOSED {
@@ -258,8 +266,8 @@ impl<C: Clock> AtomicCircuit<C> {
         }
     }
 
-    /// Microseconds until the state may end by itself. `None` if it may end now, or if the clock was set
-    /// back.
+    /// Microseconds until the state may end by itself. `None` if it may end now, or if that time is too far
+    /// ahead because the clock was set back. The caller must then take the lock.
     fn remaining(&self) -> Option<u64> {
         let remaining = self
             .due
@@ -279,7 +287,8 @@ impl<C: Clock> AtomicCircuit<C> {
         }
     }
 
-    /// The rejection of a call that came just before an interval ended.
+    /// Counts and returns a rejection that may be retried at once, for a call that came just before the open
+    /// interval ended.
     #[cfg(feature = "tower")]
     pub(crate) fn reject_now(&self) -> Rejection {
         self.reject(self.state(), 0)
@@ -305,6 +314,7 @@ impl<C: Clock> AtomicCircuit<C> {
                 Time::ZERO
             };
 
+            // `count` fails if the epoch has changed. The slow path then records the call as late.
             let is_current = || self.word.load(Ordering::Acquire) >> CODE_BITS == ticket.epoch;
             if !self.settings.is_slow(ticket.began, now)
                 && self
@@ -384,7 +394,8 @@ impl<C: Clock> AtomicCircuit<C> {
         self.emit(event);
     }
 
-    /// Counts a call that failed or was slow, and opens the circuit if a rule applies.
+    /// Counts a call that failed or was slow, and opens the circuit if a rule applies. Returns the cause if
+    /// it has opened.
     fn record_bad_call(&self, locked: &mut LockedState, bad_call: BadCall, now: Time) -> Option<Cause> {
         let epoch = locked.circuit.epoch;
         let successes = self.stripes.total(epoch);
@@ -403,6 +414,7 @@ impl<C: Clock> AtomicCircuit<C> {
 
         let cause = self.settings.trips.check(self.window_counts(locked, now), streak);
         if locked.mode == Mode::MetricsOnly {
+            // Counts only the first of consecutive bad calls that would open the circuit.
             locked.stats.would_have_opened += u64::from(cause.is_some() && !locked.would_be_open);
             locked.would_be_open = cause.is_some();
             return None;
@@ -508,8 +520,8 @@ impl<C: Clock> AtomicCircuit<C> {
         }
     }
 
-    /// Whether a new circuit would behave the same from now on. Failures outside of a window of time do not
-    /// count.
+    /// Whether a new circuit would behave the same from now on, so that this one can be evicted. With a
+    /// window of time, a streak of failures that have left the window is disregarded.
     pub(crate) fn is_idle(&self) -> bool {
         let mut locked = self.locked.0.lock();
         let now = self.clock.now();
@@ -522,7 +534,8 @@ impl<C: Clock> AtomicCircuit<C> {
             && (counts.failures, counts.slow, has_streak) == (0, 0, false)
     }
 
-    /// Records a change of the circuit.
+    /// Records a change of the circuit in its history, and returns the event. Also clears the recorded calls,
+    /// except at the end of the ramp-up, which stays in the same epoch.
     fn record_change(&self, locked: &mut LockedState, from: State, cause: Cause, now: Time) -> Event {
         let to = locked.state();
         if cause != Cause::RampedUp {
@@ -534,6 +547,7 @@ impl<C: Clock> AtomicCircuit<C> {
         let mode = locked.mode;
 
         locked.history.push(Event {
+            // `push` assigns the number.
             number: 0,
             at: now,
             epoch,
@@ -544,7 +558,7 @@ impl<C: Clock> AtomicCircuit<C> {
         })
     }
 
-    /// Makes the current state visible to callers.
+    /// Makes the current state visible to callers, and returns the new word.
     fn publish(&self, locked: &LockedState) -> u64 {
         let word = locked.word(&self.settings);
         // Most changes do not affect callers. The word is then not written, and stays in their caches.
@@ -576,6 +590,7 @@ impl<C: Clock> AtomicCircuit<C> {
 
     /// A random number that differs for each epoch.
     fn random(&self, epoch: u64) -> u64 {
+        // Mixes the bits by multiplying and shifting, with constants of SplitMix64.
         let mut bits = (self.settings.seed ^ epoch).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         bits = (bits ^ (bits >> 32)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         bits ^ (bits >> 29)

@@ -1,4 +1,8 @@
 //! The settings of a circuit, and their validation.
+//!
+//! An open circuit rejects calls. After its *open interval*, it is half-open, and lets trial calls through,
+//! called *probes*. The *window* is the recent calls from which the rates of failed and slow calls are
+//! computed.
 
 use std::{sync::Arc, time::Duration};
 
@@ -42,6 +46,7 @@ pub struct Builder {
     name: Option<Arc<str>>,
     consecutive: Option<u32>,
     failure_percent: Option<u32>,
+    /// The duration above which a call is slow, and the percentage of slow calls that opens the circuit.
     slow: Option<(Duration, u32)>,
     min_calls: Option<u64>,
     over: WindowSize,
@@ -324,6 +329,7 @@ impl Builder {
         Settings {
             name: self.name.clone().unwrap_or_default(),
             trips: TripThresholds {
+                // In `TripThresholds`, 0 disables a rule.
                 consecutive: self
                     .consecutive
                     .unwrap_or(if has_rule { 0 } else { DEFAULT_CONSECUTIVE }),

@@ -5,6 +5,10 @@
 //!
 //! A fleet is the group of processes that share circuits. Each votes for opening with the epoch that it
 //! knows, which changes with each change of the circuit. A probe is a trial call through a half-open circuit.
+//!
+//! The number before a request is the id of the process that sends it. In `FleetRules`, `open` is the first
+//! open interval, `memory` how long a vote is valid, and `lease` how long a probe may take. These and
+//! `SharedState::rest`, the remaining time of a state, are microseconds.
 
 use std::{sync::Arc, time::Duration};
 
@@ -94,6 +98,7 @@ pub fn cases() -> Vec<Case> {
 /// Long enough for a server and its client on a busy machine.
 const INTERVAL: Duration = Duration::from_millis(400);
 
+/// Rules under which this many processes have to vote for opening.
 fn rules(processes: u32) -> FleetRules {
     FleetRules::new(processes, INTERVAL).vote_ttl(INTERVAL * 10)
 }
@@ -186,6 +191,7 @@ async fn a_probe_that_fails_opens_it_for_longer(f: Fixture) {
     let rules = rules(1).open_at_most(INTERVAL * 3);
     f.open(&rules).await;
 
+    // The open interval doubles, up to the maximum of three times the first.
     for intervals in [2, 3, 3] {
         f.pass(f.read(&rules).await.rest).await;
         let epoch = f.sync(&rules, 1, SyncRequest::Probe).await.epoch;

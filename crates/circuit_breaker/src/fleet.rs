@@ -3,6 +3,9 @@
 //!
 //! Each process evaluates its own window of calls. They share only the votes for opening the circuit, and the
 //! circuit itself.
+//!
+//! A *probe* is a trial call through the half-open circuit. The *epoch* identifies the state between two
+//! changes of the circuit, so that a late vote or result can be ignored.
 
 use std::time::Duration;
 
@@ -140,8 +143,8 @@ pub struct SharedState {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FleetCircuit {
     circuit: Circuit,
-    /// The processes that vote for opening, and the time of each vote. There are always fewer than the
-    /// required number.
+    /// The id of each process that votes for opening, and the time of its vote. There are always fewer than
+    /// the required number.
     votes: Vec<(u64, u64)>,
 }
 
@@ -165,6 +168,7 @@ impl FleetCircuit {
                     .retain(|(other, at)| *other != process && now.abs_diff(*at) < rules.memory);
                 self.votes.push((process, now));
                 if self.votes.len() >= rules.processes as usize {
+                    // A fleet has no jitter, so the random number here and in `end_probe` is 0.
                     self.circuit.open(now, 0, &timing);
                 }
             }
@@ -181,7 +185,8 @@ impl FleetCircuit {
         }
 
         if self.circuit.epoch != old_epoch {
-            // If a circuit was deleted meanwhile, its epochs do not start from the same number again.
+            // The time serves as the epoch. An idle circuit is deleted and starts at epoch 0 again, so a
+            // plain counter would repeat earlier epochs.
             self.circuit.epoch = now.max(old_epoch + 1);
             self.votes.clear();
         }

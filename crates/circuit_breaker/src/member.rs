@@ -1,4 +1,8 @@
 //! A circuit that is shared with other processes. Feature `fleet`.
+//!
+//! A *fleet* is the group of processes that share the circuit through a store, and each is a *member*. A
+//! *probe* is the trial call that one of them makes for all. `member/state.rs` decides what to send to the
+//! store, and this file runs the task that sends it.
 
 use std::{
     sync::{
@@ -55,7 +59,7 @@ pub struct FleetMember {
     task: AbortHandle,
 }
 
-/// How often the state of the fleet is read.
+/// The longest pause between two reads of the fleet's state.
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl FleetMember {
@@ -104,11 +108,12 @@ async fn synchronize<C: Clock>(
     is_connected: Arc<AtomicBool>,
 ) {
     let local = &breaker.circuit;
-    // A random id of this process. Scripts count exactly up to 2^53.
+    // A random id of this process, cut to 53 bits, because Lua scripts count exactly only up to 2^53.
     let process = seed() >> 11;
     let origin = Instant::now();
 
-    // Synchronize often enough that a circuit with a short open interval does not start to probe in between.
+    // In microseconds. Four polls within the longest open interval keep the local circuit from probing on its
+    // own between two of them.
     let poll_interval =
         (local.settings.timing.open_most / 4).clamp(1_000, MAX_POLL_INTERVAL.as_micros() as u64);
     let mut member = MemberState::new();

@@ -1,4 +1,8 @@
 //! The shared circuits of a fleet, in the memory of one process.
+//!
+//! A *fleet* is the group of breakers that share a circuit. A circuit is stored only while it differs from a
+//! new one: it is deleted once it is *idle*, that is, closed for long enough and without valid votes for
+//! opening.
 
 use std::{collections::HashMap, fmt, sync::Arc};
 

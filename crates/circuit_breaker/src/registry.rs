@@ -149,8 +149,8 @@ impl<K: Hash + Eq + Clone, C: Clock + Clone> Registry<K, C> {
 }
 
 impl<K: Hash + Eq, C: Clock> Table<K, C> {
-    /// Removes a circuit without relevant state. Each call checks a few, and the next one continues from
-    /// there.
+    /// Removes one circuit that no caller holds and that has no relevant state, and returns whether it found
+    /// one. Each call checks a few, and the next one continues from there.
     fn evict_one(&mut self) -> bool {
         const MAX_CHECKED: usize = 32;
 

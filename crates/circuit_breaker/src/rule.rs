@@ -1,6 +1,12 @@
 //! The state machine of a circuit: a pure function of its state, the time, and the event.
 //!
 //! Times are whole microseconds, which a Lua script counts exactly as well.
+//!
+//! A closed circuit lets calls through. Its caller decides when it opens. After the *open interval*, the next
+//! call makes it half-open, and goes through as a *probe*, a trial call. If enough probes succeed, the
+//! circuit closes; if one fails, it opens again. Probes that do not end within their *lease* are replaced.
+//! After closing, an optional *ramp-up* lets a growing share of the calls through. A *fleet* is a group of
+//! processes that share a circuit.
 
 use std::fmt;
 
@@ -47,7 +53,7 @@ pub(crate) struct Timing {
     pub(crate) ramp: u64,
 }
 
-/// The state of a circuit.
+/// The state of a circuit, with its timers and counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Circuit {
     pub(crate) state: State,
@@ -102,13 +108,14 @@ impl Timing {
     /// Applies the jitter to `interval`. `random` chooses how much of it.
     fn shortened(&self, interval: u64, random: u64) -> u64 {
         let max = u128::from(interval) * u128::from(self.jitter) / 100;
+        // Scales `max` by a fraction from 0 to 1, in 1,024 steps.
         let reduction = max * u128::from(random % 1_024) / 1_023;
         interval - u64::try_from(reduction).unwrap_or(0)
     }
 }
 
 impl Circuit {
-    /// Decides whether a call may be made.
+    /// Decides whether a call may be made. Also returns the cause if this has changed the circuit.
     pub(crate) fn admit(&mut self, now: u64, timing: &Timing) -> (Admission, Option<Cause>) {
         match self.state {
             State::Closed if self.due == 0 => (Admission::Pass, None),
@@ -125,7 +132,8 @@ impl Circuit {
             State::HalfOpen if self.can_probe(timing) => (self.probe(now, timing), None),
             State::HalfOpen => match self.remaining(now, timing.lease) {
                 0 => {
-                    // All of them are too old, because the lease starts with the last one.
+                    // The lease counts from the start of the latest probe, so all probes in progress have
+                    // expired. The new epoch makes their results late.
                     self.enter(State::HalfOpen);
                     self.in_flight = 0;
                     (self.probe(now, timing), Some(Cause::LeaseOver))
@@ -143,7 +151,8 @@ impl Circuit {
             return (Admission::Pass, Some(Cause::RampedUp));
         }
 
-        // Each call adds the current share, and a call goes through whenever the sum reaches one.
+        // The share grows linearly from `INITIAL_SHARE` to `ONE_CALL`. Each call adds the current share, and
+        // a call goes through whenever the sum reaches one.
         self.credit += ONE_CALL - (ONE_CALL - INITIAL_SHARE) * remaining / timing.ramp.max(1);
         if self.credit < ONE_CALL {
             return (Admission::Reject(remaining), None);
@@ -164,7 +173,8 @@ impl Circuit {
         Admission::Probe
     }
 
-    /// Records the end of a probe of the current epoch.
+    /// Records the end of a probe of the current epoch. Returns the cause if the circuit opens or closes.
+    /// `random` chooses the jitter.
     pub(crate) fn end_probe(
         &mut self,
         outcome: Outcome,
@@ -193,6 +203,8 @@ impl Circuit {
     /// Opens the circuit, with a longer interval if the last recovery did not last.
     pub(crate) fn open(&mut self, now: u64, random: u64, timing: &Timing) {
         let lasted = now.saturating_sub(self.closed_at);
+        // A relapse is a failed probe, or an opening sooner after the closing than the last interval was
+        // long.
         let is_relapse =
             self.openings > 0 && (self.state != State::Closed || lasted < timing.interval(self.openings));
         self.openings = if is_relapse {
@@ -243,6 +255,7 @@ impl Circuit {
     pub(crate) fn admit_probe(&mut self, now: u64, timing: &Timing) {
         self.enter(State::HalfOpen);
         self.in_flight = 0;
+        // Counts all other probes as passed, so that exactly one more is admitted.
         self.passed = timing.probes.saturating_sub(1);
         self.due = now.saturating_add(timing.lease);
     }

@@ -17,6 +17,7 @@ use crate::{
 pub(crate) struct Settings {
     /// Identifies the circuit in metrics and logs; empty if it has no name.
     pub(crate) name: Arc<str>,
+    /// The rules for opening the circuit.
     pub(crate) trips: TripThresholds,
     /// Calls that take longer are slow.
     pub(crate) slow_after: Option<Duration>,
@@ -36,8 +37,9 @@ pub(crate) struct Settings {
 /// The size of the window for rates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WindowSize {
+    /// The last this many calls.
     Calls(u64),
-    /// Length of a bucket in microseconds.
+    /// The last `BUCKETS` buckets of time, each of this many microseconds.
     Time(u64),
 }
 

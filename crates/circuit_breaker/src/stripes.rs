@@ -4,6 +4,14 @@
 //! A stripe is the set of counters of one thread. Each counter of successes carries a tag in its upper bits:
 //! the epoch of the circuit, which grows with each change, or the epoch and a bucket of time. A counter with
 //! another tag starts again, so a change of the circuit needs no reset.
+//!
+//! A *bucket* is a tenth of the circuit's window of time. There are at most 16 stripes, so threads may share
+//! one.
+//!
+//! ```text
+//! total:       tag (16 bits, the epoch)             count (48 bits)
+//! buckets[i]:  tag (32 bits, epoch and bucket)      count (32 bits)
+//! ```
 
 use std::{
     cell::Cell,
@@ -23,8 +31,9 @@ use crate::{
 /// still counts.
 const RING_LEN: u64 = BUCKETS + 2;
 
-/// The lower bits hold a count, the upper ones its tag: an epoch, or an epoch and a bucket.
+/// The width of the count in `Stripe::total`.
 const TOTAL_BITS: u32 = 48;
+/// The width of the count in each of `Stripe::buckets`.
 const BUCKET_BITS: u32 = 32;
 
 #[derive(Debug)]
@@ -56,6 +65,7 @@ impl Stripes {
 
     #[inline]
     fn own(&self) -> &Stripe {
+        // The length is a power of two, so the mask is a modulo.
         &self.0[thread_index() & (self.0.len() - 1)]
     }
 
@@ -68,6 +78,7 @@ impl Stripes {
             return false;
         };
 
+        // This call has replaced the count of an earlier epoch, which is kept for the statistics.
         if earlier > 0 {
             stripe.earlier.fetch_add(earlier, Ordering::Relaxed);
         }
@@ -124,22 +135,23 @@ impl Stripes {
     }
 }
 
-/// The tag of a bucket. Different buckets with equal tags are so far apart that the older one was overwritten
-/// long ago.
+/// The tag of a bucket in an epoch. The large odd factor spreads the epochs over the 32 bits. Different
+/// buckets with equal tags are so far apart that the older one was overwritten long ago.
 #[inline]
 const fn tag(epoch: u64, bucket: u64) -> u64 {
     (epoch.wrapping_mul(0x9e37_79b1)).wrapping_add(bucket)
 }
 
-/// Increments the count of `tag` in `cell`, and returns the count of the previous tag, if it was another one.
-/// `None` if `is_current` returns false.
+/// Increments the count of `tag` in the lower `bits` of `cell`. If the cell had another tag, starts at 1, and
+/// returns the replaced count; otherwise returns 0. Returns `None` and changes nothing if `is_current`
+/// returns false.
 #[inline]
 fn add(cell: &AtomicU64, bits: u32, tag: u64, is_current: impl Fn() -> bool) -> Option<u64> {
     let mask = (1 << bits) - 1;
     let mut seen = cell.load(Ordering::Acquire);
     loop {
-        // Checked after the load: a thread that has counted here for a newer epoch knew of that epoch, and so
-        // does any thread that sees its count.
+        // Checked after the load: if `seen` was written for a newer epoch, this thread now sees that epoch
+        // too. So a late call never overwrites a newer count.
         if !is_current() {
             return None;
         }
@@ -195,6 +207,7 @@ fn thread_index() -> usize {
         static INDEX: Cell<usize> = const { Cell::new(usize::MAX) };
     }
 
+    // `usize::MAX` means that the thread has no index yet. The mask keeps a new index from having that value.
     let get_or_assign = |index: &Cell<usize>| {
         if index.get() == usize::MAX {
             index.set(THREADS.fetch_add(1, StdOrdering::Relaxed) & (usize::MAX >> 1));

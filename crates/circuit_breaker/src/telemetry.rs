@@ -12,6 +12,7 @@ use crate::Event;
 pub(crate) struct Telemetry {
     #[cfg(any(feature = "metrics", feature = "tracing"))]
     name: std::sync::Arc<str>,
+    /// A counter for each variant of `Ended`, in the same order.
     #[cfg(feature = "metrics")]
     calls: [backends::telemetry::kit::Counter; 5],
 }
@@ -140,8 +141,9 @@ mod states {
         }
     }
 
-    /// Moves a circuit from one state to another. Changes may be reported in any order. The gauges are set
-    /// under the lock, so that the last value is the current one.
+    /// Moves a circuit from one state to another. `from` is `None` for a new circuit, and `to` for a dropped
+    /// one. Changes may be reported in any order. The gauges are set under the lock, so that the last value
+    /// is the current one.
     pub(super) fn shift(name: &Arc<str>, from: Option<State>, to: Option<State>) {
         let mut circuits = CIRCUITS.lock();
         let circuits = circuits.get_or_insert_default();

@@ -256,6 +256,7 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
             .map_or(last, |first| first.version);
 
         let mut events = Vec::new();
+        // `read` returns the events after a version.
         let mut before = first.saturating_sub(1);
         while before < last {
             let batch = self.store.read(&stream, before, (last - before) as usize).await?;
@@ -291,6 +292,7 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
             let batch = match self.store.read(stream, loaded.at.version, 1_024).await {
                 // The stream is shorter than the state, so the store has lost events.
                 Err(error) if error.kind() == ErrorKind::Corrupt && !is_from_start => {
+                    // Only the revision of the snapshot is kept, so that the next one can overwrite it.
                     *loaded = LoadedState {
                         revision: loaded.revision,
                         ..LoadedState::default()

@@ -40,6 +40,7 @@ impl CommandId {
     #[must_use]
     pub fn following(source: &str, position: Position, index: u16) -> Self {
         // The position and the index are stored unhashed, so ids of the same source cannot collide.
+        // From the highest bit: hash of the source (32 bits), index (16), shard (16), number (64).
         let source = u128::from(xxh3_128(source.as_bytes()) as u32);
         let event = u128::from(position.shard & 0xffff) << 64 | u128::from(position.number);
         Self(source << 96 | u128::from(index) << 80 | event)
@@ -55,6 +56,7 @@ impl CommandId {
 #[derive(Clone, Debug, Default)]
 pub struct NewEvents {
     events: Vec<EventBounds>,
+    /// The payloads of all events, one after the other.
     payload: Vec<u8>,
     /// The stored metadata, once for each command.
     metadata: Vec<u8>,
@@ -199,7 +201,8 @@ impl NewEvents {
         if let Some(command) = command
             && events.len() > 1
         {
-            // Behind the command itself, which a store therefore finds first when it is repeated.
+            // Stores check the ids in order. This one comes second, so a repetition is reported under the id
+            // of the command itself.
             self.commands
                 .push((command.of_first_event(), self.events.len() - events.len() + 1));
         }
@@ -257,6 +260,8 @@ impl NewEvents {
     /// The approximate size of the events when they are stored together, in bytes.
     #[cfg(feature = "scylla")]
     pub(crate) fn stored_bytes(&self) -> usize {
+        // The sizes are those of `scylla/stored_append.rs`: 9 bytes for the head of an event, 9 for the
+        // marker of the metadata, 4 for each length of metadata, and 20 for a command.
         let kinds: usize = self.events.iter().map(|event| 9 + event.kind.name().len()).sum();
         let lengths = if self.has_metadata() {
             9 + 4 * self.events.len()

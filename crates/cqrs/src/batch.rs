@@ -33,9 +33,10 @@ pub struct Recorded<'a> {
 /// Many events: their records, and the names and payloads in one buffer.
 #[derive(Default)]
 pub(crate) struct Chunk {
-    /// The number that those of the records are relative to.
+    /// The number in the log to which `Record::number` is added.
     base: u64,
     records: Vec<Record>,
+    /// For each event in turn: the name of its stream, its payload, and its metadata.
     text: Vec<u8>,
     /// A short list, since a service has few kinds of events.
     kinds: Vec<Kind>,
@@ -144,6 +145,7 @@ impl Batch {
     #[cfg(feature = "kafka")]
     pub(crate) fn after(&self, number: u64) -> Self {
         let first = self.get(0).map_or(0, |event| event.position().number);
+        // How many events of this batch have a number up to `number`.
         let passed = (number + 1).saturating_sub(first).min(self.len() as u64) as usize;
         Self {
             range: self.range.start + passed..self.range.end,
@@ -258,8 +260,10 @@ impl BatchBuilder {
 /// The position of an event in its log and its stream.
 #[derive(Clone, Copy)]
 pub(crate) struct EventPosition {
+    /// The number of the event, relative to the base of the chunk.
     pub(crate) from_base: u32,
     pub(crate) version: u64,
+    /// See `Record::back`.
     pub(crate) back: u32,
 }
 

@@ -2,6 +2,9 @@
 //!
 //! The store is one log in an SQLite database; `disk/sql.rs` has its tables. An append wakes the readers
 //! of this process. Appends of other processes are found by polling.
+//!
+//! A directory can hold several stores. Each has a single shard, numbered 0. A *register* is a named value
+//! with a revision, for checkpoints and snapshots.
 
 use std::{
     sync::{
@@ -44,9 +47,9 @@ pub struct DiskStore(Arc<Inner>);
 struct Inner {
     disk: Disk,
     name: Box<str>,
-    /// The number of the log. The numbers of its events start with it.
+    /// The id of the log of this store in the tables.
     log: i64,
-    /// The last known event.
+    /// The number of the last known event; 0 for none.
     head: Mutex<u64>,
     notifier: Notifier,
     is_closed: AtomicBool,
@@ -126,6 +129,7 @@ impl DiskStore {
         self.0.notifier.notify();
     }
 
+    /// Runs `read` with a connection and the id of the log, unless the store is closed.
     async fn read_by<T: Send + 'static>(
         &self,
         op: &'static str,
@@ -183,6 +187,7 @@ impl Feed for DiskStore {
     /// The directory stays open for its other users.
     async fn close(&self) -> Result<()> {
         self.0.is_closed.store(true, Ordering::Release);
+        // Only wakes the waiting readers: 0 does not change the head.
         self.observe(0);
         Ok(())
     }

@@ -46,20 +46,20 @@ pub(crate) trait EventSink: Send + Sync + 'static {
     /// Passes the progress to `inspect`.
     fn read_progress(&self, inspect: &mut dyn FnMut(&Progress));
 
-    /// Applies the admitted events, and stores the progress with the results, atomically.
+    /// Applies the events that `Progress::admits` accepts in this pass, and stores the progress with the
+    /// results, atomically.
     fn take<'a>(&'a self, pass: Pass, batch: &'a Batch) -> BoxFuture<'a, Result<()>>;
 
     /// Begins another round for parked streams.
     fn begin_round(&self) -> Pass;
 
-    /// Makes the target retry its parked streams by itself, and returns the round. `None` if the events have
-    /// to be offered again.
+    /// A reactor retries its parked streams by itself: it begins a round, and returns its number. Other
+    /// targets return `None`, and the follower offers them the events again.
     fn retry(&self) -> Option<u64> {
         None
     }
 
-    /// Continues with streams that wait in the target itself. Returns the number of events that were read for
-    /// them.
+    /// Lets a reactor work on its parked streams. Returns the number of events that were read for them.
     fn resume_waiting(&self) -> BoxFuture<'_, Result<usize>> {
         Box::pin(ready(Ok(0)))
     }
@@ -91,7 +91,8 @@ struct Inner {
     caller_waits: Notify,
     /// Why the last pass failed, if it did.
     last_error: Mutex<Option<Arc<str>>>,
-    /// The last events that the target has seen. It is replaced together with the model of a view.
+    /// Digests of the last events that the target has seen, which reveal a store that has lost events. It is
+    /// replaced together with the model of a view.
     history: Mutex<Arc<History>>,
     /// When to retry the streams that were parked before the start.
     retry_parked_at: Instant,
@@ -183,6 +184,7 @@ impl Follower {
 
         if !shared.covers(&goal) {
             let reached = shared.reached.until(|| {
+                // Ends the pause of `linger`.
                 shared.caller_waits.notify_one();
                 let is_over = shared.is_over.load(Ordering::Acquire);
 
@@ -209,7 +211,8 @@ impl Follower {
         let settled = shared.reached.until(|| {
             let has_retried_parked = shared.has_retried_parked.load(Ordering::Acquire);
             let settled = shared.with_progress(|progress| progress.settled(&goal, &events));
-            // A failure counts only after the parked streams were retried once since the start.
+            // Until the streams that were parked before the start have been retried, their state is not
+            // final. Only the success of a single write is reported before that.
             settled.filter(|settled| has_retried_parked || goal.is_single_write() && settled.is_ok())
         });
 
@@ -231,7 +234,8 @@ impl Follower {
     pub async fn ready(&self, within: Duration) -> Result<()> {
         let shared = &*self.shared;
         let caught_up = shared.reached.until(|| {
-            // Either this sees the change, or the reader sees the waiting caller.
+            // Pairs with the fence in `Inner::pass`: either this sees `has_caught_up`, or the reader sees the
+            // waiting caller.
             fence(Ordering::SeqCst);
 
             if shared.has_caught_up.load(Ordering::Acquire) {
@@ -305,6 +309,7 @@ impl Follower {
                 (is_over || shared.with_progress(|progress| progress.is_tried(round))).then_some(is_over)
             };
 
+            // `tried` yields `true` if the store was closed, and `false` when the round is complete.
             if shared.reached.until(tried).await {
                 return Err(shared.error(ErrorKind::Closed, "the store was closed"));
             }
@@ -412,10 +417,13 @@ impl Inner {
         } = self.feed.capability();
         let concurrency = if immediate { 1 } else { CONCURRENCY };
         let is_parked = self.with_progress(|progress| !progress.parked().is_empty());
+        // Whether to do the one round that follows the start. Without parked streams, it counts as done at
+        // once.
         let is_due = !self.has_retried_parked.load(Ordering::Acquire)
             && (!is_parked || Instant::now() >= self.retry_parked_at);
 
-        // This release may be able to apply events that an earlier one has parked.
+        // This release may be able to apply events that an earlier one has parked. `retry` begins the round
+        // of a reactor.
         if is_due && is_parked && self.target.retry().is_none() {
             self.offer_parked().await?;
         }
@@ -433,7 +441,8 @@ impl Inner {
         let mut is_behind = false;
         for first in (0..shards).step_by(concurrency) {
             let all = first..shards.min(first + concurrency as u32);
-            // In this order, a new history never meets the positions of a replaced target.
+            // A rebuild replaces the target before the history. Reading them in the opposite order ensures
+            // that a new history is never used with the positions of the old target.
             let history = Arc::clone(&self.history.lock());
             let seen = self.with_progress(|progress| progress.seen().clone());
 
@@ -454,6 +463,7 @@ impl Inner {
         }
 
         if !is_behind && !self.has_caught_up.swap(true, Ordering::AcqRel) {
+            // Pairs with the fence in `Follower::ready`.
             fence(Ordering::SeqCst);
             self.reached.notify();
         }
@@ -475,7 +485,8 @@ impl Inner {
         seen.unwrap_or_else(|| inspect(&Progress::default()))
     }
 
-    /// Positions of new events say nothing to a reader that has seen lost ones there.
+    /// Fails if the store has lost events that this reader has seen. New events then reuse their positions,
+    /// so the checkpoint would wrongly cover them.
     fn check_history(&self) -> Result<()> {
         let loss = self.history.lock().loss();
         loss.map_or(Ok(()), |why| Err(self.error(ErrorKind::Corrupt, &why)))
@@ -488,6 +499,7 @@ impl Inner {
     /// The streams of the events at `goal` itself, if a parked stream may be among them.
     async fn streams_at(&self, goal: &Checkpoint) -> Result<Vec<(Position, String)>> {
         let first = self.with_progress(|progress| first_per_shard(progress.parked().values()));
+        // Whether a stream of the same shard is parked at or before `at`.
         let is_behind = |at: &Position| {
             first
                 .iter()

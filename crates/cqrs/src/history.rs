@@ -34,6 +34,7 @@ struct Tail {
     server: NonZeroU64,
     /// The number of the last one.
     end: u64,
+    /// The digests of up to `WINDOW` consecutive events that end at `end`, oldest first.
     digests: VecDeque<u64>,
     /// Why the last read has found events to be lost.
     loss: Option<String>,
@@ -67,6 +68,8 @@ impl History {
         self.shards.lock().values().find_map(|tail| tail.loss.clone())
     }
 
+    /// Reads a batch. If it comes from another server than the last one, reads the remembered events from
+    /// that server too, and compares them.
     async fn read_checked(&self, feed: &dyn DynFeed, shard: u32, after: u64, limit: usize) -> Result<Batch> {
         let batch = feed.read_shard(shard, after, limit).await?;
         let Some(server) = batch.server() else {
@@ -139,6 +142,7 @@ impl Tail {
         Ok(tail)
     }
 
+    /// Remembers the last events of a batch that was read successfully.
     fn extend(&mut self, batch: &Batch) {
         self.loss = None;
 
@@ -149,6 +153,7 @@ impl Tail {
                 continue;
             }
 
+            // The digests must be consecutive, so they start anew after a gap.
             if number > self.end + 1 {
                 self.digests.clear();
             } else if self.digests.len() == WINDOW {

@@ -60,9 +60,12 @@ pub struct KafkaFeed(Arc<Inner>);
 
 struct Inner {
     kafka: Kafka,
+    /// The newest events of each shard, in memory.
     tail: Arc<Tail>,
+    /// Reads older events from the topic.
     history: Arc<History>,
     is_closed: AtomicBool,
+    /// Fills `tail`. It is aborted with the last clone.
     _task: Task,
 }
 
@@ -98,6 +101,7 @@ impl KafkaFeed {
         let name = topic.to_owned();
         let blocking_consumer = Arc::clone(&consumer);
 
+        // For each partition: its first offset, and the offset after its last record.
         let ends: Vec<(i64, i64)> = blocking(move || {
             let ends = (0..shards.cast_signed())
                 .map(|shard| blocking_consumer.fetch_watermarks(&name, shard, request_timeout));
@@ -179,6 +183,7 @@ impl Feed for KafkaFeed {
 
         let known = match inner.tail.read(shard, after, limit)? {
             Lookup::Here(batch) => return Ok(batch),
+            // The requested events are older than `number`, the first one in memory.
             Lookup::Before(number) => number,
         };
 
@@ -219,8 +224,8 @@ impl Feed for KafkaFeed {
     /// The connection stays open for its other users.
     async fn close(&self) -> Result<()> {
         self.0.is_closed.store(true, Ordering::Release);
-        // Waiting readers check `is_closed` under the same lock before they wait. So either they see the
-        // change, or this call wakes them.
+        // `take_fault` is called only for its lock. Waiting readers take that lock before they check
+        // `is_closed`. So either they see the change, or this call wakes them.
         drop(self.0.tail.take_fault());
         self.0.tail.notifier.notify();
         Ok(())

@@ -32,7 +32,8 @@ pub(crate) const BACKEND: &str = "memory";
 pub struct Memory(Arc<Inner>);
 
 struct Inner {
-    /// Distinguishes the stores of a process.
+    /// Distinguishes the stores of a process, from 1. A `StreamId` caches its index in a store under this
+    /// tag.
     tag: u32,
     shards: Box<[CachePadded]>,
     notifier: Notifier,
@@ -136,6 +137,7 @@ impl Memory {
     fn shard_of(&self, stream: &StreamId) -> &Mutex<Shard> {
         // Hash tables use the lowest and the highest bits, so the shard is chosen by others.
         let shards = self.0.shards.len() as u64;
+        // Takes bits 16 to 47, and scales them to `0..shards` without a division.
         let shard = (((stream.hash() >> 16) & 0xffff_ffff) * shards) >> 32;
         &self.0.shards[shard as usize].0
     }
@@ -260,8 +262,8 @@ pub(crate) fn closed(backend: &'static str, op: &'static str) -> Error {
     Error::new(ErrorKind::Closed, backend, op, "the store was closed")
 }
 
-/// Returns the end of a command within an append of `of` events that ends at `last`. The command ends with
-/// the event `count`.
+/// Returns the end of a command within an append of `of` events that ends at `last`. `count` is the number of
+/// events of the append up to the last one of the command.
 pub(crate) fn command_end(last: Appended, of: usize, count: usize) -> Appended {
     let after = (of - count) as u64;
     let Position { shard, number } = last.position;

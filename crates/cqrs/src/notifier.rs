@@ -38,6 +38,7 @@ impl Notifier {
 
         let mut notified = pin!(self.notify.notified());
         loop {
+            // Registers before the check, so that a change right after the check is not missed.
             notified.as_mut().enable();
             if let Some(found) = check() {
                 return found;

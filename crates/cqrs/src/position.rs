@@ -23,6 +23,7 @@ pub struct Position {
 /// Its text fits into a header or a cookie: `3:1202,7:99`.
 #[derive(Clone, Debug, Default)]
 pub struct Checkpoint {
+    /// The last number seen, indexed by shard. Shards beyond the end count as 0.
     seen: Vec<u64>,
     /// Whether it was made from a single position. Otherwise it may stand for any number of writes up to its
     /// positions.

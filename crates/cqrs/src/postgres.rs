@@ -69,7 +69,9 @@ struct Inner {
     name: Box<str>,
     /// The number of the store in the tables.
     store: i32,
+    /// The waiting appends of each shard.
     queues: Box<[AppendQueue]>,
+    /// The number of the last known event of each shard.
     ends: ShardEnds,
     /// The values of [`SERVER`] when the store was opened, and when the ends were last read.
     first_server: u64,
@@ -453,6 +455,7 @@ fn saved(name: &str, rows: &[Row]) -> Result<u64> {
         .first()
         .ok_or_else(|| Error::unexpected_reply(BACKEND, "save"))?;
     let revision: i64 = column("save", row, 0)?;
+    // After a conflict, `event_save1` returns the revision that it found, negated; 0 if there is no register.
     if revision > 0 {
         Ok(revision.cast_unsigned())
     } else {

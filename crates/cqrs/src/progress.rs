@@ -1,12 +1,24 @@
 //! The rule of all readers: which event is next, and which streams wait because an event failed.
 //!
-//! A reader has a checkpoint, up to which it has seen the logs. A stream whose event failed is *parked*
-//! at that event, and lags behind the checkpoint. Events are offered in a [`Pass`]: new ones, or earlier
-//! ones again for parked streams. A *round* retries each parked stream once; in a reactor, a stream is on
-//! *trial* until its result is known.
+//! A reader has a checkpoint, up to which it has seen the logs. A stream whose event failed is *parked* at
+//! that event, and lags behind the checkpoint. A *round* retries each parked stream once. Events are offered
+//! in a `Pass`, and `admits` says which of them to apply.
 //!
-//! The stored form is [`FORMAT`], the round, the checkpoint as text, and for each parked stream its name,
-//! reason, position and round. Numbers are little-endian, and a text follows its length.
+//! The two kinds of readers retry differently:
+//!
+//! - A read model (a view, or SQL tables) calls `park` after a failure. In a round, it is offered the log
+//!   again (`Pass::Again`). Its parked streams are always in the state `ParkedUntil::Replay`.
+//! - A reactor retries single events in tasks, and calls `record_result`. A round moves its streams from
+//!   `Replay` to `Trial`. After a success, a stream is in `CatchUp`, and gets the events that it has missed
+//!   in `Pass::Late`.
+//!
+//! In the stored form, numbers are little-endian, and the sizes in parentheses are bytes. A text follows its
+//! length (4).
+//!
+//! ```text
+//! progress: format (1), round (8), checkpoint as text, parked streams
+//! stream:   name as text, reason as text, shard (4), number of the event (8), round (8)
+//! ```
 
 use std::{collections::BTreeMap, fmt};
 
@@ -26,7 +38,7 @@ const FORMAT: u8 = 1;
 pub(crate) struct Progress {
     seen: Checkpoint,
     parked: BTreeMap<Box<str>, Parked>,
-    /// Counts how often parked streams were retried.
+    /// The number of the latest round; 0 before the first.
     round: u64,
 }
 
@@ -125,8 +137,12 @@ impl Progress {
         })
     }
 
-    /// Returns whether everything up to `goal` was applied, or `None` while that may still change. `events`
-    /// are the streams at the exact positions of `goal`. Returns an error if one of them is parked.
+    /// Says whether a caller that waits for `goal` is done, once the checkpoint has passed it. `events` are
+    /// the streams of the events at the exact positions of `goal`.
+    ///
+    /// - `Some(Ok(()))`: the caller is done.
+    /// - `Some(Err(why))`: one of these events is in a stream that has failed permanently.
+    /// - `None`: a stream that matters is still being retried, or catches up.
     pub(crate) fn settled(
         &self,
         goal: &Checkpoint,
@@ -169,7 +185,8 @@ impl Progress {
                 .all(|parked| has_failed(parked) && parked.round >= round)
     }
 
-    /// Records that a stream was handled up to `next`, and whether it failed there.
+    /// Records that a reactor has handled a stream up to, but not including, `next`. `failed` has the reason
+    /// and the new state if the event at `next` failed. Otherwise a parked stream begins to catch up.
     pub(crate) fn record_result(
         &mut self,
         stream: &str,
@@ -227,6 +244,7 @@ impl Progress {
             Pass::Again(round) => {
                 let parked = self.parked.get(event.stream());
                 is_seen
+                    // A stream that has failed again in this round gets no further events.
                     && parked.is_some_and(|parked| parked.round < round && parked.position.number <= number)
             }
             Pass::Late => {
@@ -238,7 +256,8 @@ impl Progress {
         }
     }
 
-    /// Stores that an admitted event was applied.
+    /// Records that an admitted event was applied. Only a parked stream moves here: `end` moves the
+    /// checkpoint.
     pub(crate) fn applied(&mut self, pass: Pass, event: &Recorded<'_>) {
         if let Pass::Again(_) = pass
             && let Some(parked) = self.parked.get_mut(event.stream())
@@ -247,7 +266,7 @@ impl Progress {
         }
     }
 
-    /// Stores that an admitted event could not be applied.
+    /// Parks the stream of an admitted event that could not be applied.
     pub(crate) fn park(
         &mut self,
         pass: Pass,
@@ -282,8 +301,8 @@ impl Progress {
         Ok(())
     }
 
-    /// Stores that everything up to `last` was offered. After a round, removes the streams that did not fail
-    /// again.
+    /// Records that everything up to `last` was offered. When a round has reached the checkpoint of the
+    /// shard, removes the streams that did not fail again.
     pub(crate) fn end(&mut self, pass: Pass, last: Position) {
         match pass {
             Pass::Next => self.seen.advance(last),
@@ -293,6 +312,7 @@ impl Progress {
                         .retain(|_, parked| parked.position.shard != last.shard || parked.round >= round);
                 }
             }
+            // The streams that catch up in this shard have now been offered everything up to `last`.
             Pass::Late => {
                 for parked in self.parked.values_mut() {
                     if parked.wait == ParkedUntil::CatchUp && parked.position.shard == last.shard {
@@ -394,7 +414,8 @@ mod tests {
     use super::*;
     use crate::Batch;
 
-    /// Applies events of which some fail, and of those, some succeed when they are retried.
+    /// Applies events in batches of `batch`, and then runs `rounds` rounds. An event is its stream, whether
+    /// it fails, and whether it succeeds when it is retried. Returns the numbers of the applied events.
     fn read(events: &[(u8, bool, bool)], batch: usize, rounds: usize) -> (Vec<u64>, Progress) {
         let mut progress = Progress::default();
         let mut applied = Vec::new();

@@ -2,6 +2,9 @@
 //!
 //! A [`Reactor`] is a follower of the store. `reactor/state.rs` tracks its progress, which is saved in
 //! the register `reactor/NAME`, and `reactor/attempts.rs` calls the [`Reaction`].
+//!
+//! A *register* is a named value in a `CheckpointStore`. A stream whose event has failed is *parked*: its
+//! later events wait, and other streams continue.
 
 use std::{
     fmt,
@@ -89,6 +92,7 @@ pub struct Reactor {
 #[derive(Clone, Default)]
 struct StoredProgress {
     progress: Progress,
+    /// The revision of the register, which the next write has to name; 0 if it does not exist.
     revision: u64,
 }
 

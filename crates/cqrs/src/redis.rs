@@ -10,8 +10,9 @@
 //! | `{name:3}:events1:r:progress` | a register: a hash of its revision `r` and its value `v` |
 //!
 //! An event in a log has the fields `s` (stream), `v` (version), `k` (kind), `kv` (version of the kind) and
-//! `p` (payload). The shard of a stream or a register is the 64-bit XXH3 of its name, modulo the number of
-//! shards. All keys of a shard are in the same slot, so an append is one script.
+//! `p` (payload), followed by `m` (metadata), which older events may lack. The shard of a stream or a
+//! register is the 64-bit XXH3 of its name, modulo the number of shards. All keys of a shard are in the same
+//! slot, so an append is one script.
 
 use std::{
     fmt,
@@ -67,6 +68,7 @@ struct Inner {
     log: Script,
     read: Script,
     save: Script,
+    /// The number of the last known event of each log, and which events are known to be small.
     ends: ShardEnds,
     notifier: Notifier,
     is_closed: AtomicBool,
@@ -181,7 +183,8 @@ impl Inner {
         Error::new(ErrorKind::Corrupt, self.backend(), "read", text)
     }
 
-    /// Returns the end of a log, and entries after `after`.
+    /// Returns two raw replies: the length of a log, which is the number of its last event, and its entries
+    /// after the number `after`.
     async fn read_log(&self, shard: u32, after: u64, limit: u64) -> Result<[Value; 2]> {
         let log = &self.keys.logs()[shard as usize];
         // Plain commands are faster, but only the script can limit the size of a reply with large events.
@@ -258,6 +261,8 @@ impl Feed for RedisStore {
             return Ok(Batch::empty(shard));
         }
 
+        // By the end that was known before the request, `apply_reply` tells a stale reply from a log that has
+        // shrunk.
         let before = inner.ends.at(shard);
         let [end, entries] = inner.read_log(shard, after, limit.min(MAX_READ) as u64).await?;
         let Some((head, batch)) = reply::log(&end, &entries, shard, after) else {
@@ -459,6 +464,7 @@ impl ToRedisArgs for Arguments<'_> {
     }
 }
 
+/// The id of a command as it is stored: 32 hexadecimal digits.
 fn digits(command: CommandId) -> String {
     format!("{:032x}", command.0)
 }

@@ -413,6 +413,7 @@ impl CheckpointStore for CqlStore {
 
 /// The shards, each with the number up to which its index is complete.
 async fn published_ends(tables: &Tables) -> Result<Vec<(u32, u64)>> {
+    // Reads the rows from shard 0 on, with `MAX_SHARDS` as the limit.
     let values = (
         tables.store,
         ENDS,
@@ -429,7 +430,7 @@ async fn published_ends(tables: &Tables) -> Result<Vec<(u32, u64)>> {
     Ok(ends.into_iter().map(end).collect())
 }
 
-/// Executes the appends to a shard until none are left, and the end of its log is published.
+/// Executes the queued appends to a shard. Ends when none are left and the end of the log has been published.
 async fn run_appends(inner: Arc<Inner>, shard: u32, mut worker: AppendWorker) {
     let state = &inner.shards[shard as usize];
     let has_end_to_publish =

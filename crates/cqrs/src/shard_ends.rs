@@ -55,8 +55,9 @@ impl ShardEnds {
         head.number = head.number.max(number);
     }
 
-    /// Takes a reply of the server. `before` was the known end when the request was sent: if the end has
-    /// changed since, it is newer than the reply.
+    /// Records the end `number` that the server has reported. `before` was the known end when the request was
+    /// sent. A lower `number` means lost events only if the known end is still `before`; otherwise the reply
+    /// may just be stale.
     pub(crate) fn apply_reply(&self, shard: u32, before: u64, number: u64) {
         let head = &mut self.known.lock()[shard as usize];
         if number > head.number {

@@ -128,7 +128,7 @@ backends::contract! {
         ) -> impl Future<Output = Result<Option<Appended>>> + Send;
 
         /// Returns the [`CheckpointStore`] of this store, for a store that is chosen at run time. `None` by
-        /// default, for stores without them.
+        /// default, for a store that has none.
         fn registers(&self) -> Option<Arc<dyn DynCheckpointStore>> {
             None
         }

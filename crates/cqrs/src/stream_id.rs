@@ -36,6 +36,7 @@ struct Name {
 }
 
 enum Text {
+    /// The length, and the bytes.
     Short(u8, [u8; MAX_INLINE_LEN]),
     Long(Box<[u8]>),
 }

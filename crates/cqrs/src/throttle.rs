@@ -15,7 +15,7 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Shared by all waiting callers, one of which sends the request.
 #[derive(Debug)]
 pub(crate) struct Throttle {
-    /// The time of the last request, in microseconds since the origin; 0 for never.
+    /// The time of the last request, in microseconds since the origin plus one `POLL_INTERVAL`; 0 for never.
     last_poll: AtomicU64,
     origin: Instant,
 }
@@ -59,6 +59,7 @@ impl Throttle {
     /// Returns whether it is time to poll the server. The caller that gets `true` polls for all others.
     pub(crate) fn is_due(&self) -> bool {
         let pause = POLL_INTERVAL.as_micros() as u64;
+        // Adding `pause` makes a `last_poll` of 0 due even right after the origin.
         let now = self.origin.elapsed().as_micros() as u64 + pause;
 
         let last_poll = self.last_poll.load(Ordering::Relaxed);

@@ -81,7 +81,7 @@ struct Model<P> {
     progress: Progress,
 }
 
-/// A rebuild takes over once it is at most this many events behind.
+/// When the new model of a rebuild is at most this many events behind, the old one is paused for the switch.
 const MAX_LAG_AT_SWITCH: u64 = 8 * BATCH as u64;
 
 impl<P: Projection> View<P> {
@@ -185,6 +185,7 @@ impl<P: Projection> View<P> {
         self.follower.set_history(history);
         drop(pause_guard);
         self.follower.notify();
+        // Freeing the old model may take long, so it comes last.
         drop(before);
         Ok(count)
     }
@@ -218,6 +219,7 @@ impl<P: Projection> Model<P> {
             match applied.unwrap_or_else(|_| Err(EventError::new("the projection panicked"))) {
                 Ok(()) => progress.applied(pass, &event),
                 Err(why) => {
+                    // 1 is the number of the attempt.
                     telemetry::parked(name, &event, 1, &why);
                     progress
                         .park(pass, &event, &why)

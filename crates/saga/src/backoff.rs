@@ -16,6 +16,7 @@ use std::time::Duration;
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
+    /// The maximum number of attempts; `u32::MAX` means no limit.
     times: u32,
     first: Duration,
     max_delay: Duration,
@@ -24,7 +25,8 @@ pub struct Backoff {
 impl Backoff {
     /// A single attempt.
     pub const ONCE: Self = Self::times(1);
-    /// Ten attempts in about half a minute: the default of compensations, and of steps from the pivot on.
+    /// Ten attempts in about half a minute: the default of compensations, and of steps that cannot be undone
+    /// (the pivot and those after it).
     pub const STANDARD: Self = Self::times(10);
 
     /// At most `times` attempts, and at least one. The first pause is 100 ms, the longest 10 s.

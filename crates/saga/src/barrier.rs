@@ -35,6 +35,8 @@ pub enum Admission {
 /// The rule of a barrier, for participants that store the marks themselves. Store one mark per saga and step,
 /// and read and write it in the transaction of the effect.
 ///
+/// `mark` is what is stored for the step, and `is_undo` says whether the call is its compensation.
+///
 /// ```
 /// use saga::{Admission, Mark, admit};
 ///
@@ -74,7 +76,7 @@ pub struct Barrier<R = ()> {
 }
 
 struct StepResults<R> {
-    /// `None` if the step was undone.
+    /// The response of each step, by `SAGA/STEP`; `None` if the step was undone.
     by_step: HashMap<Box<str>, Option<R>>,
     /// In the order of their first calls.
     order: VecDeque<Box<str>>,

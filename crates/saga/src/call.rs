@@ -11,6 +11,7 @@ use crate::{SagaId, plan::Plan};
 pub struct Call<S = ()> {
     pub(crate) saga: SagaId,
     pub(crate) context: Arc<SagaContext<S>>,
+    /// The index of the step in the plan.
     pub(crate) step: usize,
     pub(crate) is_undo: bool,
     pub(crate) attempt: u32,

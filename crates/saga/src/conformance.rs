@@ -72,7 +72,8 @@ fn lease(owner: &str, until: u64) -> Lease {
     }
 }
 
-/// Appends a record in epoch 1, and changes nothing else.
+/// The arguments to append the record `index`, counted from 0, in epoch 1 at the time 2. The saga keeps
+/// running, and its lease stays.
 const fn record(index: u64, record: &[u8]) -> Append<'_> {
     Append {
         epoch: 1,

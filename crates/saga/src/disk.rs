@@ -3,6 +3,10 @@
 //! Two SQLite tables hold all logs of the directory: `saga_heads` has a row for each saga, and
 //! `saga_records` its records, in the order of `place`. The column `phase` is 0 for running, 1 for parked
 //! and 2 for ended. An update that names the epoch and the length keeps earlier owners from appending.
+//!
+//! `place` counts the records of a saga from 0, and `length` is their number. The *epoch* grows with each new
+//! owner. `until` is the end of the owner's lease, and `changed` the time of the last append, both in
+//! microseconds since the Unix epoch. `saga_records.saga` refers to `saga_heads.number`.
 
 use std::sync::{
     Arc,
@@ -138,6 +142,8 @@ impl SagaLog for DiskLog {
                     return Ok(true);
                 }
 
+                // The id exists. The same first record means that this call is a repetition, which also
+                // returns `true`.
                 let mut first = connection.prepare_cached(
                     "SELECT record = ?3 FROM saga_records JOIN saga_heads ON saga = number
                      WHERE log = ?1 AND id = ?2 AND place = 0",
@@ -165,6 +171,7 @@ impl SagaLog for DiskLog {
         let index = int(index);
         let at = int(at);
 
+        // The closure returns whether a cancel was requested, or `None` if the append is rejected.
         let appended = self.disk.write("append", move |connection| {
             let added = i64::from(record.is_some());
             // The number of the saga in the tables, and whether a cancel was requested.
@@ -339,6 +346,7 @@ fn insert_record(connection: &Connection, saga: i64, index: i64, record: &[u8]) 
 fn load(connection: &Connection, log: &str, saga: &SagaId) -> rusqlite::Result<Option<Stored>> {
     let mut heads = connection.prepare_cached(&format!("{HEAD} WHERE log = ?1 AND id = ?2"))?;
     let found = heads.query_row(params![log, saga.as_str()], |row| {
+        // Column 8 is `number`.
         Ok((head(row)?, row.get::<_, i64>(8)?))
     });
 

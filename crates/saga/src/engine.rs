@@ -3,6 +3,9 @@
 //! An engine *owns* each saga that it runs, by a lease in the log which it renews. The submodules do the
 //! work: `drive` runs a saga, `step_call` retries one step, `owned_saga` appends to the log, `recover`
 //! claims sagas whose lease has expired, and `outcome` waits for sagas that run elsewhere.
+//!
+//! The *pivot* of a saga is its first step that cannot be undone. A saga is *parked* if a call that cannot be
+//! given up has run out of attempts; it then waits for an operator.
 
 // `async fn` does not work with an `Arc<dyn DynSagaLog>`: at the point where the future is spawned, the
 // compiler no longer knows the lifetimes that prove it `Send`. So each signature states it.
@@ -375,6 +378,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
 }
 
 impl<T, S, L> Inner<T, S, L> {
+    /// The time in microseconds since the Unix epoch.
     fn now(&self) -> u64 {
         self.clock.now().as_micros()
     }
@@ -387,8 +391,8 @@ fn random_owner() -> String {
 
 /// Converts a duration for the log, and caps it so that sums of times cannot overflow.
 fn micros(duration: Duration) -> u64 {
-    /// 142 years. Added to the present time, this is still earlier than the limit that counts as later than
-    /// any lease.
+    /// 142 years. Added to the present time, this is still below `recover::FAR_FUTURE` (2^53), which must be
+    /// later than every lease.
     const MAX_MICROS: u64 = 1 << 52;
     u64::try_from(duration.as_micros()).map_or(MAX_MICROS, |micros| micros.min(MAX_MICROS))
 }

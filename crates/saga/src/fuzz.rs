@@ -7,7 +7,8 @@
 
 use crate::{Cause, codec::Reader, plan::Plan, record::Event, rule::State};
 
-/// The records of a saga, each after its length, are refused or lead to a state that has a next action.
+/// Reads `bytes` as the records of a saga, each after its length, and replays them up to the first invalid
+/// one. Nothing may panic, and the state may only name steps of the plan.
 pub fn log(bytes: &[u8]) {
     let mut records = Reader(bytes);
     let Some(Event::Begun { plan, .. }) = records.bytes().and_then(read) else {

@@ -1,4 +1,7 @@
 //! Groups of steps: parallel branches, and sagas inside sagas.
+//!
+//! Each step of a branch works on a copy of the saga's value. When it is done, only the branch's *part*, such
+//! as one field, is moved back into the value.
 
 use std::{fmt, mem, ops::Range, ptr, sync::Arc};
 
@@ -100,7 +103,7 @@ pub fn sub<T: 'static, P: 'static, S: 'static>(
     })
 }
 
-/// Copies what a step has changed from its own copy of the value.
+/// Moves the part that a step may change from its copy into the value of the saga.
 pub(crate) trait MergeChanges<T>: Send + Sync {
     fn merge(&self, value: &mut T, copy: &mut T);
 
@@ -137,6 +140,7 @@ impl<T, P> MergeChanges<T> for NestedPart<T, P> {
     }
 }
 
+/// Runs a step of an inner saga on its part of the outer value.
 struct PartAction<T, P, S> {
     part: fn(&mut T) -> &mut P,
     action: Arc<dyn DynAction<P, S>>,

@@ -12,8 +12,9 @@
 //!
 //! # Format
 //!
-//! These are the parts of a record of version 1. Numbers are LEB128. A string follows its length. A lease is
-//! the name of the owner and the end of the lease. A phase is a byte: 0 running, 1 parked, 2 ended.
+//! These are the parts of a record of version 1. Numbers are LEB128. A string follows its length. The *epoch*
+//! of a saga grows with each new owner, and a *place* is the index of a record in its saga, from 0. A lease
+//! is the name of the owner and the end of the lease. A phase is a byte: 0 running, 1 parked, 2 ended.
 //!
 //! | part | holds |
 //! |---|---|

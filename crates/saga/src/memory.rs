@@ -46,6 +46,7 @@ struct Inner {
 #[derive(Default)]
 struct Shard {
     sagas: HashTable<StoredSaga>,
+    /// The ended sagas, in the order in which they ended.
     ended: VecDeque<SagaId>,
 }
 
@@ -68,7 +69,7 @@ impl Memory {
         }))
     }
 
-    /// Runs `f` on the shard of a saga, under its lock.
+    /// Runs `f` on the shard of a saga, under its lock. `f` also gets the hash of the id.
     fn with_shard<R>(
         &self,
         op: &'static str,

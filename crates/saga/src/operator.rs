@@ -3,6 +3,9 @@
 //!
 //! The [`Operator`] calls no step. It claims the saga, appends its decision as records, and lets the
 //! lease expire, so that an engine continues from there.
+//!
+//! The step that has failed is *stuck*. The *pivot* is the first step that cannot be undone. A saga is *due*
+//! for recovery once its lease has ended.
 
 // `async fn` does not work with an `Arc<dyn DynSagaLog>`, as in `engine.rs`.
 #![expect(clippy::manual_async_fn, reason = "see above")]
@@ -171,6 +174,8 @@ impl<L: SagaLog> Operator<L> {
         };
 
         let at = self.clock.now().as_micros();
+        // Checks and encodes all events before the claim. Each gets the phase that follows it while no step
+        // is in progress.
         let mut writes = Vec::with_capacity(events.len());
         for event in events {
             if event

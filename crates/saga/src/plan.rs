@@ -36,6 +36,7 @@ pub(crate) const fn shift(set: StepSet, by: usize) -> StepSet {
 pub(crate) fn each(mut set: StepSet) -> impl Iterator<Item = usize> {
     iter::from_fn(move || {
         let step = (set != 0).then(|| set.trailing_zeros() as usize);
+        // Clears the lowest bit.
         set &= set.wrapping_sub(1);
         step
     })
@@ -89,6 +90,7 @@ impl Plan {
                 return Err(format!("two steps are named {name}"));
             }
 
+            // True if the set has the bit of this step, or a higher one.
             if step.after >= one(index) {
                 return Err(format!("{name} comes before a step that it waits for"));
             }
@@ -168,6 +170,7 @@ impl Plan {
             .fold(0, |set, (index, _)| set | one(index))
     }
 
+    /// The set of all steps.
     pub(crate) fn all(&self) -> StepSet {
         StepSet::MAX >> (MAX_STEPS - self.steps.len())
     }

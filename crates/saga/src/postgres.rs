@@ -3,6 +3,10 @@
 //! `saga_heads1` has a row for each saga, and `saga_records1` its records. The calls that check the owner
 //! of a saga are functions in `postgres/log1.sql`, so each is atomic. The column `phase` is 0 for
 //! running, 1 for parked and 2 for ended.
+//!
+//! The *head* of a saga is its state without the records. Its *epoch* grows with each new owner, and `until`
+//! is the end of that owner's lease. Times are microseconds since the Unix epoch. The SQL names the schema
+//! `patterns`, which is the default.
 
 use std::sync::{
     Arc,
@@ -149,6 +153,7 @@ impl SagaLog for PostgresLog {
 
         let sql = "SELECT patterns.saga_append1($1, $2, $3, $4, $5, $6, $7, $8)";
         let rows = self.query("append", sql, &values).await?;
+        // Null means that the append was rejected.
         let is_cancelled: Option<bool> = column("append", first_row("append", &rows)?, 0)?;
         is_cancelled.ok_or_else(|| taken(BACKEND, saga))
     }

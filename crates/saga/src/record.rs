@@ -2,6 +2,17 @@
 //! of that kind.
 //!
 //! A record is the stored form of an [`Event`]. `codec.rs` encodes its numbers and strings.
+//!
+//! ```text
+//! Begun                             run, deadline (0 for none), plan, value
+//! Done, Undone                      step, value (empty if unchanged)
+//! Refused, Unknown, Stuck, Settled  step, reason
+//! Turned                            1 if overdue or else 0, set of the called steps
+//! Retried                           nothing
+//! ```
+//!
+//! Times are microseconds since the Unix epoch. The *plan* is the names and the order of the steps, and the
+//! *value* is the user's data that they work on.
 
 use crate::{
     codec::{Reader, put, put_bytes},
@@ -39,7 +50,8 @@ pub(crate) enum Event<'a> {
         plan: &'a [u8],
         value: &'a [u8],
     },
-    /// With the value if it has changed. The record also starts the steps that can begin now.
+    /// The step is done. It has the value if that has changed. The record also starts the steps that can
+    /// begin now.
     Done { step: usize, value: Option<&'a [u8]> },
     /// The step refused, and had no effect.
     Refused { step: usize, why: &'a str },
@@ -47,7 +59,8 @@ pub(crate) enum Event<'a> {
     Unknown { step: usize, why: &'a str },
     /// The step was compensated.
     Undone { step: usize, value: Option<&'a [u8]> },
-    /// The saga turned back because of a cancel, or because its deadline had passed.
+    /// The saga began to undo its steps because of a cancel, or because its deadline had passed. `called` is
+    /// the steps that may have been called, one bit for each.
     Turned { is_overdue: bool, called: StepSet },
     /// The step or compensation failed for good, and waits for an operator.
     Stuck { step: usize, why: &'a str },

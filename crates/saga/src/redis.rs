@@ -179,8 +179,9 @@ impl Inner {
         Ok(Some(stored))
     }
 
-    /// Removes at most `limit` sagas, each completely, and returns their number. Chooses them from the first
-    /// set that `sets` returns for each partition, by a score below `below`.
+    /// Removes at most `limit` sagas, each completely, and returns their number. `sets` returns the sorted
+    /// sets of a partition from which the ids are removed. The sagas are chosen from the first of these, by a
+    /// score below `below`.
     async fn remove_sagas<'a>(
         &'a self,
         op: &'static str,
@@ -282,6 +283,7 @@ impl SagaLog for RedisLog {
         let keys = shared.keys(saga);
         let (head, records) = keys.of(saga);
         let [epoch, index, at] = [append.epoch, append.place, append.at].map(|number| number.to_string());
+        // An empty string leaves the lease as it is.
         let until = append.until.map_or_else(String::new, |until| until.to_string());
         let phase = append.phase.number().to_string();
         let words = [saga.as_str(), &epoch, &index, &phase, &until, &at].map(str::as_bytes);

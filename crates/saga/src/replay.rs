@@ -1,4 +1,7 @@
 //! Rebuilds the state of a saga from its records.
+//!
+//! The first record has the *plan*, which is the names and the order of the steps, and the initial *value*,
+//! which is the data that they work on. Later records name a step by its index in the plan.
 
 use backends::{Error, ErrorKind, Result};
 

@@ -7,6 +7,8 @@
 //! for an operator.
 //!
 //! All sets of steps are bit masks ([`StepSet`]): `a & !b` is the steps of `a` that are not in `b`.
+//!
+//! `one(step)` is the set of a single step, and 0 is the empty set. The `Plan` has the order of the steps.
 
 use crate::{
     Phase,
@@ -51,7 +53,9 @@ pub(crate) enum Change {
 /// What the saga does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
+    /// Call these steps.
     Do(StepSet),
+    /// Call the compensations of these steps.
     Undo(StepSet),
     /// Steps are in progress, and the others wait for them.
     Wait,
@@ -94,7 +98,8 @@ pub(crate) enum Refusal {
 }
 
 impl Kind {
-    /// A refusal promises that the refused call had no effect. An earlier call without a response may have
+    /// What a refusal of this call means. `is_repeated` says whether the step may have been called before. A
+    /// refusal promises only that the refused call had no effect. An earlier call without a response may have
     /// had one, which may even be the reason for the refusal.
     pub(crate) const fn refusal(self, is_repeated: bool) -> Refusal {
         match (self, is_repeated) {
@@ -167,6 +172,7 @@ impl State {
     /// Whether a cancel or the deadline can still turn the saga back, if only the steps in `called` were ever
     /// called.
     pub(crate) const fn can_turn_back(&self, plan: &Plan, called: StepSet) -> bool {
+        // No forward step may have been called, or be done.
         !self.is_undoing && (self.started & called | self.done) & plan.forward == 0
     }
 
@@ -195,6 +201,7 @@ impl State {
             Change::Unknown(_) => self.is_undoing = true,
             Change::Undone(step) => self.undone |= one(step),
             Change::Turned(called) => {
+                // Steps that were never called need no compensation.
                 self.started = self.done | self.started & called;
                 self.is_undoing = true;
             }
@@ -220,7 +227,7 @@ impl State {
 
         match change {
             Change::Done(step) => running & one(step) != 0,
-            // From the pivot on, steps cannot fail for good. Only the pivot can refuse.
+            // A forward step cannot be given up. Of those, only the pivot can refuse.
             Change::Refused(step) => running & one(step) & !after_pivot != 0,
             Change::Unknown(step) => running & one(step) & !plan.forward != 0,
             Change::Undone(step) => self.is_undoing && self.left_to_undo(plan) & one(step) != 0,

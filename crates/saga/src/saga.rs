@@ -83,6 +83,7 @@ impl<T, S> Saga<T, S> {
 
         for a in 0..count {
             for b in a + 1..count {
+                // A step only waits for lower indices, so the two are unordered unless `b` follows `a`.
                 if plan.successors(a) & one(b) == 0 {
                     pairs.push((a, b));
                 }

@@ -87,6 +87,7 @@ struct Inner {
     cql: Cql,
     name: Box<str>,
     statements: OnceCell<Statements>,
+    /// The part of the index to which this process adds entries.
     open_part: Mutex<OpenPart>,
     /// How often a new part could not be written.
     failures: AtomicU64,
@@ -203,6 +204,7 @@ impl Inner {
     ) -> Result<bool> {
         let log = &*self.name;
         let saga = saga.as_str();
+        // After a cancel request, a record cannot end the saga: its owner may have to undo it.
         let is_end_deferred = is_cancelled && append.record.is_some() && append.phase == Phase::Ended;
         let phase = if is_end_deferred {
             Phase::Running
@@ -276,15 +278,18 @@ impl SagaLog for CqlLog {
                 return Ok(true);
             }
 
-            // The other saga was forgotten meanwhile, so the id is free.
+            // The id is taken. If the saga is no longer found, it was forgotten meanwhile, and the id is free
+            // again.
             let Some((first, existing_entry)) = shared.first(&context, saga).await? else {
                 continue;
             };
 
             if existing_entry != *entry {
-                // If this fails, a list removes the entry later.
+                // The saga belongs to another call, so the new entry is not needed. If this fails, a list
+                // removes the entry later.
                 let _ = shared.remove_entry(&context, saga.as_str(), entry).await;
             }
+            // The same first record means that this call is a repetition.
             return Ok(first == record);
         }
 
@@ -301,6 +306,7 @@ impl SagaLog for CqlLog {
         for _ in 0..MAX_ATTEMPTS {
             if shared.try_append(&context, saga, &append, is_cancelled).await? {
                 if append.phase == Phase::Ended && !(is_cancelled && append.record.is_some()) {
+                    // The append has really ended the saga, so its entry in the index is marked.
                     shared.mark_ended(&context, saga).await;
                 }
                 return Ok(is_cancelled);
@@ -343,7 +349,7 @@ impl SagaLog for CqlLog {
         let context = shared.context("claim").await?;
         let saga = &head.saga;
 
-        // Each `RandomState` has different keys.
+        // A random number: each `RandomState` has different keys.
         let claim = RandomState::new().hash_one(head.epoch).cast_signed();
         let is_unchanged = |current: &Head| {
             (current.epoch, current.lease.until) == (head.epoch, head.lease.until)
@@ -353,7 +359,8 @@ impl SagaLog for CqlLog {
         let mut attempt = 0;
         loop {
             attempt += 1;
-            // Most concurrent claims end here, since another one has succeeded.
+            // Reads before the transaction. If another claim has succeeded, this one ends here without a
+            // transaction.
             let stored = shared.read(&context, &context.statements.load, saga).await?;
             let Some(mut stored) = stored.filter(|stored| is_unchanged(&stored.head)) else {
                 return Ok(None);

@@ -36,6 +36,7 @@ pub(crate) struct Steps<T, S> {
 /// A step as it is defined in code.
 pub(crate) struct StepDefinition<T, S> {
     pub(crate) name: String,
+    /// The steps that directly precede this one.
     pub(crate) after: StepSet,
     pub(crate) action: Arc<dyn DynAction<T, S>>,
     pub(crate) undo: Option<Arc<dyn DynAction<T, S>>>,
@@ -214,6 +215,7 @@ impl<T, S> Steps<T, S> {
 
     /// Adds `next`; the steps in it that have no predecessors wait for `before`.
     fn add(&mut self, next: Self, before: StepSet) {
+        // The steps of `next` get higher indices, so their sets are shifted by this many bits.
         let by = self.all.len();
         self.last |= shift(next.last, by);
 

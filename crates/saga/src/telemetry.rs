@@ -41,7 +41,7 @@ pub(crate) async fn execute<T>(
     ended
 }
 
-/// Counts a recovered saga.
+/// Counts a recovered saga. `Ok(None)` means that another engine had claimed it.
 pub(crate) fn recovered(backend: &'static str, name: &str, ended: &Result<Option<SagaOutcome<()>>>) {
     count(backend, name, "recover", ended.as_ref().map(Option::as_ref));
 }

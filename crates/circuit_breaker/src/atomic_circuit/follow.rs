@@ -1,6 +1,8 @@
 //! Changes to a circuit that follow its fleet. They do not apply to a circuit in a manually set mode.
 //!
 //! A fleet is the group of processes that share a circuit through a store.
+//!
+//! A *probe* is a trial call, which one process makes for the whole fleet.
 
 use clock::Clock;
 
@@ -29,7 +31,8 @@ impl<C: Clock> AtomicCircuit<C> {
         self.follow(Circuit::release);
     }
 
-    /// Applies `change`, which returns whether it changed anything.
+    /// Applies `change` under the lock. It gets the time in microseconds, and returns whether the state has
+    /// changed, which is then reported as an event.
     fn follow(&self, change: impl FnOnce(&mut Circuit, u64, &Timing) -> bool) {
         let event = {
             let mut locked = self.locked.0.lock();

@@ -10,14 +10,15 @@ use crate::{Cause, Event, Mode, Outcome, SharedState, State, SyncRequest};
 /// The relation of a process to its fleet. Times are microseconds.
 #[derive(Debug)]
 pub(super) struct MemberState {
-    /// The last response of the fleet, and how long it is valid.
+    /// The last response of the fleet.
     fleet: SharedState,
+    /// When the state in that response may end by itself.
     valid_until: u64,
     /// The epoch of the fleet's probe, if this process makes it.
     probing: Option<u64>,
     /// The number of the last event of the own circuit that was processed.
     pub(super) last_event: u64,
-    /// Requests that have to be sent.
+    /// Votes and results of probes that have to be sent. Each stays here until the store has responded to it.
     requests: VecDeque<SyncRequest>,
 }
 
@@ -29,10 +30,12 @@ pub(super) enum Instruction {
     Hold(u64),
     /// Let one call through.
     Probe,
+    /// Close, because the fleet's circuit has closed.
     Release,
 }
 
-/// A circuit that is held open continues on its own if there was no response for this long after its time.
+/// In microseconds. The local circuit is held open this much longer than the fleet's. If the store does not
+/// respond by then, it continues on its own.
 const GRACE: u64 = 500_000;
 
 impl MemberState {
@@ -125,11 +128,12 @@ impl MemberState {
             return Instruction::Probe;
         }
 
+        // The probe of this process is still in progress.
         if self.probing == Some(response.epoch) {
             return Instruction::Nothing;
         }
 
-        // Another process makes the probe now.
+        // This process has no probe in the current epoch: any earlier one is over, or was replaced.
         self.probing = None;
 
         match (before.state, response.state) {

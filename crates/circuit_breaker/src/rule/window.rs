@@ -2,6 +2,9 @@
 //!
 //! Successes are only counted, by the threads that make the calls. This module records failures and slow
 //! calls, with the number of the call or a bucket of time.
+//!
+//! So the functions get the count of timely successes as an argument. A call that failed or was slow is
+//! *bad*. A *bucket* is a tenth of a window of time, and its number is the time divided by its length.
 
 use std::collections::VecDeque;
 
@@ -51,7 +54,8 @@ pub(crate) struct TripThresholds {
 }
 
 impl TripThresholds {
-    /// Applies the rules after a call that failed or was slow. Other calls never open a circuit.
+    /// Applies the rules after a call that failed or was slow. Other calls never open a circuit. `streak` is
+    /// the number of failures in a row.
     pub(crate) fn check(&self, counts: Counts, streak: u32) -> Option<Cause> {
         if self.consecutive > 0 && streak >= self.consecutive {
             return Some(Cause::ConsecutiveFailures(streak));
@@ -86,7 +90,8 @@ impl Streak {
         self.length
     }
 
-    /// The number of failures since the last success.
+    /// The number of failures since the last success, given the total of successes now. If that has grown,
+    /// the streak is over.
     pub(crate) const fn after(&self, successes: u64) -> u32 {
         if self.successes == successes {
             self.length
@@ -100,11 +105,13 @@ impl Streak {
 #[derive(Debug)]
 pub(crate) struct CountWindow {
     size: u64,
-    /// The calls that failed or were slow, by number, oldest first.
+    /// The bad calls in the window, oldest first, each with its number among all calls, from 1.
     bad_calls: VecDeque<(u64, BadCall)>,
     /// Total number of such calls, including those that have left the window.
     count: u64,
+    /// How many of `bad_calls` failed.
     failures: u64,
+    /// How many of `bad_calls` were slow.
     slow: u64,
 }
 
@@ -152,9 +159,11 @@ pub(crate) const BUCKETS: u64 = 10;
 /// A window of the last [`BUCKETS`] buckets of time.
 #[derive(Debug, Default)]
 pub(crate) struct TimeWindow {
+    /// A ring: bucket `n` is at the index `n % BUCKETS`.
     buckets: [Bucket; BUCKETS as usize],
 }
 
+/// The bad calls of one bucket. `calls` does not include timely successes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Bucket {
     number: u64,

@@ -20,6 +20,7 @@ struct Inner {
     /// In hundredths of a retry.
     balance: AtomicU64,
     max_balance: u64,
+    /// What each call adds, in hundredths of a retry. That is the same number as the percentage.
     per_call: u64,
 }
 

@@ -73,7 +73,8 @@ where
                 classifier,
                 on_open,
             } => {
-                // Moved out, so that it is dropped during the panic if there is one.
+                // The permit is held on the stack during the poll. If the future panics, the permit is
+                // dropped while unwinding, and so counts as a panic instead of a dropped call.
                 let held = permit.take();
                 let Poll::Ready(result) = future.poll(context) else {
                     *permit = held;

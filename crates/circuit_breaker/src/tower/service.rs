@@ -74,7 +74,8 @@ impl<S, J, O, C: Clock> CircuitBreakerService<S, J, O, C> {
         self.readiness = readiness;
     }
 
-    /// Counts a call that was not made because the service was not ready.
+    /// Counts a call that was not made because the service was not ready. The outcome is the setting
+    /// `on_not_ready`, or else `default`.
     fn count_not_ready(&self, default: Outcome) {
         if let Ok(permit) = self.breaker.try_acquire() {
             permit.record(self.breaker.circuit.settings.on_not_ready.unwrap_or(default));
@@ -94,6 +95,7 @@ where
     type Future = ResponseFuture<S::Future, S::Response, J, O, O::Error, C>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), O::Error>> {
+        // Reports readiness, so that the caller goes on to `call`, which rejects.
         if self.breaker.circuit.is_open() {
             self.set_readiness(Readiness::Skipped);
             return Poll::Ready(Ok(()));
@@ -168,6 +170,7 @@ impl<S: Clone, J: Clone, O: Clone, C: Clock> Clone for CircuitBreakerService<S, 
 
 impl<S, J, O, C: Clock> Drop for CircuitBreakerService<S, J, O, C> {
     fn drop(&mut self) {
+        // The caller has given up waiting for the service.
         if matches!(self.readiness, Readiness::Awaited(_)) {
             self.set_readiness(Readiness::Unknown);
             let is_failure = self.on_drop == Dropped::Failure;

@@ -15,7 +15,7 @@ pub(super) struct LoadedState<A> {
     pub(super) state: A,
     /// The last event that the state includes.
     pub(super) at: Appended,
-    /// The revision of the snapshot.
+    /// The revision of the stored snapshot, which the write of the next one has to name; 0 if none is known.
     pub(super) revision: u64,
 }
 

@@ -16,6 +16,7 @@ const FORMAT: u8 = 1;
 
 pub(super) struct Snapshots<A> {
     checkpoints: Arc<dyn DynCheckpointStore>,
+    /// The number of events between two snapshots.
     every: u64,
     schema: u32,
     encode: fn(&A, &mut Vec<u8>) -> Result<(), EventError>,
@@ -58,6 +59,7 @@ impl<A: Aggregate> Snapshots<A> {
                 revision: register.revision,
             };
         } else {
+            // The snapshot is unusable, but its revision is needed to overwrite it.
             loaded.revision = register.revision;
         }
     }

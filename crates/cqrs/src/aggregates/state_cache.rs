@@ -29,7 +29,8 @@ pub(super) struct Shard<A: Aggregate> {
     pub(super) events: NewEvents,
 }
 
-/// Small, because a command spends much of its time waiting for this memory.
+/// The cached state of one aggregate. It is kept small, because CPU cache misses on it take much of the time
+/// of a command.
 pub(super) struct Entry<A: Aggregate> {
     pub(super) stream: StreamId,
     pub(super) loaded: LoadedState<A>,
@@ -60,6 +61,7 @@ impl<A: Aggregate> StateCache<A> {
     }
 
     pub(super) fn lock(&self, hash: u64) -> MutexGuard<'_, Shard<A>> {
+        // The hash table uses the lowest and the highest bits, so the shard is chosen by others.
         self.shards[(hash >> 48) as usize % SHARDS].lock()
     }
 
@@ -128,6 +130,7 @@ pub(super) fn key_hash<A: Aggregate>(key: &str) -> u64 {
 fn evict<A: Aggregate>(table: &mut HashTable<Box<Entry<A>>>, shard_capacity: usize) {
     table.retain(|entry| std::mem::take(&mut entry.is_used) || entry.waiting.is_some());
 
+    // Less than an eighth of the capacity is free.
     if table.len() > shard_capacity - shard_capacity / 8 {
         let mut stays = false;
         table.retain(|entry| {

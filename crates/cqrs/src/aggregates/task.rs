@@ -4,6 +4,9 @@
 //! Each aggregate with queued commands has one task, which works in *rounds*: it decides a batch of
 //! commands on the loaded state, appends all their events at once, and responds. After a conflict with
 //! another writer, it loads the new events, and decides the batch again.
+//!
+//! A *job* is a queued command. To *decide* it is to call `Aggregate::handle`, which returns events or a
+//! refusal. While the task runs, it owns the state, and the entry in the state cache holds the queue.
 
 use std::{
     collections::VecDeque,
@@ -36,6 +39,7 @@ pub(super) struct QueuedCommand<A: Aggregate> {
     command: A::Command,
     id: Option<CommandId>,
     metadata: Option<Arc<[u8]>>,
+    /// The outer `Err` is a panic of the aggregate, which the caller resumes.
     response: oneshot::Sender<thread::Result<Response<A>>>,
 }
 
@@ -44,6 +48,7 @@ struct AggregateTask<A: Aggregate, S: EventStore + 'static> {
     inner: Arc<Inner<A, S>>,
     stream: StreamId,
     loaded: LoadedState<A>,
+    /// Whether the task has ended normally, and has put the state back into the cache.
     has_ended: bool,
 }
 
@@ -119,8 +124,8 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
         }
     }
 
-    /// Takes the commands that have arrived meanwhile. If there are none, returns the state to the map and
-    /// ends.
+    /// Takes the commands that have arrived meanwhile. If there are none, puts the state back into the cache
+    /// and ends.
     fn next(&mut self) -> Option<Vec<QueuedCommand<A>>> {
         let mut shard = self.inner.states.lock(self.stream.hash());
         let entry = shard.find(&self.stream)?;
@@ -180,6 +185,7 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
                 }
                 // Nothing was written, so only a read can show whether the state is current.
                 Ok(None) => match self.load().await {
+                    // There were no new events, so the decisions stand.
                     Ok(false) => {
                         let at = self.loaded.at;
                         jobs = self.respond_to_round(round, at.version, at).await;
@@ -188,6 +194,8 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
                     Ok(true) => jobs = round.undecided(),
                     Err(error) => return fail(round.undecided(), &error),
                 },
+                // Nothing was appended. The repeated command gets its first result, and the others are
+                // decided again.
                 Err(AppendError::Repeated { command, first }) => {
                     jobs = round.undecided();
                     if let Some(index) = jobs.iter().position(|job| job.id == Some(command)) {
@@ -204,6 +212,7 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
                 Err(AppendError::Failed(error)) => return fail(round.undecided(), &error),
             }
 
+            // The state was out of date.
             conflicts += 1;
             if conflicts > self.inner.retries {
                 return fail(jobs, &self.inner.too_many_conflicts());
@@ -285,8 +294,8 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
         Some(state)
     }
 
-    /// Responds to the decided commands. The state was current at the version `before`. Returns the commands
-    /// for the next round.
+    /// Responds to the decided commands. `before` is the version of the stream before the round, and `last`
+    /// its last event after it. Returns the commands for the next round.
     async fn respond_to_round(&self, round: Round<A>, before: u64, last: Appended) -> Vec<QueuedCommand<A>> {
         for Decided {
             job,
@@ -322,6 +331,7 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
         let expected = self.loaded.at.version;
         let id = events.ensure_id();
         let end = expected + events.len() as u64;
+        // Whether an earlier attempt may have succeeded. If so, a search for `id` tells.
         let mut in_doubt = false;
 
         let mut backoff = BACKOFF;
@@ -347,6 +357,7 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
         unreachable!("the loop has no end")
     }
 
+    /// Applies the events that the state lacks, and returns whether there were any.
     async fn load(&mut self) -> Result<bool> {
         self.inner.load(&self.stream, &mut self.loaded).await
     }

@@ -144,6 +144,7 @@ async fn events_that_a_state_cannot_take_are_not_stored(f: Fixture) {
     }
 
     versions.sort_unstable();
+    // 0 stands for the command that panicked.
     assert_eq!(versions, [0, 1, 2]);
     assert!(send("3").await.is_ok_and(|version| matches!(version, Ok(3))));
     assert_eq!(done(all.current("a").await).state.0.len(), 3);

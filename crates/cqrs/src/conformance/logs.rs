@@ -103,6 +103,7 @@ async fn a_log_is_read_in_parts(f: Fixture) {
 async fn follow(store: Arc<dyn DynStore>, is_over: Arc<AtomicBool>) -> Checkpoint {
     let mut seen = Checkpoint::default();
     loop {
+        // Read before the logs, so that the last pass begins after all appends.
         let was_over = is_over.load(Ordering::Acquire);
         let before = seen.total();
 
@@ -195,6 +196,7 @@ async fn an_append_that_is_held_open_is_missed_by_no_reader(f: Fixture) {
     done(done(with_timeout("the append", held).await));
     with_timeout("others", others.join_all()).await;
     is_over.store(true, Ordering::Release);
+    // The 3 events of the delayed append, and 40 of the others.
     assert_eq!(done(with_timeout("the reader", reader).await).total(), 43);
 }
 

@@ -70,6 +70,7 @@ async fn metadata_comes_back_with_its_event(f: Fixture) {
 }
 
 async fn the_largest_metadata_fits_beside_the_largest_event(f: Fixture) {
+    // The other 4 bytes are the format, the name, and two terminators.
     let largest = Metadata::new().with("a", "x".repeat(Metadata::MAX_BYTES - 4));
     let mut events = vec![(Text(String::new()), largest.clone()); 80];
     events.push((Text("x".repeat(NewEvents::MAX_BYTES)), largest));

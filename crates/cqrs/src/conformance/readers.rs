@@ -172,5 +172,6 @@ async fn a_stream_whose_reaction_fails_holds_up_no_other(f: Fixture) {
 
     // A dropped reactor may still be saving its progress when the next one starts, which then repeats the
     // event that it handles.
+    // There are 21 streams of 3 events, and 2 restarts.
     assert!(count <= 21 * 3 + 2, "{count} letters were sent");
 }

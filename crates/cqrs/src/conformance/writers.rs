@@ -108,6 +108,7 @@ async fn of_writers_at_one_version_one_wins(f: Fixture) {
 }
 
 /// Lets concurrent tasks count, and compares the results that they got with the stored events.
+/// Each of `tasks` tasks sends `each` commands, through one of `services`.
 async fn count(f: &Fixture, services: Vec<Counters>, tasks: usize, each: u64) {
     let mut counting = JoinSet::new();
     for task in 0..tasks {

@@ -9,8 +9,8 @@ use backends::rusqlite_0_39::rusqlite::{self, Connection, OptionalExtension as _
 
 use crate::{AppendError, Appended, Batch, CommandId, NewEvents, Position, Register, memory::command_end};
 
-/// The number of an event in the table is the number of its log, times this, plus its number in the log. So
-/// the events of a log are adjacent.
+/// The key `event` of a row is `log * LOG_STRIDE + number`, so the events of a log are adjacent. Numbers
+/// count from 1.
 const LOG_STRIDE: i64 = 1 << 48;
 
 pub(super) const MIGRATIONS: &[&str] = &["
@@ -46,11 +46,12 @@ pub(super) const MIGRATIONS: &[&str] = &["
     ) STRICT, WITHOUT ROWID;
 "];
 
-/// Counted apart from [`MIGRATIONS`]: 0.1.0 refuses a directory with more of those, and can work with the
-/// additional column.
+/// Counted apart from [`MIGRATIONS`]: release 0.1.0 refuses a directory that has more of those than it knows,
+/// but it can work with the additional column.
 pub(super) const METADATA_MIGRATIONS: &[&str] = &["ALTER TABLE cqrs_events ADD COLUMN metadata BLOB;"];
 
 pub(super) struct Stream {
+    /// The id of the row in `cqrs_streams`.
     pub(super) stream: i64,
     last: Appended,
 }
@@ -90,7 +91,7 @@ pub(super) fn stream(connection: &Connection, log: i64, name: &str) -> rusqlite:
         .optional()
 }
 
-/// Returns the end of a command.
+/// Returns the last event of a command, or `None` if the stream does not contain the command.
 pub(super) fn command(
     connection: &Connection,
     stream: i64,
@@ -182,6 +183,7 @@ pub(super) fn append(
     }
 
     for (command, count) in events.commands() {
+        // `count` is the number of events of the append up to the last one of this command.
         let Appended { version, position } = command_end(last, events.len(), count);
         let sql = "INSERT INTO cqrs_commands (stream, command, version, place) VALUES (?1, ?2, ?3, ?4)";
         let version = version as i64;

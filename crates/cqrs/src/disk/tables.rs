@@ -1,4 +1,8 @@
 //! Read models in SQL tables, in the same database as the events. Feature `rusqlite-0_39`.
+//!
+//! The *progress* is the last event that was seen, and the *parked* streams: those whose event failed, and
+//! whose later events wait. It is stored in a *register*, a named value with a revision, in the same
+//! transaction as the changes to the tables.
 
 use std::{
     error, fmt,
@@ -88,6 +92,7 @@ impl Tables {
 
             created.create(connection)?;
             let progress = Progress::default();
+            // The revision was read in this transaction, so there can be no conflict.
             let _ = sql::save(connection, &name, revision, &value::<P>(&progress))?;
             Ok(progress)
         };
@@ -204,6 +209,7 @@ fn apply_batch<P: TableProjection>(
         progress.end(pass, last.position());
     }
 
+    // The revision was read in this transaction, so there can be no conflict.
     let _ = sql::save(connection, register, revision, &value::<P>(&progress))?;
     Ok(if is_full {
         Applied::Full(progress)
@@ -212,7 +218,8 @@ fn apply_batch<P: TableProjection>(
     })
 }
 
-/// Applies one event, or rolls back all its changes.
+/// Applies one event, or rolls back all its changes. The inner error is a failure of the event, which parks
+/// its stream. The outer one is a failure of the disk, which ends the transaction.
 fn apply<P: TableProjection>(
     projection: &P,
     connection: &Connection,

@@ -28,11 +28,11 @@ pub(super) struct History {
 struct Cursor {
     partition: Partition,
     shard: u32,
-    /// The last event that the reader got.
+    /// The number of the last event that the reader got.
     at: u64,
-    /// The offset after the last record, when it was last requested.
+    /// The offset after the last record of the partition, as last fetched from the brokers; 0 before that.
     end: i64,
-    /// The events of the last record that did not fit into the batch.
+    /// The last record if it did not fit into the batch. Its offset is not needed, and is always 0.
     rest: Option<(i64, Batch)>,
 }
 
@@ -68,9 +68,11 @@ impl History {
                 return Ok(None);
             }
 
+            // The reader has more old events to read, so its cursor is kept.
             if cursor.at + 1 < known {
                 let mut idle = history.idle.lock();
                 idle.push(cursor);
+                // The oldest cursor is dropped outside of the lock.
                 let unused = (idle.len() > MAX_IDLE).then(|| idle.remove(0));
                 drop(idle);
                 drop(unused);
@@ -81,6 +83,7 @@ impl History {
         .await
     }
 
+    /// Returns an idle or a new cursor whose next event is `at + 1`, or `None` if that event was deleted.
     fn cursor(&self, shard: u32, at: u64) -> Result<Option<Cursor>> {
         let mut idle = self.idle.lock();
         if let Some(index) = idle
@@ -105,14 +108,18 @@ impl History {
 }
 
 impl Cursor {
+    /// Reads up to `limit` events after `at`. Starts no further record once the event `known` is next.
     fn read(&mut self, limit: usize, known: u64) -> Result<Batch> {
         let mut batch = Batch::builder(self.shard);
         let mut left = limit;
         while left > 0 && self.at + 1 < known {
             let record = match self.next()? {
+                // The reader has all events of this record.
                 Some((_, record)) if last_of(&record) <= self.at => continue,
+                // This record has the next event.
                 Some((_, record)) if first_of(&record) <= self.at + 1 => record,
-                // The reader is in a repetition that ends here. The next event was stored earlier.
+                // A gap, or the end of the partition: the cursor has followed repeated records, which end
+                // here. The first copy of the next event is at an earlier offset.
                 later => {
                     let before = later.map_or(self.end, |(offset, _)| offset);
                     if self.partition.find_before(self.at + 1, before)? {

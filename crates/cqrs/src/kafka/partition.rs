@@ -160,7 +160,8 @@ impl Partition {
         let mut from = low;
         let mut to = high;
 
-        // With a single relay, the numbers increase with the offsets.
+        // Bisects as if the numbers grew with the offsets. Repetitions can make the result too late, so
+        // `find_before` then searches backwards from it.
         while from < to {
             let middle = from.midpoint(to);
             match self.at(middle, high)? {
@@ -172,8 +173,9 @@ impl Partition {
         self.find_before(number, high.min(from + 1))
     }
 
-    /// Seeks to a record before the offset `end`. However many relays there are, an event is stored before
-    /// any later one.
+    /// Seeks to a record that contains the event `number`, before the offset `end`. Returns `false` if there
+    /// is none. The first copy of an event precedes all later events, so the offset of one of those is a
+    /// valid `end`.
     pub(super) fn find_before(&mut self, number: u64, end: i64) -> Result<bool> {
         let (low, _) = self.ends()?;
         // Searches a window before `end`, which doubles until it has the event.
@@ -196,6 +198,7 @@ impl Partition {
         }
     }
 
+    /// Seeks to `offset`, and returns the first record from there on, with its offset.
     fn at(&mut self, offset: i64, end: i64) -> Result<Option<(i64, Batch)>> {
         self.go_to(offset)?;
         self.next(end)
@@ -206,10 +209,12 @@ fn has(batch: &Batch, number: u64) -> bool {
     first_of(batch) <= number && number <= last_of(batch)
 }
 
+/// The number of the first event; 0 for an empty batch.
 pub(super) fn first_of(batch: &Batch) -> u64 {
     batch.get(0).map_or(0, |event| event.position().number)
 }
 
+/// The number of the last event; 0 for an empty batch.
 pub(super) fn last_of(batch: &Batch) -> u64 {
     batch.last().map_or(0, |event| event.position().number)
 }

@@ -8,8 +8,8 @@
 //!         length of the stream name (2), length of the kind (1), payload, stream name, kind
 //! ```
 //!
-//! If any event has metadata, the header [`METADATA`] has the [`list`] of their metadata. 0.1.0 ignores
-//! headers.
+//! If any event has metadata, the header [`METADATA`] has the [`list`] of their metadata. Release 0.1.0
+//! ignores headers.
 
 use backends::rdkafka_0_39::Record;
 use rdkafka::message::{BorrowedMessage, Header, OwnedHeaders};
@@ -20,7 +20,8 @@ const FORMAT: u8 = 1;
 const METADATA: &str = "metadata1";
 /// The size at which a record is full, in bytes. A single event may exceed it.
 const TARGET_BYTES: usize = 512 << 10;
-/// The largest record in bytes: a full one with another event of the largest size.
+/// The largest record in bytes: a full one, another event of the largest size (1 MiB), and 64 KiB for its
+/// names, metadata and headers.
 pub(super) const MAX_BYTES: usize = TARGET_BYTES + (1 << 20) + (64 << 10);
 
 /// Returns a record of the events of a batch from the index `from` on, and the number of events that fit
@@ -99,6 +100,8 @@ fn parse(shard: u32, mut record: &[u8], mut metadata: Option<&[u8]>) -> Option<B
     let mut batch = Batch::builder(shard);
     while !rest.is_empty() {
         let version = u64::from_le_bytes(take(rest)?);
+        // `kind` is the version of the kind, and `name` its name. `payload`, `stream` and `name` are lengths
+        // at first, and then the bytes.
         let kind = u32::from_le_bytes(take(rest)?);
         let payload = u32::from_le_bytes(take(rest)?) as usize;
         let stream = usize::from(u16::from_le_bytes(take(rest)?));

@@ -92,6 +92,7 @@ impl KafkaRelay {
 
         let shape = TopicSpec {
             partitions: shards,
+            // The default of the brokers.
             replicas: -1,
             settings: &settings,
         };
@@ -115,6 +116,7 @@ impl KafkaRelay {
             feed,
         };
 
+        // Fails if the topic has events that the store does not have.
         relay.ends().await?;
         Ok(relay)
     }
@@ -139,6 +141,7 @@ impl KafkaRelay {
             }
 
             telemetry::held_up(&self.topic, &error);
+            // The relay has worked for a while, so the pauses start small again.
             if began.elapsed() > LONGEST_PAUSE {
                 backoff = BACKOFF;
             }
@@ -221,6 +224,8 @@ impl KafkaRelay {
             if offset != expected {
                 // Another relay is writing, and may be ahead, or the brokers have lost records.
                 let found = self.end(shard).await?;
+                // After records of another relay, the higher end counts. After a loss, the relay goes back to
+                // the end that the partition has now.
                 let number = if offset > expected {
                     found.number.max(end.number)
                 } else {

@@ -21,6 +21,7 @@ const MAX_KEPT_BYTES: usize = 2 << 20;
 pub(super) struct Tail {
     shards: Box<[Mutex<Recent>]>,
     pub(super) notifier: Notifier,
+    /// The last error of the consumer, until a reader takes it.
     fault: Mutex<Option<Error>>,
 }
 
@@ -29,6 +30,7 @@ struct Recent {
     /// In order, each with its size.
     batches: VecDeque<(Batch, usize)>,
     bytes: usize,
+    /// The number of the newest event; 0 for none.
     end: u64,
     /// All records before this offset have been read.
     next: i64,
@@ -78,6 +80,7 @@ impl Tail {
         }
     }
 
+    /// Adds the new events of a record, and evicts the oldest batches beyond `MAX_KEPT_BYTES`.
     fn take(&self, message: &BorrowedMessage<'_>) {
         let shard = message.partition().cast_unsigned();
         let Some(recent) = self.shards.get(shard as usize) else {
@@ -93,6 +96,7 @@ impl Tail {
             return;
         };
 
+        // A repetition of known events.
         if last_of(&batch) <= recent.end {
             return;
         }
@@ -135,6 +139,7 @@ impl Tail {
         self.fault.lock().take()
     }
 
+    /// Returns whether a read after `seen` would return events, or the error for a damaged record.
     pub(super) fn has_new_events(&self, seen: &Checkpoint) -> bool {
         (0..).zip(&self.shards).any(|(shard, recent)| {
             let recent = recent.lock();

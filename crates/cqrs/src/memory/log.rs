@@ -1,4 +1,7 @@
 //! The log of a shard: full chunks, which readers share without a copy, and the one that is being written.
+//!
+//! Events are numbered from 1. Every full chunk has `CHUNK_LEN` events, so the number of an event gives its
+//! chunk and its index there.
 
 use std::{mem, sync::Arc};
 

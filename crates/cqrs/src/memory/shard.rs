@@ -3,6 +3,9 @@
 //! The events are stored only in the log. Each links back to the previous event of its stream, so a
 //! stream is read backwards, from its last event or from a *mark*. `tag` identifies the store: a
 //! `StreamId` caches its index in `streams` under that tag, which saves a lookup.
+//!
+//! An event has a *number* in the log, and a *version* in its stream. Both count from 1. A mark is the number
+//! of every `MARK_INTERVAL`-th event of a stream. A `u32` named `stream` is an index into `streams`.
 
 use backends::{Error, ErrorKind, Result, Retry};
 use hashbrown::{HashMap, HashTable};
@@ -14,11 +17,13 @@ use crate::{AppendError, Appended, Batch, CommandId, NewEvents, Position, Stream
 const MARK_INTERVAL: u64 = 1_024;
 
 pub(super) struct Shard {
+    /// The number of this shard.
     number: u32,
     log: Log,
     streams: Vec<Stream>,
     /// For long streams, the numbers of the events whose versions are multiples of [`MARK_INTERVAL`].
     marks: HashMap<u32, Vec<u64>>,
+    /// Finds the index of a stream by its name.
     names: HashTable<StreamName>,
     commands: HashTable<ExecutedCommand>,
     is_closed: bool,
@@ -29,7 +34,7 @@ pub(super) struct Shard {
 struct Stream {
     id: StreamId,
     version: u64,
-    /// The number of its last event.
+    /// The number of its last event; 0 for none.
     last: u64,
 }
 
@@ -38,7 +43,7 @@ struct StreamName {
     stream: u32,
 }
 
-/// A command with an id.
+/// A command with an id, and the version and number of its last event.
 struct ExecutedCommand {
     hash: u64,
     stream: u32,
@@ -80,6 +85,7 @@ impl Shard {
             }
         }
 
+        // The links between events have 32 bits.
         if self.log.head() + events.len() as u64 > u64::from(u32::MAX) {
             let text = "a shard in memory has room for 2^32 events";
             return Err(Error::new(ErrorKind::Overloaded, BACKEND, "append", text)
@@ -152,7 +158,9 @@ impl Shard {
             return Ok(Batch::empty(self.number));
         }
 
-        // Starts at the next mark, or at the end, and goes back to the first requested event.
+        // Starts at the first mark at or after the version `to`, or else at the last event, and follows the
+        // links back to the first requested event. The mark at index `i` has the version
+        // `(i + 1) * MARK_INTERVAL`.
         let next = (to.div_ceil(MARK_INTERVAL) as usize).saturating_sub(1);
         let mark = self.marks.get(&index).and_then(|marks| marks.get(next));
         let (mut number, mut version) = mark.map_or((stream.last, stream.version), |&number| {

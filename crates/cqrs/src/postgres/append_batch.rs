@@ -32,10 +32,12 @@ const CONFLICT: i32 = 1;
 #[derive(Default)]
 pub(super) struct AppendBatch<'a> {
     shard: i32,
+    /// This and the next two arrays have an element for each append.
     streams: Vec<&'a str>,
     expected: Vec<i64>,
     /// The number of events of each append.
     sizes: Vec<i32>,
+    /// This and the next two arrays have an element for each event, of all appends in order.
     kinds: Vec<&'a str>,
     kind_versions: Vec<i64>,
     payloads: Vec<&'a [u8]>,
@@ -178,8 +180,8 @@ const APPEND: &str = "SELECT outcome, command, version, number
 const APPEND_WITH_METADATA: &str = "SELECT outcome, command, version, number
     FROM patterns.events_append_with_metadata1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)";
 
-/// A transaction that sees the tables as of its start, as with `REPEATABLE READ`, finds the numbers taken if
-/// another one has appended since.
+/// Marks a conflict as safe to retry. Under `REPEATABLE READ`, a transaction does not see appends since its
+/// start, and fails because the numbers of its events are taken. A new transaction sees them.
 fn retry_on_conflict(error: Error) -> Error {
     if error.kind() == ErrorKind::Conflict {
         error.with_retry(Retry::Safe)
@@ -211,6 +213,7 @@ fn batch_size(waiting: &VecDeque<PendingAppend>) -> usize {
 /// Executes a batch. If the server refuses a value, such as a name outside its encoding, the halves are
 /// executed in order, until only the appends with such values fail.
 async fn serve(inner: &Inner, shard: u32, jobs: Vec<PendingAppend>) {
+    // A stack: the first half is pushed last, so that it runs first.
     let mut batches = vec![jobs];
 
     while let Some(mut jobs) = batches.pop() {

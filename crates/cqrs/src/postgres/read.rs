@@ -64,7 +64,9 @@ impl<'a> Read<'a> {
 
         let full = BatchBuilder::FULL;
 
-        // The server adds up the sizes without reading the payloads.
+        // `before` is the size of the preceding events, so the rows end once a batch is full. The server adds
+        // up the sizes without reading the payloads. The `LEFT JOIN` yields the row for a read without
+        // events.
         format!(
             "SELECT number, stream, version, kind, kind_version, payload, server, metadata
              FROM (SELECT {SERVER} AS server OFFSET 0) always
@@ -111,6 +113,7 @@ impl<'a> Read<'a> {
             let metadata = column::<Option<&[u8]>>("read", row, col::METADATA)?.unwrap_or_default();
             bytes += payload.len() + metadata.len();
 
+            // The extra row is not returned. It only shows that this is not the end.
             if count == self.rows
                 || !batch.push_with_metadata(
                     unsigned(row, col::NUMBER)?,
@@ -125,6 +128,7 @@ impl<'a> Read<'a> {
             }
         }
 
+        // If the size limit was reached, the statement may have left out further events.
         Ok(batch.build(bytes < BatchBuilder::FULL).with_server(server))
     }
 }
@@ -167,6 +171,7 @@ impl Inner {
 
             let rows = self
                 .postgres
+                // The first two values are the store and the stream.
                 .query("read", sql, &read.values()[..2])
                 .await
                 .map_err(Error::mark_idempotent)?;

@@ -1,4 +1,8 @@
 //! Read models in tables of the service, whose checkpoint commits with their rows.
+//!
+//! The checkpoint says how far each shard was read. It is stored in the register `tables/NAME`, a named value
+//! that is written by compare-and-swap on its revision. That write decides which of several processes applies
+//! the events.
 
 use backends::{
     Error, ErrorKind, Result,
@@ -90,8 +94,8 @@ impl PostgresStore {
             let value = [&[FORMAT], checkpoint.to_string().as_bytes()].concat();
             match self.save_in(tx, &register, revision, &value).await {
                 Ok(_) => return Ok((batches, checkpoint)),
-                // Another process has committed these events. A transaction with a snapshot of its own cannot
-                // see that, and ends.
+                // Another process has committed these events, so this one continues from the new checkpoint.
+                // Under `REPEATABLE READ`, `tx` cannot see that checkpoint, and the conflict is returned.
                 Err(error) if error.kind() == ErrorKind::Conflict => {
                     match self.checkpoint(tx, &register).await {
                         Ok(newer) if newer.0 > revision => (revision, checkpoint) = newer,

@@ -46,7 +46,8 @@ struct AttemptContext<R> {
 /// The result of work on a stream.
 pub(super) struct Report {
     pub(super) stream: Box<str>,
-    /// The position from which the stream continues.
+    /// The position from which the stream continues: that of the failed event, or the one after the last
+    /// success.
     pub(super) next: Position,
     pub(super) failed: Option<Failed>,
 }
@@ -54,7 +55,7 @@ pub(super) struct Report {
 /// The failure of an event.
 pub(super) struct Failed {
     pub(super) why: String,
-    /// The number of attempts so far; `None` if there are no more.
+    /// The number of attempts so far; `None` if the failure is permanent, and is not retried.
     pub(super) attempts: Option<u32>,
 }
 
@@ -103,8 +104,9 @@ impl<R: Reaction> Attempts<R> {
         });
     }
 
-    /// Retries the event of `stream` at `at` after a pause, which a new round ends. Skips the reaction if the
-    /// event there belongs to another stream.
+    /// Retries the event of `stream` at `at`, which has failed `attempts` times. The task pauses first,
+    /// unless that is 0; a new round ends the pause. Skips the reaction if the event at `at` belongs to
+    /// another stream.
     pub(super) fn retry_later(&self, stream: Box<str>, at: Position, attempts: u32) {
         let mut round = self.round.subscribe();
         self.spawn(move |shared| async move {
@@ -112,6 +114,7 @@ impl<R: Reaction> Attempts<R> {
                 let _ = timeout(BACKOFF.after(attempts - 1).pause(), round.changed()).await;
             }
 
+            // Reads the one event at `at`: `read_shard` starts after the given number.
             let read = shared.feed.read_shard(at.shard, at.number - 1, 1).await;
             // `Ok(true)` if the event was handled, and `Ok(false)` if it was skipped.
             let result = match &read {
@@ -149,6 +152,7 @@ impl<R: Reaction> Attempts<R> {
         let shared = Arc::clone(&self.shared);
         let task = task(Arc::clone(&self.shared));
         let mut tasks = self.tasks.lock();
+        // Frees the tasks that have ended.
         while tasks.try_join_next().is_some() {}
 
         tasks.spawn(async move {
@@ -173,6 +177,7 @@ impl<R: Reaction> Attempts<R> {
         self.shared.reported.notify_one();
     }
 
+    /// Ends the pauses of all tasks that wait to retry.
     pub(super) fn begin_round(&self, round: u64) {
         self.round.send_replace(round);
     }
@@ -185,6 +190,7 @@ impl<R: Reaction> Attempts<R> {
 }
 
 impl<R: Reaction> AttemptContext<R> {
+    /// Calls the reaction once. `attempt` counts from 1. A panic is a permanent failure.
     async fn attempt(&self, event: &Recorded<'_>, attempt: u32) -> Result<(), Failed> {
         let ids = CommandIds {
             source: &self.name,

@@ -1,9 +1,22 @@
 //! Passes the events of a reactor to its reaction, and stores its progress.
 //!
-//! The follower offers batches of events. Each stream of a batch is handled by a task of [`Attempts`],
-//! which sends a [`Report`]. A stream whose event fails or times out is *parked*: the reactor moves on
-//! without it, and retries the event in the background. After a success, the stream *catches up* on the
-//! events that it has missed. A *round* is one retry of all parked streams, after a start or a replay.
+//! A `Follower` reads the log of each shard in the background, and calls the `EventSink` methods in this
+//! file. The events of each stream in a batch go to one task of `Attempts`. That task calls the reaction, and
+//! leaves a `Report` of how far it got.
+//!
+//! The *progress* is the position reached in each log, and the list of parked streams. It is saved in a
+//! *register*: a named value of the checkpoint store, written by compare-and-swap on its revision.
+//!
+//! A stream is *parked*, or *waits*, if its event has failed or timed out. The reactor moves on without it.
+//! `ParkedUntil` is the state of such a stream:
+//!
+//! - `Retry`: the failure was temporary, and a task retries the event after a pause. After a timeout, the
+//!   original task is still running.
+//! - `Replay`: the failure was permanent. Nothing happens until the next *round*, which retries every parked
+//!   stream once. A round begins after a start, and at each `Follower::replay`.
+//! - `Trial`: the stream was in `Replay`, and the current round retries its event.
+//! - `CatchUp`: the event has succeeded. The log is read again for the events that the stream has missed
+//!   (`Pass::Late`). After the last of them, the stream is no longer parked.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -32,27 +45,31 @@ use crate::{
 
 /// The number of streams that are handled at a time, not counting those that wait.
 const CONCURRENCY: usize = 16;
-/// A reaction that takes longer delays only its own stream.
+/// If no stream of a batch finishes for this long, the running ones are parked, so that the reactor can move
+/// on.
 const REACTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pauses while the progress cannot be stored.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(5));
 
+/// The part of a reactor that its follower drives.
 pub(super) struct ReactorState<R> {
     pub(super) name: Arc<str>,
+    /// The name of the register that holds the progress.
     pub(super) register: String,
     pub(super) checkpoints: Arc<dyn DynCheckpointStore>,
     pub(super) feed: Arc<dyn DynFeed>,
-    /// Only changed by the follower.
+    /// The progress, and the revision of its register. Only the follower changes it, so it can work on a copy
+    /// without holding the lock.
     pub(super) stored: Mutex<StoredProgress>,
     pub(super) attempts: Attempts<R>,
-    /// The round in which all parked streams are to be retried.
+    /// The latest round that was requested. `resume_waiting` begins it if the progress is at an earlier one.
     pub(super) round: AtomicU64,
-    /// Waiting streams that have a task.
+    /// The parked streams for which a task is running, so that a round does not start a second one.
     pub(super) in_progress: Mutex<HashSet<Box<str>>>,
 }
 
 impl<R: Reaction> ReactorState<R> {
-    /// Handles the next events.
+    /// Handles a batch of new events, and saves the progress. Fails if no further stream could be parked.
     async fn handle(&self, pass: Pass, batch: &Batch) -> Result<()> {
         let mut stored = self.stored.lock().clone();
         if stored.progress.free_slots() == 0 {
@@ -71,6 +88,7 @@ impl<R: Reaction> ReactorState<R> {
         // Reports of tasks from earlier calls.
         let mut late_reports = Vec::new();
 
+        // Keeps up to `CONCURRENCY` tasks running, until each stream has reported or timed out.
         let mut until = Instant::now() + REACTION_TIMEOUT;
         loop {
             while running.len() < CONCURRENCY
@@ -85,7 +103,8 @@ impl<R: Reaction> ReactorState<R> {
                 break;
             }
 
-            // Streams that make no progress are parked. Their tasks continue, and report later.
+            // No stream has finished in time, so the running ones are parked. Their tasks continue, and
+            // report later.
             if timeout_at(until, self.attempts.reported()).await.is_err() {
                 for (stream, first) in running.drain() {
                     let why = format!("no answer within {REACTION_TIMEOUT:?}");
@@ -104,11 +123,13 @@ impl<R: Reaction> ReactorState<R> {
             }
         }
 
+        // Moves the progress past the batch.
         if let Some(last) = last {
             progress.end(pass, last);
         }
 
-        // These streams missed their events of this batch, so the batch must not count as seen for them.
+        // These streams were parked, so this batch has skipped their events. Their reports are recorded after
+        // `end`: otherwise a stream that has recovered would count as caught up without those events.
         for report in late_reports {
             self.record_report(progress, report);
         }
@@ -123,6 +144,7 @@ impl<R: Reaction> ReactorState<R> {
             return progress.record_result(&stream, next, None);
         };
 
+        // `attempts` is `None` after a permanent failure.
         let wait = if failed.attempts.is_some() {
             ParkedUntil::Retry
         } else {
@@ -135,12 +157,15 @@ impl<R: Reaction> ReactorState<R> {
         }
     }
 
+    /// Starts a task that retries the event at `at`. The pause grows with `attempts`, the number of failures
+    /// so far; 0 means no pause.
     fn retry_later(&self, stream: Box<str>, at: Position, attempts: u32) {
         self.in_progress.lock().insert(stream.clone());
         self.attempts.retry_later(stream, at, attempts);
     }
 
-    /// Continues with the streams that wait.
+    /// Advances the parked streams: records the reports of their tasks, begins a requested round, and reads
+    /// one batch of each shard for those that catch up. Returns the number of events that were read.
     async fn resume_waiting(&self) -> Result<usize> {
         let reports = self.attempts.take();
         let round = self.round.load(Ordering::Relaxed);
@@ -154,9 +179,11 @@ impl<R: Reaction> ReactorState<R> {
         };
 
         let progress = &mut stored.progress;
+        // Whether a report is worth a write: its stream has moved on, or has failed permanently. Another
+        // temporary failure of the same event is not.
         let mut has_progressed = false;
         for report in reports {
-            // Another failure of the same event is not stored.
+            // The event at which the stream was parked until this report.
             let before = progress.parked().get(&report.stream).map(Parked::position);
             let is_last = report
                 .failed
@@ -167,6 +194,7 @@ impl<R: Reaction> ReactorState<R> {
             self.record_report(progress, report);
         }
 
+        // A new round moves the streams in `Replay` to `Trial`, and ends the pauses of those in `Retry`.
         if progress.round() < round {
             progress.begin_trial(round);
             self.attempts.begin_round(round);
@@ -179,6 +207,7 @@ impl<R: Reaction> ReactorState<R> {
         }
 
         let mut read = 0;
+        // An error of one shard is returned at the end, after the work on the others has been saved.
         let mut failed = Ok(());
         for shard in 0..self.feed.capability().shards {
             // This is read again for each shard, because the previous shard may have taken time, in which
@@ -187,6 +216,7 @@ impl<R: Reaction> ReactorState<R> {
                 continue;
             };
 
+            // `read_shard` returns the events after the given number, hence `- 1`.
             match self.feed.read_shard(shard, number - 1, BATCH).await {
                 Ok(batch) => {
                     read += batch.len();
@@ -205,7 +235,8 @@ impl<R: Reaction> ReactorState<R> {
         failed.map(|()| read)
     }
 
-    /// Stores the progress. Retries while the registers fail, so that completed reactions are not repeated.
+    /// Stores the progress. Retries while the checkpoint store fails, so that completed reactions are not
+    /// repeated.
     async fn save(&self, mut stored: StoredProgress) -> Result<()> {
         let value = stored.progress.encode();
         let mut backoff = BACKOFF;
@@ -233,6 +264,7 @@ impl<R: Reaction> ReactorState<R> {
                     self.attempts.abort();
                     self.in_progress.lock().clear();
                     *self.stored.lock() = found;
+                    // Requests a round, because the parked streams of the loaded progress have no tasks.
                     self.retry();
                     return Err(error);
                 }
@@ -255,11 +287,14 @@ impl<R: Reaction> EventSink for ReactorState<R> {
     }
 
     fn begin_round(&self) -> Pass {
-        // `retry` begins the rounds.
+        // The follower calls this only if `retry` returns `None`, which it never does here.
         Pass::Next
     }
 
+    /// Requests a new round, and returns its number. The follower is woken, and begins it in
+    /// `resume_waiting`.
     fn retry(&self) -> Option<u64> {
+        // Progress that was loaded from another process may be at a later round than the counter.
         let before = self.stored.lock().progress.round();
         self.round.fetch_max(before, Ordering::Relaxed);
         let round = self.round.fetch_add(1, Ordering::Relaxed) + 1;
@@ -276,8 +311,11 @@ impl<R: Reaction> EventSink for ReactorState<R> {
     }
 }
 
-/// Groups the events of `batch` that are to be handled by their streams, as indices into the batch. Also
-/// returns the position up to which the batch is covered.
+/// Returns one group for each stream that has events to handle in this pass: the indices of those events in
+/// `batch`.
+///
+/// Also returns the position of the last event that was grouped or skipped. That is the end of the batch,
+/// unless it has more streams than could be parked. The follower then reads the rest again.
 fn group_by_stream(progress: &Progress, pass: Pass, batch: &Batch) -> (Vec<Vec<usize>>, Option<Position>) {
     // Each new stream may have to be parked, so it needs a free slot.
     let max_streams = if pass == Pass::Next {

@@ -1,4 +1,15 @@
 //! The names of the keys of a store, and the assignment of streams to shards.
+//!
+//! ```text
+//! {NAME}:events1:shards            the number of shards
+//! {NAME:SHARD}:events1             the log of a shard
+//! {NAME:SHARD}:events1:large       the number of its last large event
+//! {NAME:SHARD}:events1:s:STREAM    the numbers of the events of a stream
+//! {NAME:SHARD}:events1:c:STREAM    the commands of a stream
+//! {NAME:SHARD}:events1:r:REGISTER  a register: a named value with a revision
+//! ```
+//!
+//! The braces are a hash tag, which puts all keys of a shard into the same slot of a cluster.
 
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -21,6 +21,7 @@ const SAVED: u64 = 1;
 #[derive(Debug, PartialEq)]
 pub(super) enum Append {
     Done(Appended),
+    /// The stream is at this version instead of the expected one.
     Conflict(u64),
     /// The command with this index, from 0, was appended before.
     Repeated(usize, Appended),
@@ -44,6 +45,7 @@ pub(super) fn append(reply: &Value, shard: u32) -> Option<Append> {
     match *numbers(reply)? {
         [APPENDED, version, number] => Some(Append::Done(at(version, number))),
         [CONFLICT, version] => Some(Append::Conflict(version)),
+        // Lua counts the commands from 1.
         [REPEATED, ordinal, version, number] => Some(Append::Repeated(
             usize::try_from(ordinal).ok()?.checked_sub(1)?,
             at(version, number),
@@ -96,6 +98,7 @@ fn events(
 
     let end = number(end)?;
     let mut batch = Batch::builder(shard);
+    // `read` is the ordinal of the last accepted event, and `last` its number in the log.
     let mut read = after;
 
     let mut last = 0;
@@ -131,6 +134,7 @@ fn event(entry: &Value) -> Option<Event<'_>> {
         return None;
     };
 
+    // Names and values alternate, and the names are skipped.
     let [
         _,
         stream,

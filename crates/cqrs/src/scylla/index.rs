@@ -4,6 +4,10 @@
 //! a *number* in its log, and a *version* in its stream. The index finds events by stream and version,
 //! and commands by id. Its entries follow from the log, so they can be written repeatedly. Both tables
 //! are split into partitions of [`SEGMENT`] events.
+//!
+//! An index entry for events is in the partition of its stream and segment (0 for the first `SEGMENT`
+//! versions). It has the version and the number of its last event, and the encoded append. An entry for a
+//! command is in the partition of its stream and id, and has only that version and number.
 
 use backends::Result;
 use futures_util::future::{BoxFuture, FutureExt as _, try_join_all};
@@ -36,12 +40,15 @@ impl StreamHead {
 }
 
 impl Tables {
-    /// Indexes a batch that begins with the event `first`. `row` is its row in the log, and `full_batch` the
-    /// batch itself.
+    /// Writes the index entries of a batch whose first event has the number `first`. `row` is what the log
+    /// stores: the same as `full_batch`, or a reference to it if the batch is large.
     pub(super) async fn index(&self, first: u64, row: &[u8], full_batch: &[u8]) -> Result<()> {
+        // The number in the log that precedes the current append. `append.before` is the version of its
+        // stream at that point.
         let mut before = first - 1;
         let mut writes: Vec<BoxFuture<'_, Result<()>>> = Vec::new();
         for append in stored_append::read(full_batch).ok_or_else(damaged)? {
+            // Converts a version within this append to the number in the log.
             let number = |version: u64| (before + version - append.before).cast_signed();
             let end = append.before + append.count;
 
@@ -49,6 +56,7 @@ impl Tables {
             while version < end {
                 // Each partition that contains some of the events gets the whole append.
                 let segment = segment(version + 1);
+                // The last version of the append that is in this segment.
                 version = end.min((segment.cast_unsigned() + 1) * SEGMENT);
 
                 let stored = if large::is_reference(row) {
@@ -130,6 +138,8 @@ impl Tables {
                         continue;
                     }
 
+                    // The events of an append are adjacent in the log, and `row.number` belongs to the
+                    // version `row.last`.
                     let number = row.number + version - row.last;
                     if last_read == last_wanted || !event.push_to(&mut batch, number, stream, version) {
                         return Ok(batch.build(false));
@@ -159,6 +169,7 @@ impl Tables {
                 return Ok(head);
             }
 
+            // Until an empty partition is found, this probes 0, 1, 3, 7 and so on.
             let probe = if first_empty == u64::MAX {
                 (2 * from).saturating_sub(1)
             } else {
@@ -171,6 +182,7 @@ impl Tables {
             };
 
             head = found;
+            // A partition that is not full is the last one.
             if !head.version.is_multiple_of(SEGMENT) {
                 return Ok(head);
             }
@@ -208,7 +220,7 @@ impl Tables {
         let mut rows = Rows::new(self, Source::Log(shard), after + 1, limit);
         let mut next = rows.next().await?;
         if next.is_none() && after > 0 && after != end {
-            // `after` may be inside a batch.
+            // No batch begins right after `after`. Either the log ends here, or `after` is inside a batch.
             let Some(stored) = self.batch_before(shard, after).await? else {
                 return Ok(None);
             };
@@ -224,6 +236,7 @@ impl Tables {
         }
 
         let mut batch = Batch::builder(shard);
+        // The last event that was added to `batch`.
         let mut number = after;
         let last_wanted = after.saturating_add(limit as u64);
 

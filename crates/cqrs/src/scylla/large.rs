@@ -2,6 +2,9 @@
 //!
 //! A *batch* is the appends of one transaction. Its pieces are rows of the index table, which are written
 //! before the row of the log.
+//!
+//! The reference is the byte `REFERENCE`, the id of the batch (16 bytes) and the count of pieces (4 bytes),
+//! little-endian. A batch that is stored in its row begins with another byte.
 
 use backends::{Result, Retry};
 use futures_util::future::try_join_all;
@@ -30,6 +33,7 @@ pub(super) async fn put(tables: &Tables, id: u128, batch: Vec<u8>) -> Result<Vec
     let pieces: Vec<_> = (0_i64..).zip(batch.chunks(PIECE_BYTES)).collect();
     for pieces in pieces.chunks(CONCURRENCY) {
         let add = |&(piece, bytes): &(i64, &[u8])| {
+            // The pieces count from 0. They do not use the column `number`, which gets 0.
             let values = (tables.store, NAME, id.to_vec(), piece, 0_i64, bytes.to_vec());
             tables.cql.write("append", &tables.statements.add_entry, values)
         };

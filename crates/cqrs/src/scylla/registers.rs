@@ -32,11 +32,14 @@ pub(super) async fn load(tables: &Tables, name: &str) -> Result<Option<Found>> {
     Ok(found.map(|(revision, write_id, value)| (register(revision, value), write_id)))
 }
 
+/// Writes the register if it is at `revision`, which is 0 if it does not exist. Returns the new revision.
 pub(super) async fn save(tables: &Tables, name: &str, revision: u64, value: Vec<u8>) -> Result<u64> {
     // Identifies this write when the register is read again.
     let write_id = CommandId::unique().0.to_be_bytes().to_vec();
     let next = revision + 1;
 
+    // Set once the outcome of an attempt is unknown. It takes precedence over later errors, since that
+    // attempt may have succeeded.
     let mut ambiguous_error: Option<Error> = None;
     for _ in 0..MAX_ATTEMPTS {
         let values = (next.cast_signed(), &write_id, &value, tables.store, name);
@@ -73,9 +76,10 @@ pub(super) async fn save(tables: &Tables, name: &str, revision: u64, value: Vec<
 
         match (found == next, &ambiguous_error) {
             (true, _) if last_writer == write_id => return Ok(next),
-            // This write may have succeeded before others followed.
+            // Later writes have replaced the id, so it stays unknown whether this one succeeded before them.
             (false, Some(_)) if found > next => break,
             _ if found != revision => return Err(revision_conflict(BACKEND, name, found)),
+            // The register is still at `revision`, so the write is sent again.
             _ => {}
         }
     }

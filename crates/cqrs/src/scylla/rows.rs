@@ -1,7 +1,20 @@
 //! Reads the rows of a log or a stream in order, across partitions.
 //!
-//! A row holds a *batch* of appends. An event has a *number* in the log of its shard, and a *version* in
-//! its stream. Both are split into partitions of [`SEGMENT`] events, called *segments*.
+//! Each shard has a *log* of all its events. An event has a *number* in that log, and a *version* in its
+//! stream. Both count from 1. Logs and streams are split into partitions of `SEGMENT` events, called
+//! *segments*, which count from 0.
+//!
+//! The rows come from two tables:
+//!
+//! ```text
+//! source  partition key           clustering key               other columns
+//! log     store, shard, segment   number of the first event    count of events, batch
+//! stream  store, stream, segment  version of the last event    number of that event, batch
+//! ```
+//!
+//! A *batch* is encoded appends. In a log, it has all appends of one transaction, and its row is in the
+//! segment of its first event. The rows of a stream are in the *index* table, and each has one append. A
+//! large batch is stored elsewhere in *pieces*, and its rows only hold a reference to them.
 
 use std::{collections::VecDeque, mem};
 
@@ -14,7 +27,7 @@ pub(super) const SEGMENT: u64 = 4_096;
 /// The maximum number of rows of one read. Each has at most [`large::MAX_INLINE_BYTES`] bytes.
 const PAGE: usize = 256;
 
-/// The partition of the log that contains the row of an event.
+/// The segment of an event, given its number in a log or its version in a stream.
 pub(super) const fn segment(number: u64) -> i64 {
     ((number - 1) / SEGMENT).cast_signed()
 }
@@ -24,17 +37,22 @@ pub(super) fn part(segment: i64) -> Vec<u8> {
     segment.to_be_bytes().to_vec()
 }
 
+/// A row of a log or of a stream.
 pub(super) struct Row {
-    /// In a log, the number of the first event; in a stream, the number of the last event in the log.
+    /// A number in the log. For a row of a log, it is that of the first event. For a row of a stream, it is
+    /// that of the event whose version is `last`.
     pub(super) number: u64,
     /// The last event: its number in the log, or its version in the stream.
     pub(super) last: u64,
+    /// The encoded batch, or the reference to its pieces. `whole` returns the batch in both cases.
     pub(super) batch: Vec<u8>,
 }
 
 #[derive(Clone, Copy)]
 pub(super) enum Source<'a> {
+    /// The log of the shard with this number.
     Log(u32),
+    /// The stream with this name.
     Stream(&'a str),
 }
 
@@ -42,16 +60,19 @@ pub(super) enum Source<'a> {
 pub(super) struct Rows<'a> {
     tables: &'a Tables,
     source: Source<'a>,
-    /// The next event.
+    /// The next event to return: its number in a log, or its version in a stream.
     next: u64,
+    /// Rows that were fetched, but not yet returned.
     page: VecDeque<Row>,
     page_size: usize,
+    /// Whether there is nothing to fetch after `page`.
     is_over: bool,
 }
 
 impl<'a> Rows<'a> {
     /// Starts at the event `next`. `limit` is the approximate number of events that are needed.
     pub(super) fn new(tables: &'a Tables, source: Source<'a>, next: u64, limit: usize) -> Self {
+        // A row has at least one event. One more row shows the caller whether there are more events.
         let page_size = limit.saturating_add(1).min(PAGE);
         Self {
             tables,
@@ -80,7 +101,8 @@ impl<'a> Rows<'a> {
                 .await?
                 .into();
             let last = self.page.back().map_or(0, |row| row.last);
-            // If the page is not full, more rows can only be in the next partition.
+            // The rows end with an empty page (`last` is 0). They also end with a page that is not full,
+            // unless its events reach the end of the segment: then the next segment may have more.
             self.is_over =
                 last == 0 || self.page.len() < self.page_size && segment(last + 1) == segment(self.next);
         }
@@ -89,6 +111,7 @@ impl<'a> Rows<'a> {
             return Ok(None);
         };
 
+        // A gap in a log.
         if !matches!(self.source, Source::Stream(_)) && row.number != self.next {
             self.is_over = true;
             self.page.clear();
@@ -101,6 +124,8 @@ impl<'a> Rows<'a> {
 }
 
 impl Tables {
+    /// Fetches up to `page_size` rows from the segment of the event `next`, with a clustering key of at least
+    /// `next`.
     async fn page(&self, source: Source<'_>, next: u64, page_size: usize) -> Result<Vec<Row>> {
         let segment = segment(next);
         let from = next.cast_signed();
@@ -129,6 +154,7 @@ impl Tables {
 
     /// Returns the batch that contains an event, or else the last batch before it.
     pub(super) async fn batch_before(&self, shard: u32, number: u64) -> Result<Option<Row>> {
+        // A batch is stored in the segment of its first event, which may be an earlier one.
         for segment in (0..=segment(number)).rev() {
             let values = (self.store, shard.cast_signed(), segment, number.cast_signed());
             if let Some(row) = self
@@ -143,7 +169,8 @@ impl Tables {
         Ok(None)
     }
 
-    /// Returns the end of a log that has at least `end` events.
+    /// Returns the number of the last event of a log before any gap. The search starts after `end`, which
+    /// must be 0 or the last event of a batch.
     pub(super) async fn end(&self, shard: u32, mut end: u64) -> Result<u64> {
         loop {
             let next = end + 1;
@@ -157,6 +184,7 @@ impl Tables {
                 end += count.cast_unsigned();
             }
 
+            // The log can only continue in another segment if this one is full.
             if segment(end + 1) == segment(next) {
                 return Ok(end);
             }
@@ -165,6 +193,8 @@ impl Tables {
 }
 
 impl Row {
+    /// Converts the columns of the log table: the number of the first event, the count of events, and the
+    /// batch.
     fn of_log((number, count, batch): (i64, i64, Vec<u8>)) -> Self {
         Self {
             number: number.cast_unsigned(),
@@ -173,7 +203,7 @@ impl Row {
         }
     }
 
-    /// Returns the batch of this row, and reads its pieces if necessary.
+    /// Takes the batch out of this row. If the row only has a reference, reads and joins the pieces.
     pub(super) async fn whole(&mut self, tables: &Tables) -> Result<Vec<u8>> {
         large::get(tables, mem::take(&mut self.batch)).await
     }

@@ -28,6 +28,7 @@ impl ShardEnds {
         }
     }
 
+    /// The last known end of a log; 0 if no event is known.
     pub(super) fn at(&self, shard: u32) -> u64 {
         self.known
             .get(shard as usize)

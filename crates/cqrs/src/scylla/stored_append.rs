@@ -18,7 +18,8 @@ use crate::{BatchBuilder, CommandId, NewEvents, StreamId, metadata::list, parts:
 const FORMAT: u8 = 1;
 /// The size of a stored command: its id, and the number of events up to its last one.
 const COMMAND_BYTES: usize = 16 + 4;
-/// The head of an event that is longer than any append. 0.1.0 stops reading events there.
+/// Marks the start of the metadata. It looks like the head of an event with an impossibly long payload, so
+/// release 0.1.0, which knows no metadata, stops reading events there.
 const METADATA: [u8; 9] = [0, 0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
 
 /// A stored append.
@@ -91,12 +92,15 @@ pub(super) fn add(batch: &mut Vec<u8>, stream: &StreamId, before: u64, events: &
 /// Returns the appends of a batch, or `None` if the format is another one.
 pub(super) fn read(batch: &[u8]) -> Option<Vec<StoredAppend<'_>>> {
     let mut rest = batch.strip_prefix(&[FORMAT])?;
+    // Skips the id of the batch.
     take::<16>(&mut rest)?;
 
     let mut appends = Vec::new();
     while !rest.is_empty() {
         let all = rest;
         let before = u64::from_le_bytes(take(&mut rest)?);
+        // `name` and `events` are lengths in bytes here, and `commands` is a count. They are replaced by the
+        // slices below.
         let name = usize::from(u16::from_le_bytes(take(&mut rest)?));
         let events = number(&mut rest)?;
         let commands = number(&mut rest)?;
@@ -163,7 +167,7 @@ impl<'a> StoredAppend<'a> {
         rest.strip_prefix(&METADATA)
     }
 
-    /// Returns a batch of this append alone.
+    /// Returns a batch of this append alone, for the index. Its id is 0, since no writer has to recognise it.
     pub(super) fn alone(&self) -> Vec<u8> {
         let mut batch = begin(0);
         batch.extend(self.bytes);
@@ -185,6 +189,7 @@ fn next_event<'a>(rest: &mut &'a [u8]) -> Option<StoredEvent<'a>> {
     })
 }
 
+/// Takes a length or a count of 4 bytes.
 fn number(bytes: &mut &[u8]) -> Option<usize> {
     take(bytes).map(|number| u32::from_le_bytes(number) as usize)
 }

@@ -3,6 +3,10 @@
 //! All stores of a keyspace share three tables: the logs, an index by stream and command, and registers.
 //! The column `lot` holds a batch of appends, and `place` is the clustering key of the index. `scylla.rs`
 //! describes the rows.
+//!
+//! A *register* is a named value with a revision. A *segment* is a partition of 4,096 events of a log or
+//! stream. In the index, `part` is such a segment or the id of a command, and `place` is then a version of
+//! the stream.
 
 use ::scylla::{
     client::session::Session,
@@ -32,9 +36,11 @@ const TABLES: [(&str, &str); 3] = [
     ),
 ];
 
-/// Used in place of the number of a store: its registers are the stores.
+/// A reserved store number. Its registers are the catalogue: each has the name of a store, and holds its
+/// number (8 bytes) and its count of shards (4 bytes), big-endian.
 const STORES: i64 = 0;
 
+/// The access of one store to the tables.
 pub(super) struct Tables {
     pub(super) cql: Cql,
     /// The number of the store, which is unique.
@@ -78,9 +84,11 @@ impl Tables {
             statements,
         };
 
-        // If several processes create the store, one of them succeeds.
+        // A new store gets a random number. If several processes create it, one write succeeds and the others
+        // get a conflict, so all read the register again below.
         let number = xxh3_64(&CommandId::unique().0.to_le_bytes()).to_be_bytes();
         let begun = match registers::load(&tables, name).await? {
+            // The store exists. The revision in `Ok` is not used.
             Some(_) => Ok(1),
             None => registers::save(&tables, name, 0, [&number[..], &shards.to_be_bytes()].concat()).await,
         };

@@ -4,6 +4,9 @@
 //! batch at the next number by a lightweight transaction. If another process took that number, the writer
 //! catches up with the log, and checks again. After a success, it writes the index, which finds events by
 //! stream and command.
+//!
+//! Events are numbered from 1 in the log. The *end* of the log is the number of its last event. A *job* is
+//! one queued append, and a *plan* is the batch and the responses that follow from checking some jobs.
 
 use std::{collections::VecDeque, sync::atomic::Ordering, time::Duration};
 
@@ -48,10 +51,13 @@ pub(super) struct Writer {
     heads: HashMap<StreamId, StreamHead>,
 }
 
-/// The responses to some appends, valid if the log still ends where it did.
+/// A batch to insert, and the responses to its jobs. Both are valid only if the log still ends at
+/// `Writer::end`.
 struct PlannedWrite {
+    /// A unique id in the batch, by which this writer recognises it in the log.
     id: u128,
     batch: Vec<u8>,
+    /// The end of the log with this batch.
     end: u64,
     responses: Vec<Response>,
     /// The last events of the streams that the batch changes.
@@ -69,7 +75,7 @@ impl Writer {
         }
     }
 
-    /// Appends as many jobs as possible, and responds to all of them.
+    /// Appends the jobs that pass their checks, and responds to all of them.
     pub(super) async fn serve(&mut self, inner: &Inner, jobs: Vec<PendingAppend>) {
         let responses = match self.append(inner, &jobs).await {
             Ok(responses) => responses,
@@ -99,7 +105,8 @@ impl Writer {
 
             let plan = self.plan(inner, jobs).await?;
             if plan.end == self.end {
-                // A refusal is only valid if the log has not changed since it was read.
+                // There is nothing to insert, so no transaction confirms the checks. The responses are only
+                // valid if the log has not grown since it was read.
                 if inner.tables.end(self.shard, self.end).await? == self.end {
                     return Ok(plan.responses);
                 }
@@ -107,6 +114,8 @@ impl Writer {
                 continue;
             }
 
+            // `row` is the batch itself. A large batch is first written in pieces, and `row` is a reference
+            // to them.
             let row = large::put(&inner.tables, plan.id, plan.batch.clone()).await?;
             if !self.insert(inner, plan.end, &row).await? {
                 large::discard(&inner.tables, &row).await;
@@ -135,7 +144,8 @@ impl Writer {
         Err(Error::new(ErrorKind::Conflict, BACKEND, "append", text))
     }
 
-    /// Inserts a batch at the end of the log. Returns `false` if another writer was first.
+    /// Inserts `row`, a batch whose last event gets the number `last`, at the end of the log. Returns `false`
+    /// if another writer was first.
     async fn insert(&self, inner: &Inner, last: u64, row: &[u8]) -> Result<bool> {
         let tables = &inner.tables;
         let first = self.end + 1;
@@ -165,6 +175,7 @@ impl Writer {
                 Err(error) => return Err(last_error.unwrap_or(error)),
             }
 
+            // Reads the one row at this number, to see whose batch it is.
             match Rows::new(tables, Source::Log(self.shard), first, 0).next().await {
                 Ok(Some(found)) => return Ok(found.batch == row),
                 // A node may still be working on it. Inserting the same batch at the same number again is
@@ -184,6 +195,7 @@ impl Writer {
         let tables = &inner.tables;
         let mut end = self.end;
         let mut rows = Rows::new(tables, Source::Log(self.shard), end + 1, usize::MAX);
+        // The newest batch, as the arguments of `Tables::index`.
         let mut last = None;
 
         let mut batches = 0;
@@ -354,6 +366,7 @@ impl Writer {
 pub(super) fn batch_size(waiting: &VecDeque<PendingAppend>) -> usize {
     let mut bytes = 0;
     let fits = |job: &&PendingAppend| {
+        // 64 bytes are an upper bound for the headers of the append and of the batch.
         bytes += 64 + job.stream.as_str().len() + job.events.stored_bytes();
         bytes < large::MAX_INLINE_BYTES
     };

@@ -2,6 +2,9 @@
 //!
 //! These are conformance cases. `f.log` and `f.other` are two handles on one log, and `f.apart` is
 //! another log. `f.begin` starts a saga whose lease ends at the time 100.
+//!
+//! A running saga is *due* once its lease has ended. `record(n, ..)` is an append of the record `n`, counted
+//! from 0. `forget(before, limit)` deletes sagas that ended before a time, and returns their number.
 
 use super::{Case, Fixture, ids, lease, record};
 use crate::{Append, ListFilter, Phase};

@@ -3,6 +3,9 @@
 //! These are conformance cases. `f.log` and `f.other` are two handles on one log. `f.begin` starts a saga
 //! in epoch 1, owned by `one` until the time 100. `record(n, ..)` is an append of the record `n` in that
 //! epoch.
+//!
+//! `claim` makes the caller the owner in the next epoch, if the saga is still as in the given head. `append`
+//! returns whether a cancel was requested. An append without a record changes only the phase and the lease.
 
 use super::{Case, Fixture, lease, record};
 use crate::{Append, ErrorKind, Phase, Retry};
@@ -53,7 +56,7 @@ async fn a_former_owner_changes_nothing(f: Fixture) {
     };
     f.other.append(&saga, append).await.unwrap();
 
-    // This one looks like a repetition.
+    // The saga now has a record 1, so this looks like a repeated append. Its epoch is still rejected.
     f.log.append(&saga, record(1, b"stale")).await.unwrap_err();
     assert_eq!(f.records(&saga).await, [b"first", b"fresh"]);
 

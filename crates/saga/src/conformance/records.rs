@@ -3,6 +3,9 @@
 //! These are conformance cases. `f.log` and `f.other` are two handles on one log, and `f.apart` is
 //! another log. `f.begin` starts a saga with the record `first`, and `record(n, ..)` is an append of the
 //! record `n`.
+//!
+//! `begin` takes the id, the lease, the first record and the time. It returns `false` if the id belongs to a
+//! saga with another first record. `append` returns whether a cancel was requested.
 
 use super::{Case, Fixture, lease, record};
 use crate::{Append, ErrorKind, Phase, Retry, SagaId};

@@ -68,6 +68,7 @@ impl DiskBarrier {
         let name = StepKey::new(&self.name, key);
         let acted = self.disk.write("act", move |connection| {
             let stored = name.read(connection)?;
+            // `false`: the call is the step, not its compensation.
             match (admit(stored.as_ref().map(StepState::mark), false), stored) {
                 (Admission::Repeat, Some(StepState::Acted(response))) => return Ok(Ok(response)),
                 (Admission::Late, _) => return Ok(Err(StepError::refused(LATE_STEP))),
@@ -117,6 +118,7 @@ impl DiskBarrier {
                         Ok(undone)
                     })
                 }
+                // The step has not arrived. It is marked as undone, so that it is refused if it comes later.
                 _ => name.write(connection, None).map(Ok),
             }
         });
@@ -195,7 +197,8 @@ impl StepState {
     }
 }
 
-/// Runs `effect` in a savepoint, and rolls back its writes if it fails.
+/// Runs `effect` in a savepoint. Rolls back its writes if it returns a `StepError`; an error of SQLite is
+/// passed on, and fails the whole write.
 fn in_savepoint<R>(
     connection: &Connection,
     effect: impl FnOnce(&Connection) -> rusqlite::Result<Result<R, StepError>>,

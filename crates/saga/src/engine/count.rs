@@ -29,6 +29,8 @@ pub(super) struct RunningGuard<'a> {
 impl Count {
     /// Returns `None` once the engine is closed.
     pub(super) fn enter(&self) -> Option<RunningGuard<'_>> {
+        // Counts the saga before it checks the flag: either `close` sees the saga, or this sees the flag. In
+        // the second case, dropping the guard takes the count back.
         let entered = RunningGuard {
             count: self,
             number: self.begun.fetch_add(1, Ordering::SeqCst),
@@ -46,7 +48,8 @@ impl Count {
         self.is_closed.load(Ordering::SeqCst)
     }
 
-    /// Returns whether all sagas ended within `drain`.
+    /// Rejects further sagas, and waits at most `drain` for those in progress. Returns whether all have
+    /// ended.
     pub(super) async fn close(&self, drain: Duration) -> bool {
         self.is_closed.store(true, Ordering::SeqCst);
         self.change.notify_waiters();

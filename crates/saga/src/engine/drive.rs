@@ -4,6 +4,16 @@
 //! A step that runs alone changes the value in place. Parallel steps each get a copy, and their parts are
 //! merged when they are done. The value is also kept as JSON, as the log has it: a record contains the
 //! value only if that has changed, and a failed attempt is rolled back from it.
+//!
+//! Terms:
+//!
+//! - The *value* is the user's data that is passed from step to step.
+//! - The *plan* is the names and the order of the steps, as stored in the first record. A step is its index
+//!   in the plan, and a `StepSet` has one bit for each: `one(step)` is that bit, and 0 the empty set.
+//! - The *pivot* is the first step that cannot be undone. It and the later steps are *forward* steps.
+//! - A saga *turns back* when it begins to undo its steps. It is *parked* when a step is *stuck*: that step
+//!   has failed for good, and an operator has to decide.
+//! - The *owner* is the engine that holds the lease of the saga. `busy` is the steps in progress.
 
 use std::{future::poll_fn, mem, pin::pin, sync::Arc, task::Poll};
 
@@ -35,7 +45,8 @@ pub(super) struct SagaRun<'e, T, S, L> {
     owned: &'e OwnedSaga,
     /// Reused by every step that runs alone.
     call: Call<S>,
-    /// Maps the steps of the plan to those of this release, if the two differ.
+    /// For each step of the plan, the index of its code in this release; `None` if this release has the same
+    /// plan.
     definitions: Option<Vec<usize>>,
     state: State,
     /// Steps that were called, or that an earlier owner may have called.
@@ -44,7 +55,9 @@ pub(super) struct SagaRun<'e, T, S, L> {
     inherited: StepSet,
     /// The phase that the log has.
     phase: Phase,
+    /// In microseconds since the Unix epoch.
     deadline: Option<u64>,
+    /// Why the saga has turned back, if it has.
     cause: Option<Cause>,
     /// The first step that waits for an operator, and its error.
     stuck: Option<(usize, String)>,
@@ -301,6 +314,7 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
             self.turn_back_if_due(busy.steps).await?;
 
             match self.state.next(self.plan(), busy.steps) {
+                // `call` tells the two apart by the state.
                 Next::Do(todo) | Next::Undo(todo) => self.call(todo, &mut busy).await?,
                 Next::Wait => {
                     let finished = run_with_lease(self.owned.renew(self.engine), busy.next()).await?;
@@ -345,7 +359,8 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
         self.log(&event, busy).await
     }
 
-    /// Calls the steps in `todo`: a single one on the value itself, parallel ones on copies.
+    /// Calls the steps in `todo`. A step that runs alone works on the value itself, and its result is
+    /// recorded before this returns. Other steps are only added to `busy`, each with a copy.
     async fn call(&mut self, todo: StepSet, busy: &mut ParallelSteps<'e, T>) -> Result<()> {
         let is_alone = todo.count_ones() == 1 && busy.steps == 0;
 
@@ -468,6 +483,7 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
         }
 
         let next_json = mem::take(&mut self.next_json);
+        // `None` if the value is unchanged.
         let value = (next_json != self.stored_json).then_some(&*next_json);
 
         let event = match &outcome {
@@ -499,7 +515,8 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
         Ok(())
     }
 
-    /// Appends a record, and updates the state.
+    /// Appends a record with the phase that results from it. The state in memory changes only after the
+    /// append has succeeded.
     async fn log(&mut self, event: &Event<'_>, busy: StepSet) -> Result<()> {
         let plan = &self.call.context.plan;
         let mut state = self.state;
@@ -551,7 +568,8 @@ impl<T> ParallelSteps<'_, T> {
     }
 }
 
-/// Runs `work`, and polls `lease`, which renews the lease, only while the work is pending.
+/// Runs `work`. While that is pending, also polls `lease`, which renews the lease. `lease` completes only if
+/// another owner has claimed the saga: `work` is then dropped, and the error is returned.
 async fn run_with_lease<R>(lease: impl Future<Output = Error>, work: impl Future<Output = R>) -> Result<R> {
     let mut lease = pin!(lease);
     let mut work = pin!(work);
@@ -562,7 +580,8 @@ async fn run_with_lease<R>(lease: impl Future<Output = Error>, work: impl Future
     .await
 }
 
-/// Finds two parallel steps that change the same part of the value.
+/// Finds two parallel steps that change the same part of the value, by comparing the address ranges of their
+/// parts.
 fn find_overlap<'e, T, S, L>(engine: &'e Inner<T, S, L>, value: &mut T) -> Option<(&'e str, &'e str)> {
     let steps = &engine.saga.steps.all;
     let mut range_of = |step: usize| {

@@ -31,7 +31,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_
 /// Callers that wait for a saga, by its id. The engine notifies them if it runs the saga itself.
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
-    /// Usually zero: a saga then ends without taking the lock.
+    /// The number of waiting callers. It is usually zero, and a saga then ends without taking the lock.
     count: AtomicUsize,
     ends: Mutex<HashMap<SagaId, Arc<Notify>>>,
 }
@@ -107,6 +107,8 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     }
 }
 
+/// Polls the log until the saga has ended or is parked. A saga that ends in this engine cuts the pause short.
+/// Returns `None` if there is no such saga.
 async fn wait<T: Value, S, L: SagaLog>(
     engine: &Inner<T, S, L>,
     saga: &SagaId,

@@ -25,7 +25,7 @@ use crate::{Append, Phase, SagaId, SagaLog, telemetry};
 
 /// Attempts at a write while the log fails: about 10 s in total.
 const MAX_ATTEMPTS: u32 = 16;
-/// An attempt at a step of a recovered saga that takes longer gives up its turn.
+/// An attempt at a step of a recovered saga that takes longer returns its permits.
 const SLOW_ATTEMPT: Duration = Duration::from_millis(100);
 
 /// What the owner knows of the head of its saga. The fields are atomic, because parallel steps share
@@ -33,6 +33,7 @@ const SLOW_ATTEMPT: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(super) struct OwnedSaga {
     pub(super) saga: SagaId,
+    /// The fencing token of this owner. The log rejects its appends once another owner has claimed the saga.
     pub(super) epoch: u64,
     /// The number of records.
     length: AtomicU64,
@@ -136,6 +137,7 @@ impl OwnedSaga {
     /// Renews the lease while a step runs. Returns only when another owner has claimed the saga.
     pub(super) async fn renew<T, S, L: SagaLog>(&self, engine: &Inner<T, S, L>) -> Error {
         loop {
+            // Renews three times per lease, so that one failure does not lose it.
             sleep(Duration::from_micros(engine.lease / 3)).await;
             match self.append(engine, None, Phase::Running, engine.now()).await {
                 Err(error) if error.kind() == ErrorKind::Conflict => return error,
@@ -145,7 +147,8 @@ impl OwnedSaga {
         }
     }
 
-    /// Runs an attempt at a step. In a recovered saga, the attempt waits for its turn.
+    /// Runs an attempt at a step. In a recovered saga, the attempt first waits for a permit, and returns it
+    /// after `SLOW_ATTEMPT` at the latest.
     pub(super) async fn with_attempt_permit<R, T, S, L>(
         &self,
         engine: &Inner<T, S, L>,
@@ -174,7 +177,8 @@ impl OwnedSaga {
         }
     }
 
-    /// Notified when this engine cancels the saga.
+    /// Returns the `Notify` by which a cancel in this engine ends a pause. The first call registers it in the
+    /// engine, and `leave` removes it.
     pub(super) fn pausing<T, S, L>(&self, engine: &Inner<T, S, L>) -> &Arc<Notify> {
         self.pausing.get_or_init(|| {
             let pausing = Arc::default();
@@ -215,7 +219,7 @@ pub(super) async fn with_retries<R, F: Future<Output = Result<R>>>(
     }
 }
 
-/// The pause between two calls to the log.
+/// The pause after this many failed calls to the log: 20 ms after the first, doubling up to 1.28 s.
 fn pause(attempt: u32) -> Duration {
     Duration::from_millis(10 << attempt.min(7))
 }

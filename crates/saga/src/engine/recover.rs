@@ -2,6 +2,10 @@
 //!
 //! A running saga is *due* when the lease of its owner has expired. A *sweep* lists the due sagas page by
 //! page, and spawns a task for each, which claims it and continues from its records.
+//!
+//! To *claim* a saga is to become its owner in the log. To *forget* it is to delete it after its end. Each
+//! task holds a permit, which limits how many sagas are recovered at a time; a saga that has to wait returns
+//! its permit early.
 #![expect(
     clippy::manual_async_fn,
     reason = "an `async fn` is not provably `Send` with a `dyn` log"
@@ -92,6 +96,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
                     telemetry::not_searched(&engine.name, &error);
                 }
 
+                // Also recovers abandoned sagas whose leases are too long, because a clock was set back.
                 match skewed_leases.due(engine).await {
                     Ok(heads) => recover_in_background(engine, heads).await,
                     Err(error) => telemetry::not_searched(&engine.name, &error),
@@ -212,6 +217,7 @@ async fn recover_one<T: Value, S: Send + Sync + 'static, L: SagaLog>(
         },
     };
 
+    // The result counts this one saga. The sweep adds the results up.
     *count = 1;
     result
 }

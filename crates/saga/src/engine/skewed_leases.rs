@@ -22,7 +22,7 @@ const MAX_SUSPECTS: usize = 10 * PAGE_SIZE;
 /// Unfinished sagas whose last owner seems to have had a clock that was ahead.
 #[derive(Debug, Default)]
 pub(super) struct SkewedLeases {
-    /// The time of the last call.
+    /// The clock of the engine at the last call of `due`, in microseconds; `None` makes the next call search.
     last: Option<u64>,
     suspects: Vec<Head>,
     /// When the suspects were found.
@@ -70,6 +70,7 @@ async fn suspects<T, S, L: SagaLog>(engine: &Inner<T, S, L>, now: u64) -> Result
     let mut suspects = Vec::new();
     let mut after = None;
     loop {
+        // Every lease ends before `FAR_FUTURE`, so this lists all running sagas.
         let mut heads = with_retries(|| {
             engine
                 .log

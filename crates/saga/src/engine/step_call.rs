@@ -1,5 +1,10 @@
 //! Calls one step or compensation until it is done or given up. Handles retries, pauses, timeouts and
 //! panics.
+//!
+//! The `Kind` of the call decides what a failure means. An ordinary step (`Kind::Step`) can be given up, and
+//! the saga then *turns back*: it undoes its steps. The *pivot* is the first step that cannot be undone. If
+//! the pivot, a later step or a compensation runs out of attempts, the saga is *parked* until an operator
+//! decides.
 
 use std::{
     any::Any,
@@ -25,7 +30,9 @@ use crate::{
 #[derive(Debug)]
 pub(super) enum StepOutcome {
     Done,
+    /// The step refused, and had no effect.
     Refused(String),
+    /// The step was given up, and may have had an effect.
     Unknown(String),
     /// Failed, but cannot be given up: the saga is parked.
     Stuck(String),
@@ -37,6 +44,7 @@ pub(super) struct StepCall<'e, T, S, L> {
     pub(super) owned: &'e OwnedSaga,
     pub(super) step: &'e StepDefinition<T, S>,
     pub(super) kind: Kind,
+    /// The deadline of the saga, in microseconds since the Unix epoch. It limits only ordinary steps.
     pub(super) deadline: Option<u64>,
 }
 
@@ -52,7 +60,8 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
         };
 
         loop {
-            // The timeout starts when the attempt gets its turn.
+            // In a recovered saga, an attempt first waits for a permit. The time limit is computed after that
+            // wait.
             let attempt = async { attempt(&**action, value, call, self.time_limit()).await };
             let why = match self.owned.with_attempt_permit(self.engine, attempt).await {
                 Ok(()) => return StepOutcome::Done,
@@ -63,6 +72,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
                         telemetry::failed(call, &why);
                         return StepOutcome::Unknown(why);
                     }
+                    // This call may not refuse, so the refusal is retried like any other failure.
                     Refusal::Failure => why,
                 },
                 Err(StepError::Unknown(why)) => why,
@@ -87,7 +97,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
     /// The time limit of the next attempt.
     fn time_limit(&self) -> Option<Duration> {
         let left = self.deadline.filter(|_| self.kind == Kind::Step).map(|deadline| {
-            // No attempt begins after the deadline.
+            // The attempt is cut off at the deadline.
             Duration::from_micros(deadline.saturating_sub(self.engine.now()))
         });
         self.step.timeout.into_iter().chain(left).min()
@@ -111,11 +121,13 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
         let mut cancelled = pin!(self.owned.pausing(self.engine).notified());
         cancelled.as_mut().enable();
 
-        // The response reports an earlier cancel. If the append fails, the next one reports the error.
+        // An append without a record renews the lease, and updates `is_cancelled` from the log. So it finds a
+        // cancel from before this pause. If it fails, the next append reports the error.
         let _ = self
             .owned
             .append(self.engine, None, Phase::Running, self.engine.now())
             .await;
+        // The timeout means that the pause has passed without a cancel.
         !self.owned.is_cancelled() && timeout(pause, cancelled).await.is_err()
     }
 }

@@ -42,6 +42,7 @@ pub(super) enum Command<'a> {
     Claim {
         saga: SagaId,
         epoch: u64,
+        /// With `epoch`, the state in which the claimant has seen the saga: this is the end of the old lease.
         until: u64,
         lease: Lease,
     },
@@ -378,6 +379,7 @@ mod tests {
     fn the_format_is_the_one_of_the_first_release() {
         let records: Vec<_> = commands()
             .iter()
+            // The first 11 bytes are the version and the ticket, which are checked below.
             .map(|command| command.write(TICKET)[11..].to_vec())
             .collect();
 

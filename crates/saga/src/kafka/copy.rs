@@ -1,11 +1,17 @@
 //! Copies of sagas as of a mark, in parts that fit into records.
 //!
-//! A part contains one saga after the other: the id, the phase, the epoch, the lease, whether a cancel was
-//! requested, the time of the last change, and the number of its records in earlier parts. Its records
-//! follow, each after a 1, and a 0 ends them.
+//! Compaction writes a *mark* record to the topic, and then a *copy*: a snapshot of all sagas as they were at
+//! the mark. The topic before the mark can then be deleted. A copy is split into *parts*, each of which is
+//! one Kafka message. Below, a *record* is an entry in the history of a saga.
 //!
-//! Compaction writes such a copy, a snapshot of all sagas, so that the records before the mark can be
-//! deleted. A saga with many records may continue in the next part.
+//! ```text
+//! part: sagas, up to the end
+//! saga: id, phase, epoch, lease, cancel flag, time of the last change,
+//!       number of its records in earlier parts,
+//!       for each record the byte 1 and the record, and then the byte 0
+//! ```
+//!
+//! A saga with many records may continue in the next part, which repeats its head.
 
 use std::{collections::BTreeMap, slice, sync::Arc};
 
@@ -109,6 +115,7 @@ pub(super) fn read(part: &[u8], sagas: &mut BTreeMap<SagaId, StoredSaga>) -> Opt
         while rest.byte()? != END_OF_SAGA {
             let record = rest.bytes()?;
             let length = stored.head().length;
+            // A higher index means that a part is missing. A lower one is a record that was read before.
             if index > length {
                 return None;
             }

@@ -28,7 +28,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// Fetches the end offset. Callers that arrive during a request share the next one.
 #[derive(Default)]
 pub(super) struct Ends {
-    /// The number of requests.
+    /// The number of requests that have been started.
     begun: AtomicU64,
     /// The number of the last request, and its response.
     last: Mutex<(u64, Option<KafkaResult<u64>>)>,
@@ -44,6 +44,7 @@ impl Ends {
     ) -> KafkaResult<u64> {
         let before = self.begun.load(Ordering::SeqCst);
         let mut last = self.last.lock().await;
+        // A request that started after this call began is recent enough to be shared.
         if let (number, Some(end)) = &*last
             && *number > before
         {
@@ -73,8 +74,9 @@ pub(super) async fn find_leader(
         .map(drop)
 }
 
-/// Returns the first available offset, or the one after the last. A broker may not know a topic yet that was
-/// just created.
+/// Returns the first available offset for `Offset::Beginning`, or the one after the last record for
+/// `Offset::End`. Retries transient errors until `until`. With `may_be_new`, an unknown topic is one of them,
+/// because a broker may not yet know a topic that was just created.
 pub(super) async fn offset(
     consumer: &Arc<BaseConsumer>,
     topic: &str,
@@ -116,7 +118,8 @@ fn parse_offset(list: &TopicPartitionList) -> KafkaResult<u64> {
     }
 }
 
-/// Returns whether the partition is about to get a new leader.
+/// Returns whether the request is worth repeating: the leader is changing or unreachable, or the topic may be
+/// new.
 fn is_transient(error: &KafkaError, may_be_new: bool) -> bool {
     match error.rdkafka_error_code() {
         Some(Code::UnknownTopicOrPartition | Code::UnknownTopic | Code::UnknownPartition) => may_be_new,

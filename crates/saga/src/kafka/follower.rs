@@ -80,6 +80,7 @@ impl Follower {
                 .try_for_each(|record| self.take(record, &mut responses));
 
             for (number, response) in responses {
+                // Wakes the caller that sent this command.
                 self.shared.waiting.response(number, response);
             }
 
@@ -90,7 +91,8 @@ impl Follower {
         }
     }
 
-    /// Returns `None` if the thread cannot continue.
+    /// Applies one record, and adds the response to `responses` if this process sent the command. Returns
+    /// `None` after a fatal error, which is stored in `shared`.
     fn take(&self, record: &Record, responses: &mut Responses) -> Option<()> {
         let shared = &self.shared;
         if let Some(code) = record.error() {

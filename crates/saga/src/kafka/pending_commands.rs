@@ -15,6 +15,7 @@ use super::sagas::Response;
 
 #[derive(Default)]
 pub(super) struct PendingCommands {
+    /// The number for the next command.
     last: AtomicU64,
     /// By the number of the command.
     callers: Mutex<HashMap<u64, oneshot::Sender<Response>>>,
@@ -29,6 +30,7 @@ pub(super) struct PendingCommand<'a> {
 }
 
 impl PendingCommands {
+    /// Registers a caller, and gives it the number for its command.
     pub(super) fn enter(&self) -> PendingCommand<'_> {
         let (sender, response) = oneshot::channel();
         let number = self.last.fetch_add(1, Ordering::Relaxed);
@@ -41,6 +43,7 @@ impl PendingCommands {
         }
     }
 
+    /// Sends the response to the caller of this command, if it still waits.
     pub(super) fn response(&self, number: u64, response: Response) {
         if let Some(caller) = self.callers.lock().remove(&number) {
             // The caller may have been dropped.
@@ -52,12 +55,12 @@ impl PendingCommands {
         self.callers.lock().is_empty()
     }
 
-    /// Returns whether callers were still waiting at the end.
+    /// Returns whether callers were still waiting when `end` was called.
     pub(super) fn had_waiters_at_end(&self) -> bool {
         self.had_waiters_at_end.load(Ordering::Relaxed)
     }
 
-    /// Wakes all callers without a response.
+    /// Wakes all callers without a response. The reading thread calls this when it ends.
     pub(super) fn end(&self) {
         let mut callers = self.callers.lock();
         self.had_waiters_at_end

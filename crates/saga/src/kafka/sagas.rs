@@ -30,11 +30,13 @@ pub(super) struct Sagas {
 /// The response to a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Response {
-    /// To a begin or a cancel.
+    /// For a begin, whether the saga has begun with this record. For a cancel, whether the saga is running.
     Flag(bool),
     /// Whether a cancel was requested; `None` if the append was rejected.
     Appended(Option<bool>),
+    /// The saga after the claim; `None` if the claim was rejected.
     Claimed(Option<Arc<StoredSaga>>),
+    /// The number of sagas that were removed.
     Forgotten(usize),
     /// The offset of the mark, and the sagas at that offset.
     Marked(u64, Vec<Arc<StoredSaga>>),
@@ -43,7 +45,7 @@ pub(super) enum Response {
 }
 
 impl Sagas {
-    /// Commands that do not concern sagas change nothing.
+    /// Applies a command, and returns its response. The commands of compaction change nothing here.
     pub(super) fn apply(&mut self, command: &Command<'_>) -> Response {
         match command {
             Command::Begin {
@@ -142,6 +144,7 @@ impl Sagas {
         Some(response)
     }
 
+    /// Removes the saga if it ended before `before`. Returns whether it did.
     fn forget(&mut self, saga: &SagaId, before: u64) -> bool {
         let Some(stored) = self.all.get(saga) else {
             return false;
@@ -175,7 +178,8 @@ impl Sagas {
     }
 }
 
-/// The list that contains a saga, and its key there.
+/// The list that contains a saga, with the end of its lease if it runs, or the time of its last change if it
+/// has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SagaList {
     Running(u64),

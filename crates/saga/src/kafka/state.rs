@@ -2,6 +2,10 @@
 //!
 //! Compaction writes a *mark*, and then a *copy*: a snapshot of all sagas at that mark. A *gap* is a range of
 //! records that were deleted before this process read them.
+//!
+//! A copy consists of `Part` records and a final `Whole` record, and other commands may lie between them.
+//! Without a gap, copies are ignored. After a gap, records are buffered until a copy is complete. The copy
+//! then replaces the sagas, and the buffered records after its mark are applied.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -28,7 +32,7 @@ pub(super) struct State {
     catch_up: Option<CatchUp>,
     /// The size of all records since the beginning, or since the last mark with a complete copy.
     bytes: u64,
-    /// The last mark without a complete copy, and the size of the records up to it.
+    /// The offset of the last mark whose copy is not complete, and the value of `bytes` at that mark.
     marked: Option<(u64, u64)>,
 }
 
@@ -114,6 +118,8 @@ impl State {
     /// Returns whether a compaction would free more space than its copy takes.
     pub(super) fn is_wasteful(&self) -> bool {
         let since = self.bytes - self.marked.map_or(0, |(_, before)| before);
+        // The live sagas take `sagas.bytes()`. Beyond twice that, the obsolete bytes exceed the size of a
+        // copy.
         self.catch_up.is_none() && since > 2 * self.sagas.bytes() + MIN_OBSOLETE_BYTES
     }
 
@@ -155,7 +161,8 @@ impl State {
         }
     }
 
-    /// Continues from a complete copy.
+    /// Replaces the sagas by a complete copy, and applies the buffered records after its mark, which is at
+    /// the offset `from`.
     fn join(&mut self, from: u64, copied: PartialCopy, responses: &mut Responses) -> Result<(), Fault> {
         let later = self
             .catch_up
@@ -190,6 +197,7 @@ impl State {
             Command::Mark => {
                 self.marked = Some((offset, self.bytes));
 
+                // Only the writer of the mark needs the sagas, to write their copy.
                 let stored = if is_ours {
                     self.sagas.iter().cloned().collect()
                 } else {
@@ -199,6 +207,7 @@ impl State {
                 Response::Marked(offset, stored)
             }
             Command::Whole { mark, .. } => {
+                // The records before the mark are about to be deleted, so they no longer count.
                 if let Some((_, before)) = self.marked.take_if(|(last, _)| *last == mark) {
                     self.bytes -= before;
                 }

@@ -58,7 +58,7 @@ pub(super) struct TopicLog {
     progress: watch::Receiver<Progress>,
     /// The thread that reads the topic.
     pub(super) thread: Mutex<Option<Thread>>,
-    /// Set when the thread is to stop: how long it waits for calls in progress.
+    /// Set when the thread is to stop: the time until which it waits for calls in progress.
     pub(super) stopping: Mutex<Option<Instant>>,
     /// Why the thread could not continue.
     failure: OnceLock<(ErrorKind, String)>,
@@ -149,7 +149,7 @@ impl TopicLog {
                 Err(_) => return Err(closed(BACKEND, op).with_retry(Retry::Ambiguous)),
             };
 
-            // The record is stored, so other processes know the response.
+            // The command is stored and takes effect, so an error from here on is ambiguous.
             let ended = |_| self.ended(op).with_retry(Retry::Ambiguous);
             (&mut caller.response).await.map_err(ended)
         });
@@ -183,6 +183,7 @@ impl TopicLog {
             .await
             .map_err(failed)?;
 
+        // `true`: the topic may be new, so that a broker does not know it yet.
         let begin = ends::offset(&offsets_consumer, &self.topic, Offset::Beginning, true, until)
             .await
             .map_err(failed)?;
@@ -226,8 +227,10 @@ impl TopicLog {
                 return Ok(());
             }
 
-            // Records are deleted only after a complete copy. If the gap was known before the request for the
-            // end, the copy precedes that end.
+            // The follower has read to the end, but is still in a gap. Compaction deletes records only after
+            // a complete copy. So if the gap was known before the end was fetched, the copy should have been
+            // found, and something else has deleted the records. For a newer gap, the loop fetches the end
+            // again.
             if let Some(first) = now.gap.filter(|_| now.gap == before.gap) {
                 let text = format!(
                     "the records before {first} of the topic {} have been deleted",
@@ -266,7 +269,8 @@ impl TopicLog {
         Ok(())
     }
 
-    /// Called by the thread when it ends, since some clients take a while to drop.
+    /// Drops the Kafka clients, and wakes the waiting callers. The thread does this when it ends, because
+    /// dropping a client can block.
     pub(super) fn end(&self) {
         drop(self.producer.close());
         let offsets_consumer = self.offsets_consumer.lock().take();

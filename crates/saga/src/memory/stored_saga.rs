@@ -1,5 +1,9 @@
 //! A saga in memory, and the rule that changes it. All processes that share a log on Kafka apply this rule,
 //! and must get the same result in every release. So a change of the rule needs a new version of that format.
+//!
+//! A saga is a *head* and a list of opaque *records*. The *epoch* in the head grows with each new owner, and
+//! only appends of the current epoch are accepted. An append names its `place`, the number of records before
+//! it.
 
 use crate::{Append, Head, Lease, Phase, SagaId, Stored};
 

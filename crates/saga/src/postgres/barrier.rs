@@ -125,7 +125,8 @@ impl PostgresBarrier {
         let response = effect.await?;
         let json = serde_json::to_string(&response)?;
 
-        // The response that the table has by default.
+        // The row already has the response `null` by default, which saves a request for steps that return
+        // `()`.
         if json != "null" {
             let sql = "SELECT patterns.saga_acted1($1, $2, $3, $4)";
             self.call(tx, "act", sql, key, &[(&json, Type::TEXT)]).await?;
@@ -153,6 +154,8 @@ impl PostgresBarrier {
             .call(tx, "undo", "SELECT patterns.saga_undo1($1, $2, $3)", key, &[])
             .await?;
 
+        // The function marks the step as undone. It returns the response of the step, or null if there is
+        // nothing to undo.
         match column::<Option<&str>>("undo", first_row("undo", &rows)?, 0)? {
             Some(response) => effect(serde_json::from_str(response)?).await,
             None => Ok(()),
@@ -182,6 +185,7 @@ impl PostgresBarrier {
         Ok(usize::try_from(column::<i64>("forget", first_row("forget", &rows)?, 0)?).unwrap_or(0))
     }
 
+    /// Runs `sql` in `tx`. Its arguments are the barrier, the saga, the step, and then `more`.
     async fn call(
         &self,
         tx: &(impl GenericClient + Sync),

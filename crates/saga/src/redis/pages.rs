@@ -39,8 +39,9 @@ pub(super) async fn list(
         })
         .collect();
 
-    // The partitions contribute about equally to a page. Three standard deviations more are hardly ever
-    // needed.
+    // The share of a partition in a page is about Poisson distributed, with a standard deviation of the root
+    // of its mean. The quota adds three of those, and 8 for small pages, so one round is nearly always
+    // enough.
     let mean = limit / cursors.len();
     let quota = (mean + 3 * mean.isqrt() + 8).min(MAX_SCANNED);
 
@@ -54,6 +55,7 @@ pub(super) async fn list(
         let mut unfinished = Vec::with_capacity(cursors.len());
         for (cursor, reply) in cursors.into_iter().zip(replies) {
             let page = reply::page(reply).ok_or_else(|| shared.unexpected_reply("list"))?;
+            // If few leases have ended, the script returns all of them, even those before the cursor.
             heads.extend(
                 page.heads
                     .into_iter()
@@ -87,7 +89,8 @@ pub(super) async fn list(
     Ok(heads)
 }
 
-/// The keys and arguments of the script.
+/// The keys and arguments of `list.lua`. It examines at most `max_scanned` ids, and returns at most `quota`
+/// heads. With a time `at`, it returns only sagas whose lease has ended by then; an empty `at` returns all.
 fn script_call<'a>(
     cursor: &PartitionCursor<'a>,
     filter: ListFilter,

@@ -12,7 +12,7 @@ pub(super) struct Page {
     pub(super) heads: Vec<Head>,
 }
 
-/// A saga with its records.
+/// Parses a saga: an array of the fields of its head, and an array of its records.
 pub(super) fn stored(saga: &SagaId, reply: Value) -> Option<Stored> {
     let Value::Array(parts) = reply else { return None };
     let [fields, Value::Array(records)] = <[Value; 2]>::try_from(parts).ok()? else {
@@ -34,6 +34,8 @@ pub(super) fn stored(saga: &SagaId, reply: Value) -> Option<Stored> {
     })
 }
 
+/// Parses the reply of `list.lua`: the last id that was examined, or an empty string at the end, and then a
+/// pair of id and fields for each saga.
 pub(super) fn page(reply: Value) -> Option<Page> {
     let Value::Array(parts) = reply else { return None };
     let mut parts = parts.into_iter();

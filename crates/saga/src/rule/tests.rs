@@ -1,10 +1,13 @@
 //! Tests of the pure rule that decides what a saga does next.
+//!
+//! A set of steps has bit `n` for step `n`: `0b110` is steps 1 and 2. The second argument of `next` is the
+//! set of steps in progress. The *pivot* is the first step that cannot be undone.
 
 use super::*;
 use crate::plan::PlannedStep;
 
-/// The kinds of steps: `r` has a compensation, `n` has none, `f` cannot be undone. Each follows the steps in
-/// its set.
+/// Builds a plan from the kind of each step and the set of its predecessors. The kinds: `r` has a
+/// compensation, `n` has none, `f` cannot be undone.
 fn plan(steps: &[(char, StepSet)]) -> Plan {
     let planned = |(index, (kind, after)): (usize, &(char, StepSet))| PlannedStep {
         name: format!("s{index}").into(),
@@ -16,6 +19,7 @@ fn plan(steps: &[(char, StepSet)]) -> Plan {
     Plan::new(steps.iter().enumerate().map(planned).collect()).unwrap()
 }
 
+/// The state of a new saga after these changes.
 fn after(plan: &Plan, changes: &[Change]) -> State {
     let mut state = State::new(plan);
     for change in changes {

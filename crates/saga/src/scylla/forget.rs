@@ -3,6 +3,10 @@
 //! The index lists the ids of sagas in *parts* of up to 1,000 entries. The lists [`ALL`] and [`OPEN`]
 //! name the parts. A saga is deleted before its entry, so a crash in between leaves nothing that the next
 //! call cannot find.
+//!
+//! `ALL` names every part, and `OPEN` those that may have unfinished sagas. Both kinds of rows are an
+//! `IndexEntry`: its `name` is that of a part in a list, and the id of a saga in a part. A part is *finished*
+//! when it gets no more entries.
 
 use std::sync::Arc;
 
@@ -23,7 +27,8 @@ pub(super) async fn forget(shared: &Arc<Inner>, before: u64, limit: usize) -> Re
     let mut forgotten = 0;
     let mut parts = shared.entries(&context, ALL, START, usize::MAX).await?;
 
-    // The name of a part begins with the time of its first saga.
+    // The name of a part begins with the time of its first saga, in 14 hexadecimal digits. Parts from
+    // `before` on cannot have sagas that ended earlier.
     let begins = format!("{before:014x}");
     parts.retain(|part| part.name < begins);
 
@@ -31,6 +36,7 @@ pub(super) async fn forget(shared: &Arc<Inner>, before: u64, limit: usize) -> Re
         for (part, entries) in map_concurrently(parts.to_vec(), |part| read(Arc::clone(shared), part)).await?
         {
             let total = entries.len();
+            // `ended` is 0 for a saga that has not ended.
             let is_due = |listed: &IndexEntry| (1..before).contains(&listed.ended);
 
             let due: Vec<_> = entries
@@ -110,7 +116,8 @@ async fn remove_sagas(shared: &Arc<Inner>, part: &str, entries: Vec<IndexEntry>)
                 context.session.batch(&context.statements.remove, values).await,
             )?;
 
-            // An entry without a saga may belong to a `begin` in progress.
+            // An entry without a saga may belong to a `begin` in progress. It stays, unless it is marked as
+            // ended or is a day old.
             let is_entry_removed = was_there || listed.ended > 0 || listed.is_old;
             if is_entry_removed {
                 shared.remove_entry(&context, &listed.name, &entry).await?;

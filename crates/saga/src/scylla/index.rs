@@ -3,6 +3,12 @@
 //! Each saga has an *entry* in a *part*: a partition that one process fills with up to 1,000 entries. Two
 //! lists in the same table, [`ALL`] and [`OPEN`], name the parts. A part is *finished* when it gets no
 //! more entries. `scylla.rs` shows why the index finds every saga.
+//!
+//! ```text
+//! row               part           name          number             ended
+//! entry of a saga   name of part   id of saga    0 to 999           0, or the time of its end
+//! part in a list    all, or open   name of part  0                  0, or 1 once it is finished
+//! ```
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -42,6 +48,7 @@ struct Part {
     name: Arc<str>,
     /// When the first saga of the part began.
     since: u64,
+    /// The number for the next entry. It may grow beyond `MAX_PART_ENTRIES`.
     entries: AtomicI32,
 }
 
@@ -107,6 +114,7 @@ impl Inner {
         Ok(Arc::new(Part {
             name: name.into(),
             since: at,
+            // The caller takes the number 0.
             entries: AtomicI32::new(1),
         }))
     }
@@ -114,6 +122,7 @@ impl Inner {
     /// Declares earlier parts finished if no `begin` in them is in progress. If that fails, the next call
     /// tries again.
     async fn finish_idle(&self, context: &CallContext<'_>, open_part: &mut OpenPart) {
+        // Each `begin` in progress holds a reference to its part, in its `NewEntry`.
         while let Some(idle) = open_part
             .before
             .iter()
@@ -133,8 +142,8 @@ impl Inner {
         }
     }
 
-    /// Declares the current part finished if no `begin` in it is in progress. Otherwise, lists read the part
-    /// for a day.
+    /// Declares the current part finished if no `begin` in it is in progress. Otherwise, the part counts as
+    /// finished only when it is a day old.
     pub(super) async fn finish_part(&self) {
         let mut open_part = self.open_part.lock().await;
         let last = open_part.part.take();

@@ -3,6 +3,9 @@
 //! The index has an *entry* for each saga, in *parts* that are each sorted by id. A listing merges the
 //! parts, and reads the head of each candidate, because an entry is only a hint. On the way, it repairs
 //! what killed processes have left.
+//!
+//! The parts are named in two lists: `ALL` has every part, and `OPEN` those that may have unfinished sagas.
+//! The `ended` of an entry is 0 until its saga has ended.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -20,7 +23,7 @@ struct PartCursor {
     part: Arc<str>,
     /// Whether the part gets no more entries.
     is_finished: bool,
-    /// The last entry that was read.
+    /// The id and the number of the last entry that was read.
     after: (String, i32),
     has_more: bool,
 }
@@ -61,13 +64,14 @@ pub(super) async fn list(
         .map(|part| PartCursor {
             is_finished: part.is_finished(),
             part: part.name.into(),
+            // The highest number skips all entries of the id `after`.
             after: (after.to_owned(), i32::MAX),
             has_more: true,
         })
         .collect();
 
-    // All parts contribute about equally to a page of all sagas. Few sagas are unfinished, so those lists
-    // read whole parts.
+    // All parts contribute about equally to a page of all sagas; 16 more allow for uneven parts. The other
+    // filters match few entries, so they read whole parts.
     let quota = if is_all {
         (limit / cursors.len().max(1)).saturating_add(16)
     } else {
@@ -83,6 +87,7 @@ pub(super) async fn list(
 
     while heads.len() < limit {
         let needed = limit - heads.len();
+        // The first candidates are final only when no part can have an unread entry before them.
         let lagging = merge.lagging_cursors(needed);
 
         if !lagging.is_empty() {
@@ -132,6 +137,7 @@ impl Merge<'_> {
         for (index, page) in pages {
             let cursor = &mut self.cursors[index];
             cursor.has_more = page.len() >= quota;
+            // This one read has covered the part from its first entry to its last.
             let is_whole_part = !cursor.has_more && cursor.after.0.is_empty();
             if let Some(last) = page.last() {
                 cursor.after = (last.name.clone(), last.number);
@@ -151,6 +157,7 @@ impl Merge<'_> {
             }
         }
 
+        // After the first reads, a part that is needed again is read to its end.
         self.quota = quota.max(MAX_PART_ENTRIES as usize);
         Ok(())
     }

@@ -33,20 +33,22 @@ pub(super) struct IndexEntry {
     /// The id of a saga, or the name of a part.
     pub(super) name: String,
     pub(super) number: i32,
-    /// When the saga ended; 0 before that.
+    /// For a saga, the time of its end in microseconds; 0 before that. For a part, 1 once it gets no more
+    /// entries.
     pub(super) ended: u64,
     /// Whether the entry is so old that the call that wrote it must be over.
     pub(super) is_old: bool,
 }
 
 impl IndexEntry {
-    /// Returns whether a part gets no more entries.
+    /// For a row that names a part: returns whether that part gets no more entries.
     pub(super) const fn is_finished(&self) -> bool {
         self.ended > 0 || self.is_old
     }
 }
 
-/// The columns of the head as the statements return them, and further columns.
+/// A tuple of the columns `phase`, `epoch`, `length`, `owner`, `until`, `cancelled`, `changed`, `claim`,
+/// `part` and `entry`, followed by the types `$more`.
 macro_rules! columns {
     ($a:lifetime $(, $more:ty)*) => {
         (
@@ -66,9 +68,10 @@ macro_rules! columns {
 }
 
 type Columns<'a> = columns!('a);
+/// The head, the index of a record (`place`), and the record.
 type Row<'a> = columns!('a, Option<i64>, Option<&'a [u8]>);
 
-/// The position before the first entry.
+/// The name and number before the first entry: no name is empty.
 pub(super) const START: (&str, i32) = ("", i32::MAX);
 /// A day in microseconds: longer than any call takes, even if its process was suspended.
 const MAX_CALL_AGE: i64 = 86_400_000_000;
@@ -116,6 +119,7 @@ impl Inner {
                 );
             }
 
+            // Takes only consecutive records. A gap makes the check of the length below fail.
             if index == i64::try_from(records.len()).ok() {
                 records.extend(record.map(<[u8]>::to_vec));
             }
@@ -173,6 +177,8 @@ impl Inner {
             .await?;
         let rows = rows.rows::<Row>().map_err(|_| context.unexpected_reply())?;
 
+        // `written` is the write time of the row in microseconds, and `now` the time of the server in
+        // milliseconds.
         let listed = |(name, number, ended, written, now): Row| IndexEntry {
             name,
             number,

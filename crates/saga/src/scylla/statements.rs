@@ -2,6 +2,10 @@
 //!
 //! Each statement that changes a saga is a lightweight transaction, conditional on the head that the
 //! caller has seen.
+//!
+//! The *head* is the static columns of a saga. `phase` is 0 for running, 1 for parked and 2 for ended, so
+//! `phase < 2` means not ended. `place` is the index of a record, from 0. The index table has an *entry* for
+//! each saga, in partitions called *parts*.
 
 use ::scylla::statement::{
     Consistency, SerialConsistency,
@@ -13,7 +17,8 @@ use backends::{Cql, Result, scylla_1::prepare};
 const SAGAS: &str = "(log text, saga text, place bigint, phase tinyint static, epoch bigint static, \
     length bigint static, owner text static, until bigint static, cancelled boolean static, changed bigint static, \
     claim bigint static, part text static, entry int static, record blob, PRIMARY KEY ((log, saga), place))";
-/// A deleted entry may reappear after an hour. It is then handled like any other outdated entry.
+/// Tombstones are kept for only an hour, so a deleted entry may reappear after that. It is then handled like
+/// any other outdated entry.
 const INDEX: &str = "(log text, part text, name text, entry int, ended bigint, \
     PRIMARY KEY ((log, part), name, entry)) WITH gc_grace_seconds = 3600";
 
@@ -41,6 +46,8 @@ pub(super) struct Statements {
     pub(super) add_entry: PreparedStatement,
     /// Removes an entry of the index.
     pub(super) remove_entry: PreparedStatement,
+    /// Reads the entries of a part after a name and number, each with its write time and the time of the
+    /// server.
     pub(super) entries: PreparedStatement,
 }
 

@@ -1,4 +1,8 @@
 //! Random histories of a log, read from every offset where a reader may start.
+//!
+//! Several simulated processes write commands to one topic, and compact it: a *mark* record is followed by a
+//! *copy*, a snapshot of all sagas, in `Part` records and a final `Whole`. A reader that misses deleted
+//! records (a *gap*) must reach the same sagas from such a copy.
 
 use testkit::SplitMix64;
 
@@ -15,6 +19,7 @@ struct Copying {
     parts: std::vec::IntoIter<Vec<u8>>,
 }
 
+/// A simulated topic, and the processes that write to it.
 struct History {
     random: SplitMix64,
     records: Vec<Vec<u8>>,
@@ -22,6 +27,7 @@ struct History {
     readers: Vec<State>,
     /// The sagas before each record, and after the last one.
     known: Vec<Sagas>,
+    /// For each writer, the copy that it is writing.
     copying: Vec<Option<Copying>>,
     /// Marks with a complete copy.
     whole: Vec<u64>,
@@ -77,6 +83,7 @@ impl History {
     fn step(&mut self) {
         let writer = self.random.below(WRITERS);
         let saga = SagaId::from(self.random.below(6));
+        // The number itself or one of its neighbours, so that some commands are stale or too early.
         let near = |random: &mut SplitMix64, number: u64| (number + random.below(3)).saturating_sub(1);
         let head = self.readers[0]
             .sagas()
@@ -193,8 +200,9 @@ impl History {
         }
     }
 
-    /// Reads from the first offset on, and skips to the later ones as if records had been deleted. After
-    /// every record, the reader must have exactly the sagas at the offset that it reports.
+    /// Reads from the first offset in `begins`, and jumps to each later one as if the records before it had
+    /// been deleted. After every record, the reader must have exactly the sagas at the offset that it
+    /// reports.
     fn read_from(&self, begins: &[u64]) -> Progress {
         let mut reader = State::new(WRITERS);
         let mut next = begins[0];
@@ -270,6 +278,7 @@ fn a_reader_that_begins_after_a_deletion_has_the_same_state_as_others() {
 /// records need a new version.
 #[test]
 fn the_rule_is_the_one_of_the_first_release() {
+    // FNV-1a.
     let mut digest = 0xcbf2_9ce4_8422_2325_u64;
     for seed in 0..20 {
         let mut history = History::new(seed);
