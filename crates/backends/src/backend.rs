@@ -247,6 +247,7 @@ impl Backend {
         // Their destructors run without the lock.
         drop(values);
 
+        // Every storage is closed, also after an error. The first error is returned.
         let mut result = Ok(());
         for storage in &*self.storages {
             result = result.and(storage.close().await);
@@ -303,7 +304,8 @@ impl Backend {
         let made = make()?;
         let mut in_memory = self.lock_memory();
 
-        // Another call may have been faster.
+        // Another call may have stored a value while the lock was released. It is used, unless it is still
+        // the closed one that was found above.
         if let Some((generation, value)) = in_memory.find::<T>(name)
             && closed_generation != Some(generation)
         {

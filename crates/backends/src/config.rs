@@ -405,6 +405,7 @@ impl Sentinel {
 /// The URL without user, password and options.
 impl fmt::Display for Config {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // A Unix socket of Redis is stored as a node whose host is the path.
         if let [(socket, UNIX_SOCKET_PORT)] = &self.nodes[..] {
             write!(f, "unix://{socket}")?;
             return self

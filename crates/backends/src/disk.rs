@@ -92,6 +92,8 @@ impl Disk {
         Self::open_path(directory.into()).await
     }
 
+    /// The body of `open`, without a type parameter. It opens the connection that writes, and starts its
+    /// thread.
     fn open_path(directory: PathBuf) -> BoxFuture<'static, Result<Self>> {
         Box::pin(blocking(move || {
             fs::create_dir_all(&directory).map_err(|error| {
@@ -201,6 +203,7 @@ impl Disk {
             match response.await {
                 Ok(Ok(result)) => result,
                 Ok(Err(panic)) => resume_unwind(panic),
+                // The thread dropped the job without a reply, so it may have been committed.
                 Err(_) => Err(closed(op).with_retry(crate::Retry::Ambiguous)),
             }
         })

@@ -4,6 +4,11 @@
 //! The handlers of a service (stream consumers, saga steps, reactors) may return errors of any type, often an
 //! `Error` inside a box or `anyhow`. Such errors cannot always be downcast, so two functions look into them
 //! through `Display`: [`Error::wraps_refusal`] and `Error::describe`.
+//!
+//! Both rely on a side channel of the `Display` implementation of `Error`:
+//!
+//! - With the format flag `-`, it writes its `description` instead of its text. `wraps_refusal` reads that.
+//! - Otherwise it notes its kind and its retry delay in a thread-local variable. `describe` reads that.
 
 use std::{cell::Cell, error, fmt, time::Duration};
 

@@ -64,6 +64,8 @@ pub fn number(bytes: &[u8]) {
         return;
     };
 
+    // Computes the expected count without floating point: `k` moves the point by three digits. Any digits
+    // after those must be zeros.
     let digits = format!("{whole}{fraction:0<3}");
     if whole.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return;

@@ -75,7 +75,8 @@ const DEFAULT_MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Kafka {
     config: Config,
     producer: Producer,
-    /// The id of the broker that gets the metadata requests.
+    /// The id of the broker that is asked to describe topics: the one that last answered a metadata request,
+    /// or `ANY_BROKER` at first.
     broker: Arc<AtomicI32>,
 }
 
@@ -233,6 +234,8 @@ impl Kafka {
     /// although the driver reports them as stored. [`confirmed_offset`] detects the remaining cases.
     ///
     /// Cancel safe.
+    ///
+    /// Each of `topics` is a name and the number of partitions.
     #[cfg(feature = "rdkafka-0_39")]
     pub async fn wait_for_leaders(&self, topics: Vec<(String, i32)>, max_wait: Duration) {
         if let Ok(producer) = self.producer.driver("publish") {
@@ -266,6 +269,7 @@ impl Kafka {
         result.map(drop).map_err(|error| error.with_servers(&self.config))
     }
 
+    /// Fetches the metadata of all topics, and remembers the broker that replied for later requests.
     async fn fetch_metadata(&self, op: &'static str, timeout: Duration) -> Result<Metadata> {
         let producer = self.producer.driver(op)?;
         let result = blocking(op, move || producer.client().fetch_metadata(None, timeout)).await;
@@ -281,8 +285,8 @@ fn producer_config(config: &Config) -> ClientConfig {
     let mut producer = client_config(config);
     producer
         .set("enable.idempotence", "true")
-        // The producer may send to new topics, where the driver loses records if there are more requests in
-        // flight: see `leaders`.
+        // With several requests in flight, the first records to a new topic can be lost. `kafka/leaders.rs`
+        // explains how.
         .set("max.in.flight.requests.per.connection", "1")
         .set(
             "message.timeout.ms",
@@ -296,6 +300,8 @@ fn closed(op: &'static str) -> Error {
     Error::new(ErrorKind::Closed, BACKEND, op, "the connection was closed")
 }
 
+/// How long a record or an admin request may take, with the driver's retries: the request timeout if one is
+/// set, otherwise 30 s.
 fn message_timeout(config: &Config) -> Duration {
     config
         .explicit_request_timeout()

@@ -81,6 +81,7 @@ use node::Node;
 ///
 /// A request that may have been executed is never repeated: a broken connection is an error with
 /// [`Retry::Ambiguous`](crate::Retry::Ambiguous), and later requests use a new connection.
+///
 /// # How a request travels
 ///
 /// 1. On a cluster, the key gives the hash slot, and the slot map the node that serves it (`redis/route.rs`,
@@ -237,6 +238,7 @@ impl Redis {
             Server::Cluster(cluster) => cluster.nodes(),
         };
 
+        // All nodes share one `Settings`, so the login is replaced only once.
         let Some(settings) = nodes.first().map(|node| Arc::clone(&node.settings)) else {
             return Ok(());
         };
@@ -334,7 +336,8 @@ async fn ping(connection: &mut RedisConnection) -> RedisResult<()> {
 
 /// The servers to connect to first.
 fn addresses(config: &Config) -> Vec<Address> {
-    // With sentinels, each new connection queries them for the address of the master.
+    // With sentinels, the address only names the master, and port 0 means "no port". Each new connection asks
+    // the sentinels for the real address.
     match config.sentinel() {
         Some(sentinel) => vec![Address {
             host: sentinel.master.as_str().into(),

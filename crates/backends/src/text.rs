@@ -18,6 +18,7 @@ pub use crate::deprecated::two_readings;
 pub fn parse_count(text: &str) -> Result<u64, String> {
     let invalid = || format!("{text:?} is not a number; write it like 1000, 250k or 10M");
     let trimmed = text.trim();
+    // `zeros` is the power of ten that the suffix stands for.
     let (number, zeros) = match trimmed.char_indices().last() {
         Some((end, 'k' | 'K')) => (trimmed[..end].trim_end(), 3),
         Some((end, 'm' | 'M')) => (trimmed[..end].trim_end(), 6),
@@ -57,6 +58,8 @@ pub fn describe_ambiguity(text: &str) -> Option<String> {
     let (number, unit) = trimmed.split_at(end);
     let (whole, fraction) = number.split_once('.')?;
 
+    // The point can separate thousands only between one to three digits without a leading zero, and exactly
+    // three.
     let is_group = fraction.len() == 3 && !fraction.contains('.');
     if !is_group || !(1..=3).contains(&whole.len()) || whole.starts_with('0') {
         return None;
@@ -80,6 +83,7 @@ fn without_separators(number: &str) -> Option<String> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let groups: Vec<&str> = whole.split(',').collect();
     let digits = |group: &str| group.chars().filter(char::is_ascii_digit).count();
+    // With commas, the first group has one to three digits unless it uses `_`, and every later one has three.
     let is_grouped = groups.len() == 1
         || ((1..=3).contains(&digits(groups[0])) || groups[0].contains('_'))
             && groups[1..].iter().all(|group| digits(group) == 3);
@@ -93,7 +97,7 @@ fn without_separators(number: &str) -> Option<String> {
         .then(|| number.chars().filter(|c| !matches!(c, '_' | ',')).collect())
 }
 
-/// The names and lengths of units of time. The first name is used for output.
+/// The names of each unit of time, and its length in seconds.
 const UNITS: [(&[&str], f64); 8] = [
     (&["ns", "nanosecond", "nanoseconds"], 1e-9),
     (

@@ -1,4 +1,8 @@
 //! The flags that every load test has, and the way from these flags to a finished report.
+//!
+//! `RunArgs::config` turns the flags into the `Config` of the runner. `RunArgs::drive` then measures the
+//! overhead of the runner, runs the workload, builds the report, checks the thresholds, and writes the
+//! report.
 
 use std::{ffi::OsString, io::IsTerminal, time::Duration};
 
@@ -90,6 +94,8 @@ pub fn matches(
     command: Command,
     arguments: impl IntoIterator<Item = OsString>,
 ) -> Result<ArgMatches, ExitStatus> {
+    // Before clap reads the arguments, they are rewritten twice: flags in the style of Go (`-requests=5`)
+    // become long flags, and `--backend URL` becomes `--backend KIND --url URL`.
     let command = help::with_example(in_any_case(backend_flag::explained(command)));
     let translated = go_flags::translate(&command, arguments);
     let arguments = backend_flag::expanded(&command, translated.arguments).map_err(|error| {
@@ -181,6 +187,7 @@ impl RunArgs {
     /// The configuration of the run. `virtual_clock` is the result of [`RunArgs::virtual_clock`].
     #[must_use]
     pub fn config(&self, virtual_clock: Option<ManualClock>) -> Config {
+        // From now on, Ctrl-C ends the run with a partial report instead of ending the process.
         interrupt::listen();
 
         let plan = |rate| Plan {

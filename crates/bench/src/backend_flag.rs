@@ -6,7 +6,8 @@ use std::ffi::OsString;
 use backends::Config;
 use clap::Command;
 
-/// Mentions the URL in the help of each command that has such a flag.
+/// Extends the help of `--backend` to mention URLs and folders, in each command that has both `--backend` and
+/// `--url`.
 pub(crate) fn explained(command: Command) -> Command {
     let command = command.mut_subcommands(explained);
     if !has_flag(&command, "backend") || !has_flag(&command, "url") {
@@ -49,6 +50,7 @@ pub(crate) fn expanded(
             break;
         }
 
+        // After the name of a subcommand, its flags apply.
         command = command.find_subcommand(text).unwrap_or(command);
 
         let value = match text.strip_prefix("--backend") {
@@ -69,7 +71,8 @@ pub(crate) fn expanded(
     Ok(expanded)
 }
 
-/// The flags for an address. `None` if `value` is something else, or if `command` has no such flags.
+/// The arguments that replace `--backend VALUE` if `value` is a URL, a folder or `memory:`. `None` if it is
+/// something else, or if `command` has no flag for it.
 fn flags(command: &Command, value: &str) -> Result<Option<Vec<OsString>>, String> {
     if value.contains("://") && has_flag(command, "url") {
         let config = Config::parse(value).map_err(|error| format!("error: --backend: {error}"))?;

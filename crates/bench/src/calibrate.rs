@@ -70,7 +70,8 @@ pub fn calibrate(config: &Config) -> Result<Harness, BoxError> {
     };
 
     let mut noop_ns = f64::INFINITY;
-    // The minimum over some rounds, since noise only adds.
+    // The time of one operation on one worker. Other processes can only add time, so the fastest round
+    // counts.
     for _ in 0..ROUNDS {
         let run = run(Noop, &noop)?;
         noop_ns = noop_ns.min(run.elapsed.as_secs_f64() * 1e9 * concurrency as f64 / OPERATIONS as f64);

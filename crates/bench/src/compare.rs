@@ -1,4 +1,11 @@
 //! Compares two reports or two series of reports, to find out whether the performance changed.
+//!
+//! Side `a` is the baseline, and side `b` is compared with it. Each *measure*, such as throughput, is tested
+//! for a difference (`significance.rs`), but only one of them decides the verdict. The *level* of a side is
+//! its mean in a measure. The *noise band* is the range of ratios around 1 that never count as a difference.
+//!
+//! In an open loop, operations start at planned times, whether or not earlier ones have ended. Only the
+//! reports of such runs have `response` times.
 
 use std::fmt::{self, Display, Formatter};
 
@@ -88,6 +95,7 @@ pub fn in_common_unit(reports: Vec<ExtendedReport>) -> (Vec<Report>, String) {
     (reports.into_iter().map(counting_work).collect(), unit)
 }
 
+/// Converts the series of a report from operations to its unit of work.
 fn counting_work(mut report: ExtendedReport) -> Report {
     let per_operation = report.work_per_operation();
     for count in &mut report.series.operations {
@@ -172,6 +180,7 @@ impl Measure {
         !matches!(self, Self::Latency)
     }
 
+    /// Tests this measure. If the test cannot decide but the levels are obviously apart, that is the finding.
     fn difference(self, a: &[Report], b: &[Report], criterion: &Criterion) -> Difference {
         let tested = self.test(a, b, criterion);
         let is_undecided = matches!(
@@ -209,6 +218,8 @@ impl Measure {
         })
     }
 
+    /// Runs the statistical test: on the intervals of all runs, or on pairs of runs if there are enough of
+    /// them.
     fn test(self, a: &[Report], b: &[Report], criterion: &Criterion) -> Difference {
         if a.len().min(b.len()) < RUNS_AS_SAMPLES {
             return difference(&self.samples(a), &self.samples(b), criterion);
@@ -223,7 +234,8 @@ impl Measure {
         Samples { value, weight }
     }
 
-    /// The value and the weight of each interval of a run.
+    /// The value and the weight of each interval of a run. The weight is the divisor of the value: seconds,
+    /// seconds of CPU time, or operations.
     fn intervals(self, report: &Report) -> Vec<(f64, f64)> {
         let series = &report.series;
         let ratio = |count: u64, by: f64| {

@@ -46,8 +46,8 @@ impl Config {
         }
     }
 
-    /// Adapts the configuration to measure a single part: a closed loop of this amount, after 50 ms of
-    /// warm-up, without progress output.
+    /// Adapts the configuration to measure one part of a system alone, for comparison with the whole: a
+    /// closed loop of this amount, after 50 ms of warm-up, without progress output.
     #[must_use]
     pub fn alone(&self, amount: Amount) -> Self {
         let warmup = Some(Amount::Duration(Duration::from_millis(50)));

@@ -49,6 +49,7 @@ fn without_repetition(text: String, first: &(dyn Error + 'static)) -> String {
         .map(ToString::to_string)
         .collect();
 
+    // Only a text that consists of exactly the chain of causes is rebuilt.
     if causes.len() < 2 || causes.join(": ") != text {
         return text;
     }

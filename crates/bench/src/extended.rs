@@ -1,4 +1,9 @@
 //! A report together with its unit of work, the ids of its entries, and the numbers of its pattern.
+//!
+//! The *work* is what the user counts, such as decisions. One operation may be a batch of many. The *entries*
+//! of a report are its invariants (conditions that a correct run meets), its facts (figures of the pattern,
+//! as text), and its ceilings (the throughput of one part alone). Each has a name. A `Label` adds a stable id
+//! for scripts, and may add a text that is displayed instead of the name.
 
 use std::{
     collections::BTreeMap,

@@ -116,6 +116,8 @@ pub(crate) fn name_and_numbers(text: &str) -> (String, Vec<f64>) {
     (name, parts.map(|part| part.parse().unwrap_or(f64::NAN)).collect())
 }
 
+/// Formats a number with three significant digits, and at most two decimals. The limits are the values that
+/// round up to 100 and to 10.
 fn significant(value: f64) -> String {
     let decimals = if value >= 99.95 || value == value.trunc() && value == 0.0 {
         0

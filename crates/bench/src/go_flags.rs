@@ -66,13 +66,15 @@ pub(crate) fn translate(mut command: &Command, arguments: impl IntoIterator<Item
             continue;
         };
 
-        // With a value that is no boolean, a switch stays in the line, and clap refuses it.
+        // `-cluster` is applied after the loop, when the server is known. With a value that is not a boolean,
+        // it stays in the line, and clap refuses it.
         let is_on = value.map_or(Some(true), parse_go_bool);
         if let ("cluster", Some(is_on)) = (name, is_on) {
             wants_cluster = is_on;
             continue;
         }
 
+        // A switch takes no value. Any other flag without `=` takes the next argument.
         let is_own_switch = find(command, name).is_some() && !needs_value(command, name);
         let is_switch = is_own_switch || matches!(name, "help" | "version");
         let value = match value {
@@ -96,6 +98,7 @@ pub(crate) fn translate(mut command: &Command, arguments: impl IntoIterator<Item
 
 /// The name and the value of `text`, if it is a flag in the style of Go and `command` is a load test.
 fn go_flag<'a>(command: &Command, text: &'a str) -> Option<(&'a str, Option<&'a str>)> {
+    // Only load tests have the flag `--requests`.
     find(command, "requests")?;
 
     let flag = text.strip_prefix('-')?;
@@ -143,6 +146,8 @@ impl Translated {
         self.arguments.push(format!("--{name}={value}").into());
     }
 
+    /// Appends the equivalent of `-name=value`, or a note if the flag has no effect here. Some translations
+    /// depend on which flags `command` has.
     fn add_go_flag(&mut self, command: &Command, name: &str, value: &str) {
         let has = |name| find(command, name).is_some();
 
@@ -201,9 +206,11 @@ impl Translated {
         })
     }
 
-    /// Applies `-cluster`: the cluster of the server that the line names, or else of the usual one.
+    /// Applies `-cluster`: appends `-cluster` to the kind of server that the line names, or else to the
+    /// default one.
     fn choose_cluster(&mut self, command: &Command) {
-        // A filter stands in front of a database, so its cluster is that of the database.
+        // In the load test of filters, the cluster is that of the database behind the filter, which `--db`
+        // names.
         let (flag, usual) = match find(command, "filter") {
             Some(_) => ("db", "scylla"),
             None => ("backend", "redis"),
@@ -222,8 +229,8 @@ impl Translated {
         }
     }
 
-    /// Fills a filter of `-bits` with a key for every other request, unless the line names the number of
-    /// rows.
+    /// After `-bits`, sets `--items`, the number of keys in the filter, to half the number of requests,
+    /// unless the line has `--items` already.
     fn choose_number_of_rows(&mut self, command: &Command) {
         let is_open =
             self.has_go_filter_size && find(command, "items").is_some() && self.value_of("items").is_none();

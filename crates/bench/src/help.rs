@@ -8,8 +8,8 @@ pub(crate) fn with_example(command: Command) -> Command {
     add_examples(command, &name, "")
 }
 
-/// `call` is what a user types for `command`, such as `links serve`. A subcommand without examples of its own
-/// takes one of its parent.
+/// Puts an example into the help of `command` and of its subcommands. `call` is what a user types for
+/// `command`, such as `links serve`. A subcommand without examples of its own takes one of its parent.
 fn add_examples(command: Command, call: &str, parent_examples: &str) -> Command {
     let own = command
         .get_after_help()
@@ -42,6 +42,7 @@ fn add_examples(command: Command, call: &str, parent_examples: &str) -> Command 
 /// The first example of `call`, without its description. Examples with a brace are skipped, since a template
 /// would interpret it.
 fn first_example<'a>(examples: &'a str, call: &str) -> Option<&'a str> {
+    // An example is a line that is indented by two spaces. Two more spaces separate it from its description.
     let calls = examples
         .lines()
         .filter_map(|line| line.strip_prefix("  ")?.split("  ").next());

@@ -44,6 +44,8 @@ pub fn write_hgrm(out: &mut impl io::Write, histogram: &Histogram<u64>, unit_sca
         "Value", "Percentile", "TotalCount", "1/(1-Percentile)"
     )?;
 
+    // `seen` counts the samples up to `value`. `level` is the next percentile to write, in percent. One value
+    // may reach several levels, and gets a line for each.
     let mut value = 0;
     let mut seen = 0;
 
@@ -91,6 +93,7 @@ pub fn write_hgrm(out: &mut impl io::Write, histogram: &Histogram<u64>, unit_sca
         histogram.len()
     )?;
 
+    // The formula by which `HdrHistogram` derives this number from the significant digits.
     let sub_buckets = (2 * 10_u32.pow(u32::from(histogram.sigfig()))).next_power_of_two();
     writeln!(
         out,
@@ -136,6 +139,7 @@ fn fixed(value: f64, decimals: usize) -> String {
     let shortest = shortest(value);
     let (mantissa, exponent) = shortest.split_once('e').unwrap_or((&shortest, "0"));
     let mut digits: Vec<u8> = mantissa.bytes().filter(u8::is_ascii_digit).collect();
+    // The number of digits before the point; 0 or negative for a value below 1.
     let mut whole = 1 + exponent.parse::<i32>().unwrap_or(0);
 
     // Add leading zeros, for a digit before the point and for a carry.
@@ -160,6 +164,7 @@ fn fixed(value: f64, decimals: usize) -> String {
 
     let text: String = digits.into_iter().map(char::from).collect();
     let (integer, fraction) = text.split_at(whole);
+    // Removes the zero that was added for a carry, if there was none.
     let integer = integer.strip_prefix('0').unwrap_or(integer);
 
     if decimals == 0 {

@@ -30,7 +30,8 @@ pub(crate) fn listen() {
                 let first = tokio::signal::ctrl_c();
                 let mut first = std::pin::pin!(first);
 
-                // Poll once, which installs the handler.
+                // The first poll installs the signal handler. `listen` returns only after that, so that no
+                // later Ctrl-C is missed.
                 tokio::select! {
                     biased;
                     _ = &mut first => INTERRUPTED.store(true, Ordering::Relaxed),
@@ -62,6 +63,7 @@ pub(crate) fn is_set() -> bool {
 
 /// Waits until Ctrl-C is pressed. Cancel safe.
 pub(crate) async fn wait() {
+    // Created before the check, so that a notification between the two is not lost.
     let notified = WAITERS.notified();
     if !is_set() {
         notified.await;

@@ -71,6 +71,7 @@ impl Keys {
     pub fn choose(&self, rng: &mut Rng) -> u64 {
         match &self.chooser {
             Chooser::Uniform => rng.below(self.count),
+            // Ranks count from 1, and keys from 0.
             Chooser::Zipf(zipf) => zipf.sample(rng) - 1,
             Chooser::Hotspot { hot, share } => {
                 let cold = self.count - hot;

@@ -81,12 +81,15 @@ fn timestamp(seconds: i64) -> String {
     let days = seconds.div_euclid(86_400);
     let second = seconds.rem_euclid(86_400);
 
-    // Years begin in March here, so that a leap day is the last day of its year. Eras have 400 years.
+    // Years begin in March here, so that a leap day is the last day of its year. An era has 400 years, or
+    // 146,097 days. From 0000-03-01 to 1970-01-01 there are 719,468 days.
     let since_era = days + 719_468;
     let era = since_era.div_euclid(146_097);
     let day = since_era.rem_euclid(146_097);
+    // The year within the era. Without the leap days before `day`, every year has 365 days.
     let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
     let day = day - (365 * year + year / 4 - year / 100);
+    // The month, with 0 for March. From March on, every five months have 153 days.
     let march_month = (5 * day + 2) / 153;
     let month = (march_month + 2) % 12 + 1;
     let day = day - (153 * march_month + 2) / 5 + 1;

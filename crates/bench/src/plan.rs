@@ -1,4 +1,8 @@
 //! The due times of operations in an open loop: a rate, the spacing of arrivals, and a profile over time.
+//!
+//! In an open loop, an operation starts at its due time, whether or not earlier ones have ended. A due time
+//! is found in two steps. The spacing gives a position on a scale that counts operations: 0, 1, 2 and so on,
+//! or sums of random gaps. The profile then maps that position to a time.
 
 use std::{error, f64::consts::TAU, fmt, str::FromStr};
 
@@ -57,9 +61,9 @@ pub enum Shape {
 pub struct Schedule {
     plan: Plan,
     rng: Rng,
+    /// The number of due times returned so far.
     index: u64,
-    /// The number of operations due so far in the ideal, continuous plan; with Poisson arrivals, the sum of
-    /// exponential gaps.
+    /// With Poisson arrivals, the position of the last operation: the sum of all gaps, each with a mean of 1.
     due_count: f64,
 }
 
@@ -69,6 +73,7 @@ impl Plan {
     pub const fn schedule(&self, seed: u64) -> Schedule {
         Schedule {
             plan: *self,
+            // No operation has this index, so the gaps are independent of all inputs.
             rng: Rng::new(seed, u64::MAX),
             index: 0,
             due_count: 0.0,
@@ -80,6 +85,8 @@ impl Plan {
         match self.shape {
             Shape::Flat => due_count / self.rate,
             Shape::Ramp { seconds } => {
+                // The rate rises linearly, so the ramp has half as many operations as the full rate would
+                // give.
                 let in_ramp = self.rate * seconds / 2.0;
                 if due_count <= in_ramp {
                     (2.0 * due_count * seconds / self.rate).sqrt()
@@ -88,8 +95,9 @@ impl Plan {
                 }
             }
             Shape::Sine { swing, period } => {
-                // due_count(t) = rate * (t + swing * period / TAU * (1 - cos(TAU * t / period))) is strictly
-                // increasing and stays within one swing of its mean line, so use bisection there.
+                // `due_count_at` is the integral of the rate, and has no closed inverse. It is strictly
+                // increasing, and runs ahead of a flat rate by at most `2 * swing * period / TAU` seconds. So
+                // the time is found by bisection in that range.
                 let due_count_at =
                     |t: f64| self.rate * (t + swing * period / TAU * (1.0 - (TAU * t / period).cos()));
 
@@ -119,6 +127,7 @@ impl Iterator for Schedule {
         let due_count = match self.plan.arrivals {
             Arrivals::Constant => self.index as f64,
             Arrivals::Poisson => {
+                // The logarithm is not positive, so this adds an exponentially distributed gap.
                 self.due_count -= (1.0 - self.rng.unit()).ln();
                 self.due_count
             }

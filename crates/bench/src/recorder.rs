@@ -2,6 +2,10 @@
 //!
 //! Workers add their [`Record`]s to the shards of a [`Recorder`]. The sampler's thread reads the cheap
 //! [`Totals`] often, and takes the histograms, the [`Records`], less often.
+//!
+//! A *class* is one outcome that the workload distinguishes, such as `allowed`, identified by its index. In
+//! an open loop, operations have due times; in a closed loop, a worker starts one when its last one has
+//! ended.
 
 use hdrhistogram::Histogram;
 use parking_lot::{Mutex, MutexGuard};
@@ -17,6 +21,7 @@ pub(crate) fn histogram() -> Histogram<u64> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Record {
     pub(crate) class: u8,
+    /// `None` if the operation was not timed: a run may time only every Nth one.
     pub(crate) timing: Option<Timing>,
 }
 
@@ -57,7 +62,9 @@ pub(crate) struct Totals {
     pub(crate) operations: u64,
     /// The number of operations that were timed.
     pub(crate) timed: u64,
+    /// The sum of the service times of the timed operations.
     pub(crate) service_nanos: u64,
+    /// The sum of their response times; 0 in a closed loop.
     pub(crate) response_nanos: u64,
     /// The number of operations that started when they were due.
     pub(crate) on_schedule: u64,
@@ -126,7 +133,8 @@ impl Recorder {
             .fold(Totals::default(), |sum, shard| sum.plus(shard.lock().totals))
     }
 
-    /// Moves the records of all shards to `into`. `spare` must be empty, and is empty again afterwards.
+    /// Moves the records of all shards to `into`. Those of each shard are swapped with `spare`, so that its
+    /// lock is not held while they are merged. `spare` must be empty, and is empty again afterwards.
     pub(crate) fn take(&self, spare: &mut Records, into: &mut Records) {
         for shard in &self.shards {
             std::mem::swap(&mut shard.lock().records, spare);

@@ -1,4 +1,8 @@
 //! The results of a run as data. Each struct is an object of the JSON format.
+//!
+//! In a *closed loop*, a worker starts an operation when its last one has ended. In an *open loop*, a *plan*
+//! gives each operation a due time beforehand. A *class* is one outcome that the workload distinguishes, such
+//! as `allowed`. The *pattern* is the library under test.
 
 use std::{collections::BTreeMap, fmt::Display};
 
@@ -57,7 +61,7 @@ pub struct Report {
     pub series: Series,
     /// The overhead of the runner.
     pub harness: Harness,
-    /// The limits of the single parts, measured in the same run.
+    /// The throughput of single parts alone, measured in the same run.
     pub ceilings: Vec<Ceiling>,
     /// Figures specific to the pattern.
     pub facts: Vec<Fact>,
@@ -188,7 +192,8 @@ pub struct Harness {
     pub share: Option<f64>,
 }
 
-/// The limit of a single part, measured in the same run.
+/// The throughput of one part alone, such as the server without the pattern, measured in the same run. It
+/// shows how much the whole could reach.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Ceiling {
     /// The name of the part.
@@ -352,7 +357,8 @@ impl Report {
         format!("{algorithms} {backend}").trim().to_owned()
     }
 
-    /// The name and the main figure of the first invariant.
+    /// The name and the main figure of the first invariant. The main figure is its detail up to the first
+    /// parenthesis or semicolon.
     pub(crate) fn main_invariant(&self) -> Option<(&str, &str)> {
         let Invariant { name, detail, .. } = self.invariants.first()?;
         let end = [" (", "; "].iter().filter_map(|end| detail.find(end)).min();
@@ -422,6 +428,7 @@ impl Harness {
     #[must_use]
     pub fn with_run(self, config: &Config, run: &Run) -> Self {
         let known = matches!(config.pacing, Pacing::Closed) && run.totals.timed > 0;
+        // The seconds spent in operations, extrapolated from the timed ones to all.
         let busy = run.totals.service_nanos as f64 / 1e9 * run.totals.operations as f64
             / run.totals.timed.max(1) as f64;
 

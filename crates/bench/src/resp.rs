@@ -1,5 +1,7 @@
 //! Measures the ceiling of a Redis server: one request, repeated and pipelined on a single connection without
 //! a driver. RESP is the protocol of Redis.
+//!
+//! A *ceiling* is the throughput of one part alone. A report shows it next to that of the run.
 
 use std::{
     io::{self, BufRead, BufReader, Read, Write},
@@ -26,6 +28,7 @@ pub fn gets(url: &str, payload: usize, in_flight: usize, batch: usize) -> Option
     let key = server
         .find_local_name("bench-bare", |key| command(&["SET", key, &value, "EX", "60"]))
         .ok()?;
+    // The reply is a header with the length, the value, and CRLF.
     let reply_length = format!("${payload}\r\n").len() + payload + 2;
     let rate = server
         .repeat(&command(&["GET", &key]), reply_length, in_flight.clamp(1, 10_000))
@@ -101,7 +104,9 @@ impl Connection {
         })
     }
 
-    /// Finds a name that this server is responsible for, if it belongs to a cluster.
+    /// Finds a key or channel that this server is responsible for: sends `command` for one name after the
+    /// other, until the reply is not a redirect to another node of a cluster. The command is then executed
+    /// for that name.
     fn find_local_name(&mut self, prefix: &str, command: impl Fn(&str) -> String) -> io::Result<String> {
         for attempt in 0..1_000 {
             let name = format!("{prefix}:{}:{attempt}", std::process::id());
@@ -121,7 +126,8 @@ impl Connection {
         Err(io::Error::other("no name of this server was found"))
     }
 
-    /// Returns the requests per second. `reply_length` is the length of a response in bytes.
+    /// Sends `in_flight` copies of `request` and reads their replies, again and again for `DURATION`. Returns
+    /// the requests per second. `reply_length` is the length of one reply in bytes.
     fn repeat(&mut self, request: &str, reply_length: usize, in_flight: usize) -> io::Result<f64> {
         let requests = request.repeat(in_flight);
         let mut replies = vec![0; reply_length * in_flight];

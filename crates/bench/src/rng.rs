@@ -33,10 +33,12 @@ impl Rng {
     /// A random number from 0 to just below 1.
     #[inline]
     pub const fn unit(&mut self) -> f64 {
+        // The top 53 bits, which an `f64` holds exactly.
         (self.next_u64() >> 11) as f64 * (1.0 / (1_u64 << 53) as f64)
     }
 }
 
+/// The output function of `SplitMix64`: every bit of `z` affects all bits of the result.
 #[inline]
 const fn mix(mut z: u64) -> u64 {
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

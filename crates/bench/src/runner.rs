@@ -3,6 +3,10 @@
 //! Each worker is a task that claims indexes of operations from the [`Phase`], runs them, and adds their
 //! records to the phase's recorder. The submodules pace the workers: in a closed loop, in an open loop, or in
 //! virtual time. Meanwhile, a thread samples the recorder and shows the progress.
+//!
+//! In a *closed loop*, a worker starts an operation when its last one has ended. In an *open loop*, a plan
+//! gives each operation a due time, and a thread called the *pacer* releases it then. In *virtual time*,
+//! operations run one by one on a simulated clock.
 
 use std::{
     sync::{
@@ -98,6 +102,7 @@ async fn run_in_runtime(workload: Arc<dyn DynWorkload>, config: &Config) -> Resu
 
     if let Some(amount) = config.warmup {
         let warmup = Phase::new(&*workload, config, amount, WARMUP_INDEX);
+        // `None`: the warm-up shows no progress.
         let (outcome, done) = warmup.run(workers, config, None).await?;
         interrupted = outcome.interrupted;
         operations += outcome.totals.operations;
@@ -106,6 +111,7 @@ async fn run_in_runtime(workload: Arc<dyn DynWorkload>, config: &Config) -> Resu
 
     interrupted |= interrupt::is_set();
 
+    // After Ctrl-C, the measured phase still runs, but empty, so that there is a report.
     let amount = if interrupted {
         Amount::Requests(0)
     } else {
@@ -142,9 +148,9 @@ struct Phase {
     recorder: Recorder,
     seed: u64,
     sample_every: u64,
-    /// The next operation that no worker has claimed.
+    /// The index of the next operation that no worker has claimed.
     next: AtomicU64,
-    /// One past the last operation.
+    /// One past the index of the last operation; `u64::MAX` if `duration` ends the phase.
     end: u64,
     duration: Option<Duration>,
     /// Set on Ctrl-C; `stopped` wakes the workers that wait for a due time.
@@ -157,6 +163,7 @@ struct Phase {
 }
 
 impl Phase {
+    /// A phase whose operations have the indices from `first` on.
     fn new(workload: &dyn DynWorkload, config: &Config, amount: Amount, first: u64) -> Arc<Self> {
         let (count, duration) = match amount {
             Amount::Requests(count) => (count, None),
@@ -181,7 +188,8 @@ impl Phase {
         })
     }
 
-    /// Runs the workers; returns those that finished.
+    /// Runs the phase, and returns its results and the workers that finished. The caller fills in the CPU
+    /// time, the invariants and the measurements.
     async fn run(
         self: Arc<Self>,
         workers: Vec<Box<dyn DynWorker>>,
@@ -239,7 +247,8 @@ impl Phase {
         Ok((run, workers))
     }
 
-    /// Waits for the workers; after Ctrl-C, for at most two more seconds.
+    /// Waits for the workers; after Ctrl-C, only until none has finished for two seconds. Returns those that
+    /// finished, and whether Ctrl-C was pressed.
     async fn join(
         &self,
         mut tasks: JoinSet<Box<dyn DynWorker>>,
@@ -276,7 +285,7 @@ impl Phase {
         self.stop.load(Ordering::Relaxed)
     }
 
-    /// Claims up to `count` operations.
+    /// Claims the indices of up to `count` operations. The range is empty once all are claimed.
     #[inline]
     fn claim(&self, count: u64) -> std::ops::Range<u64> {
         let start = self.next.fetch_add(count, Ordering::Relaxed).min(self.end);
@@ -305,6 +314,7 @@ impl Sampling {
         let thread = thread::spawn(move || {
             let mut sampler = Sampler::new(phase.clock.clone(), phase.classes.len());
             let mut display = progress.map(|progress| progress::Display::new(progress, length, phase.unit));
+            // Each timeout is one step. The message from `finish` ends the loop.
             while stopped.recv_timeout(STEP).is_err() {
                 sampler.step(&phase.recorder);
                 if let Some(display) = &mut display {
@@ -334,6 +344,7 @@ impl Sampling {
 /// Collects the records of a worker, to take the lock of the recorder less often.
 struct Buffer {
     records: Vec<Record>,
+    /// When the records were last passed to the recorder.
     flushed: Time,
 }
 

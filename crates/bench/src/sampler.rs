@@ -169,7 +169,8 @@ impl Sampler {
         std::mem::replace(&mut self.recent, next)
     }
 
-    /// The length of an interval: first 0.1 s, then a second, and then longer, to keep the timeline short.
+    /// The length of an interval: 0.1 s for the first 10 s, then 1 s, from 10,000 s on 10 s, and so on. This
+    /// keeps the timeline short.
     fn interval_seconds(&self, now: Time) -> f64 {
         let elapsed = now.since(self.start).as_secs_f64();
         if elapsed < 10.0 {
@@ -179,6 +180,7 @@ impl Sampler {
         }
     }
 
+    /// Adds a point to the series: the difference between `totals` and those of the last step.
     fn end_step(&mut self, now: Time, totals: Totals) {
         let before = std::mem::replace(&mut self.totals, totals);
         let seconds = now.since(self.step_start).as_secs_f64();
@@ -210,6 +212,8 @@ impl Sampler {
         }
     }
 
+    /// Takes the records since the last interval, adds a sample to the timeline, and adds them to `records`
+    /// and `recent`.
     fn end_interval(&mut self, now: Time, recorder: &Recorder) {
         recorder.take(&mut self.spare, &mut self.interval);
         let operations = self.interval.count();

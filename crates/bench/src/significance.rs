@@ -251,10 +251,11 @@ fn winsorize(values: &mut [f64]) -> (f64, f64) {
     (average(kept), kept.len() as f64)
 }
 
-/// Student's t-test for a log ratio with a known variance.
+/// Student's t-test for a log ratio, given its estimated variance and the degrees of freedom of that.
 fn test(log_ratio: f64, variance: f64, freedom: f64, alpha: f64) -> Estimate {
     let standard_error = variance.sqrt();
     // Without any variance, every difference is certain.
+    // `reach` is half the width of the confidence interval, on the logarithmic scale.
     let (p_value, reach) = if variance == 0.0 {
         (if log_ratio == 0.0 { 1.0 } else { 0.0 }, 0.0)
     } else {
@@ -311,6 +312,7 @@ fn estimate(a: &Samples, b: &Samples, criterion: &Criterion) -> Result<Estimate,
         return Err(Reason::InvalidSample);
     }
 
+    // The degrees of freedom of the sum of both variances, after Welch and Satterthwaite.
     let freedom = if variance == 0.0 {
         1.0
     } else {
@@ -341,10 +343,12 @@ impl Level {
         }
 
         let center = average(&batches);
+        // Deviations relative to the mean, whose variance approximates that of the logarithm.
         let deviation: Vec<f64> = batches.iter().map(|batch| (batch - center) / mean).collect();
         let squares: f64 = deviation.iter().map(|d| d * d).sum();
         let products: f64 = deviation.windows(2).map(|pair| pair[0] * pair[1]).sum();
 
+        // Step 3 of the method: the lag-1 autocorrelation, corrected for its bias, widens the variance.
         let correlation = if squares > 0.0 {
             products / squares + 1.0 / count as f64
         } else {

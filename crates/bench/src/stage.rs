@@ -20,6 +20,7 @@ pub struct Stage {
     shards: Box<[Shard]>,
 }
 
+/// The counts of some threads. It is aligned so that two shards never share a cache line.
 #[derive(Debug)]
 #[repr(align(128))]
 struct Shard {

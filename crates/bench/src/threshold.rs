@@ -65,6 +65,7 @@ impl Threshold {
         self.metric == Metric::Rate
     }
 
+    /// The value of the metric in this run; `None` if the run has no such figure.
     fn found(&self, report: &Report, throughput: f64) -> Option<f64> {
         match self.metric {
             Metric::Quantile(quantile) => Some(report.latency()?.at(quantile)? as f64),

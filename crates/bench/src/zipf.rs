@@ -61,7 +61,8 @@ impl Zipf {
     #[inline]
     pub(crate) fn sample(&self, rng: &mut Rng) -> u64 {
         loop {
-            // The high half of the product selects an entry, and the low half is uniform within it.
+            // One random number serves twice: the high half of the product selects a group, and the low half,
+            // which is uniform, decides between that group and its alias.
             let product = u128::from(rng.next_u64()) * self.groups.len() as u128;
             let group = &self.groups[(product >> 64) as usize];
             let group = if product as u64 <= group.threshold {
@@ -98,6 +99,8 @@ fn alias_table(weights: Vec<f64>) -> Vec<(u64, u32)> {
 
     let (mut underfull, mut overfull): (Vec<usize>, Vec<usize>) =
         (0..shares.len()).partition(|index| shares[*index] < 1.0);
+    // Every entry has room for a share of 1. One with less is filled up from one with more, which becomes its
+    // alias.
     while let (Some(small), Some(large)) = (underfull.pop(), overfull.last().copied()) {
         table[small] = ((shares[small] * 2_f64.powi(64)) as u64, large as u32);
         shares[large] -= 1.0 - shares[small];

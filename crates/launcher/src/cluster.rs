@@ -135,7 +135,7 @@ impl RedisCluster {
         &mut self.nodes[n]
     }
 
-    /// The number of the first replica of `master`.
+    /// The node number of the first replica of `master`.
     #[must_use]
     pub const fn replica_of(&self, master: usize) -> usize {
         self.masters + master
@@ -226,7 +226,8 @@ impl RedisCluster {
             node.command(&["CLUSTER", "SETSLOT", &number, "NODE", &self.ids[to]])?;
         }
 
-        // The next move increments the epoch, so all masters must know the current one.
+        // The epoch is the version of the cluster's configuration. The next move increments it, so all
+        // masters must know the current one.
         poll(TIMEOUT, || self.check_same_epoch())
     }
 
@@ -275,6 +276,7 @@ impl RedisCluster {
         self.nodes.iter().filter(|node| node.pid().is_some())
     }
 
+    /// The first slot that `master` owns at the start. For `self.masters`, it is one past the last slot.
     fn first_slot(&self, master: usize) -> usize {
         (master * SLOTS).div_ceil(self.masters)
     }

@@ -25,6 +25,7 @@ use crate::{Port, Reply, Server, reply::send_command};
 #[derive(Debug)]
 pub struct RedisServer {
     server: Server,
+    /// For a node of a cluster, the port on which the nodes talk to each other.
     bus: Option<Port>,
 }
 
@@ -138,6 +139,7 @@ impl RedisServer {
     ///
     /// Returns an error if the server is unreachable.
     pub fn drop_replicas(&self) -> io::Result<()> {
+        // Forbids the commands by which a replica connects.
         self.command(&["ACL", "SETUSER", "default", "-psync", "-sync"])?;
         self.command(&["CLIENT", "KILL", "TYPE", "replica"]).map(drop)
     }

@@ -21,16 +21,17 @@ use crate::{Port, Scratch, poll};
 /// How long a server may take to reply after its start, and to end after a signal.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Runs the server, prints its pid, and ends as soon as the server ends. When the pipe to this process
-/// closes, however the process ends, even by SIGKILL, the supervisor ends the server and removes its
-/// directory.
+/// The supervisor. Its arguments are the log file, the directory to remove, and the server's command line.
 ///
-/// A parent-death signal would not work: it fires when the thread that spawned the server ends. The kernel
-/// sends SIGHUP to a process group with a stopped member when this process dies.
+/// 1. It starts the server in the background, and prints its pid.
+/// 2. A second background job reads the lifeline, which is the script's standard input, moved to descriptor 3.
+///    The pipe closes when this process ends, even by SIGKILL. The job then kills the script and the server,
+///    and removes the directory.
+/// 3. The script waits for the server, and then kills its own process group (`kill -9 0`). So the supervisor
+///    ends as soon as the server does.
 ///
-/// Its arguments are the log file, the directory to remove, and the server's command line. The lifeline is
-/// its standard input, which it moves to descriptor 3 for a background job that waits for the end of the
-/// pipe.
+/// It ignores SIGHUP, which the kernel sends to a process group with a stopped member when this process dies.
+/// A parent-death signal cannot replace the script: it fires when the thread that spawned the server ends.
 const SUPERVISOR: &str = r#"
 exec 2>>"$1"
 folder=$2

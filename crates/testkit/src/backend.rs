@@ -1,4 +1,7 @@
-//! The backends that tests run against, and how a test finds their servers.
+//! The kinds of servers that tests run against, and how a test finds a running one.
+//!
+//! A *trial* is one test case on one backend. The servers are shared between tests. The script
+//! `scripts/backends` starts them, and writes a record of each.
 
 use std::{env, fmt, net::ToSocketAddrs, path::PathBuf, str::FromStr};
 
@@ -103,6 +106,7 @@ impl Backend {
         self.locate_by(|variable| env::var(variable).ok())
     }
 
+    /// Does the work of `locate`, with `variable` to look up environment variables.
     fn locate_by(self, variable: impl Fn(&str) -> Option<String>) -> Result<String, String> {
         if self == Self::Chromium {
             return Browser::find();

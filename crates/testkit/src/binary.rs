@@ -57,6 +57,7 @@ impl Binary {
     #[must_use]
     pub fn command(&self, flags: &str) -> Command {
         let mut command = Command::new(self.path);
+        // After splitting at the quotes, the parts at odd positions are those between quotes.
         for (place, part) in flags.split('\'').enumerate() {
             if place % 2 == 1 {
                 command.arg(part);
@@ -137,6 +138,7 @@ impl Binary {
         }
     }
 
+    /// Unwraps `result`, or panics with the path of the binary.
     #[track_caller]
     fn started<T>(&self, result: io::Result<T>) -> T {
         result.unwrap_or_else(|error| panic!("{}: {error}", self.path))
@@ -256,6 +258,7 @@ impl Report {
             .unwrap_or(0)
     }
 
+    /// The entry with this name in the top-level array `list`.
     fn named(&self, list: &str, name: &str) -> Option<&Value> {
         self.0[list].as_array()?.iter().find(|item| item["name"] == name)
     }

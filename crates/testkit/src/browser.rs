@@ -1,4 +1,7 @@
-//! Drives a headless Chromium, for tests of web pages.
+//! Drives a headless Chromium for tests of pages. A *trial* is one such test.
+//!
+//! Commands and responses are JSON messages on two pipes, each ended by a zero byte. A response has the `id`
+//! of its command. Messages without one are events, such as console output.
 
 use std::{
     env, io,
@@ -19,8 +22,11 @@ use launcher::{Scratch, poll};
 /// How long a page may take to reach an expected state.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// Chromium reads commands on descriptor 3 and writes responses to 4. It ends when the pipe to the test
-/// closes, however the test ends; then its profile is removed.
+/// A shell script that runs Chromium. Its arguments are the directory of the profile, and the command line.
+///
+/// Chromium reads commands on descriptor 3 and writes responses to 4, which the script connects to its own
+/// standard input and output. Chromium ends when the pipe to the test closes, however the test ends; then its
+/// profile is removed.
 const SUPERVISOR: &str = r#"
 folder=$1
 shift
@@ -48,6 +54,7 @@ pub struct Browser {
     child: Child,
     commands: ChildStdin,
     answers: BufReader<ChildStdout>,
+    /// The id of the last command.
     last: u64,
     /// The console output of pages since the last check.
     console: Vec<String>,
@@ -58,7 +65,9 @@ pub struct Browser {
 #[derive(Debug)]
 pub struct Page<'a> {
     browser: &'a mut Browser,
+    /// The id by which commands address this page.
     session: String,
+    /// The id of its browser context, which holds the cookies.
     context: String,
     width: u32,
 }
@@ -174,7 +183,8 @@ impl Browser {
         Ok(page)
     }
 
-    /// Sends a command and returns its response; collects the console output meanwhile.
+    /// Sends a command to the page with this `session`, or to the browser itself if that is empty. Returns
+    /// the response, and collects the console output that arrives before it.
     fn ask(&mut self, session: &str, method: &str, parameters: &Value) -> Result<Value, Failed> {
         self.last += 1;
         let mut command = json!({"id": self.last, "method": method, "params": parameters});

@@ -1,4 +1,8 @@
-//! A TCP proxy that injects network faults between a client and its server.
+//! A TCP proxy that injects network faults between a client and a server.
+//!
+//! The methods of `FaultProxy` only change a shared `State`. One thread, the acceptor, takes new connections
+//! according to it. The threads of each connection (`fault_proxy/connection.rs`) consult it for every chunk
+//! of bytes.
 
 use std::{
     io,
@@ -75,13 +79,17 @@ struct Inner {
 struct State {
     /// Indexed by [`Direction`].
     flow: [Flow; 2],
+    /// What happens to new connections.
     door: AcceptMode,
     /// Whether the listener is open.
     listening: bool,
+    /// Set when the proxy is dropped, which ends the acceptor.
     closed: bool,
+    /// The connections through the proxy, including some that have ended.
     links: Vec<Weak<ProxiedConnection>>,
 }
 
+/// What happens to the bytes of one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Flow {
     #[default]
@@ -198,6 +206,8 @@ impl FaultProxy {
             .change(|state| state.each_link(ProxiedConnection::cut_if_broken));
     }
 
+    /// Sets the treatment of new connections and of the bytes in both directions, and waits until the
+    /// listener is open.
     fn reopen(&self, door: AcceptMode, flow: Flow) {
         self.shared
             .change(|state| (state.door, state.flow) = (door, [flow; 2]));
@@ -211,6 +221,7 @@ impl Drop for FaultProxy {
             state.closed = true;
             state.each_link(ProxiedConnection::cut);
         });
+        // Wakes the acceptor, so that it sees `closed`.
         drop(TcpStream::connect_timeout(&self.addr(), CONNECT_DEADLINE));
 
         if let Some(acceptor) = self.acceptor.take() {
@@ -232,6 +243,7 @@ impl Inner {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Runs `change` under the lock, and wakes all threads that wait for a change of the state.
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let result = change(&mut self.state());
         self.changed.notify_all();
@@ -257,6 +269,7 @@ impl Inner {
             };
 
             if door == AcceptMode::Shut {
+                // Close the listener, tell `refuse` about it, and wait until the fault ends.
                 drop((accepted, listener.take()));
                 self.change(|state| state.listening = false);
                 self.wait_until(|state| state.closed || state.door != AcceptMode::Shut);
@@ -266,6 +279,8 @@ impl Inner {
                     self.link(client, door);
                 }
             } else {
+                // The listener was closed by a fault that has ended. If the port cannot be bound, the next
+                // round tries again.
                 listener = self.listen().ok();
                 self.change(|state| state.listening |= listener.is_some());
             }

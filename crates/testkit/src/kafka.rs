@@ -1,4 +1,7 @@
-//! Starts private Kafka brokers, for tests that need faults or special settings.
+//! Starts Kafka brokers that belong to one test, from the jars that `scripts/backends` downloaded.
+//!
+//! The *controller* is the role that manages the metadata of a cluster. The first broker has it too, on a
+//! second port.
 
 use std::{
     fs, io,
@@ -106,6 +109,7 @@ impl KafkaServer {
     ///
     /// Returns an error if the broker refuses.
     pub fn allow_reading(&self, topic: &str) -> io::Result<()> {
+        // Kafka's code of the operation `READ`.
         self.allow(topic, 3)
     }
 
@@ -115,11 +119,13 @@ impl KafkaServer {
     ///
     /// Returns an error if the broker refuses.
     pub fn allow_writing(&self, topic: &str) -> io::Result<()> {
+        // Kafka's code of the operation `WRITE`.
         self.allow(topic, 4)
     }
 
-    /// Sends a raw request, since Kafka's own tool takes seconds to start.
+    /// Permits `operation` on a topic. It sends a raw request, since Kafka's own tool takes seconds to start.
     fn allow(&self, topic: &str, operation: u8) -> io::Result<()> {
+        // A string of the protocol is its length in two bytes, and then its bytes.
         let text = |text: &str| [&(text.len() as u16).to_be_bytes()[..], text.as_bytes()].concat();
         let topic = text(topic);
         let who = text("User:ANONYMOUS");
@@ -130,9 +136,11 @@ impl KafkaServer {
             // topic.
             &[0, 30, 0, 1, 0, 0, 0, 1, 0xff, 0xff, 0, 0, 0, 1, 2],
             &topic,
+            // The name of the topic is literal, not a prefix.
             &[3],
             &who,
             &host,
+            // The permission type 3 is `ALLOW`.
             &[operation, 3],
         ];
 
@@ -160,7 +168,8 @@ impl std::fmt::Debug for KafkaServer {
     }
 }
 
-/// No other program uses these ports on addresses other than 127.0.0.1.
+/// The two further addresses of the broker at `port`, on 127.0.0.2 and 127.0.0.3. Their ports are not
+/// reserved, since no other program uses them on these addresses.
 fn others(port: u16) -> [SocketAddr; 2] {
     [2, 3].map(|last| (Ipv4Addr::new(127, 0, 0, last), port - OTHERS + u16::from(last)).into())
 }
@@ -170,8 +179,9 @@ fn java() -> PathBuf {
     fs::canonicalize(backends_home().join("bin/java")).unwrap_or_else(|_| "java".into())
 }
 
-/// The optimising compiler is off: it would take 40 % of the CPU time, and a test is over before that
-/// pays. The jars have been checked against their hashes, so their classes need no verification.
+/// The options of the JVM. The optimising compiler is off: it would take 40 % of the CPU time, and a
+/// test is over before that pays. The jars have been checked against their hashes, so their classes need no
+/// verification.
 fn options(jars: &str) -> [String; 8] {
     let jars = format!("{jars}/*");
     [
@@ -190,6 +200,7 @@ fn options(jars: &str) -> [String; 8] {
 /// Starts the broker with this id. The first one is the controller, too, and listens on the port `controller`
 /// as such.
 fn start(jars: &str, id: u8, controller: u16, settings: &str, users: &[&str]) -> io::Result<Server> {
+    // Besides returning the command line, this writes the settings to a file and formats the data directory.
     let arguments = |port: u16, data: &Path| {
         let controller = format!("127.0.0.1:{controller}");
         let (roles, other) = match id {
@@ -216,6 +227,7 @@ fn start(jars: &str, id: u8, controller: u16, settings: &str, users: &[&str]) ->
             "kafka.tools.StorageTool",
             "format",
             "-t",
+            // The id of the cluster, which all its brokers have to share.
             "b3duLWNsdXN0ZXItMTIzNA",
             "-c",
             &file,
@@ -240,7 +252,7 @@ fn start(jars: &str, id: u8, controller: u16, settings: &str, users: &[&str]) ->
     Server::start(java(), arguments, answers)
 }
 
-/// Queries the broker for its API versions.
+/// Succeeds once the broker replies to a request for its API versions.
 fn answers(addr: SocketAddr) -> io::Result<()> {
     let mut stream = TcpStream::connect(addr)?;
     stream.set_read_timeout(Some(Duration::from_secs(1)))?;

@@ -1,4 +1,5 @@
-//! Helpers for the tests of this workspace. Services do not use them.
+//! Helpers for the tests of this workspace. Services do not use them. A *trial* is one test case on one
+//! backend.
 //!
 //! | | |
 //! |---|---|

@@ -43,6 +43,8 @@ fn edit(input: &mut Vec<u8>, other: &[u8], random: &mut SplitMix64) {
     let start = random.below(input.len() as u64 + 1) as usize;
     let end = input.len().min(start + 1 + random.below(8) as usize);
 
+    // The edits: cut off the end, delete a range, overwrite a range, insert a byte, replace a byte, flip a
+    // bit, or insert up to 24 bytes of `other`.
     match random.below(8) {
         0 => input.truncate(start),
         1 => drop(input.drain(start..end)),

@@ -12,6 +12,9 @@
 //! - An item becomes a dead letter after the configured number of real failures, and no sooner.
 //! - After clean stops alone, nothing is handled twice.
 //!
+//! A *dead letter* is an item that the service has given up. A *trial* is the test that runs a series of
+//! histories.
+//!
 //! `HISTORIES=1000` sets the number of histories, and `HISTORY_SEED=17` the first seed. A failure prints its
 //! seed and its events. A seed fixes the operations, but not the scheduling of tasks.
 
@@ -204,6 +207,7 @@ impl Histories {
     ) -> Result<(), Failed> {
         let history = History::generate(seed, &self.profile);
         let runtime = runtime(self.profile.time)?;
+        // Created inside the runtime, so that its times come from that runtime's clock, which may be paused.
         let trace = runtime.block_on(async { Trace::new(&history) });
 
         let run = async { Runner::new(open(&history).await?, &history, &trace).run().await };

@@ -11,7 +11,8 @@ use crate::{Backend, Browser, Failed, Page, Setup, Suite, Trials};
 /// The widths of the screens, in pixels.
 const WIDTHS: [u32; 2] = [1_280, 380];
 
-/// The trials of pages take turns, and a browser is slow on a busy machine.
+/// The time limit of a trial, which is one case on both screens. It is long, because trials take turns in one
+/// browser, which is slow on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(180);
 
 /// The name of a test, and its function, which takes the width of the screen.
@@ -59,7 +60,8 @@ pub fn below(path: &'static str, router: Router) -> Router {
     })
 }
 
-/// Waits for a future. The browser is driven by blocking calls.
+/// Blocks until `future` is done. Tests of pages are synchronous, because the browser is driven by blocking
+/// calls.
 pub fn settled<T>(future: impl Future<Output = T>) -> T {
     block_in_place(|| Handle::current().block_on(future))
 }

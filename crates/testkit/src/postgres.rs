@@ -78,6 +78,8 @@ impl PostgresServer {
         prepare: impl FnOnce(&Path) -> io::Result<()>,
     ) -> io::Result<Self> {
         let command = as_user(program);
+        // The data directory is known only inside the closure, which cannot return an error. So the result of
+        // `prepare` is kept here, and checked first.
         let mut prepared = Ok(());
 
         let arguments = |port: u16, data: &Path| {
@@ -193,8 +195,8 @@ fn run(command: &mut Command) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// The command that runs `program`, which refuses to run as root, as another user. The capability lets that
-/// user into directories of root.
+/// The command line that runs `program`. PostgreSQL refuses to run as root, so for root it is run by
+/// `setpriv` as `nobody`, with a capability that lets that user into the directories of root.
 fn as_user(program: &Path) -> Vec<String> {
     let setpriv = [
         "setpriv",
@@ -215,7 +217,7 @@ fn as_user(program: &Path) -> Vec<String> {
         .collect()
 }
 
-/// Logs in, up to the question for the password.
+/// Succeeds once the server accepts connections. It sends only the first message of a login.
 fn answers(addr: SocketAddr) -> io::Result<()> {
     let mut stream = TcpStream::connect(addr)?;
     stream.set_read_timeout(Some(Duration::from_secs(1)))?;
@@ -226,8 +228,8 @@ fn answers(addr: SocketAddr) -> io::Result<()> {
     let mut answer = [0; 100];
     let length = stream.read(&mut answer)?;
 
-    // A server that starts refuses every login by this code. One that wants TLS refuses this login by
-    // another.
+    // While it starts, a server refuses every login with the code 57P03. Any other reply means that it is
+    // ready, even a refusal for lack of TLS.
     match answer[..length].windows(5).any(|code| code == b"57P03") || length == 0 {
         true => Err(io::Error::other("the server is starting")),
         false => Ok(()),

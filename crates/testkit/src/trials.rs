@@ -1,4 +1,9 @@
-//! A test harness that runs every case of a suite on every backend. A *trial* is one case on one backend.
+//! The test harness that runs the same cases on several backends, built on `libtest_mimic`.
+//!
+//! A *case* is one test, of any type `C`. A *trial* is one case on one backend, and is what the harness lists
+//! and runs. A `Suite` holds cases, and a `Setup` for each backend, which says how to run a case there. A
+//! case is *gated* on a backend that lacks a capability which the case needs. `Trials` joins several suites
+//! in one test program.
 
 use std::{collections::HashSet, fmt, io::Write, process::ExitCode, sync::Arc, time::Duration};
 
@@ -6,7 +11,7 @@ use libtest_mimic::{Arguments, Completion, Failed, FormatSetting, Trial};
 
 use crate::{Backend, Isolation, RedisServer, wait};
 
-/// Leaves room for other test programs that take the CPU.
+/// The default time limit of a trial. It leaves room for other test programs that take the CPU.
 const DEADLINE: Duration = Duration::from_secs(180);
 
 /// Runs every case of a suite on every backend, as trials named `[backend] case`.
@@ -73,7 +78,7 @@ pub struct Suite<C> {
 /// The trials of one backend.
 struct BackendTrials<C> {
     backend: Backend,
-    /// Begins the names of the trials, if the backend has several rows.
+    /// A prefix for the names of the trials, which tells several setups of one backend apart. Usually empty.
     variant: String,
     setup: Setup<C>,
     cases: Arc<Vec<C>>,
@@ -87,9 +92,12 @@ pub struct Setup<C> {
     run: Arc<Run<C>>,
 }
 
+/// Returns the capability that a case needs and the backend lacks, as its error.
 type Gate<C> = dyn Fn(&C) -> Result<(), &'static str>;
+/// Runs a case, with the URL of the server or the path of a program.
 type Run<C> = dyn Fn(&C, &str) -> Result<(), Failed> + Send + Sync;
 
+/// Where the text comes from that `Run` gets.
 enum Target {
     /// The shared server of the backend.
     Shared,
@@ -186,6 +194,8 @@ impl<C: Send + Sync + 'static> Suite<C> {
                 _ => format!("{prefix}{}::", level.name()),
             };
 
+            // `Ok(None)`: the server is not ours and may not take this level. `Err`: there is no server,
+            // which the trials will report.
             let setup = match Backend::Postgres.locate().map(|url| level.apply(&url)) {
                 Ok(Some(url)) => setup().at(Ok(url)),
                 Ok(None) => setup().gated_by(|_| Err("a server of scripts/backends")),
@@ -270,6 +280,8 @@ impl<C: Send + Sync + 'static> Suite<C> {
         Trials::from(self).main()
     }
 
+    /// Creates a trial for each case on each backend, and a line of the summary for each backend. `required`
+    /// are the backends whose absence is a failure.
     fn trials(self, prefix: &str, arguments: &Arguments, required: &[Backend]) -> (Vec<Trial>, String) {
         let mut trials = Vec::new();
         let mut summary = String::new();
@@ -412,7 +424,8 @@ enum Plan {
 impl Plan {
     fn trial(self, backend: Backend, name: &str, arguments: &Arguments, deadline: Duration) -> Trial {
         let asked_for = arguments.ignored || arguments.include_ignored;
-        // The flag is for runners that list trials before they run them. Without it, the harness shows the
+        // A trial is flagged as ignored only for `--list` and `--ignored`, which select by the flag. In a
+        // normal run it starts and reports itself as ignored, because only then does the harness show the
         // reason.
         let ignored = match &self {
             Self::Run(_) => false,

@@ -77,6 +77,7 @@ pub(crate) fn parse(text: &str, env: Env<'_>) -> Result<Vec<Address>> {
     Ok(addresses)
 }
 
+/// Parses one word: `memory:`, a `file:` URL, the URL of a server, or else the path of a directory.
 fn parse_one(text: &str, env: Env<'_>) -> Result<Address> {
     if is_keyword_string(text) {
         return Err(config_error(
@@ -108,6 +109,8 @@ fn parse_one(text: &str, env: Env<'_>) -> Result<Address> {
         return Config::parse_with_env(text, env).map(|config| Address::Server(config.into()));
     }
 
+    // The rest of this function refuses words that are probably not meant as paths, such as `redis:6379`,
+    // `db:5432` and `~/data`.
     let (first, rest) = lower.split_at(lower.find([':', '/']).unwrap_or(lower.len()));
     if !is_path
         && SERVER_WORDS.contains(&first)

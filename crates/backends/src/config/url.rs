@@ -38,7 +38,8 @@ fn parse_after_scheme(config: &mut Config, addressing: Addressing, text: &str) -
     }
 
     let (text, options) = text.split_once('?').unwrap_or((text, ""));
-    // The question mark was part of a password, so the options would show the rest of it.
+    // An `@` after the `?` suggests that the `?` is part of a password. An error about the options would then
+    // show the rest of that password.
     if options.contains('@') {
         return Err("user or password is not percent-encoded".into());
     }

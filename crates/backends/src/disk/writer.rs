@@ -24,6 +24,7 @@ type Outcome = thread::Result<Result<Output>>;
 /// A job that waits for its transaction.
 pub(super) struct PendingWrite {
     op: &'static str,
+    /// Taken when it runs.
     job: Option<Job>,
     /// `None` until the job has run.
     outcome: Option<Outcome>,
@@ -75,13 +76,16 @@ impl PendingWrite {
 
     /// Sends the result to the caller, once the whole transaction was `committed` or has failed.
     fn respond(self, committed: std::result::Result<(), &rusqlite::Error>) {
+        // A panic always reaches its caller. After a commit, each job gets its own result. After a failed
+        // transaction, every job gets the error of the transaction.
         let response = match (committed, self.outcome) {
             (_, Some(panic @ Err(_))) => panic,
             (Ok(()), Some(outcome)) => outcome,
             (Err(error), outcome) => {
                 let error = disk_error(self.op, clone_error(error));
-                // The job was refused, perhaps because of a change that is now undone. It has changed nothing
-                // itself.
+                // A job that returned an error gets the error of the transaction too: its own may have been
+                // caused by an earlier job whose changes are now undone. Its changes were rolled back in any
+                // case, so it is safe to repeat.
                 let is_refused = matches!(outcome, Some(Ok(Err(_))));
 
                 let is_safe = is_refused && error.retry() == Retry::Ambiguous;
@@ -91,6 +95,7 @@ impl PendingWrite {
                     error
                 }))
             }
+            // Does not occur: a transaction is committed only after all its jobs have run.
             (Ok(()), None) => return,
         };
 

@@ -32,7 +32,8 @@ pub fn confirmed_offset(offset: i64) -> KafkaResult<u64> {
     u64::try_from(offset).map_err(|_| KafkaError::MessageProduction(Code::Inconsistent))
 }
 
-/// Returns once the leaders of all these partitions reply, or after `max_wait`.
+/// Blocks until the leaders of all partitions of `topics` reply, for at most `max_wait`. Each topic is a name
+/// and its number of partitions.
 pub(super) fn wait(producer: &FutureProducer, topics: &[(String, i32)], max_wait: Duration) {
     let deadline = Instant::now() + max_wait;
     let mut partitions = TopicPartitionList::new();
@@ -75,6 +76,7 @@ fn query_end_offsets(
     partitions: &TopicPartitionList,
     max_wait: Duration,
 ) -> Result<(), Code> {
+    // Rounds up, so that less than a millisecond does not become a timeout of 0.
     let millis = i32::try_from(max_wait.as_millis())
         .unwrap_or(i32::MAX)
         .saturating_add(1);

@@ -24,8 +24,11 @@ use super::{
 /// from beyond a pause.
 #[derive(Debug)]
 pub struct PartitionReader {
+    /// The offset of the next expected record; negative if it is unknown.
     next: i64,
+    /// The leader epoch of the record before `next`; negative if it is unknown.
     leader_epoch: i32,
+    /// Whether an error was taken, and the partition has to be rewound to `next`.
     has_failed: bool,
 }
 
@@ -124,7 +127,8 @@ impl PartitionReader {
         self.has_failed = result.is_err();
     }
 
-    /// A gap in the offsets is a loss only if the brokers no longer have the expected one.
+    /// Classifies the record at `offset`. A gap before it is a loss only if the brokers no longer have the
+    /// expected offset. `low_watermark` returns the first offset that they have.
     #[inline]
     fn continuity(&self, offset: i64, low_watermark: impl FnOnce() -> Option<u64>) -> Continuity {
         match offset.cmp(&self.next) {

@@ -86,6 +86,7 @@ impl Producer {
         if !self.was_used.load(Ordering::Relaxed) {
             return Ok(());
         }
+        // The error is read first, so that it is reported also by the call that replaces the driver.
         let fatal_error = fatal_error(&self.driver("health")?, "health");
         let _ = self.replace_if_failed("health");
         fatal_error.map_or(Ok(()), Err)
@@ -102,7 +103,8 @@ impl Producer {
         created.map(|created| created.driver)
     }
 
-    /// Replaces a driver that has failed permanently. Returns its error if it was created too recently.
+    /// Replaces a driver that has failed permanently. One that is younger than `MIN_DRIVER_AGE` stays, and
+    /// its error is returned.
     fn replace_if_failed(&self, op: &'static str) -> Result<()> {
         if fatal_error(&self.driver(op)?, op).is_none() {
             return Ok(());

@@ -45,6 +45,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Describes these topics, whose names must be unique. `broker` is the id of the broker to query; it is
 /// replaced if that broker does not reply.
+///
+/// Returns one result for each name, in order. `Ok(None)` is a topic that the broker does not know.
 pub(super) fn topics(
     producer: &FutureProducer,
     broker: &AtomicI32,
@@ -79,7 +81,8 @@ pub(super) fn topics(
             return parse_topics(&reply?, names);
         }
 
-        // Whichever broker replies to this is alive.
+        // The broker is silent. The driver sends a metadata request to any broker that is up, and the one
+        // that replies is asked next.
         let metadata = producer.client().fetch_metadata(None, remaining)?;
         broker.store(metadata.orig_broker_id(), Ordering::Relaxed);
     }
@@ -230,7 +233,8 @@ fn describe_topics(
     )
 }
 
-/// Sends a request to one broker, and waits for the reply.
+/// Sends an admin request to one broker, and waits for the reply. `send` makes the call of the driver; it
+/// gets the client, the options of the request, and the queue for the reply.
 #[expect(unsafe_code, reason = "the driver's safe interface does not have it")]
 fn request(
     producer: &FutureProducer,

@@ -45,7 +45,8 @@ impl Rebalances {
         self.pending().take()
     }
 
-    /// Returns a rebalance that cannot be accepted yet.
+    /// Stores a rebalance again that was taken but cannot be accepted yet. If a newer one is pending, that
+    /// one stays.
     pub fn put_back(&self, rebalance: Rebalance) {
         self.pending().get_or_insert(rebalance);
     }

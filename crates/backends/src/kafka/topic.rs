@@ -94,6 +94,7 @@ impl Topic<'_> {
         };
 
         // Records that are sent to a new partition too early may be lost.
+        // The pair is the name of the topic and its number of partitions.
         let partition = (self.name.to_owned(), partitions.cast_signed());
         self.kafka
             .wait_for_leaders(vec![partition], timeout.min(LEADER_TIMEOUT))

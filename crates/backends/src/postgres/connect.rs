@@ -74,6 +74,7 @@ impl Connector {
     pub(super) async fn connect(&self, op: &'static str) -> Result<Session> {
         let mut hosts: Vec<&Host> = self.hosts.iter().collect();
         if self.config.postgres().is_balanced {
+            // Sorting by a hash with random keys shuffles the hosts.
             let random = RandomState::new();
             hosts.sort_by_cached_key(|host| random.hash_one((&host.name, host.address, host.port)));
         }
@@ -96,7 +97,8 @@ impl Connector {
             .ok_or_else(|| search.error.unwrap_or_else(timed_out).with_servers(&self.config))
     }
 
-    /// Tries each address of `host`.
+    /// Tries each address of `host`, and returns the first session that ends the search. Errors and a
+    /// fallback are recorded in `search`.
     async fn search_host(&self, op: &'static str, host: &Host, search: &mut Search) -> Option<Session> {
         let lookups = async { (self.resolve(op, host).await, self.password_from_file(host).await) };
         let (peers, password) = timeout(self.config.effective_connect_timeout(), lookups)
@@ -177,7 +179,8 @@ impl Connector {
             .collect())
     }
 
-    /// The file is read for each connection, so a password may be replaced while the service runs.
+    /// Looks up the password in the password file, unless the URL has one. The file is read for each
+    /// connection, so a password may be replaced while the service runs.
     async fn password_from_file(&self, host: &Host) -> Option<String> {
         let path = self
             .config
@@ -193,6 +196,7 @@ impl Connector {
         let user = self.driver.get_user()?;
 
         let password = find_password(&file, [&host.name, &port, database, user]);
+        // As in libpq, a line for `localhost` also applies to a Unix socket.
         if password.is_none() && host.name.starts_with('/') {
             return find_password(&file, ["localhost", &port, database, user]);
         }
@@ -247,10 +251,12 @@ struct Search {
 }
 
 impl Search {
-    /// Returns `session` if it ends the search.
+    /// Returns `session` if its server suits the target, which ends the search. Otherwise records why it does
+    /// not, or keeps the session as the fallback.
     fn offer(&mut self, op: &'static str, session: Session) -> Option<Session> {
         let status = session.status();
         let is_usable = match self.target {
+            // The default for a single host, which is used even while it is read-only.
             Target::PreferReadWrite => true,
             Target::PreferStandby => status.is_standby,
             target => mismatch(target, status).is_none(),
@@ -262,12 +268,14 @@ impl Search {
 
         match mismatch(self.target, status) {
             Some(text) => self.fail(Error::new(ErrorKind::Unavailable, BACKEND, op, text)),
+            // Only `PreferStandby` gets here: the first server that is not a standby is the fallback.
             None => self.fallback = self.fallback.take().or(Some(session)),
         }
         None
     }
 
-    /// Keeps the error to report. A refused login is more useful than that another host is down.
+    /// Keeps the error to report: the latest one, except that a `Config` error such as a refused login is
+    /// never replaced.
     fn fail(&mut self, error: Error) {
         if self
             .error
@@ -279,7 +287,7 @@ impl Search {
     }
 }
 
-/// Why a server is not what `target` requires.
+/// Why a server is not what `target` requires; `None` if it is.
 pub(super) fn mismatch(target: Target, status: Status) -> Option<&'static str> {
     match target {
         Target::PreferReadWrite | Target::ReadWrite if status.is_read_only => {

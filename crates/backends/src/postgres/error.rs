@@ -78,6 +78,7 @@ pub(super) fn is_read_only(error: &DriverError) -> bool {
     error.as_db_error().is_some_and(needs_primary)
 }
 
+/// Whether the error comes from a standby or a read-only server that cannot execute the statement.
 fn needs_primary(error: &DbError) -> bool {
     match *error.code() {
         SqlState::READ_ONLY_SQL_TRANSACTION => true,
@@ -110,6 +111,8 @@ fn is_tls_refusal(error: &DriverError) -> bool {
     error.to_string().contains("TLS handshake") && !is_io(error)
 }
 
+/// Whether the cause is a failure of the network. Errors of TLS are `io::Error`s too, but of the two kinds
+/// that are excluded here.
 fn is_io(error: &DriverError) -> bool {
     let source = std::error::Error::source(error).and_then(|source| source.downcast_ref::<io::Error>());
     source.is_some_and(|error| {

@@ -16,16 +16,18 @@ use crate::{Backoff, Error, ErrorKind, Result};
 const MIGRATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pauses after another process was faster.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
-/// How often another process may be faster.
+/// How often an attempt is repeated that lost a race with another process.
 const MAX_RETRIES: usize = 10;
 
-/// Lets one process at a time apply steps.
+/// Lets one process at a time apply steps. The number is the key of the lock, and has to be the same in all
+/// processes.
 const LOCK: &str = "pg_advisory_xact_lock(7310579629371452)";
 
 /// Creates the table that records the steps.
 const CREATE_FORMAT_TABLE: &str =
     "CREATE TABLE IF NOT EXISTS patterns.format1 (pattern text PRIMARY KEY, steps int NOT NULL);";
 
+/// Applies the steps that the database lacks. The pool remembers a success, so a later call sends no request.
 pub(super) async fn migrate(
     postgres: &Postgres,
     pool: &Arc<Pool>,
@@ -87,6 +89,7 @@ pub fn migration(schema: &str, pattern: &str, steps: &[&str]) -> String {
     let mut sql = format!("{CREATE_FORMAT_TABLE}\n");
     for (index, step) in steps.iter().enumerate() {
         let step = step.trim_matches('\n');
+        // The table stores how many steps were applied, so the first step has the number 1.
         let number = index + 1;
 
         // Writing to a string cannot fail.
@@ -107,7 +110,8 @@ END $migration$;"
     format!("{}\n{}", create_schema(schema), schema::rewrite(&sql, schema))
 }
 
-/// `CREATE SCHEMA IF NOT EXISTS` would need the right to create schemas also where it exists.
+/// The SQL that creates the schema if it is missing. `CREATE SCHEMA IF NOT EXISTS` would need the right to
+/// create schemas even if it exists.
 fn create_schema(name: &str) -> String {
     let name = schema::quote(name);
     format!(
@@ -122,7 +126,8 @@ async fn apply(
     pattern: &str,
     steps: &[&str],
 ) -> Result<(), DriverError> {
-    // Most services find everything there, and have no right to create it.
+    // The first transaction only reads: most services find all steps applied, and have no right to create
+    // anything.
     let transaction = client
         .build_transaction()
         .isolation_level(IsolationLevel::ReadCommitted)
@@ -145,7 +150,8 @@ async fn apply(
         _ => {}
     }
 
-    // What is read after the lock has to include what its last holder did.
+    // The second transaction applies the steps. Under READ COMMITTED, it sees what the last holder of the
+    // lock has committed.
     let transaction = client
         .build_transaction()
         .isolation_level(IsolationLevel::ReadCommitted)

@@ -52,7 +52,7 @@ pub(super) struct Pool {
     permits: Arc<Semaphore>,
     /// Reused in LIFO order, so that connections which are not needed stay unused.
     idle: Mutex<Vec<IdleSession>>,
-    /// The patterns whose tables are known to be up to date.
+    /// The patterns whose tables are known to be up to date, each with its number of migration steps.
     pub(super) migrated: Mutex<Vec<(&'static str, usize)>>,
 }
 
@@ -102,7 +102,7 @@ impl Pool {
         })
     }
 
-    /// A connection that nothing else uses.
+    /// Takes a connection for exclusive use. It counts as dirty until the caller marks it clean.
     pub(super) async fn take(self: &Arc<Self>, op: &'static str) -> Result<Connection> {
         let permit = timeout(self.request_timeout, Arc::clone(&self.permits).acquire_owned()).await;
         let Ok(Ok(permit)) = permit else {
@@ -143,7 +143,8 @@ impl Pool {
                 Ok(Ok(())) if self.matches_target(&session) => return Some(session),
                 Ok(_) => {}
                 Err(_) => {
-                    // The others would each take as long to fail.
+                    // The server is silent. Other sessions that were idle for long would each take as long to
+                    // fail, so they are dropped unchecked.
                     session.abort();
                     self.idle().retain(|idle| idle.since.elapsed() < MAX_IDLE);
                 }
@@ -151,8 +152,8 @@ impl Pool {
         }
     }
 
-    /// Runs a statement, and repeats it after errors that have rolled it back and that another attempt
-    /// avoids.
+    /// Runs a statement. Until the request timeout, it is repeated after a serialization failure or a
+    /// deadlock, and after a reused connection has turned out to be read-only.
     pub(super) async fn query(
         self: &Arc<Self>,
         op: &'static str,
@@ -208,7 +209,8 @@ impl Pool {
         })
     }
 
-    /// Resets or closes a session that is not clean.
+    /// Resets a dirty session and returns it to the pool. Closes a retired session, and one whose reset
+    /// fails. The permit is held until then.
     async fn recycle(self: Arc<Self>, mut session: Session, state: State, _permit: OwnedSemaphorePermit) {
         if state == State::Dirty {
             match timeout(GRACE, session.reset()).await {
@@ -218,7 +220,8 @@ impl Pool {
             }
         }
 
-        // A cancel request needs a connection of its own.
+        // `close` may have to cancel a statement, which takes a new connection. So it gets as long as
+        // connecting may take.
         session.close(self.connect_timeout.min(CHECK_INTERVAL)).await;
     }
 
@@ -244,7 +247,8 @@ impl Connection {
         self.state = State::Clean;
     }
 
-    /// Runs a statement within the request timeout. The outer error says that the outcome is unknown.
+    /// Runs a statement within the request timeout, and sets `state` by how it ended. The outer error is a
+    /// timeout after which the statement may have been executed. The inner one is that of the driver.
     async fn run(
         &mut self,
         op: &'static str,
@@ -278,7 +282,8 @@ impl Connection {
             // dropped the warning.
             Some(Ok(_)) if is_cancelled => ambiguous("no answer in time"),
             Some(reply) => {
-                // An error may have left our own transaction open.
+                // Unless the default is READ COMMITTED, `Session::query` wraps the statement in a
+                // transaction, which an error may have left open.
                 let has_ended = reply.is_ok() || session.status().is_read_committed;
                 let is_conflict = reply.as_ref().is_err_and(is_serialization_failure);
 

@@ -26,6 +26,7 @@ pub(super) fn rewrite<'a>(sql: &'a str, schema: &str) -> Cow<'a, str> {
     let schema = quote(schema);
     let mut rewritten = String::with_capacity(sql.len() + 2 * schema.len());
 
+    // The offset in `sql` up to which it has been copied.
     let mut copied = 0;
     for (start, _) in sql.match_indices("patterns.") {
         if sql[..start].ends_with(|c: char| c.is_alphanumeric() || matches!(c, '_' | '.' | '"')) {

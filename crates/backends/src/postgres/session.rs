@@ -32,14 +32,16 @@ use super::{
 /// How long to wait for the end of a cancelled statement, or for the check of a connection.
 pub(super) const GRACE: Duration = Duration::from_secs(1);
 
-/// Our statements lock a row first and then read, which needs a new snapshot for each statement.
+/// Begins our transactions. Their statements lock a row first and then read, which needs a new snapshot for
+/// each statement.
 const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
 
 /// The columns of [`Status`].
 const STATUS: &str = "current_setting('transaction_read_only'), pg_is_in_recovery(), \
                       current_setting('default_transaction_isolation')";
 
-/// Whether the server itself has received our startup message. A pooler logs in with its own.
+/// An SQL expression that is true if no pooler stands between. The driver sets `client_encoding` in its
+/// startup message, which reaches the server only on a direct connection.
 const IS_DIRECT: &str =
     "(SELECT source = 'client' FROM pg_catalog.pg_settings WHERE name = 'client_encoding')";
 
@@ -64,11 +66,12 @@ pub(super) struct Session {
     skipped_replication: Arc<AtomicBool>,
 }
 
+/// What the server has reported about its role and its settings.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Status {
     pub(super) is_read_only: bool,
     pub(super) is_standby: bool,
-    /// Whether a statement outside of a transaction has this isolation level.
+    /// Whether the default isolation level is READ COMMITTED.
     pub(super) is_read_committed: bool,
 }
 
@@ -112,10 +115,11 @@ impl Session {
 
     /// Undoes what a user has left, and reads the status again. Fails within a failed transaction.
     pub(super) async fn reset(&mut self) -> Result<(), Error> {
-        // Behind a pooler, the settings are those of any of its connections.
+        // Behind a pooler, `RESET` would reach an arbitrary server connection, so it is left out.
         let reset = if self.is_direct { RESET } else { "" };
 
-        // Without `BEGIN`, the server would log a warning for every connection that comes back clean.
+        // `ROLLBACK` ends a transaction that the user left open. The `BEGIN` before it avoids a warning in
+        // the server's log if there is none.
         self.read_status(&format!(
             "BEGIN; ROLLBACK; {BEGIN}; {reset} SELECT {STATUS}; COMMIT"
         ))
@@ -150,9 +154,11 @@ impl Session {
             return self.client.query_typed(sql, values).await;
         }
 
-        // A setting of the session would not pass a pooler, and would change the transactions of users. The
-        // driver sends each request when it is first polled. If `BEGIN` fails, the statement commits by
-        // itself, so its result is the one that counts.
+        // The default level is another one, so the statement is wrapped in a transaction. Changing the
+        // default of the session would not work behind a pooler, and would affect the transactions of users.
+        //
+        // The driver sends each request when it is first polled, so these three are sent together, in order.
+        // If `BEGIN` fails, the statement commits by itself, so the result of `BEGIN` is ignored.
         let (_, rows, committed) = tokio::join!(
             biased;
             self.client.batch_execute(BEGIN),
@@ -177,6 +183,7 @@ impl Session {
     /// that waits for a lock does not notice a closed socket: it would stay, and execute its statement later.
     pub(super) async fn close(mut self, max_wait: Duration) {
         let started = Instant::now();
+        // The check is answered only after the running statement has ended.
         while timeout(GRACE, self.client.check_connection()).await.is_err() && started.elapsed() < max_wait {
             self.cancel();
         }
@@ -224,7 +231,8 @@ where
     let skipped_replication = Arc::clone(skipped_replication);
     let task = tokio::spawn(async move {
         while let Some(Ok(message)) = poll_fn(|context| connection.poll_message(context)).await {
-            // The warning has no code of its own, and its text is translated.
+            // The warning has no code of its own, and its text is translated. So it is recognized by the
+            // source file of the server that raises it. `00000` is the code of a mere notice.
             if let AsyncMessage::Notice(notice) = message
                 && notice.file() == Some("syncrep.c")
                 && notice.code().code() != "00000"

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{BoxFuture, Error};
 
-/// Maximum number of commands in flight.
+/// A larger batch is sent in chunks of this many commands, one chunk after the other.
 const MAX_IN_FLIGHT: usize = 16_384;
 
 /// Boxed, so that the body is compiled once, here, and not in each crate that awaits it.
@@ -72,6 +72,8 @@ async fn send_in_chunks(
     results
 }
 
+/// One entry for each command of a chunk. An error reply of the server is `Ok`; `Err` means that no reply
+/// came.
 type Replies = Vec<Result<Reply, Failure>>;
 
 /// Sends the commands of `batch` in `range`, round after round, until none is redirected.
@@ -135,7 +137,7 @@ async fn next_round(
                 Some(may_retry) => may_retry,
                 None => *decision.insert(redirects.may_retry(&refusal, deadline).await),
             };
-            // Also without a retry, since it updates the slot map.
+            // `target` is called even if there is no retry, because it updates the slot map.
             let target = cluster.target(refusal, slot, &node, asking);
             let Some((target, asking)) = target.filter(|_| may_retry) else {
                 continue;
@@ -164,6 +166,7 @@ async fn send_round(
     deadline: Instant,
     replies: &mut Replies,
 ) {
+    // First the nodes that are connected. For the others, `ready` starts to connect in the background.
     let mut in_flight = Vec::with_capacity(groups.len());
     let mut connecting = Vec::new();
     for group in groups {

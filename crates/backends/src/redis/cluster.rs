@@ -30,7 +30,8 @@ use crate::{Backoff, ErrorKind, Result, Retry};
 
 /// How many redirects in a row a request follows.
 const MAX_REDIRECTS: usize = 5;
-/// Pauses after `TRYAGAIN`, up to the time that moving a few keys takes.
+/// The pauses before a refused command is sent again. The longest is about the time that moving a few keys
+/// takes.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(32));
 /// Pause between two refreshes of the slot map.
 const REFRESH_PAUSE: Duration = Duration::from_millis(100);
@@ -46,13 +47,14 @@ pub(super) struct Cluster {
 }
 
 struct SlotMap {
-    /// For each slot, the index of its master in `nodes`.
+    /// For each slot, the index of its master in `nodes`, or `UNSERVED`. That is no valid index, so
+    /// `nodes.get` returns `None` for it.
     slots: Vec<u16>,
     /// All known nodes, masters first.
     nodes: Vec<Arc<Node>>,
     /// How many of `nodes` are masters; 0 until the map is loaded.
     masters: usize,
-    /// The master for the next command without a key.
+    /// The index in `nodes` of the master whose turn it was for the last command without a key.
     next_master: usize,
     /// How often slots have changed their master.
     epoch: u64,
@@ -62,10 +64,12 @@ struct SlotMap {
 #[derive(Default)]
 struct Refresh {
     running: bool,
+    /// When the last refresh ended.
     last: Option<Instant>,
 }
 
-/// Why a node did not execute a command.
+/// Why a node did not execute a command. The address in a redirect is `None` if the target has no host name
+/// yet.
 pub(super) enum Refusal {
     /// The slot belongs to another node.
     Moved(Option<Address>),
@@ -79,6 +83,7 @@ pub(super) enum Refusal {
 
 /// Tracks the redirects of a refused command.
 pub(super) struct Redirects {
+    /// Number of redirects in a row. A refusal that only asks the client to wait resets it.
     redirects: usize,
     backoff: Backoff,
     began: Instant,
@@ -175,6 +180,7 @@ impl Cluster {
         for (index, route) in routes.enumerate() {
             let node_index = match route {
                 Route::Slot(slot) => usize::from(map.slots[usize::from(slot)]),
+                // In a batch, a command without a key goes to the first master.
                 Route::Any | Route::Masters => 0,
             };
             let Some(node) = map.nodes.get(node_index) else {
@@ -208,6 +214,7 @@ impl Cluster {
 
         match route(command) {
             Route::Slot(slot) => {
+                // A plain command reads nothing besides its reply, hence the `()`.
                 let exchange = |node: Arc<Node>, asking| async move {
                     node.command(command, asking, deadline)
                         .await
@@ -288,6 +295,9 @@ impl Cluster {
 
     /// Runs a pipeline whose commands belong to one slot. It is sent to another node only if all of it was
     /// refused.
+    ///
+    /// `offset` and `count` come from the driver, which wants the `count` replies that follow the first
+    /// `offset`.
     pub(super) async fn pipeline(
         self: &Arc<Self>,
         pipeline: &Pipeline,
@@ -361,6 +371,8 @@ impl Cluster {
         let mut reply = None;
         let mut failure = None;
         while let Some(result) = requests.join_next().await {
+            // One reply stands for all. With `needs_all`, an error reply replaces a success; otherwise a
+            // success replaces an error reply.
             match result.unwrap_or_else(|_| Err(Failure::broken())) {
                 Ok(Value::ServerError(error)) if needs_all || reply.is_none() => {
                     reply = Some(Value::ServerError(error));
@@ -430,7 +442,8 @@ impl Cluster {
         })
     }
 
-    /// Stores which node serves the slot now.
+    /// Stores that the node at `to` serves the slot now, schedules a refresh of the slot map, and returns
+    /// that node.
     fn record_move(self: &Arc<Self>, slot: u16, to: Address) -> Arc<Node> {
         let node = self.node(to);
         let mut map = self.map_mut();
@@ -469,6 +482,8 @@ impl Cluster {
         let mut nodes = Vec::new();
         let mut masters = 0;
 
+        // Returns the index of an address in `nodes`, and appends a node for a new one. All masters are added
+        // before the first replica.
         let mut index_of = |address: &Address| {
             *indices.entry(address.clone()).or_insert_with(|| {
                 // A node that is still there keeps its connections.
@@ -502,7 +517,8 @@ impl Cluster {
         *map = next;
     }
 
-    /// The nodes from which the slot map can be loaded: connected ones, or all of them.
+    /// The nodes to ask for the slot map. With `only_ready`, the connected ones; otherwise all known nodes
+    /// and the seeds.
     fn topology_sources(&self, only_ready: bool) -> Vec<Arc<Node>> {
         let map = self.map();
         if only_ready {
@@ -560,15 +576,16 @@ impl Redirects {
 
     /// Whether to try another node. Pauses first if that can help.
     pub(super) async fn may_retry(&mut self, refusal: &Refusal, deadline: Instant) -> bool {
-        // A node that wants the client to wait was the right one. The slot may have moved when the command is
-        // repeated.
+        // `waits`: the refusal names no other node, so the client can only try again later. That ends a
+        // series of redirects.
         let waits = matches!(
             refusal,
             Refusal::TryAgain | Refusal::Moved(None) | Refusal::Ask(None)
         );
         self.redirects = if waits { 0 } else { self.redirects + 1 };
 
-        // Two nodes that redirect to each other are about to agree.
+        // From the third redirect in a row, the nodes probably disagree about the owner. A pause gives them
+        // time to agree.
         let pauses = waits || self.redirects > 2;
         let pause = if pauses {
             self.backoff.pause()
@@ -576,8 +593,8 @@ impl Redirects {
             Duration::ZERO
         };
 
-        // A command that is sent too late could only become ambiguous, so a fifth of the time is reserved for
-        // the last reply.
+        // A command that is sent just before the deadline would time out with an unknown outcome. So the last
+        // fifth of the total time, which is a quarter of the time spent by then, is reserved for the reply.
         let now = Instant::now();
         if self.redirects > MAX_REDIRECTS || now + pause + (now - self.began) / 4 >= deadline {
             return false;
@@ -621,7 +638,8 @@ pub(super) fn refusal(reply: &Value) -> Option<Refusal> {
     }
 }
 
-/// Parses the address in `3999 127.0.0.1:6381`. `None` if the cluster uses host names and the node has none.
+/// Parses the address in the details of a redirect, which are the slot and the address:
+/// `3999 127.0.0.1:6381`. `None` if the cluster uses host names and the node has none.
 fn redirect(error: &ServerError) -> Option<Address> {
     let (host, port) = error
         .details()?
@@ -673,6 +691,7 @@ async fn refresh_slot_map(cluster: Weak<Cluster>, not_before: Option<Instant>) {
 
         let nodes = cluster.topology_sources(only_ready);
         let timeout = cluster.settings.request_timeout;
+        // The task must not keep the cluster alive while it waits.
         drop(cluster);
 
         if let Ok(ranges) = fetch_slot_ranges(nodes, Instant::now() + timeout).await {

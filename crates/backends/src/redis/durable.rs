@@ -101,6 +101,7 @@ impl Wait {
         self.timeout.min(MAX_TIMEOUT)
     }
 
+    /// `WAIT replicas timeout` or `WAITAOF local replicas timeout`, with the timeout in milliseconds.
     pub(super) fn command(self) -> Cmd {
         // The server would interpret 0 as forever.
         let timeout = self.capped_timeout().as_nanos().div_ceil(1_000_000).max(1);
@@ -157,6 +158,8 @@ pub(super) fn wait_error(backend: &'static str, op: &'static str, error: RedisEr
         .with_source(error)
 }
 
+/// Runs `command`, and waits for `wait`. Boxed, so that the body is compiled once, here, and not in each
+/// crate that awaits it.
 pub(super) fn durable<'a>(
     server: &'a Server,
     backend: &'static str,
@@ -175,6 +178,7 @@ async fn write_and_wait(
     wait: Wait,
 ) -> Result<Acknowledged, Error> {
     let wait_command = wait.command();
+    // Sends both commands to one node, and returns the reply to the write and the reply to the wait.
     let exchange = |node: Arc<Node>, asking: bool| {
         let wait_command = &wait_command;
         let timeout = node.settings.request_timeout + wait.capped_timeout();

@@ -23,6 +23,7 @@ use crate::{Config, ErrorKind, Result, Retry, Scheme};
 
 /// The settings shared by all connections of a client.
 pub(super) struct Settings {
+    /// User and password. An empty user is the default user.
     login: RwLock<Option<(String, String)>>,
     /// Incremented whenever the login changes, so that a connection can see that its own is outdated.
     login_version: AtomicU64,
@@ -37,15 +38,15 @@ pub(super) struct Settings {
     pub(super) request_timeout: Duration,
 }
 
-/// The address of a server: host and port. For a socket, the path without a port; for a master known to
-/// sentinels, its name.
+/// The address of a server. Port 0 means that `host` is not a host name: it is the path of a Unix socket, or
+/// the name by which sentinels know the master.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Address {
     pub(super) host: Arc<str>,
     pub(super) port: u16,
 }
 
-/// A new connection, before its use is determined.
+/// A new connection. It becomes either a connection for requests or one for subscriptions.
 pub(super) enum Stream {
     Plain(TcpStream),
     #[cfg(unix)]
@@ -184,6 +185,7 @@ impl Settings {
 
         match &self.tls {
             None => Ok(Stream::Plain(stream)),
+            // Without the feature, `Tls` has no values.
             #[cfg(not(feature = "redis-tls"))]
             Some(tls) => match *tls {},
             #[cfg(feature = "redis-tls")]
@@ -313,7 +315,8 @@ pub(super) fn greeting_failure(failure: Failure, address: &Address) -> Failure {
     }
 }
 
-/// A server that refuses the configuration will do so again, unless it is only busy.
+/// Turns the refusal of a greeting command (`Invalid`) into `Config`, since the URL determines those
+/// commands. Other failures, such as that of a busy server, keep their kind.
 fn as_config_error(failure: Failure) -> Failure {
     match failure.kind() {
         ErrorKind::Invalid => Failure::new(ErrorKind::Config, Retry::Never, failure.to_string()),

@@ -54,8 +54,11 @@ fn read_in_pieces(bytes: &[u8], piece: usize) -> Vec<(Value, usize)> {
     replies
 }
 
-/// Each string of a frame stands between line ends. A part of a frame needs more bytes, but never for more
-/// than the frame has: the subscriber would wait for them with a complete message in its buffer.
+/// Checks two properties of each frame (a message or a reply) in `bytes`:
+///
+/// - Each of its strings has CRLF before and after it.
+/// - Every proper prefix of the frame is `Incomplete`, and asks for no more bytes than the frame has.
+///   Otherwise a subscriber would wait for data while a complete message is in its buffer.
 pub fn resp3(bytes: &[u8]) {
     let mut start = 0;
     while let Ok((frame, end)) = parse(bytes, start) {

@@ -70,6 +70,7 @@ struct CommandQueue {
     /// Each command is a call of a method of [`Channels`], which the task processes as soon as it runs.
     /// `None` once the task has ended.
     queue: Mutex<Option<Vec<Command>>>,
+    /// Notified when a command was added.
     filled: Notify,
 }
 

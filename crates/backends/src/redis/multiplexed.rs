@@ -39,8 +39,9 @@ pub(super) const MAX_PENDING_REPLIES: usize = 1 << 17;
 const MIN_SILENCE: Duration = Duration::from_millis(250);
 /// Maximum number of unsent bytes. Further requests fail as `Overloaded`.
 const MAX_UNSENT: usize = 64 << 20;
+/// The initial size of the read buffer, and the least by which it grows.
 const READ_BYTES: usize = 64 << 10;
-/// Buffers that have grown beyond this size are dropped.
+/// A buffer that has grown beyond this size shrinks back to it once it is empty.
 const MAX_RETAINED_BYTES: usize = 1 << 20;
 
 /// A connection that is logged in. Dropping it closes it.
@@ -61,10 +62,12 @@ pub(super) struct PendingReply {
 /// was written at all, and whether the server has sent anything since.
 #[derive(Clone, Copy, Debug)]
 struct Ticket {
-    /// Number of bytes that were queued before it.
+    /// The value of `Queue::appended` before it: the offset of its first byte in all that the connection
+    /// sends.
     start: u64,
-    /// Number of reads before it.
+    /// The value of `Inner::reads` when it was queued.
     reads: u64,
+    /// When it was queued.
     at: Instant,
 }
 
@@ -95,6 +98,7 @@ struct Queue {
     waiters: VecDeque<Waiter>,
     /// The value of `reads` when the server fell silent, and the time.
     silent_since: Option<(u64, Instant)>,
+    /// Why the connection has ended, once it has.
     ended: Option<Failure>,
 }
 
@@ -215,6 +219,7 @@ impl MultiplexedConnection {
         let PendingReply { replies, ticket } = pending;
         match timeout_at(deadline, replies).await {
             Ok(Ok(replies)) => Ok(replies),
+            // The sender was dropped, so the connection has ended.
             Ok(Err(_)) => Err(self.shared.failure_of(ticket)),
             Err(_) => {
                 if self.shared.silence(ticket) >= self.request_timeout.max(MIN_SILENCE) {
@@ -260,7 +265,8 @@ impl Inner {
         }
 
         let mut queue = self.queue();
-        // Requests may have a shorter timeout than the limit for silence.
+        // One request may time out before the limit for silence is reached. So the first one that does
+        // records when the silence began, and later ones measure from there.
         match queue.silent_since {
             Some((reads, since)) if reads == ticket.reads => since.elapsed(),
             _ => {
@@ -281,6 +287,7 @@ impl Inner {
         let queue = self.queue();
         let failure = queue.ended.clone().unwrap_or_else(Failure::broken);
 
+        // If the writer never took the request, the server cannot have executed it.
         if ticket.start >= queue.taken {
             failure.unsent()
         } else {
@@ -339,7 +346,8 @@ async fn read(shared: &Inner, mut reader: impl AsyncRead + Unpin) -> Failure {
     let mut decoder = Decoder::default();
     let mut buffer = Vec::with_capacity(READ_BYTES);
 
-    // Waiters are taken from the queue in batches. If this function is dropped, so are they.
+    // All queued waiters are moved here at once, so that the lock is not taken for each reply. If this future
+    // is dropped, they are dropped too, which wakes their callers.
     let mut waiters = VecDeque::<Waiter>::new();
     loop {
         if buffer.capacity() - buffer.len() < READ_BYTES / 2 {

@@ -45,6 +45,7 @@ pub(super) struct Node {
     attempts: watch::Sender<()>,
     /// Limits the dedicated connections. Permits are granted in order of arrival.
     permits: Semaphore,
+    /// Dedicated connections that are not in use, each with the id of its runtime.
     idle: Mutex<Vec<(Option<Id>, MultiplexedConnection)>>,
 }
 
@@ -88,13 +89,15 @@ impl Node {
                 return Ok(Some(Arc::clone(connection)));
             };
 
-            // A server that closed its connection may be available again; one that fell silent is not.
+            // After a timeout, the server counts as down, so requests fail at once until it is reached again.
+            // After any other end, requests wait for the next attempt.
             let was_silent = failure.kind() == ErrorKind::Timeout;
             state.down = was_silent.then(|| failure.unsent());
             state.connection = None;
         }
 
         let now = Instant::now();
+        // Starts the task that connects, unless it is running.
         let began = *state.connecting.get_or_insert_with(|| {
             tokio::spawn(connect(Arc::downgrade(self), runtime));
             now
@@ -102,7 +105,7 @@ impl Node {
 
         match &state.down {
             Some(failure) => Err(failure.clone()),
-            // The first requests wait for the attempt, later ones do not.
+            // Requests wait for an attempt only until it is one request timeout old.
             None if now > began + self.settings.request_timeout => {
                 Err(Failure::down(format!("{} does not answer", self.address)))
             }
@@ -170,6 +173,7 @@ impl Node {
             .as_ref()
             .is_some_and(|candidate| Arc::ptr_eq(candidate, connection));
 
+        // The new connection may reach the same replica, so replacements are limited in rate.
         if is_current
             && state
                 .replaced_at
@@ -222,7 +226,8 @@ impl Node {
         Ok(last_value(replies.await?))
     }
 
-    /// Sends a pipeline, or a transaction with `MULTI` and `EXEC`, and returns all replies.
+    /// Sends a pipeline, or a transaction with `MULTI` and `EXEC`, and returns all replies. There are
+    /// `offset + count` of them: the driver skips `offset` and uses `count`.
     pub(super) async fn pipeline(
         self: &Arc<Self>,
         pipeline: &Pipeline,
@@ -264,7 +269,8 @@ impl Node {
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> Result<Vec<Reply>, Failure> {
         let deadline = Instant::now() + timeout;
-        // Avoids a separate attempt for each request while the server is known to be down.
+        // The shared connection is not used here. Asking for it fails at once if the server is known to be
+        // down, which saves each request its own attempt to connect.
         self.connection(deadline).await?;
 
         let Ok(permit) = timeout_at(deadline, self.permits.acquire()).await else {
@@ -366,7 +372,8 @@ fn last_value(mut replies: Vec<Reply>) -> Value {
     replies.pop().map_or(Value::Nil, Reply::into_value)
 }
 
-/// Tries to connect until it succeeds or the node is dropped. There is only one such task per node.
+/// Tries to connect until it succeeds or the node is dropped. There is at most one such task per node and
+/// runtime.
 async fn connect(node: Weak<Node>, runtime: Option<Id>) {
     /// Reports the end of the task, also if the runtime drops it. The next request then starts a new one.
     struct ConnectGuard(Weak<Node>, Option<Id>);

@@ -34,7 +34,7 @@ pub struct KeyedCommand {
     /// Number of words, without the key.
     words: usize,
     bytes: Vec<u8>,
-    /// The position of the key in `bytes`.
+    /// The offset in `bytes` at which the key is inserted.
     key: usize,
 }
 
@@ -64,6 +64,7 @@ impl Batch {
             bytes.reserve((command.bytes.len() + key.len() + FRAMING_BYTES) * ends.capacity().max(1));
         }
 
+        // The key is one more word.
         header(bytes, b'*', command.words + 1);
         bytes.extend_from_slice(before);
         word(bytes, key);
@@ -228,6 +229,7 @@ fn digits(mut number: u64) -> ([u8; 20], usize) {
 
 /// The arguments of an encoded command.
 fn words(encoded: &[u8]) -> impl Iterator<Item = &[u8]> {
+    // Skips the header of the array. Each step then reads a length, that many bytes, and the CRLF.
     let mut rest = after_line(encoded).map_or(&[][..], |(_, rest)| rest);
     iter::from_fn(move || {
         let (len, after) = after_line(rest)?;

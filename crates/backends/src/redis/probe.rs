@@ -34,7 +34,7 @@ const MIN_HONEST_WAIT: Duration = Duration::from_millis(700);
 /// explain.
 const MIN_SLOW_WAITS: usize = 2;
 const MAX_FAST_WAITS: usize = 1;
-/// Number of candidate keys for distinguishing masters.
+/// On a cluster, this many keys are hashed in order to find one for each master.
 const CANDIDATE_KEYS: u16 = SLOTS;
 
 /// The reliability of a server that reports a write as on disk, as determined by [`Redis::probe_fsync`]. Of
@@ -216,7 +216,8 @@ async fn probe(node: &Arc<Node>, key: &str, backend: &'static str) -> Result<Fsy
             return Ok(support);
         }
 
-        // Under this policy, a correct server never replies.
+        // Under `appendfsync no`, a correct server never reports a write as on disk, so a short wait is
+        // enough.
         let max_time = if policy == Policy::No {
             SECOND + SECOND / 2
         } else {
@@ -227,6 +228,7 @@ async fn probe(node: &Arc<Node>, key: &str, backend: &'static str) -> Result<Fsy
             return Ok(verdict_after_timeout(policy, &exchanges));
         }
 
+        // Waits for the server's own disk, and for no replica.
         let wait = Wait::fsync(true, 0, max_time - sent);
         let mut replies = exchange(node, &[&set, &wait.command()], wait.timeout())
             .await
@@ -317,13 +319,14 @@ fn verdict(policy: Policy, exchanges: &[Exchange]) -> Option<FsyncSupport> {
         Policy::EverySecond | Policy::Unreadable => {}
     }
 
-    // Each exchange had to wait for a separate synchronization.
+    // On a correct server, each exchange needs its own fsync, so this many do not fit into a second.
     let is_early = exchanges.windows(TOO_MANY_PER_SECOND).any(|many| {
         many.iter().all(|exchange| exchange.on_disk)
             && many[TOO_MANY_PER_SECOND - 1].replied - many[0].sent < SECOND
     });
 
     if is_early {
+        // An unreadable policy may be `always`, under which fast replies are honest.
         let is_known = policy == Policy::EverySecond;
         return Some(if is_known {
             FsyncSupport::AnswersEarly
@@ -332,7 +335,8 @@ fn verdict(policy: Policy, exchanges: &[Exchange]) -> Option<FsyncSupport> {
         });
     }
 
-    // The first write may have come just before a synchronization.
+    // The first exchange is left out: its write may have come just before an fsync, so its duration says
+    // nothing.
     let rest = exchanges.get(1..).unwrap_or_default();
     let slow = rest
         .iter()

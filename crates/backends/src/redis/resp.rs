@@ -49,8 +49,8 @@ impl Reply {
 impl Integers {
     const CAPACITY: usize = 8;
 
-    /// Parses the list at the start of `bytes`, and returns its length. `None` for anything else, or an
-    /// unusual format.
+    /// Parses the list at the start of `bytes`, and returns it with its length in bytes. `None` for anything
+    /// else, also for an incomplete list: the general parser then takes over.
     fn read(bytes: &[u8]) -> Option<(Self, usize)> {
         let [b'*', digit @ b'1'..=b'8', b'\r', b'\n', ..] = bytes else {
             return None;
@@ -75,7 +75,7 @@ impl Integers {
                 offset += 1;
             }
 
-            // The number of digits is checked below, so an overflow has no effect.
+            // Up to 19 digits fit into a `u64`. Longer numbers are rejected below, so wrapping does no harm.
             let mut sum = 0_u64;
             let mut digits = 0;
             while let Some(digit) = rest
@@ -121,6 +121,7 @@ pub(super) struct Decoder {
     partial: Option<Partial>,
 }
 
+/// The progress in an incomplete reply. Its values are only skipped; it is parsed once all of it has arrived.
 #[derive(Debug)]
 struct Partial {
     /// Number of parsed bytes, from the start of the reply.
@@ -177,6 +178,7 @@ impl Partial {
                         return Ok(false);
                     }
                 }
+                // The elements of an array are further values to skip.
                 b'*' => self.values += length(text)?.unwrap_or(0),
                 _ => {}
             }
@@ -243,6 +245,7 @@ fn value(bytes: &[u8], offset: &mut usize, depth: usize) -> Result<Option<Value>
 fn line<'a>(bytes: &'a [u8], offset: &mut usize) -> Option<(u8, &'a [u8])> {
     let (&kind, rest) = bytes.get(*offset..)?.split_first()?;
     let end = rest.windows(2).position(|pair| pair == b"\r\n")?;
+    // The type byte, the text and the CRLF.
     *offset += end + 3;
     Some((kind, &rest[..end]))
 }

@@ -48,9 +48,9 @@ const KEYLESS: [&str; 26] = [
     "WAIT",
     "WAITAOF",
 ];
-/// `EVAL script numkeys key..`
+/// Commands of the form `EVAL script numkeys key..`.
 const KEY_COUNT_AFTER_SCRIPT: [&str; 6] = ["EVAL", "EVALSHA", "EVAL_RO", "EVALSHA_RO", "FCALL", "FCALL_RO"];
-/// `ZUNION numkeys key..`
+/// Commands of the form `ZUNION numkeys key..`.
 const KEY_COUNT_FIRST: [&str; 7] = [
     "LMPOP",
     "SINTERCARD",
@@ -60,11 +60,11 @@ const KEY_COUNT_FIRST: [&str; 7] = [
     "ZMPOP",
     "ZUNION",
 ];
-/// `BLMPOP timeout numkeys key..`
+/// Commands of the form `BLMPOP timeout numkeys key..`.
 const KEY_COUNT_AFTER_TIMEOUT: [&str; 2] = ["BLMPOP", "BZMPOP"];
 /// Commands whose key follows a subcommand.
 const KEY_AFTER_SUBCOMMAND: [&str; 5] = ["BITOP", "MEMORY", "OBJECT", "XGROUP", "XINFO"];
-/// Commands whose keys follow the word `KEYS_AFTER_STREAMS`.
+/// Commands whose keys follow the word `STREAMS`.
 const KEYS_AFTER_STREAMS: [&str; 2] = ["XREAD", "XREADGROUP"];
 
 pub(super) fn route(command: &Cmd) -> Route {

@@ -16,9 +16,11 @@ const SCAN_COUNT: usize = 1_000;
 /// An iterator over the keys of all masters: see [`Redis::scan`].
 pub struct Scan {
     backend: &'static str,
-    /// Nodes that are not finished, and the cursor of the last one.
+    /// The masters that are not finished. The last one is being scanned.
     nodes: Vec<Arc<Node>>,
+    /// The position in the scan of that master.
     cursor: Vec<u8>,
+    /// The pattern for `MATCH`: the escaped prefix, followed by `*`.
     glob: Vec<u8>,
 }
 

@@ -59,6 +59,7 @@ impl Redis {
         let names: HashSet<&str> = channels.iter().copied().collect();
         let names: Vec<Arc<str>> = names.into_iter().map(Arc::from).collect();
         let named = |name: &Arc<str>| Channel::named(name.as_bytes().to_vec());
+        // The number of a channel is its index in `names`. The inbox finds the name by it.
         let numbered = names.iter().map(named).zip(0..).collect();
         let inbox = Arc::new(Inbox::new(capacity));
         let channels = self.channels(InboxWriter::new(Arc::clone(&inbox), names, self.backend()))?;

@@ -37,6 +37,7 @@ pub(super) async fn fetch_slot_ranges(
     let mut outdated = None;
     let mut best_failure: Option<Failure> = None;
     while let Some(result) = requests.join_next().await {
+        // The flag says whether the node is in contact with its cluster.
         match result.unwrap_or_else(|_| Err(Failure::broken())) {
             Ok((ranges, true)) => return Ok(ranges),
             Ok((ranges, false)) => outdated = Some(ranges),

@@ -36,6 +36,7 @@ const SCHEMA_AGREEMENT_TIMEOUT: Duration = Duration::from_secs(90);
 pub(super) struct LazySession {
     config: Config,
     session: OnceLock<Arc<Session>>,
+    /// The state of the task that connects. Callers watch it to wait for the first attempt.
     attempts: watch::Sender<ConnectState>,
     /// Whether an earlier wait for schema agreement between the nodes timed out.
     #[cfg(feature = "scylla-1")]
@@ -44,6 +45,7 @@ pub(super) struct LazySession {
 
 #[derive(Default)]
 struct ConnectState {
+    /// Whether the task that connects is running.
     is_trying: bool,
     /// Why the last attempt failed.
     last_error: Option<(ErrorKind, &'static str)>,
@@ -136,7 +138,8 @@ impl Drop for ConnectGuard {
 async fn connect_until_success(guard: ConnectGuard) {
     let mut backoff = BACKOFF;
     loop {
-        // All handles of the connection were dropped.
+        // The task ends once all handles of the connection are dropped, so it holds none during an attempt or
+        // a pause.
         let Some(config) = guard.0.upgrade().map(|lazy_session| lazy_session.config.clone()) else {
             return;
         };
@@ -183,6 +186,7 @@ pub(super) async fn connect(config: &Config) -> Result<Session, NewSessionError>
 
     let session = builder.build().await?;
     if let Some(keyspace) = config.path() {
+        // `true` makes the name case-sensitive. It is tried as written, and then in lower case.
         let used = match session.use_keyspace(keyspace, true).await {
             Err(_) if keyspace.bytes().any(|byte| byte.is_ascii_uppercase()) => {
                 session.use_keyspace(keyspace.to_lowercase(), true).await

@@ -41,6 +41,7 @@ struct Document<'a> {
     verdict: &'a Verdict,
 }
 
+/// An entry of the report, with its stable id and the text that is displayed for it.
 #[derive(Serialize)]
 struct Labelled<'a, T> {
     id: Option<&'a str>,
@@ -56,6 +57,7 @@ struct LabelledClass<'a> {
     class: &'a ClassReport,
 }
 
+/// A ceiling, which is the throughput of one part alone, with its rate in the unit of the work.
 #[derive(Serialize)]
 struct CeilingInUnits<'a> {
     #[serde(flatten)]
@@ -153,6 +155,7 @@ struct EntryNames {
 
 impl<'de> Deserialize<'de> for ExtendedReport {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        // The same document is read twice: as a plain report, and for the additional members.
         let value = Value::deserialize(deserializer)?;
         let report = Report::deserialize(&value).map_err(D::Error::custom)?;
         let extensions = Extensions::deserialize(&value).map_err(D::Error::custom)?;

@@ -5,9 +5,10 @@
 use super::text::{NO_BREAK, latency, number, quantity};
 use crate::format;
 
-/// A label and its position.
+/// A label of an axis.
 #[derive(Debug, PartialEq)]
 pub(super) struct Tick {
+    /// Its position: pixels from the top on a vertical axis, a share of the width on a horizontal one.
     pub(super) at: f64,
     pub(super) label: String,
     /// Hidden on narrow screens.
@@ -17,7 +18,9 @@ pub(super) struct Tick {
 /// A logarithmic axis of latencies, from `height` at the bottom to 0 at the top.
 #[derive(Debug)]
 pub(super) struct LatencyAxis {
+    /// The decimal logarithm of the nanoseconds at the bottom.
     low: f64,
+    /// The same for the top.
     high: f64,
     height: f64,
 }
@@ -33,6 +36,7 @@ impl LatencyAxis {
         }
 
         let (min, max) = if max == 0 { (1, 10) } else { (min, max) };
+        // The axis runs from one round number to another, and spans a factor of at least 4.
         let below = steps().rfind(|step| *step <= number(min)).unwrap_or(1.0);
         let above = steps()
             .find(|step| *step >= number(max) && *step >= 4.0 * below)
@@ -101,7 +105,9 @@ fn without_trailing_zeros(figure: &str) -> String {
 /// A linear axis that starts at zero.
 #[derive(Debug)]
 pub(super) struct RateAxis {
+    /// The rate at the top of the axis.
     top: f64,
+    /// The difference between the rates of two labels.
     step: f64,
     height: f64,
 }
@@ -157,6 +163,7 @@ pub(super) fn time_ticks(seconds: f64) -> Vec<Tick> {
         432_000.0, 864_000.0,
     ];
 
+    // The step is the first round time that gives at most about ten labels. All times here are in seconds.
     let min = seconds / 10.0;
     let step = if min <= 20.0 {
         round_step(min)
@@ -194,7 +201,8 @@ fn trimmed(value: f64) -> String {
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// Labels of an axis of nines that is `nines` long; `at` is the share of its length.
+/// Labels of an axis of nines that is `nines` long: with 3, it ends at p99.9. `at` is the share of its
+/// length.
 pub(super) fn nines_ticks(nines: f64) -> Vec<Tick> {
     let median = Tick {
         at: 0.5_f64.log10().abs() / nines,

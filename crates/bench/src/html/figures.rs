@@ -1,4 +1,8 @@
 //! The description of the run in a sentence, and its key figures.
+//!
+//! In a closed loop, a worker starts an operation when its last one has ended, and only the *service time*,
+//! from start to end, is measured. In an open loop, operations are due at an *offered* rate, and the *response
+//! time* counts from when one was due.
 
 use super::{
     axis::memory,
@@ -53,15 +57,18 @@ fn is_virtual(report: &Report) -> bool {
         .is_some_and(|kind| kind.starts_with("virtual"))
 }
 
+/// One key figure, with a line of detail below its value.
 struct Figure {
     name: String,
     value: String,
     /// As HTML.
     detail: String,
+    /// Whether it is highlighted as a problem.
     bad: bool,
 }
 
-/// The key figures, as in a terminal, followed by the others.
+/// The key figures in two lists: first throughput, p99 and invariants, which also head the report in a
+/// terminal, and then the others.
 pub(super) fn section(report: &ExtendedReport) -> String {
     let mut main = vec![throughput(report)];
     let (p99, others): (Vec<_>, Vec<_>) = latencies(report)
@@ -170,6 +177,7 @@ fn errors(report: &Report) -> Figure {
     }
 }
 
+/// The share of operations that started on time; `None` unless the run was an open loop.
 fn schedule(report: &Report) -> Option<Figure> {
     let summary = &report.summary;
     let share = summary.on_schedule?;
@@ -218,6 +226,7 @@ fn invariants(report: &Report) -> Option<Figure> {
     })
 }
 
+/// The memory and the CPU time of the load test's own process.
 fn client(report: &Report) -> Figure {
     let summary = &report.summary;
     let cpus = report.machine.cpus.max(1) as u64;

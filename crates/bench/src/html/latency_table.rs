@@ -12,7 +12,7 @@ pub(super) fn is_narrow(report: &Report) -> bool {
     curves(report).len() <= 3
 }
 
-/// A row for each quantile, a column for each distribution.
+/// A row for each quantile, and a column for each curve of the plot of percentiles.
 pub(super) fn section(report: &Report) -> String {
     let curves = curves(report);
     let Some(first) = curves.first() else {

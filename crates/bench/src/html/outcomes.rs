@@ -1,4 +1,7 @@
 //! The table of outcomes.
+//!
+//! A *class* is one outcome that the workload distinguishes, such as `allowed` or `timeout`. Only an open
+//! loop, in which operations start at planned times, has response times; a closed loop has service times.
 
 use super::{
     markup::{self, BAR_HEAD, bar, heads, table},
@@ -17,7 +20,7 @@ pub(super) fn section(report: &Report) -> String {
     let styles = Style::of_classes(&report.classes);
     let operations = report.summary.operations;
 
-    // Shorten the messages if there are many, to bound the size of the page.
+    // All messages share about 24,000 characters, which bounds the size of the page.
     let messages: usize = report.classes.iter().map(|class| class.messages.len()).sum();
     let max_message_chars = (24_000 / messages.max(1)).clamp(80, 400);
 

@@ -1,4 +1,8 @@
 //! The plot of latency by percentile, on an axis of nines: p90, p99, p99.9 and so on have equal distances.
+//!
+//! The position of a quantile `q` is `-log10(1 - q)` *nines*: p90 is at 1, and p99 at 2. The `spectrum` of a
+//! latency is its list of quantiles for plotting. Horizontal positions are shares of the width, and vertical
+//! ones pixels from the top.
 
 use super::{
     axis::{LatencyAxis, nines_ticks},
@@ -18,7 +22,8 @@ pub(super) struct Curve<'a> {
     pub(super) style: Style,
 }
 
-/// The curves to draw: the whole distribution first, then each class if there are several.
+/// The curves to draw: the whole distribution first, then each class of outcomes if there are several, and
+/// then up to three stages (parts of an operation that were timed separately).
 pub(super) fn curves(report: &Report) -> Vec<Curve<'_>> {
     let is_open_loop = report.response.is_some();
     let mut curves = Vec::new();
@@ -128,7 +133,8 @@ pub(super) fn section(report: &Report) -> String {
 
         if let [.., (_, before), (x, y)] = points.as_slice() {
             labels += &curve.style.mark(*x, *y);
-            // Place the label next to the last percentile: the maximum is often the same for all curves.
+            // The label goes at the height of the point before the maximum, which is often the same for all
+            // curves.
             names.push(((*x, *before), shortened(&curve.name, MAX_LABEL_CHARS)));
         }
     }
@@ -174,7 +180,7 @@ pub(super) fn section(report: &Report) -> String {
     )
 }
 
-/// The number of nines that a distribution covers: three for a thousand operations.
+/// How far along the axis a distribution reaches, in nines: 3 for a thousand operations. It is from 1 to 12.
 fn nines_covered(latency: &Latency) -> f64 {
     let last = latency
         .spectrum
@@ -214,6 +220,8 @@ fn at(latency: &Latency, quantile: f64) -> Option<u64> {
         .map(|point| point.ns)
 }
 
+/// One vertical strip for each quantile of the longest curve, which shows the latencies of all curves there.
+/// A strip reaches halfway to its neighbours, and the last one slightly beyond the edge of the plot.
 fn hover_strips(curves: &[Curve<'_>], axis_nines: f64) -> Vec<HoverStrip> {
     let Some(longest) = curves
         .iter()

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{ClassKind, ClassReport};
 
-/// The parts of a plot except its curves.
+/// A plot that is ready to be rendered.
 pub(super) struct Plot {
     /// A short title, for screen readers.
     pub(super) label: String,
@@ -29,7 +29,8 @@ pub(super) struct Plot {
     pub(super) hover_strips: Vec<HoverStrip>,
 }
 
-/// A vertical strip of the plot that shows its figures when selected.
+/// A vertical strip of the plot that shows its figures when selected. `from` and `to` are shares of the
+/// width.
 pub(super) struct HoverStrip {
     pub(super) from: f64,
     pub(super) to: f64,
@@ -103,8 +104,8 @@ pub(super) fn line(style: &str, points: &[Point]) -> String {
     path(style, &straight(points))
 }
 
-/// Draws a horizontal line for each of `spans`, between two shares of the width. Spans that are not adjacent
-/// leave a gap.
+/// Draws a step line. Each of `spans` is a horizontal segment `(from, to, y)`: two shares of the width, and
+/// pixels from the top. Spans that are not adjacent leave a gap.
 pub(super) fn levels(style: &str, spans: &[(f64, f64, f64)]) -> String {
     let mut data = String::new();
     let mut end = None;
@@ -180,6 +181,7 @@ fn svg_x(share: f64) -> String {
 #[derive(Clone, Debug)]
 pub(super) struct Style {
     pub(super) css: String,
+    /// The SVG path of the mark; empty if there is none.
     shape: &'static str,
 }
 
@@ -208,6 +210,8 @@ impl Style {
             // A class without operations is not drawn, and uses up no colour.
             let member = seen[kind];
             seen[kind] += usize::from(class.count > 0);
+            // Each kind has three colours. They are used for solid lines first, and then again for dashed
+            // ones.
             let dashed = if member % 6 >= 3 { " dashed" } else { "" };
             Self {
                 css: format!("{family}-{}{dashed}", member % 3),
@@ -260,7 +264,9 @@ impl Style {
 /// Moves overlapping labels apart. Each label has its position as a share of the width, and in pixels from
 /// the top.
 pub(super) fn spread<T>(labels: &mut [(Point, T)], height: f64) {
+    /// The least vertical distance between two labels, in pixels.
     const MIN_DISTANCE: f64 = 15.0;
+    /// Labels can overlap only if they are horizontally closer than this share of the width.
     const OVERLAP_SHARE: f64 = 0.25;
 
     labels.sort_by(|a, b| a.0.1.total_cmp(&b.0.1));

@@ -54,6 +54,7 @@ fn invariant(invariant: &Invariant) -> String {
     )
 }
 
+/// A row for an invariant or a threshold. `tone` is the CSS class of the badge that shows `word`.
 fn check(tone: &str, word: &str, name: &str, detail: &str) -> String {
     format!(
         "<tr><td class=\"badge\"><span class=\"{tone}\">{word}</span></td><th scope=\"row\">{name}</th>\
@@ -91,7 +92,8 @@ fn found_figure(text: &str, found: f64) -> String {
     }
 }
 
-/// The limits of the single parts, next to the result of the run.
+/// The ceilings, next to the throughput of the run. A ceiling is the throughput of one part alone, such as
+/// the server without the pattern.
 pub(super) fn ceilings(report: &ExtendedReport) -> String {
     if report.ceilings.is_empty() {
         return String::new();

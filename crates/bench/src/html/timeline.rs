@@ -2,6 +2,9 @@
 //!
 //! Both draw [`Span`]s: stretches of time with their figures. A *pause* is a span in which no operation
 //! ended. Horizontal positions are shares of the run's `seconds`, and vertical ones pixels from the top.
+//!
+//! A *class* is one outcome of operations, such as `allowed`. A run may follow a *script* of named *phases*,
+//! such as a failure and the recovery from it; the plots then mark these.
 
 use super::{
     axis::{LatencyAxis, RateAxis, time_ticks},
@@ -77,6 +80,7 @@ fn unit(report: &ExtendedReport) -> String {
     shortened(&report.work().unit, 40)
 }
 
+/// The upper plot: the throughput as stacked areas, one for each class, and in an open loop the offered rate.
 fn rates(report: &ExtendedReport, spans: &[Span], pauses: &[Span], seconds: f64) -> String {
     let offered = report
         .summary
@@ -109,6 +113,7 @@ fn rates(report: &ExtendedReport, spans: &[Span], pauses: &[Span], seconds: f64)
 
     let rest: Vec<Band> = (spans.iter().zip(&stacked))
         .map(|(span, stacked)| band(span, seconds, axis.y(span.ops_per_s), axis.y(*stacked)))
+        // Thinner bands, in pixels, would be invisible.
         .filter(|band| band.bottom - band.top > 0.05)
         .collect();
     lines += &bands("rest area", &rest);
@@ -153,6 +158,7 @@ fn rates(report: &ExtendedReport, spans: &[Span], pauses: &[Span], seconds: f64)
     format!("<ul class=\"legend\">\n{legend}</ul>\n{}", plot.render())
 }
 
+/// The lower plot: p50, p99 and the maximum of each span. `kind` names the latency, such as `service time`.
 fn latencies(report: &Report, spans: &[Span], pauses: &[Span], seconds: f64, kind: &str) -> String {
     let phases = phases(report, seconds);
     let timed: Vec<&Span> = spans.iter().filter(|span| span.is_timed()).collect();
@@ -247,6 +253,7 @@ fn label_of_pause(pauses: &[Span], seconds: f64, height: f64) -> String {
         return String::new();
     };
 
+    // The label stands left of the pause, unless that begins in the first quarter of the plot.
     let (x, anchor, dx) = if pause.from > 0.25 * seconds {
         (pause.from, "end", -6)
     } else {
@@ -296,6 +303,7 @@ fn labels_of_phases(phases: &[(&str, f64, f64)]) -> String {
     wide.map(|(name, from, to)| {
         format!(
             "<text class=\"name\" x=\"{:.2}%\" y=\"14\" text-anchor=\"middle\">{}</text>\n",
+            // The middle of the phase, in percent.
             50.0 * (from + to),
             shortened(name, 12)
         )
@@ -332,6 +340,7 @@ fn hover_strips(
     spans.iter().map(strip).collect()
 }
 
+/// The rates of a span for its hover strip. `shown` are the indices of the classes that have a colour.
 fn rates_of(span: &Span, report: &ExtendedReport, shown: &[usize]) -> String {
     let mut text = format!("\n{} {}/s", quantity(span.ops_per_s), unit(report));
     for index in shown.iter().filter(|_| shown.len() > 1 && span.ops_per_s > 0.0) {
@@ -354,6 +363,7 @@ fn latencies_of(span: &Span) -> String {
     }
 }
 
+/// Describes the plot of rates for screen readers.
 fn describe(report: &ExtendedReport, spans: &[Span], pauses: &[Span]) -> String {
     let min_rate = spans
         .iter()

@@ -1,4 +1,8 @@
 //! The report as text for a terminal: first the verdict and the most important figures, and then the details.
+//!
+//! An *invariant* is a condition that a correct run meets. A *ceiling* is the throughput of one part alone.
+//! The *harness* is the runner itself, whose overhead is shown. Rates are in the unit of the *work*, which is
+//! what the user counts; one operation may be a batch of many.
 
 use std::fmt::{self, Display, Formatter};
 

@@ -1,4 +1,9 @@
 //! The open loop: operations start when the plan requires it, or as soon as a worker is free.
+//!
+//! The plan yields the due times, in nanoseconds from the start. Two copies of that sequence are made from
+//! the same seed. The *pacer* thread goes through one, and adds a permit to a semaphore at each due time. A
+//! worker that gets a permit takes the next due time from the other copy. So a backlog is only a number of
+//! permits, and needs no memory.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -29,6 +34,7 @@ pub(super) fn spawn(
     tasks: &mut JoinSet<Box<dyn DynWorker>>,
 ) -> thread::JoinHandle<()> {
     let first = phase.next.load(Ordering::Relaxed);
+    // The warm-up begins at another index, and so gets other arrival times than the measured phase.
     let seed = phase.seed ^ first;
 
     let arrivals = Arc::new(Arrivals {
@@ -62,10 +68,13 @@ struct Arrivals {
     queue: Mutex<Queue>,
     /// One permit for each operation that is due and not yet taken.
     due: Semaphore,
-    /// No operation is due after this time, in nanoseconds.
+    /// The length of the phase in nanoseconds; `u64::MAX` if a number of operations limits it. No operation
+    /// is due from then on.
     limit: u64,
 }
 
+/// The workers' copy of the due times. `next` is the index of the next operation, and `end` one past the
+/// last.
 struct Queue {
     schedule: Schedule,
     next: u64,
@@ -73,7 +82,8 @@ struct Queue {
 }
 
 impl Arrivals {
-    /// Takes the next operation; returns its index and its due time.
+    /// Takes the next operation, and returns its index and its due time in nanoseconds from the start. `None`
+    /// once the phase has no more.
     fn take(&self) -> Option<(u64, u64)> {
         let mut queue = self.queue.lock();
         if queue.next >= queue.end {
@@ -145,7 +155,7 @@ async fn run(
     worker
 }
 
-/// Releases operations when they are due, and all workers at the end.
+/// The pacer: adds a permit whenever an operation is due, and counts those operations in `phase.due`.
 fn pace(phase: &Phase, arrivals: &Arrivals, plan: Plan, seed: u64, start: Time, first: u64, workers: usize) {
     let count = phase.end - first;
     let due_times = plan.schedule(seed).take_while(|due| *due < arrivals.limit);
@@ -157,16 +167,20 @@ fn pace(phase: &Phase, arrivals: &Arrivals, plan: Plan, seed: u64, start: Time, 
         phase.due.store(number, Ordering::Relaxed);
         arrivals.due.add_permits(1);
 
+        // At a very high rate, the pacer itself may still be releasing operations when the time is up. It
+        // checks for that at every 1,024th one.
         let behind =
             number % 1_024 == 0 && phase.clock.now().since(start).as_nanos() >= u128::from(arrivals.limit);
         if behind {
-            // The backlog exceeds what can be counted, so compute the total from the plan.
+            // The remaining operations will never start, so their number is computed from the rate instead of
+            // counted.
             let planned = plan.rate * Duration::from_nanos(arrivals.limit).as_secs_f64();
             phase.due.store(number.max(planned as u64), Ordering::Relaxed);
             break;
         }
     }
 
+    // One more permit for each worker, so that all wake up and see that the phase is over.
     arrivals.due.add_permits(workers);
 }
 

@@ -27,6 +27,7 @@ pub(super) struct Display {
     unit: Unit,
     clock: PreciseClock,
     start: Time,
+    /// When the progress was last shown.
     shown: Time,
     /// The height of the block on the terminal in lines.
     height: usize,
@@ -117,6 +118,7 @@ impl Display {
             .map(|class| class.as_ref().map_or(0, |class| class.count))
             .collect();
         let done = self.unit.count(counts.iter().copied());
+        // Converts operations to the unit of the workload, which may be a batch for each operation.
         let per_operation = done as f64 / counts.iter().sum::<u64>().max(1) as f64;
 
         let recent = sampler.take_recent();

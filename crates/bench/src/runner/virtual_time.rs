@@ -18,6 +18,8 @@ pub(super) fn spawn(
 ) {
     let phase = Arc::clone(phase);
     tasks.spawn(async move {
+        // `clock` is the simulated clock that the workload reads. `phase.clock` is the real one, which times
+        // the operations.
         let origin = clock.now();
         let mut buffer = Buffer::new(phase.clock.now());
         for due in plan.schedule(phase.seed) {
@@ -29,11 +31,13 @@ pub(super) fn spawn(
 
             clock.set(origin + due);
             let id = usize::try_from(index).unwrap_or(usize::MAX) % workers.len();
+            // `None`: a simulated due time gives no response time.
             let (record, now) = workers[id].step(&phase, id, index, None).await;
             buffer.push(&phase, id, record, now);
         }
 
         buffer.flush(&phase, 0, phase.clock.now());
+        // A task returns one worker, so the others are dropped here.
         workers.swap_remove(0)
     });
 }

@@ -1,4 +1,7 @@
 //! Type-erased workloads and workers, so that the runner around an operation is compiled only once.
+//!
+//! An operation has three steps: its input is created, it runs and is timed, and it is *settled*: the
+//! workload checks the result and names its class of outcome. A `Phase` is the warm-up or the measurement.
 
 use std::{
     hash::{Hash, Hasher},
@@ -33,7 +36,7 @@ pub(super) trait DynWorkload: Send + Sync {
 
 /// A worker of any workload.
 pub(super) trait DynWorker: Send {
-    /// Runs operations until the phase has no more; returns the worker.
+    /// Runs one operation after the other, as worker `id`, until the phase has no more. Returns the worker.
     fn run_closed(
         self: Box<Self>,
         phase: Arc<Phase>,
@@ -41,7 +44,8 @@ pub(super) trait DynWorker: Send {
         start: Time,
     ) -> BoxFuture<'static, Box<dyn DynWorker>>;
 
-    /// Runs the operation `index` and returns its end. `due` is its due time in an open loop.
+    /// Runs the operation `index`, and returns its record and the time at which it ended. `due` is its
+    /// planned start, if the run has a plan in real time (an open loop).
     fn step<'a>(
         &'a mut self,
         phase: &'a Phase,
@@ -141,7 +145,7 @@ impl<W: Workload> Worker<W> {
     /// Settles an operation; returns its class.
     fn settle(&mut self, phase: &Phase, id: usize, index: u64, input: W::Input, output: W::Output) -> u8 {
         if let Some(digest) = &phase.digest {
-            // The digest does not depend on the order of operations.
+            // The digest of all inputs is a sum of hashes, so it does not depend on the order of operations.
             let mut hasher = Xxh3::new();
             index.hash(&mut hasher);
             input.hash(&mut hasher);

@@ -9,6 +9,7 @@ pub(super) fn two_sided_p(t: f64, freedom: f64) -> f64 {
 
 /// The `t` whose [`two_sided_p`] is `alpha`.
 pub(super) fn critical_value(alpha: f64, freedom: f64) -> f64 {
+    // The probability falls as `t` grows. First find an upper bound by doubling.
     let mut high = 1.0;
     while two_sided_p(high, freedom) > alpha && high < f64::MAX / 4.0 {
         high *= 2.0;
@@ -52,6 +53,8 @@ fn fraction(a: f64, b: f64, x: f64) -> f64 {
     const TINY: f64 = 1e-300;
 
     let mut value = 1.0;
+    // In Lentz's method, `c` is the ratio of successive numerators, and `d` the inverse ratio of successive
+    // denominators. `TINY` replaces a zero that would be divided by.
     let mut c = 1.0;
 
     let mut d = 0.0;

@@ -1,4 +1,11 @@
 //! Reads the records that `scripts/backends` keeps about the servers it started.
+//!
+//! The record of a backend is the file `run/NAME.json` in the directory of that script. These members are
+//! read:
+//!
+//! ```text
+//! {"ready": true, "servers": {"SERVER": {"pid": 4711, "identity": "BOOT_ID/START_TIME"}}}
+//! ```
 
 use std::{fs, net::TcpStream, path::Path, time::Duration};
 
@@ -57,7 +64,9 @@ fn identity(pid: u64) -> Option<String> {
     let start = fs::read_to_string(format!("/proc/{pid}/stat"))
         .ok()
         .and_then(|stat| {
-            // The second field, the name, may hold spaces and parentheses.
+            // The second field, the name, may hold spaces and parentheses. After it come the state (field 3)
+            // and, 19 fields later, the start time (field 22). The states `Z` and `X` mean that the process
+            // is dead.
             let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
             let state = fields.next()?;
             fields

@@ -19,14 +19,15 @@ use rustix::net::sockopt::set_socket_linger;
 use super::{CONNECT_DEADLINE, Direction, Flow, Inner};
 use crate::wait::now;
 
-/// The maximum data in flight in one direction: 64 chunks of 16 KiB.
+/// The number of chunks in the queue of one direction. Together they hold at most 1 MiB.
 const QUEUE: usize = 64;
+/// The maximum size of a chunk, in bytes.
 const CHUNK: usize = 16 * 1_024;
 /// How long a writer blocks on a full socket before it checks whether the connection was cut.
 const WRITE_SLICE: Duration = Duration::from_millis(50);
 
-/// Both sockets close when the last thread drops its reference; after [`cut`](Self::cut), they close with a
-/// reset.
+/// A connection of a client, and the one that the proxy has opened to the server for it. Both sockets close
+/// when the last thread drops its reference; after [`cut`](Self::cut), they close with a reset.
 #[derive(Debug)]
 pub(super) struct ProxiedConnection {
     client: TcpStream,
@@ -36,7 +37,7 @@ pub(super) struct ProxiedConnection {
     broken: [AtomicBool; 2],
 }
 
-/// Bytes as they were read; no bytes mark the end of the stream.
+/// The bytes of one read, and its time. An empty chunk marks the end of the stream.
 struct Chunk {
     at: Instant,
     bytes: Vec<u8>,
@@ -91,6 +92,7 @@ impl ProxiedConnection {
         self.cut.load(Ordering::SeqCst)
     }
 
+    /// Starts the two threads of one direction.
     fn pump(self: &Arc<Self>, shared: &Arc<Inner>, direction: Direction) -> io::Result<()> {
         let (sender, receiver) = sync_channel(QUEUE);
         let link = Arc::clone(self);
@@ -115,6 +117,7 @@ impl ProxiedConnection {
         }
     }
 
+    /// The reading thread: queues chunks until the stream ends or the connection is cut.
     fn read(&self, direction: Direction, shared: &Inner, queue: &SyncSender<Chunk>) {
         let (Some(mut from), _) = self.ends(direction) else {
             return;
@@ -125,6 +128,7 @@ impl ProxiedConnection {
             let n = match from.read(&mut buffer) {
                 Ok(n) => n,
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                // `change` also wakes the writers that wait out a delay, so that they see the cut.
                 Err(_) => return shared.change(|_| self.cut()),
             };
 
@@ -142,6 +146,8 @@ impl ProxiedConnection {
         }
     }
 
+    /// The writing thread: delays, drops or forwards each chunk. After the first dropped chunk, it drops all
+    /// later ones.
     fn write(&self, direction: Direction, shared: &Inner, queue: &Receiver<Chunk>) {
         let (_, to) = self.ends(direction);
         let broken = &self.broken[direction as usize];

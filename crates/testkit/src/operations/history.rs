@@ -1,4 +1,8 @@
 //! Generates histories from seeds.
+//!
+//! A *history* is the plan of one test run. Its operations submit items, start, stop and kill processes of
+//! the service, wait, and begin and end faults of the server. The service passes each item to a handler. An
+//! item's *script* says what each of these calls does: some failures, and then a success.
 
 use std::{ops::Range, time::Duration};
 
@@ -90,6 +94,7 @@ pub struct History {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Operation {
+    /// Submits the items with these ids.
     Append(Range<usize>),
     Start,
     /// Stops the process at this index among those that run.
@@ -100,6 +105,7 @@ pub(super) enum Operation {
     Heal(Fault),
 }
 
+/// One call of the handler: how it spends its time, and what it then returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Call {
     pub(super) work: Work,
@@ -110,6 +116,7 @@ pub(super) struct Call {
 pub(super) enum Work {
     None,
     Sleep(Duration),
+    /// Takes this long without yielding to the runtime.
     Compute(Duration),
     Hang,
 }
@@ -165,6 +172,7 @@ impl History {
 
         let has_faults = seed.is_multiple_of(3) || profile.time == Time::Real;
         let faults = if has_faults { &profile.faults[..] } else { &[] };
+        // Each fault happens once, after a random step.
         let mut faults: Vec<_> = faults
             .iter()
             .map(|fault| (generator.random.below(OPERATIONS), *fault))
@@ -188,6 +196,7 @@ impl History {
     /// Random numbers for the settings of the service, which depend only on the seed.
     #[must_use]
     pub fn random(&self) -> SplitMix64 {
+        // The inverted seed gives other numbers than those that generated the history.
         SplitMix64(!self.seed)
     }
 
@@ -218,10 +227,12 @@ struct Generator<'a> {
     profile: &'a Profile,
     history: History,
     has_kills: bool,
+    /// The number of processes that run after the operations so far.
     running: usize,
 }
 
 impl Generator<'_> {
+    /// Adds a random operation. The ranges are percentages.
     fn operation(&mut self) {
         match self.random.below(100) {
             0..30 => self.append(),
@@ -238,7 +249,8 @@ impl Generator<'_> {
         }
     }
 
-    /// Processes neither start nor stop cleanly without their server, so they only work and crash meanwhile.
+    /// Adds a fault, one to four operations during it, and its end. Processes neither start nor stop cleanly
+    /// without their server, so they only work and crash meanwhile.
     fn outage(&mut self, fault: Fault) {
         if self.running == 0 {
             self.start();
@@ -253,7 +265,7 @@ impl Generator<'_> {
                 0..3 if self.running > 0 => self.append(),
                 3 if self.has_kills => self.end(Operation::Kill),
                 _ => {
-                    // Some outages are longer than a lease.
+                    // Some outages outlast a lease, the time for which a silent process keeps its work.
                     let time = self.duration(self.profile.time.unit() * 12);
                     self.push(Operation::Wait(time));
                 }
@@ -270,6 +282,7 @@ impl Generator<'_> {
         }
     }
 
+    /// Ends a random process, if one runs. `operation` is `Operation::Stop` or `Operation::Kill`.
     fn end(&mut self, operation: fn(usize) -> Operation) {
         if self.running > 0 {
             let index = self.random.below(self.running as u64) as usize;
@@ -308,6 +321,7 @@ impl Generator<'_> {
         let first = self.history.items.len();
         let ids = first..first + scripts.len();
         for id in ids.clone() {
+            // The extra value stands for an item without a key.
             let key = Some(self.random.below(KEYS + 1)).filter(|key| *key < KEYS);
             self.history.items.push(Item { id, key });
         }
@@ -316,6 +330,7 @@ impl Generator<'_> {
         self.push(Operation::Append(ids));
     }
 
+    /// The calls of one item: up to five that fail, and then one that succeeds.
     fn script(&mut self) -> Vec<Call> {
         let failures = if self.profile.failures {
             self.random.of(&[0, 0, 0, 0, 0, 0, 1, 1, 2, 5])

@@ -1,8 +1,12 @@
 //! Checks the events of a history against the guarantees of a service.
 //!
+//! A *history* is one test run, in which items are submitted and the service calls a handler for each, again
+//! after a failure. The model replays the recorded events in order, and counts the calls of each item. An
+//! item that the service gives up is a *dead letter*. All times count from the start of the history.
+//!
 //! A crash may lose what a process has not stored yet, so each one lets the counts of the items before it be
 //! off by one. A fault of the server does so at its beginning and at its end. Without either, every count is
-//! exact.
+//! exact. The permitted deviation of an item is its *slack*.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -91,9 +95,12 @@ fn accepted(events: &[(Duration, Event)]) -> impl Iterator<Item = usize> {
 struct Model<'a> {
     guarantees: &'a Guarantees,
     time: Time,
-    /// With faults, a process may lose its lease and go on beside its successor.
+    /// Whether the history has any fault of the server. A process may then lose its lease, the right to its
+    /// work, and go on beside its successor.
     has_faults: bool,
+    /// Whether a process has crashed so far.
     has_crashed: bool,
+    /// The ids of the items whose submission was confirmed at any time of the history.
     accepted: BTreeSet<usize>,
     items: BTreeMap<usize, ItemState>,
 }
@@ -103,16 +110,20 @@ struct ItemState {
     key: Option<u64>,
     /// Calls that have used an attempt, including those in progress.
     attempts: u32,
-    /// The number that the last call stated, or else its count.
+    /// The attempt number that the service passed to the last call, or `attempts` if it passed none. 0 before
+    /// the first call.
     last_attempt: u32,
+    /// Calls that failed or were dropped.
     failures: u32,
-    /// By how much counts may be off.
+    /// By how much the service's counts may differ from ours. It starts at 1 in a history with faults, and
+    /// otherwise at 0.
     slack: u32,
     /// Whether a process crashed before the submission. Its successor may suspect that it had fetched the
     /// item, and skip one number.
     is_suspect: bool,
     /// The processes with a call in progress.
     callers: Vec<usize>,
+    /// The pause that the next call has to respect.
     retry: Option<Retry>,
     is_done: bool,
     is_refused: bool,
@@ -163,6 +174,8 @@ impl Model<'_> {
         Ok(())
     }
 
+    /// Checks that a call of item `id` may begin: no call of it is in progress and, if the service keeps
+    /// order, none of its key either, and all earlier items of its key are finished.
     fn check_order(&self, id: usize) -> Result<(), String> {
         let key = self
             .items
@@ -187,6 +200,7 @@ impl Model<'_> {
         Ok(())
     }
 
+    /// Counts the start of a call, and checks its attempt number and its time.
     fn call(&mut self, at: Duration, id: usize, process: usize, attempt: Option<u32>) -> Result<(), String> {
         let Self {
             guarantees,
@@ -203,6 +217,7 @@ impl Model<'_> {
             return Err("handled twice: there was no crash".to_owned());
         }
 
+        // A service that does not store its counts may start again from 1 after a crash.
         let is_counted = guarantees.is_durable || item.slack == 0;
         if is_counted && !item.agrees_with(item.last_attempt) {
             return Err(format!("wrong attempt: this is call {}", item.attempts));
@@ -225,6 +240,7 @@ impl Model<'_> {
         }
     }
 
+    /// Records how a call ended, and when the next one is due. `outcome` is `None` if the call was dropped.
     fn end_call(
         &mut self,
         at: Duration,
@@ -241,6 +257,8 @@ impl Model<'_> {
             Some(Outcome::Refused) => item.is_refused = true,
             Some(Outcome::Failed) => {
                 item.failures += 1;
+                // The fewest failures that the service may know of, which gives the shortest pause that is
+                // correct.
                 let counted = item.failures.saturating_sub(item.slack).min(item.last_attempt);
                 item.retry = Some(Retry {
                     failed_at: at,
@@ -254,7 +272,8 @@ impl Model<'_> {
                     due: at + pause,
                 });
             }
-            // The pause began when the time was over, which may be before the call was dropped.
+            // A dropped call has timed out. Its pause began at the timeout, which may be earlier than the
+            // drop, so no due time is checked.
             None => item.failures += 1,
         }
 
@@ -284,6 +303,8 @@ impl Model<'_> {
         Ok(())
     }
 
+    /// Applies the crash of a process: its calls end, every item gets more slack, and pauses that may not
+    /// have been stored are forgotten.
     fn crash(&mut self, at: Duration, process: usize) {
         self.has_crashed = true;
         // In real time, nothing bounds how long a write takes.
@@ -311,11 +332,14 @@ impl ItemState {
         (self.attempts.saturating_sub(self.slack)..=max).contains(&stated)
     }
 
-    /// Whether the service may have given it up. A handler has to have seen it, unless a second crash may
-    /// have come between the write of its last attempt and the call. On the paused clock, no time passes
-    /// between the two.
+    /// Whether the service may have given up the item: it was refused, or its attempts may be used up. Each
+    /// crash may have used one attempt without a call.
+    ///
+    /// The handler must have been called at least once. The exception is real time with two or more crashes,
+    /// which may each have come between storing an attempt and making the call. On the paused clock, no time
+    /// passes between those two.
     fn may_be_dead(&self, guarantees: &Guarantees, time: Time) -> bool {
-        // A suspicion alone ends no item.
+        // A crash before the submission counts only if there is other slack as well.
         let crashes = self.slack + u32::from(self.is_suspect && self.slack > 0);
         let may_be_seen = self.last_attempt > 0 || time == Time::Real && crashes >= 2;
         let is_exhausted = |max| may_be_seen && self.attempts + crashes >= max;

@@ -1,4 +1,8 @@
 //! The handler and the network of one simulated process.
+//!
+//! A *history* is the plan of one test run: it says what each call of the handler does, and when the server
+//! has a fault. The *trace* records the events of the run, and knows the current fault and which processes
+//! have ended.
 
 use std::{
     future::pending,
@@ -90,6 +94,7 @@ impl Process {
 
         let response = request.await;
         match self.travel().await {
+            // The request was executed, and any fault loses its reply.
             Some(_) => Err(RequestError::Timeout),
             None => Ok(response),
         }
@@ -102,6 +107,7 @@ impl Process {
         }
     }
 
+    /// Records the start of a call, and returns what it has to do; `None` if the process has ended.
     fn begin(&self, id: usize, attempt: Option<u32>) -> Option<Call> {
         let mut state = self.trace.lock();
         if state.ended.contains(&self.number) {

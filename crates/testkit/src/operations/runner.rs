@@ -1,4 +1,9 @@
 //! Applies the operations of a history to a service.
+//!
+//! A *history* is the plan of one test run: it submits items, starts, stops and kills processes, and injects
+//! faults. The runner records each event in the *trace*. After the last operation, it waits until the service
+//! is idle, stops the remaining processes, and lets the model check the trace. A *dead letter* is an item
+//! that the service has given up.
 
 use std::time::Duration;
 
@@ -18,6 +23,7 @@ pub(super) struct Runner<'a, S: Service> {
     trace: &'a Trace,
     /// The processes that run, with their numbers.
     running: Vec<(usize, S::Instance)>,
+    /// How many processes were started so far, which is the number of the next one.
     started: usize,
 }
 

@@ -1,4 +1,7 @@
 //! Records what happens during a history.
+//!
+//! A *history* is one test run, in which items are submitted to a service whose processes are started,
+//! stopped and killed. `id` is the number of an item, and `process` that of a process, both from 0.
 
 use std::{
     collections::HashSet,
@@ -52,6 +55,7 @@ pub(super) enum Event {
     },
     Injected(Fault),
     Healed(Fault),
+    /// A call of the handler began. `attempt` is the number that the service stated for it, from 1.
     Called {
         id: usize,
         process: usize,
@@ -63,7 +67,7 @@ pub(super) enum Event {
         process: usize,
         outcome: Option<Outcome>,
     },
-    /// A letter was found, some time after it was written.
+    /// A dead letter was found, some time after it was written.
     Found(DeadLetter),
 }
 
@@ -74,9 +78,11 @@ pub(super) struct Trace(Arc<Mutex<State>>);
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) time: Time,
+    /// Each event, with its time since `origin`.
     pub(super) events: Vec<(Duration, Event)>,
     /// Processes that were stopped or killed.
     pub(super) ended: HashSet<usize>,
+    /// The current fault of the server.
     pub(super) fault: Option<Fault>,
     pub(super) random: SplitMix64,
     /// The calls that each item has left, last one first.

@@ -43,6 +43,8 @@ impl Isolation {
             return None;
         }
 
+        // Within `options`, a space is escaped by a backslash. Decoded, the result is
+        // `-c default_transaction_isolation=repeatable\ read`.
         let level = self.name().replace('_', "%5C%20");
         let separator = if url.contains('?') { '&' } else { '?' };
         Some(format!(

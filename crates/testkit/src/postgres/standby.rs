@@ -120,12 +120,15 @@ impl PostgresStandby {
         self.wait_until("NOT pg_is_in_recovery()")
     }
 
+    /// Sets the primary from which the standby streams; an empty `conninfo` means none.
     fn follow(&self, conninfo: &str) -> io::Result<()> {
         self.sql(&format!("ALTER SYSTEM SET primary_conninfo = '{conninfo}'"))?;
         self.sql("SELECT pg_reload_conf()").map(drop)
     }
 
     fn wait_until(&self, condition: &str) -> io::Result<()> {
+        // `poll` repeats after an outer `Err`. A failed statement is an inner one, which ends the wait at
+        // once.
         poll(DEADLINE, || match self.sql(&format!("SELECT {condition}")) {
             Ok(answer) if answer == "t" => Ok(Ok(())),
             Ok(_) => Err(io::Error::other(format!(

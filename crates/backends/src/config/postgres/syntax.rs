@@ -67,7 +67,8 @@ pub(super) fn parse_url(text: &str) -> Result<Pairs, String> {
 
     let mut options = Pairs::new();
     for option in query.split('&').filter(|option| !option.is_empty()) {
-        // With a question mark in a password, the options begin within it.
+        // An unescaped `?` or `&` in a password makes the rest of it look like an option. The name of such an
+        // option must not appear in an error.
         let may_be_secret = query.contains('@') || follows_password(&options);
         let (name, value) = option
             .split_once('=')
@@ -81,7 +82,7 @@ pub(super) fn parse_url(text: &str) -> Result<Pairs, String> {
     Ok(pairs)
 }
 
-/// Splits a URL at the `@` after user and password.
+/// Splits what follows `postgres://` into `user:password`, which may be empty, and the text after the `@`.
 fn split_login(text: &str) -> (&str, &str) {
     let (before_query, query) = text.split_once('?').unwrap_or((text, ""));
     let mut end = before_query.rfind('@');
@@ -145,6 +146,7 @@ fn split_value(text: &str) -> Result<(String, &str), String> {
     Ok((value, characters.as_str()))
 }
 
+/// Looks up a keyword. If it is unknown, the error quotes `name`, unless that may be a part of a password.
 fn keyword(name: &str, may_be_secret: bool) -> Result<&'static str, String> {
     keywords::find(name).ok_or_else(|| {
         let known = "the options are those of libpq, timeout, schema, max_connections and server_name";
@@ -156,6 +158,7 @@ fn keyword(name: &str, may_be_secret: bool) -> Result<&'static str, String> {
     })
 }
 
+/// Whether the last pair is a password, so that the next word may be an unquoted part of it.
 fn follows_password(pairs: &Pairs) -> bool {
     pairs
         .last()

@@ -50,6 +50,7 @@ impl<'a> Certificate<'a> {
             fields.next()?;
         }
 
+        // The signed part repeats the algorithm of the signature, and the two have to agree.
         if fields.expect(SEQUENCE)?.content != signature_algorithm {
             return None;
         }
@@ -128,7 +129,7 @@ impl<'a> Elements<'a> {
         self.next().filter(|element| element.tag == tag)
     }
 
-    /// A bit string of whole bytes.
+    /// Reads a bit string of whole bytes. Its first byte counts the unused bits at the end, and has to be 0.
     fn bits(&mut self) -> Option<&'a [u8]> {
         self.expect(BIT_STRING)?.content.strip_prefix(&[0])
     }

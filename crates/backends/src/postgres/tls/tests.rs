@@ -36,6 +36,7 @@ fn expired(mut params: CertificateParams) -> CertificateParams {
     params
 }
 
+/// Encodes a DER element: the tag, the length in its shortest form, and the content.
 fn der_element(tag: u8, content: &[u8]) -> Vec<u8> {
     let length = u16::try_from(content.len()).unwrap().to_be_bytes();
     let header = match content.len() {
@@ -51,8 +52,10 @@ fn der_element(tag: u8, content: &[u8]) -> Vec<u8> {
 fn version_1(der: &[u8], issuer: &KeyPair) -> Vec<u8> {
     let certificate = Certificate::parse(der).unwrap();
     let fields = Elements(Elements(certificate.signed).next().unwrap().content);
+    // Skips the version, and keeps the six fields from the serial number to the public key.
     let fields: Vec<&[u8]> = fields.skip(1).take(6).map(|field| field.whole).collect();
 
+    // 0x30 is the tag of a sequence, and 0x03 that of a bit string, whose first byte counts its unused bits.
     let signed = der_element(0x30, &fields.concat());
     let algorithm = der_element(0x30, certificate.signature_algorithm);
     let signature = der_element(0x03, &[vec![0], issuer.sign(&signed).unwrap()].concat());
@@ -100,6 +103,7 @@ async fn each_mode_accepts_the_certificates_that_libpq_does() {
     let impostor = Issuer::new(authority("root"), &other_key);
     let signed = |params: CertificateParams, issuer| params.signed_by(&key, issuer).unwrap().der().to_vec();
 
+    // Self-signed certificates that are themselves in the file of trusted ones.
     let pinned = [
         authority("db.example"),
         authority("other"),

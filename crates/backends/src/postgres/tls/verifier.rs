@@ -32,7 +32,9 @@ pub(super) struct Verifier {
     webpki: Option<Arc<dyn ServerCertVerifier>>,
     /// The content of `sslrootcert`.
     trusted: Vec<CertificateDer<'static>>,
+    /// The same certificates, as authorities.
     trusted_roots: RootCertStore,
+    /// Whether the rules of libpq require the name of the host in the certificate: with `verify-full`.
     checks_name: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -58,6 +60,8 @@ impl Verifier {
         })
     }
 
+    /// Checks by the rules of libpq that the certificate is valid now, and is in `sslrootcert` or signed by
+    /// an authority there. `der` and `certificate` are the same certificate, raw and parsed.
     fn verify_issuer(
         &self,
         der: &CertificateDer<'_>,
@@ -99,6 +103,8 @@ impl Verifier {
         verify_validity(certificate, now)
     }
 
+    /// Checks that the certificate is for `name`: by its alternative names, or by its common name if it has
+    /// none.
     fn verify_name(
         &self,
         der: &CertificateDer<'_>,
@@ -156,6 +162,7 @@ impl ServerCertVerifier for Verifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
+        // rustls cannot take the key from a certificate of version 1, so such a signature is checked here.
         let Some(certificate) = Certificate::parse(cert).filter(|certificate| certificate.is_version_1)
         else {
             return crypto::verify_tls12_signature(message, cert, dss, &self.algorithms);

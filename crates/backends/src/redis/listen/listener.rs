@@ -1,10 +1,11 @@
 //! The background task of [`Channels`](super::Channels): keeps the subscriptions alive, and passes their
 //! messages to the sink.
 //!
-//! A subscription goes through the stages `Unassigned`, `Requested`, `Confirmed` and `Live`. It starts again
-//! when its connection breaks or its slot moves to another node. A waiter is a caller of `subscribe` that
-//! waits until its channels are live. The fence is a dummy request whose reply proves that the server has
-//! processed all earlier ones.
+//! A subscription goes through the stages `Unassigned` (it has no connection), `Requested` (the server has
+//! not replied), `Confirmed` (the server has not replied to all that were sent with it) and `Live`. It starts
+//! again when its connection breaks or its slot moves to another node. A waiter is a caller of `subscribe`
+//! that waits until its channels are live. The fence is a dummy request whose reply proves that the server
+//! has processed all earlier ones.
 //!
 //! `index` is always a position in `connections`, which changes when one is closed; `id` names a connection
 //! for good.
@@ -44,7 +45,8 @@ use crate::Backoff;
 
 /// How many redirects in a row a channel follows.
 const MAX_REDIRECTS: usize = 5;
-/// A cluster elects a new master by itself, so the pauses can be short.
+/// The pauses before unserved channels are retried on a cluster. It elects a new master by itself, so they
+/// can be short.
 const CLUSTER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(200));
 /// The task wakes up after this time at the latest.
 const MAX_SLEEP: Duration = Duration::from_secs(60);
@@ -58,13 +60,15 @@ pub(super) struct Listener {
     connections: Vec<NodeConnection>,
     /// The id of the newest connection.
     last_id: u64,
-    /// The next connection to read from.
+    /// The index of the connection that is polled first in the next round. It may be past the end.
     next_to_read: usize,
     /// A reusable buffer for messages.
     frames: Vec<Frame>,
+    /// The running attempts to connect. Each returns the id of its entry in `connections`.
     opening: JoinSet<(u64, Result<BufferedSocket, Failure>)>,
-    /// Channels without a connection, and the time of the next attempt.
+    /// Channels without a connection.
     unserved: Vec<Channel>,
+    /// When the channels in `unserved` are assigned again.
     retry_at: Option<Instant>,
     backoff: Backoff,
 }
@@ -94,6 +98,8 @@ impl Listener {
         }
     }
 
+    /// Runs until the task is aborted. Each round applies the queued commands, sends the requests that are
+    /// due, and then waits for one event.
     pub(super) async fn run(mut self, commands: CommandReceiver) {
         loop {
             for command in commands.take() {
@@ -115,7 +121,7 @@ impl Listener {
                     }
                 }
                 () = commands.filled() => {}
-                // Checked only if there was nothing to read, because this task may have been late itself.
+                // Timeouts come last. If this task was late itself, the replies may be waiting to be read.
                 () = sleep_until(wake) => self.expire(Instant::now()),
             }
         }
@@ -141,7 +147,8 @@ impl Listener {
         let subscription = self.subscriptions.add(channel.clone(), number);
         match (subscription.stage, waiter) {
             (Stage::Live(id), Some(waiter)) => {
-                // Already live: the caller only waits until messages from before its call have passed.
+                // The channel is live already. The caller only waits for a fence, so that messages from
+                // before its call reach the sink first.
                 match self.connections.iter_mut().find(|connection| connection.id == id) {
                     Some(connection) => connection.fence_waiters.push(Arc::clone(waiter)),
                     None => waiter.channel_live(),
@@ -263,6 +270,7 @@ impl Listener {
 
     /// Closes connections to silent servers, and ends attempts to connect that have become pointless.
     fn expire(&mut self, now: Instant) {
+        // Backwards, because closing a connection moves the last one into its place.
         for index in (0..self.connections.len()).rev() {
             let connection = &mut self.connections[index];
             if connection.socket.is_some() {
@@ -278,8 +286,9 @@ impl Listener {
         }
     }
 
-    /// Fails if another master is known to serve the slots of a connection, and refreshes the slot map.
-    /// Without a cluster, or if only some slots have no master, the connection is kept.
+    /// Decides whether to give up a connection that is slow to connect, or whose node reports that the
+    /// cluster is down. An error means that the caller has to close it. Otherwise this schedules the next
+    /// check and a refresh of the slot map.
     fn check_owner(&mut self, index: usize) -> Result<(), Failure> {
         let connection = &mut self.connections[index];
         connection.next_check = Instant::now() + OWNER_CHECK_INTERVAL;
@@ -293,7 +302,8 @@ impl Listener {
         }
 
         if connection.socket.is_some() && connection.is_new && self.router.is_home(&connection.address) {
-            // Messages that are published on other nodes do not arrive at this one.
+            // The home node is the one from which channels that are not sharded are read. This one reports a
+            // broken cluster before its first subscription, so messages from other nodes may not reach it.
             return Err(Failure::down("the node disagrees with its cluster"));
         }
 
@@ -301,7 +311,7 @@ impl Listener {
         Ok(())
     }
 
-    /// Processes the data of a connection.
+    /// Parses what a connection has read, and handles each complete message or reply in order.
     fn handle_frames(&mut self, index: usize) -> Result<(), Failure> {
         let connection = &mut self.connections[index];
         let id = connection.id;
@@ -374,6 +384,7 @@ impl Listener {
                     self.check_owner(index)?;
                 }
             }
+            // After the fence, an ordinary reply is the refusal of the next subscription.
             PendingReplies::Change { is_fenced: false, .. } => self.handle_confirmation(index, Some(reply)),
             // Before the fence, it is the refusal of an unsubscription, which does no harm.
             PendingReplies::Change { .. } | PendingReplies::Nothing => {}
@@ -381,7 +392,8 @@ impl Listener {
         Ok(())
     }
 
-    /// Handles the confirmation or refusal of the next requested subscription.
+    /// Handles the server's answer to the next requested subscription. `refused` is its error reply, or
+    /// `None` for a confirmation.
     fn handle_confirmation(&mut self, index: usize, refused: Option<&[u8]>) {
         let connection = &mut self.connections[index];
         let PendingReplies::Change {
@@ -412,6 +424,8 @@ impl Listener {
         self.activate_if_complete(index);
     }
 
+    /// Handles the reply to the fence: releases the callers that wait for it. Later replies belong to the
+    /// subscriptions.
     fn handle_fence(&mut self, index: usize) {
         if let PendingReplies::Change {
             is_fenced,
@@ -500,7 +514,7 @@ impl Listener {
             return;
         }
 
-        // The server may no longer be a master. Check that first.
+        // The server may no longer be a master. A health check that is due is sent before any subscription.
         self.connections[index].next_check = Instant::now();
         self.router.refresh_slot_map();
         self.report_lost(&channels, None);
@@ -512,7 +526,8 @@ impl Listener {
         }
     }
 
-    /// Handles the end of a connection.
+    /// Removes a connection, fails the callers that wait on it, and schedules its channels for another
+    /// attempt.
     fn close_connection(&mut self, index: usize, failure: &Failure) {
         let mut connection = self.connections.swap_remove(index);
         let error = || failure.clone().into_error(self.backend, OP).mark_idempotent();

@@ -35,12 +35,13 @@ pub(super) struct NodeConnection {
     pub(super) socket: Option<BufferedSocket>,
     /// When the connection was established.
     pub(super) connected_at: Instant,
-    /// Whether there was no subscription on it yet.
+    /// Whether no change of subscriptions has been sent on it yet.
     pub(super) is_new: bool,
     /// Channels to subscribe to, and to unsubscribe from.
     pub(super) to_subscribe: Vec<Channel>,
     pub(super) to_unsubscribe: Vec<Channel>,
-    /// Callers that wait for channels which are subscribed already, until earlier messages have passed.
+    /// Callers that subscribed to a channel which was live already. They wait for the next fence, so that
+    /// earlier messages reach the sink first.
     pub(super) fence_waiters: Vec<Arc<ActivationWaiter>>,
     pub(super) pending: PendingReplies,
     pub(super) health_check: HealthCheck,
@@ -59,11 +60,12 @@ pub(super) enum PendingReplies {
     HealthCheck(usize),
     /// A change of subscriptions.
     Change {
-        /// Whether replies to the unsubscriptions are outstanding. A node may refuse some of them without
-        /// saying which, so they are only awaited as a whole.
+        /// Whether the reply to the fence is outstanding. The fence follows the unsubscriptions. A node may
+        /// refuse some of those without saying which, so their replies are not counted.
         is_fenced: bool,
         /// Requested channels, with one reply each, in this order.
         requested: Vec<Channel>,
+        /// How many of `requested` the server has confirmed or refused so far.
         reply_count: usize,
         /// Callers that wait for the fence.
         fence_waiters: Vec<Arc<ActivationWaiter>>,
@@ -107,7 +109,7 @@ impl NodeConnection {
         self.socket = Some(socket);
         self.connected_at = now;
 
-        // A node of a cluster is checked first.
+        // A node of a cluster gets a health check before any subscription, because it may be a replica.
         self.next_check = if self.health_check.is_cluster {
             now
         } else {
@@ -136,7 +138,7 @@ impl NodeConnection {
         let login_version = settings.login_version();
         if now >= self.next_check || login_version != self.login_version {
             self.next_check = now + self.health_check.interval;
-            // The call that changed the login checks whether it was refused.
+            // A refusal of the new login is ignored here: `Redis::renew_login` reports it.
             let new_login = settings.login().filter(|_| login_version != self.login_version);
             self.login_version = login_version;
             self.send_health_check(new_login.as_ref());
@@ -155,6 +157,7 @@ impl NodeConnection {
     fn send_health_check(&mut self, new_login: Option<&(String, String)>) {
         let Some(socket) = &mut self.socket else { return };
 
+        // One reply for each command below.
         let checks = if self.health_check.is_cluster { 2 } else { 1 };
         self.pending = PendingReplies::HealthCheck(checks + usize::from(new_login.is_some()));
 
@@ -211,6 +214,7 @@ impl NodeConnection {
     /// Notes that data has arrived.
     pub(super) fn record_activity(&mut self, now: Instant) {
         self.reply_deadline = now + self.health_check.reply_timeout;
+        // Any data proves that a single server is alive. A node of a cluster is still asked for its role.
         if !self.health_check.is_cluster {
             self.next_check = now + self.health_check.interval;
         }

@@ -20,10 +20,12 @@ use super::{
 pub(super) struct ChannelRouter {
     /// The nodes in the URL.
     seeds: Vec<Address>,
-    /// The cluster, while other handles keep it.
+    /// `None` for a single server. The reference is weak, so subscriptions do not keep the cluster alive.
     cluster: Option<Weak<Cluster>>,
     /// The node for channels that are available on all nodes.
     home: Option<Address>,
+    /// Counts the choices of a home node. Modulo the number of candidates, it is the index of the last
+    /// choice.
     rotation: usize,
 }
 

@@ -38,6 +38,7 @@ pub(super) struct BufferedSocket {
     needed: usize,
     /// Data that still has to be written.
     output: BytesMut,
+    /// Whether the socket was flushed after the last write.
     is_flushed: bool,
 }
 
@@ -68,7 +69,8 @@ impl BufferedSocket {
         Ok(socket)
     }
 
-    /// Switches to version 3 of the protocol, which distinguishes messages from replies.
+    /// Sends the greeting and then `HELLO 3`, and checks the replies. `HELLO 3` switches to version 3 of the
+    /// protocol (RESP3), which distinguishes messages from replies.
     async fn greet(&mut self, settings: &Settings) -> Result<(), Failure> {
         let greeting = settings.greeting();
         let mut out = Vec::new();
@@ -145,7 +147,8 @@ impl BufferedSocket {
             }
         }
 
-        // A false length cannot reserve much memory: the buffer at most doubles.
+        // Make room for the rest of the current message. Its length comes from the server and may be wrong,
+        // so at most as much is reserved for it as has arrived already.
         let missing = self.needed.saturating_sub(self.input.len()).min(self.input.len());
         if self.input.capacity() - self.input.len() < missing.max(MIN_SPARE_BYTES) {
             self.input.reserve(missing.max(READ_BYTES));
@@ -153,7 +156,8 @@ impl BufferedSocket {
         Poll::Ready(ready!(pin!(self.read_more()).poll(context)))
     }
 
-    /// Parses all complete messages, and returns the buffer that they refer to.
+    /// Appends all complete messages to `frames`, removes their bytes from `input`, and returns those bytes.
+    /// The ranges in the frames refer to them.
     pub(super) fn take(&mut self, frames: &mut Vec<Frame>) -> Result<Bytes, Failure> {
         let mut offset = 0;
         while self.needed <= self.input.len() - offset {

@@ -45,6 +45,7 @@ pub(super) enum Stage {
 
 /// A caller that waits until its channels are active.
 pub(super) struct ActivationWaiter {
+    /// How many of its channels are not active yet.
     remaining: AtomicUsize,
     sender: Mutex<Option<oneshot::Sender<Result<()>>>>,
 }
@@ -63,6 +64,7 @@ impl Subscriptions {
         self.0[channel.kind as usize].get_mut(&channel.name)
     }
 
+    /// Returns the state of a channel, and adds the channel if it is new. A known channel keeps its number.
     pub(super) fn add(&mut self, channel: Channel, number: u64) -> &mut ChannelState {
         let new = || ChannelState {
             number,

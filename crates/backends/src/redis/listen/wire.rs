@@ -37,7 +37,9 @@ pub(crate) enum Frame {
         channel: Range<usize>,
         payload: Range<usize>,
     },
+    /// Confirms the subscription to the channel or pattern with this name.
     Subscribed(ChannelKind, Range<usize>),
+    /// The subscription with this name has ended.
     Unsubscribed(ChannelKind, Range<usize>),
     /// The reply to another command, or a refusal.
     Reply(Range<usize>),
@@ -88,7 +90,7 @@ pub(crate) fn parse(bytes: &[u8], start: usize) -> Result<(Frame, usize), ParseE
             }
         }
         change => {
-            // The current number of subscriptions.
+            // Skips the last item, which is the current number of subscriptions.
             reader.number(b':')?;
 
             match change {
@@ -115,10 +117,12 @@ struct Reader<'a> {
 impl Reader<'_> {
     /// The number in a line that begins with `kind`.
     fn number(&mut self, kind: u8) -> Result<usize, ParseError> {
+        // The digits follow the type byte. That byte is checked below, once it is known to be in the buffer.
         let mut at = self.at + 1;
         let mut number = 0;
         loop {
             let Some(&byte) = self.bytes.get(at) else {
+                // At least the CRLF is missing.
                 return Err(ParseError::Incomplete(at + 2));
             };
 

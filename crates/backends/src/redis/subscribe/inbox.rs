@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use super::super::listen::ChannelSink;
 use crate::{Error, ErrorKind};
 
-/// Maximum size of the waiting messages in bytes.
+/// Maximum total size of the payloads that wait, in bytes.
 const MAX_BYTES: usize = 64 << 20;
 
 /// An event of a subscription. Between `Linked` and `Lost`, no message is missing. Between `Lost` and
@@ -42,15 +42,18 @@ pub enum SubscriptionEvent {
 pub(super) struct Inbox {
     queue: Mutex<Queue>,
     filled: Notify,
+    /// Maximum number of waiting messages.
     capacity: usize,
 }
 
 #[derive(Debug, Default)]
 struct Queue {
-    /// `Linked` and `Lost` are not repeated without new information, so there are at most twice as many of
-    /// them as messages, plus two.
+    /// The events that the reader has not taken yet. Neither `Linked` nor `Lost` is queued twice in a row, so
+    /// there are at most twice as many of them as messages, plus two.
     events: VecDeque<SubscriptionEvent>,
+    /// Number of messages in `events`.
     messages: usize,
+    /// The total size of their payloads.
     bytes: usize,
     /// The last state that was reported to the reader.
     reported: Reported,
@@ -58,7 +61,9 @@ struct Queue {
     is_linked: bool,
     /// Whether messages are dropped until the reader has read the waiting ones.
     is_full: bool,
+    /// Whether the writer was dropped, so that no more events arrive.
     has_ended: bool,
+    /// Number of messages that were dropped so far.
     dropped: u64,
 }
 
@@ -70,7 +75,7 @@ enum Reported {
     Lost,
 }
 
-/// Fills the inbox.
+/// Fills the inbox with what the connection receives. It reports `Linked` only when every channel is linked.
 pub(super) struct InboxWriter {
     inbox: Arc<Inbox>,
     /// The channels by number, and whether each is linked.
@@ -170,6 +175,7 @@ impl Inbox {
         self.filled.notify_one();
     }
 
+    /// Queues a message, or drops it and queues `Lost` if the inbox is full.
     pub(super) fn message(&self, backend: &'static str, channel: &Arc<str>, payload: Vec<u8>) {
         let mut queue = self.queue();
         if !queue.is_linked {
@@ -200,7 +206,8 @@ impl Inbox {
         self.filled.notify_one();
     }
 
-    /// Cancel safe.
+    /// Waits for the next event. Returns `None` once the writer is gone and all events were taken. Cancel
+    /// safe.
     pub(super) async fn next(&self) -> Option<SubscriptionEvent> {
         loop {
             {
@@ -245,7 +252,8 @@ impl Queue {
         }
 
         self.reported = reported(&event);
-        // If messages were dropped, the last event is `Lost`.
+        // After an overflow, the reader has now taken everything up to the `Lost`, so messages are accepted
+        // again.
         if self.events.is_empty() && self.is_full {
             self.is_full = false;
             if self.is_linked {
@@ -257,6 +265,7 @@ impl Queue {
     }
 }
 
+/// The state that the reader knows after it has seen `event`. A message implies `Linked`.
 fn reported(event: &SubscriptionEvent) -> Reported {
     match event {
         SubscriptionEvent::Lost(_) => Reported::Lost,

@@ -5,13 +5,14 @@ use crate::{Sample, html::text::number};
 /// The maximum number of spans: more would be narrower than a pixel on most screens.
 const MAX_SPANS: f64 = 200.0;
 
-/// The figures between two points in time.
+/// The figures between two points in time. `from` and `to` are seconds since the start; `p50`, `p99` and
+/// `max` are latencies in nanoseconds, and 0 if no operation was timed.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Span {
     pub(super) from: f64,
     pub(super) to: f64,
     pub(super) ops_per_s: f64,
-    /// By class.
+    /// The number of operations in each class of outcomes.
     counts: Vec<f64>,
     pub(super) p50: u64,
     pub(super) p99: u64,
@@ -39,6 +40,8 @@ impl Span {
         self.to = next.to;
         self.ops_per_s = (operations + more) / self.seconds();
 
+        // Percentiles cannot be merged exactly. p50 becomes the mean of both, weighted by operations, in
+        // which `weight` is the share of `next`. p99 becomes the higher one.
         let weight = match (self.is_timed(), next.is_timed()) {
             (true, true) => more / (operations + more).max(f64::MIN_POSITIVE),
             (true, false) => 0.0,
@@ -59,6 +62,7 @@ impl Span {
 /// Returns the samples as spans, with neighbours merged if there are too many, and the pauses among them, the
 /// longest first. Samples that are out of order are skipped.
 pub(super) fn spans(timeline: &[Sample]) -> (Vec<Span>, Vec<Span>) {
+    // The end of the previous sample; finally the length of the run.
     let mut before = 0.0;
     let all = timeline
         .iter()
@@ -86,6 +90,7 @@ pub(super) fn spans(timeline: &[Sample]) -> (Vec<Span>, Vec<Span>) {
     (merged(&all, before / MAX_SPANS), pauses(&all))
 }
 
+/// Merges neighbours until each span but the last is at least `shortest` seconds long.
 fn merged(all: &[Span], shortest: f64) -> Vec<Span> {
     let mut spans: Vec<Span> = Vec::new();
     for next in all {
@@ -98,7 +103,8 @@ fn merged(all: &[Span], shortest: f64) -> Vec<Span> {
     spans
 }
 
-/// The longest periods without a finished operation that lasted at least ten times as long as usual.
+/// The longest periods in which no operation ended. One counts only if it lasted at least ten times the mean
+/// gap between two operations.
 fn pauses(all: &[Span]) -> Vec<Span> {
     const SHOWN: usize = 20;
 

@@ -1,4 +1,6 @@
 //! The closed loop: a worker starts its next operation when the previous one has ended.
+//!
+//! To *settle* an operation is to let the workload check its result and name its class of outcome.
 
 use std::{sync::Arc, time::Duration};
 
@@ -40,6 +42,7 @@ impl<W: Workload> ClosedLoop<W> {
         /// Longer batches would make samples coarse, and the end of the run uneven.
         const MAX_BATCH_TIME: Duration = Duration::from_millis(1);
 
+        // The number of operations in the next batch.
         let mut size = 1;
         loop {
             let claimed = self.phase.claim(size);
@@ -59,7 +62,7 @@ impl<W: Workload> ClosedLoop<W> {
                 break;
             }
 
-            // Grow the batch while operations are fast.
+            // Double the batch while it is fast, and halve it when it takes too long.
             size = if ended.since(started) > MAX_BATCH_TIME {
                 (size / 2).max(1)
             } else {
@@ -87,9 +90,11 @@ impl<W: Workload> ClosedLoop<W> {
             ..
         } = self;
 
+        // The latest reading of the clock. If every operation is timed, it is also the start of the next one.
         let mut last = started;
         for (index, input) in (first..).zip(&*inputs) {
             let timed = phase.sample_every == 1 || index % phase.sample_every == 0;
+            // The operation before this one was not timed, so the start needs a reading of its own.
             if phase.sample_every > 1 && timed {
                 last = phase.clock.now();
             }
@@ -118,6 +123,8 @@ impl<W: Workload> ClosedLoop<W> {
         }
     }
 
+    /// Settles and records the operations of the batch. Inputs that the deadline kept from running are
+    /// dropped.
     fn settle_batch(&mut self, first: u64, now: Time) {
         let Self {
             phase,
