@@ -51,7 +51,7 @@ fn command(arguments: impl Iterator<Item = String>) -> String {
         let word = if index == 0 {
             argument.rsplit('/').next().unwrap_or_default().to_owned()
         } else {
-            without_login(&argument)
+            without_password(&without_login(&argument))
         };
         words.push(quoted(&word));
     }
@@ -64,6 +64,20 @@ fn without_login(argument: &str) -> String {
     match (argument.split_once("://"), argument.rsplit_once('@')) {
         (Some((scheme, rest)), Some((_, host))) if rest.contains('@') => format!("{scheme}://{host}"),
         _ => argument.to_owned(),
+    }
+}
+
+/// Changes `host=db password=secret` to `host=db password=***`, and likewise the query of a URL. All that
+/// follows is dropped, since a quoted password may contain any separator.
+fn without_password(argument: &str) -> String {
+    const KEY: &str = "password";
+
+    let lowercase = argument.to_ascii_lowercase();
+    let mut key_ends = lowercase.match_indices(KEY).map(|(start, _)| start + KEY.len());
+
+    match key_ends.find(|&end| argument[end..].trim_start().starts_with('=')) {
+        Some(end) => format!("{}=***", &argument[..end]),
+        None => argument.to_owned(),
     }
 }
 
@@ -142,6 +156,14 @@ mod tests {
                 !text.contains("sec") && !text.contains("me") && text.contains("redis://"),
                 "{text}"
             );
+        }
+
+        for (argument, shown) in [
+            ("postgres://db?password=secret", "a 'postgres://db?password=***'"),
+            ("host=db Password = 'se cret' port=1", "a 'host=db Password=***'"),
+            ("out/passwords.json", "a out/passwords.json"),
+        ] {
+            assert_eq!(of(&["a", argument]), shown);
         }
 
         assert_eq!(of(&["a", "--url=redis://host:1/2"]), "a --url=redis://host:1/2");

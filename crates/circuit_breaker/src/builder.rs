@@ -286,7 +286,7 @@ impl Builder {
             return invalid("the duration of a window must be above zero");
         }
 
-        if window == 0 || window != u64::MAX && window > MAX_WINDOW_CALLS {
+        if matches!(self.over, WindowSize::Calls(_)) && !(1..=MAX_WINDOW_CALLS).contains(&window) {
             return invalid("a window has from 1 to 1,000,000 calls; for more use a window of time");
         }
 

@@ -195,7 +195,7 @@ impl SagaLog for Memory {
             drop(shard);
 
             // Keeps only the smallest ids, so that a page takes little memory however many sagas there are.
-            if limit > 0 && heads.len() >= 2 * limit {
+            if limit > 0 && heads.len() >= limit.saturating_mul(2) {
                 let (_, greatest, _) = heads.select_nth_unstable_by(limit - 1, |a, b| a.saga.cmp(&b.saga));
                 last = Some(greatest.saga.clone());
                 heads.truncate(limit);

@@ -93,7 +93,7 @@ impl Scan {
             }
 
             let Some((cursor, keys)) = parse_page(reply) else {
-                let text = "the answer to SCAN is not a list of keys".to_lowercase();
+                let text = "the reply to SCAN is not a list of keys";
                 return Err(Error::new(ErrorKind::Corrupt, self.backend, OP, text));
             };
 

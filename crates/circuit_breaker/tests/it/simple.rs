@@ -144,6 +144,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         (new().slow_calls(SECOND, 0), "1 to 100"),
         (new().over_calls(0), "from 1 to"),
         (new().over_calls(1_000_001), "window of time"),
+        (new().over_calls(u64::MAX), "window of time"),
         (new().over_time(Duration::ZERO), "duration of a window"),
         (new().over_calls(10).min_calls(11), "fewer calls"),
         (new().min_calls(0), "at least 1"),
