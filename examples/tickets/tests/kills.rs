@@ -34,7 +34,7 @@ const CUSTOMERS: usize = 12;
 const CONCERTS: [&str; 3] = ["abba", "blur", "cream"];
 const SEATS: usize = 5_000;
 /// For what a killed copy has left to be finished, on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 fn main() -> ExitCode {
     let kills = env::var("TICKETS_KILLS")
@@ -68,7 +68,7 @@ fn main() -> ExitCode {
     .on(Backend::Redis, shop(2))
     .on(Backend::Postgres, postgres)
     .on(Backend::Scylla, cql_and_kafka)
-    .deadline(Duration::from_secs(20) * kills as u32 + 2 * PATIENCE)
+    .deadline(Duration::from_secs(20) * kills as u32 + 2 * TIMEOUT)
     .main()
 }
 
@@ -135,7 +135,7 @@ async fn sell(at: &str, copies: usize, kills: usize) -> Result<(), Failed> {
     for kill in 0..kills {
         let wanted = (kill + 1) * ORDERS_PER_KILL - ORDERS_PER_KILL / 2;
         block_in_place(|| {
-            eventually(PATIENCE, "orders are answered", || {
+            eventually(TIMEOUT, "orders are answered", || {
                 answered.load(Relaxed) >= wanted
             });
         });
@@ -145,7 +145,7 @@ async fn sell(at: &str, copies: usize, kills: usize) -> Result<(), Failed> {
         shops.push(start(kill)?);
     }
 
-    let sold: HashMap<_, _> = timeout(PATIENCE, customers.join_all())
+    let sold: HashMap<_, _> = timeout(TIMEOUT, customers.join_all())
         .await?
         .into_iter()
         .flatten()
@@ -157,7 +157,7 @@ async fn sell(at: &str, copies: usize, kills: usize) -> Result<(), Failed> {
         sold.len()
     );
 
-    let settled = block_in_place(|| bank.settled(&sold, PATIENCE));
+    let settled = block_in_place(|| bank.settled(&sold, TIMEOUT));
     let checked = match settled {
         Ok(tickets) => seats_left(&ports, &tickets).await,
         Err(why) => Err(why),
@@ -226,7 +226,7 @@ async fn check_at_the_door(port: u16, sold: &HashMap<String, String>) -> Result<
         }
     };
 
-    timeout(PATIENCE, is_valid)
+    timeout(TIMEOUT, is_valid)
         .await
         .map_err(|_| format!("the ticket of {order} is not valid"))?;
 
@@ -264,7 +264,7 @@ async fn seats_left(ports: &[u16], tickets: &HashSet<(String, String)>) -> Resul
             }
         };
 
-        timeout(PATIENCE, shown)
+        timeout(TIMEOUT, shown)
             .await
             .map_err(|_| format!("port {port} does not show {concert}: {expected}"))?;
     }

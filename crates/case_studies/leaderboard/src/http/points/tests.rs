@@ -143,7 +143,7 @@ fn what_is_wrong_is_named_with_its_line() {
             "id,points\nann,1\nben,2\nTotal,3",
             "line 4: this row adds up",
         ),
-        ("id,points\n7.65612E+16,5", "line 2: the id"),
+        (CSV, "id,points\n7.65612E+16,5", "line 2: the id"),
         (CSV, &too_many_rows, "line 10001: a request has up to 10000"),
         (
             CSV,
