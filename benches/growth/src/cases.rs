@@ -12,10 +12,10 @@ use cache::{Fill, Version};
 use filters::{Answer, Bloom, Keyed, Local, Membership as _, Plan, Xxh3};
 use pubsub::{Bus as _, Event, Message, Topic};
 use rate_limiter::Limit;
-use saga::{Call, SagaOutcome, Engine, Saga, StepResult, no_undo, step};
+use saga::{Call, Engine, Saga, SagaOutcome, StepResult, no_undo, step};
 use streams::{Consumer, Record};
 use tokio::runtime::{Builder, Runtime};
-use url_shortener::{Key, Numbering, Shortener, CreateRequest};
+use url_shortener::{CreateRequest, Key, Numbering, Shortener};
 
 use crate::{
     Error,
@@ -196,7 +196,10 @@ fn sagas(items: u64) -> Result<Cost, Error> {
     runtime.block_on(async {
         for n in 0..items {
             let ended = engine.execute(n, n).await?;
-            expect(matches!(ended, SagaOutcome::Completed(_)), "a saga did not complete")?;
+            expect(
+                matches!(ended, SagaOutcome::Completed(_)),
+                "a saga did not complete",
+            )?;
         }
         meter.cost(items)
     })

@@ -15,7 +15,7 @@ use clap::Parser;
 use clock::{Clock, PreciseClock};
 use event_peers::{Error, OnDisk, Spread};
 use saga::{
-    Backoff, Call, DiskLog, Engine, StepError, Memory, Recovered, Saga, SagaLog, StepResult, no_undo, step,
+    Backoff, Call, DiskLog, Engine, Memory, Recovered, Saga, SagaLog, StepError, StepResult, no_undo, step,
 };
 use tokio::{runtime::Runtime, sync::Notify};
 
