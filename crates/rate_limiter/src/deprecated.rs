@@ -63,7 +63,7 @@ pub(crate) mod redis {
     use std::time::Duration;
 
     pub use crate::redis::OnUnderReplicated as TooFew;
-    use crate::{Limit, RedisStore, Request, Result, redis::Acknowledged};
+    use crate::{Limit, RedisStore, Request, Result};
 
     impl RedisStore {
         #[doc(hidden)]
@@ -75,7 +75,7 @@ pub(crate) mod redis {
             request: Request,
             replicas: u32,
             timeout: Duration,
-        ) -> Result<Acknowledged> {
+        ) -> Result<crate::redis::Acknowledged> {
             self.decide_acknowledged(key, limit, request, replicas, timeout)
                 .await
         }
@@ -84,8 +84,9 @@ pub(crate) mod redis {
 
 #[cfg(feature = "redis")]
 pub(crate) mod script {
+    use crate::redis::script;
     pub use crate::redis::script::Operation as Request;
-    use crate::{Response, Result, redis::script};
+    use crate::{Response, Result};
 
     #[doc(hidden)]
     #[deprecated(since = "0.1.1", note = "use `parse_response`")]
