@@ -23,7 +23,7 @@ pub fn main<A: Parser, V: Into<Verdict>>(measure: impl FnOnce(&A) -> Result<V, B
             Ok(ExitStatus::Failed)
         }
         Err(error) if error.is::<Broken>() => {
-            bench::complain(&error.to_string());
+            bench::print_error(&error.to_string());
             Ok(ExitStatus::Invariant)
         }
         Err(error) => Err(error),

@@ -104,7 +104,7 @@ impl Mix {
                     side,
                     kind,
                     price,
-                    quantity: book.reach(owner, side, price, quantity).0,
+                    quantity: book.fillable(owner, side, price, quantity).0,
                 };
             }
             let placed = book.place(owner, order, |_| {});
