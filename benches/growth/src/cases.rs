@@ -192,7 +192,7 @@ fn sagas(items: u64) -> Result<Cost, Error> {
         step("b", act, no_undo),
         step("c", act, no_undo),
     ]);
-    let engine = Engine::new(saga, (), saga::Memory::keeping(usize::MAX))?;
+    let engine = Engine::new(saga, (), saga::Memory::with_capacity(usize::MAX))?;
     runtime.block_on(async {
         for n in 0..items {
             let ended = engine.execute(n, n).await?;
@@ -233,7 +233,7 @@ fn consumers(items: u64) -> Result<Cost, Error> {
     let meter = Meter::start()?;
     runtime.block_on(async {
         let records = items * RECORDS;
-        let stream = streams::Memory::sized("jobs", u32::try_from(items)?, usize::try_from(records)?);
+        let stream = streams::Memory::with_capacity("jobs", u32::try_from(items)?, usize::try_from(records)?);
         let handled = Arc::new(AtomicU64::new(0));
         let mut consumers = Vec::new();
         for _ in 0..items {

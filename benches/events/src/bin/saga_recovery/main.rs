@@ -46,7 +46,7 @@ fn measure(args: &Args) -> Result<ExitStatus, Error> {
     let (mut memory, mut disk) = (Vec::new(), Vec::new());
     let runtime = runtime()?;
     for _ in 0..args.on_disk.rounds {
-        let in_memory = recover(&runtime, Memory::keeping(usize::MAX), args.sagas)?;
+        let in_memory = recover(&runtime, Memory::with_capacity(usize::MAX), args.sagas)?;
         let scratch = args.on_disk.scratch()?;
         let opened = runtime.block_on(Disk::open(scratch.path()))?;
         let log = runtime.block_on(DiskLog::open(opened.clone(), "left"))?;
@@ -136,7 +136,7 @@ fn recover(runtime: &Runtime, log: impl SagaLog + Clone, sagas: u64) -> Result<O
         ..Process::default()
     });
     let dying = Engine::builder(saga.clone(), Arc::clone(&process), log.clone())
-        .most(u64::MAX)
+        .max_running(u64::MAX)
         .build()?;
     let its_own = self::runtime()?;
     for n in 0..sagas {
@@ -162,7 +162,7 @@ fn recover(runtime: &Runtime, log: impl SagaLog + Clone, sagas: u64) -> Result<O
     } = recovered;
     let bad = sagas.div_ceil(100);
     if (completed, undone, parked) != (sagas - bad, 0, bad) {
-        bench::complain(&format!(
+        bench::print_error(&format!(
             "saga_recovery: {recovered:?}, where {bad} of {sagas} had to be parked"
         ));
         return Ok(None);
