@@ -267,12 +267,21 @@ fn check_journal(address: SocketAddr, journal: &Path) -> Market {
 
 #[test]
 fn what_was_acknowledged_is_there_once_after_kills() {
+    // The checks need all orders, and an exchange keeps only the last 10,000 finished ones of a trader.
+    const KILLS_PER_EXCHANGE: usize = 10;
+
+    let mut random = SplitMix64(35);
+    for _ in 0..kills().div_ceil(KILLS_PER_EXCHANGE) {
+        kill_a_new_exchange(kills().min(KILLS_PER_EXCHANGE), &mut random);
+    }
+}
+
+fn kill_a_new_exchange(kills: usize, random: &mut SplitMix64) {
     let (mut server, journal) = start();
     let address = server.addr();
-    let mut random = SplitMix64(35);
 
     let mut known: [Orders; TRADERS] = Default::default();
-    for kill in 0..kills() {
+    for kill in 0..kills {
         let responses = AtomicUsize::new(0);
         let is_over = AtomicBool::new(false);
 
