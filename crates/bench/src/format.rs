@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+#[doc(hidden)]
+#[allow(deprecated, reason = "the name of 0.1.0 stays")]
+pub use backends::text::two_readings;
 pub use backends::text::{describe_ambiguity, is_name, parse_count, parse_duration};
 
 /// Parses a share such as `5%` or `0.05`.
