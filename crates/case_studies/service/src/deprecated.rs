@@ -2,6 +2,3 @@
 
 #[doc(hidden)]
 pub use crate::Update as News;
-#[cfg(feature = "http")]
-#[doc(hidden)]
-pub use crate::response::{HandlerResult as Answer, typed as answer};

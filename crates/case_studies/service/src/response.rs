@@ -8,8 +8,6 @@ use axum::{
 use serde::Serialize;
 
 use super::{Problem, PublicUrl};
-#[doc(hidden)]
-pub use crate::deprecated::{Answer, answer};
 use crate::page::document_at;
 
 /// The result of a handler.

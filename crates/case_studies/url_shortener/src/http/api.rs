@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use service::{
     Problem,
     request::{self, has_type},
-    response::{HandlerResult, answer, json, with_header},
+    response::{HandlerResult, json, typed, with_header},
 };
 
 use super::{App, MAX_BODY_BYTES, Route};
@@ -51,7 +51,7 @@ async fn describe(State(app): State<App>) -> Response {
     // The characters of a URL need no escapes in JSON.
     let server = format!("{{\n  \"servers\": [{{\"url\": \"{}\"}}],", app.public_url());
     let description = DESCRIPTION.replacen('{', &server, 1);
-    answer(StatusCode::OK, "application/json", description.into())
+    typed(StatusCode::OK, "application/json", description.into())
 }
 
 async fn health(State(app): State<App>) -> HandlerResult {
@@ -77,7 +77,7 @@ fn require_content_type(request: &Request, content_type: &str) -> Result<(), Pro
 
 /// A CSV file that browsers save under this name.
 fn download(file_name: &str, table: Body) -> Response {
-    let response = answer(StatusCode::OK, "text/csv; charset=utf-8", table);
+    let response = typed(StatusCode::OK, "text/csv; charset=utf-8", table);
     let disposition = format!("attachment; filename=\"{file_name}\"");
     with_header(response, header::CONTENT_DISPOSITION, &disposition)
 }

@@ -15,7 +15,7 @@ use service::{
     Problem,
     page::{SESSION, Text},
     request,
-    response::{answer, html, with_header},
+    response::{html, typed, with_header},
 };
 
 use super::{App, MAX_BODY_BYTES, Route, Service};
@@ -97,14 +97,14 @@ impl Service {
 
     /// Redirects to a page of the service after a form, so that the page can be reloaded.
     fn redirect_to(&self, page: &str) -> Response {
-        let response = answer(StatusCode::SEE_OTHER, "text/plain; charset=utf-8", "".into());
+        let response = typed(StatusCode::SEE_OTHER, "text/plain; charset=utf-8", "".into());
         with_header(response, header::LOCATION, &(self.public_url().base() + page))
     }
 }
 
 async fn script() -> Response {
     let script = format!("{SESSION}\n{SCRIPT}");
-    answer(StatusCode::OK, "text/javascript; charset=utf-8", script.into())
+    typed(StatusCode::OK, "text/javascript; charset=utf-8", script.into())
 }
 
 /// Handles `GET` for the target of a form, where a browser arrives after a login or from its history.

@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 use service::{
     Problem, quote,
     request::{self, Names, idempotency_key, number, parameter},
-    response::{HandlerResult, answer, json, with_header},
+    response::{HandlerResult, json, typed, with_header},
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -228,7 +228,7 @@ pub(super) async fn qr_as_svg(
     let found = app.find_owned(&code, &scope.owner).await?;
 
     let image = qr::svg(&app.short_url(&found.link.code)).map_err(no_qr_code)?;
-    Ok(answer(StatusCode::OK, "image/svg+xml", image.into()))
+    Ok(typed(StatusCode::OK, "image/svg+xml", image.into()))
 }
 
 pub(super) async fn qr_as_png(
@@ -241,7 +241,7 @@ pub(super) async fn qr_as_png(
     let found = app.find_owned(&code, &scope.owner).await?;
 
     let image = qr::png(&app.short_url(&found.link.code), size as usize).map_err(no_qr_code)?;
-    Ok(answer(StatusCode::OK, "image/png", image.into()))
+    Ok(typed(StatusCode::OK, "image/png", image.into()))
 }
 
 /// A QR code fails only if the public URL of the service is too long, so this is no fault of the client.
