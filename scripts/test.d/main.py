@@ -82,9 +82,12 @@ def run(options: argparse.Namespace, cargo_arguments: list[str], setup: Setup) -
     if cargo_arguments:
         return run_cargo(selection, cargo_arguments, servers)
 
+    jobs = plan.jobs(built, basic=not options.rest, extended=is_extended)
+    background_jobs = [] if options.rest else [plan.doctests(selection)]
+
     scheduler = Scheduler(servers, max(options.programs, 1))
     try:
-        scheduler.run(plan.jobs(built, selection, basic=not options.rest, extended=is_extended))
+        scheduler.run(jobs, background_jobs)
     finally:
         servers.stop_all_but(set())
 

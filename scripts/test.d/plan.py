@@ -27,6 +27,7 @@ FAMILIES = {
 EXTENDED_LABELS = ["valkey", "redis-cluster", "kafka-cluster", "scylla-cluster", "chromium"]
 EXTENDED_NAMES = [
     r"\[redis\] .*(cluster|failover)",  # private clusters
+    r"^pubsub/servers \[redis\] .*(slot|promoted_replica|master)",  # failovers of private clusters
     r"\b(repeatable_read|serializable)::",  # twins of the default isolation level
     r"\bkills\b|(after|survive)_kills|survive_killed",  # series of kills
     r"whatever_a_dead_process|whichever_process_dies|may_die_between|dies_anywhere",  # a death at every step
@@ -53,9 +54,14 @@ def is_extended(program: Program, test: str) -> bool:
     return family_of(test) in EXTENDED_LABELS or any(re.search(pattern, f"{program.name} {test}") for pattern in EXTENDED_NAMES)
 
 
-def jobs(programs: list[Program], selection: list[str], basic: bool, extended: bool) -> list[Job]:
-    """Returns the jobs of the selected tiers in the order of their start. `selection` has the arguments that built the programs."""
-    found = [Job("examples in the documentation", "", False, partial(run_doctests, selection))] if basic else []
+def doctests(selection: list[str]) -> Job:
+    """`selection` has the arguments that built the programs."""
+    return Job("examples in the documentation", "", False, partial(run_doctests, selection))
+
+
+def jobs(programs: list[Program], basic: bool, extended: bool) -> list[Job]:
+    """Returns the jobs of the selected tiers in the order of their start."""
+    found = []
 
     # Programs with private servers take longest, so they start first.
     for program in sorted(programs, key=lambda program: (not program.name.endswith("/servers"), program.name)):

@@ -17,6 +17,8 @@ CPUS = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.
 
 # A program that takes longer is considered to hang, and is killed.
 TIMEOUT_S = 1200
+# The examples in the documentation yield the CPUs to all other tests.
+DOCTESTS_TIMEOUT_S = 3600
 # How long output is still read after a program has ended.
 LAST_OUTPUT_S = 5
 
@@ -75,7 +77,7 @@ def run_tests(program: Program, tests: list[str], threads: int) -> Outcome:
     selected = set(tests)
     skips = [f"--skip={test}" for test in program.tests if test not in selected]
     command = [program.executable, f"--test-threads={threads}", "--exact", *skips]
-    status, lines = execute(command, program.directory)
+    status, lines = execute(command, program.directory, TIMEOUT_S)
 
     output = "".join(line for _, line in lines)
     # Tests may run their own program, and its output comes first.
@@ -86,14 +88,15 @@ def run_tests(program: Program, tests: list[str], threads: int) -> Outcome:
 
 
 def run_doctests(selection: list[str]) -> Outcome:
-    status, lines = execute([CARGO, "test", *selection, "--doc", "--no-fail-fast"], ROOT)
+    """Most of the time goes to compiling, so this runs at the lowest priority, beside tests that wait for servers."""
+    status, lines = execute(["nice", "-n", "19", CARGO, "test", *selection, "--doc", "--no-fail-fast"], ROOT, DOCTESTS_TIMEOUT_S)
 
     output = "".join(line for _, line in lines)
     passed, failed, ignored = (sum(int(counts[column]) for counts in SUMMARY.findall(output)) for column in range(3))
     return Outcome(lines[-1][0], output, passed, max(failed, int(status != 0)), ignored, {})
 
 
-def execute(command: list[str], directory: Path) -> tuple[int, list[tuple[float, str]]]:
+def execute(command: list[str], directory: Path, timeout_s: int) -> tuple[int, list[tuple[float, str]]]:
     """Returns the exit status, and the lines of output, each with the seconds since the start."""
     start = time.monotonic()
     lines: list[tuple[float, str]] = []
@@ -107,7 +110,7 @@ def execute(command: list[str], directory: Path) -> tuple[int, list[tuple[float,
     reader = threading.Thread(target=read, daemon=True)
     reader.start()
     try:
-        process.wait(TIMEOUT_S)
+        process.wait(timeout_s)
     except subprocess.TimeoutExpired:
         process.kill()
     status = process.wait()

@@ -1,6 +1,6 @@
 """Runs several test programs at once, since most of them wait for servers.
 
-Another program starts only while the processors have time left. Otherwise servers answer so late that tests run out of time.
+Another program starts only while the CPUs have time left. Otherwise servers answer so late that tests run out of time.
 """
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from plan import FAMILIES, Job
 from programs import Outcome
 from servers import Servers
 
-# Another program starts once this share of the processors has been idle for `SAMPLE_S`.
+# Another program starts once this share of the CPUs has been idle for `SAMPLE_S`.
 MIN_IDLE = 0.25
 SAMPLE_S = 0.5
 
@@ -23,7 +23,16 @@ class Scheduler:
         self.running: dict[Future[Outcome], Job] = {}
         self.outcomes: list[tuple[str, Outcome]] = []
 
-    def run(self, jobs: list[Job]) -> None:
+    def run(self, jobs: list[Job], background_jobs: list[Job]) -> None:
+        """Background jobs need no server and run at a low priority, so no other job waits for them."""
+        with ThreadPoolExecutor(1) as background:
+            futures = [background.submit(job.run) for job in background_jobs]
+            self.run_in_order(jobs)
+
+        for job, future in zip(background_jobs, futures):
+            self.report(job.name, future.result())
+
+    def run_in_order(self, jobs: list[Job]) -> None:
         with ThreadPoolExecutor(self.max_programs) as pool:
             for index, job in enumerate(jobs):
                 self.wait_for_turn(job)
@@ -60,9 +69,14 @@ class Scheduler:
 
 
 def cpu_times() -> tuple[int, int]:
-    """Returns the idle time and the whole time of all processors, or zeros if the system does not tell them."""
+    """Returns the spare time and the whole time of all CPUs, or zeros if the system does not report them.
+
+    The time of processes with a low priority counts as spare, since they yield to tests.
+    """
     try:
         times = [int(ticks) for ticks in Path("/proc/stat").read_text(encoding="ascii").split("\n", 1)[0].split()[1:9]]
     except (OSError, ValueError):
         return 0, 0
-    return times[3] + times[4], sum(times)
+
+    _user, nice, _system, idle, iowait, *_ = times
+    return nice + idle + iowait, sum(times)
