@@ -71,7 +71,7 @@ pub(crate) async fn run(case: &str, target: &str) -> Result<(), Failed> {
         "an_early_answer_of_a_master_is_found" => fsync::an_early_answer_of_a_master_is_found(target).await,
         "channels_change_while_messages_come" => channels::channels_change_while_messages_come(target).await,
         "messages_of_channels_arrive" => subscribe::messages_of_channels_arrive(target).await,
-        "a_subscription_outlives_its_server" => subscribe::a_subscription_outlives_its_server(target).await,
+        "a_subscription_is_restored_in_time" => subscribe::a_subscription_is_restored_in_time(target).await,
         "a_mute_server_is_lost_to_its_subscribers" => {
             subscribe::a_mute_server_is_lost_to_its_subscribers(target).await
         }
@@ -79,8 +79,8 @@ pub(crate) async fn run(case: &str, target: &str) -> Result<(), Failed> {
             subscribe::a_slow_reader_is_told_what_it_missed(target).await
         }
         "a_refused_subscriber_is_told_why" => subscribe::a_refused_subscriber_is_told_why(target).await,
-        "a_subscription_moves_to_another_node" => {
-            subscribe::a_subscription_moves_to_another_node(target).await
+        "a_subscription_moves_to_another_node_in_time" => {
+            subscribe::a_subscription_moves_to_another_node_in_time(target).await
         }
         "a_service_starts_while_its_server_is_down" => {
             handles::a_service_starts_while_its_server_is_down(target).await

@@ -8,8 +8,9 @@ use tokio::time::{Instant, timeout};
 use super::{LONG, connect, look_again, meet, set, until, url};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// The tolerance for a busy machine.
-const SLACK: Duration = Duration::from_secs(5);
+/// A loss is reported, and a subscription is restored, within a second. The rest is for the servers and the
+/// test, which has the machine to itself.
+const IN_TIME: Duration = Duration::from_millis(1_300);
 
 async fn impatient(url: &str) -> Result<Redis, Failed> {
     Ok(Redis::connect(&Config::parse(url)?.request_timeout(TIMEOUT)).await?)
@@ -102,7 +103,7 @@ pub(super) async fn messages_of_channels_arrive(url: &str) -> Result<(), Failed>
     Ok(())
 }
 
-pub(super) async fn a_subscription_outlives_its_server(program: &str) -> Result<(), Failed> {
+pub(super) async fn a_subscription_is_restored_in_time(program: &str) -> Result<(), Failed> {
     let mut server = RedisServer::builder(program).start()?;
     let redis = impatient(&server.url()).await?;
     let mut subscription = redis.subscribe(&["c", "d"], 10)?;
@@ -113,21 +114,13 @@ pub(super) async fn a_subscription_outlives_its_server(program: &str) -> Result<
         server.kill()?;
         assert_eq!(lost(&mut subscription).await?, ErrorKind::Unavailable);
 
-        assert!(
-            killed.elapsed() < TIMEOUT + SLACK,
-            "told after {:?}",
-            killed.elapsed()
-        );
+        assert!(killed.elapsed() < IN_TIME, "told after {:?}", killed.elapsed());
 
         server.restart()?;
         let back = Instant::now();
         linked(&mut subscription).await?;
 
-        assert!(
-            back.elapsed() < Duration::from_secs(1) + SLACK,
-            "linked after {:?}",
-            back.elapsed()
-        );
+        assert!(back.elapsed() < IN_TIME, "linked after {:?}", back.elapsed());
 
         until(|| redis.health()).await?;
         // After `Linked`, messages of every channel arrive.
@@ -288,7 +281,7 @@ async fn three_masters(program: &str) -> Result<Vec<(RedisServer, Redis)>, Faile
     Ok(nodes)
 }
 
-pub(super) async fn a_subscription_moves_to_another_node(program: &str) -> Result<(), Failed> {
+pub(super) async fn a_subscription_moves_to_another_node_in_time(program: &str) -> Result<(), Failed> {
     let mut nodes = three_masters(program).await?;
     let redis = impatient(&url("redis-cluster", nodes[0].0.addr())).await?;
     let mut subscription = redis.subscribe(&["c"], 10)?;
@@ -310,11 +303,7 @@ pub(super) async fn a_subscription_moves_to_another_node(program: &str) -> Resul
     let cut = Instant::now();
     linked(&mut subscription).await?;
 
-    assert!(
-        cut.elapsed() < Duration::from_secs(1) + SLACK,
-        "linked after {:?}",
-        cut.elapsed()
-    );
+    assert!(cut.elapsed() < IN_TIME, "linked after {:?}", cut.elapsed());
 
     // Wherever the subscription is now, it receives the messages of both nodes.
     for (_, direct) in &nodes {

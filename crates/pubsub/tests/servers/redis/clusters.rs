@@ -7,7 +7,7 @@ use testkit::{Direction, Failed, FaultProxy, RedisCluster, RedisServer};
 
 use super::{
     outages::publish_to_many,
-    watch::{IN_TIME, LONG, Published, Publishers, UNDER_LOAD, Watch, connect, connect_patiently, until},
+    watch::{IN_TIME, LONG, Published, Publishers, Watch, connect, connect_patiently, until},
 };
 
 /// First tokens whose slots belong to the first, the second and the third master.
@@ -97,10 +97,7 @@ pub(crate) async fn stepped_down(program: &str) -> Result<(), Failed> {
     .await;
 
     let after = until("the gap is told", || lost.holes() >= 1).await;
-    assert!(
-        after < UNDER_LOAD,
-        "told {after:?} after the replica was promoted"
-    );
+    assert!(after < IN_TIME, "told {after:?} after the replica was promoted");
 
     let published = publishers.stop().await?;
     assert_eq!(staying.holes(), 0);
@@ -257,10 +254,7 @@ pub(crate) async fn cut_off(program: &str) -> Result<(), Failed> {
     .await;
 
     let after = until("the gap is told", || lost.holes() >= 1).await;
-    assert!(
-        after < UNDER_LOAD,
-        "told {after:?} after the replica was promoted"
-    );
+    assert!(after < IN_TIME, "told {after:?} after the replica was promoted");
     assert!(master.role()?.is_master, "it heard of it, so nothing was tested");
 
     let published = publishers.stop().await?;

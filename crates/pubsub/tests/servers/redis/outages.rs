@@ -4,7 +4,7 @@ use backends::{Config, Redis};
 use pubsub::{Bus, Event, Message, Options, Pattern, RedisBus, Topic};
 use testkit::{Failed, FaultProxy, RedisServer};
 
-use super::watch::{IN_TIME, Publishers, UNDER_LOAD, Watch, connect, connect_patiently, until};
+use super::watch::{IN_TIME, Publishers, Watch, connect, connect_patiently, until};
 
 pub(crate) async fn killed(program: &str) -> Result<(), Failed> {
     let mut server = RedisServer::builder(program).start()?;
@@ -73,7 +73,7 @@ pub(crate) async fn cut(program: &str) -> Result<(), Failed> {
         until("messages come", || watch.messages() > before + 100).await;
         proxy.cut();
         let after = until("the gap is told", || watch.holes() == round).await;
-        assert!(after < UNDER_LOAD, "told after {after:?}");
+        assert!(after < IN_TIME, "told after {after:?}");
     }
 
     let missing = watch.check(&publishers.stop().await?, &["a"]).await?;

@@ -19,8 +19,6 @@ pub(crate) const LONG: Duration = Duration::from_secs(40);
 /// A subscription works again within a second. The rest is for the servers and the test, which has the
 /// machine to itself.
 pub(crate) const IN_TIME: Duration = Duration::from_millis(1_300);
-/// The longer deadline for tests that run beside others.
-pub(crate) const UNDER_LOAD: Duration = Duration::from_secs(5);
 /// The request time-out; short, so that an unresponsive server is noticed soon.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
