@@ -90,9 +90,10 @@ fn options() -> Options {
     Options::new().retry_backoff(Duration::from_millis(5), Duration::from_millis(50))
 }
 
-/// Returns the keys for `count` records, which cycle through `keys` different ones: `k0`, `k1`, and so on.
-fn keys(count: usize, keys: usize) -> impl Iterator<Item = String> {
-    (0..count).map(move |number| format!("k{}", number % keys))
+/// Returns the keys for `count` records, which cycle through `key_count` different ones: `k0`, `k1`, and so
+/// on.
+fn keys(count: usize, key_count: usize) -> impl Iterator<Item = String> {
+    (0..count).map(move |number| format!("k{}", number % key_count))
 }
 
 /// Takes the next entries, and panics if none come.
@@ -117,18 +118,21 @@ async fn expect_nothing(consumer: &Consumer) {
 
 /// Takes and acknowledges `count` entries. Returns the payloads of each key in their order.
 async fn handle(consumer: &Consumer, count: usize) -> BTreeMap<String, Vec<usize>> {
-    let mut seen = BTreeMap::<String, Vec<usize>>::new();
-    let mut left = count;
-    while left > 0 {
-        let taken = take(consumer, left).await;
-        left -= taken.len();
+    let mut numbers_by_key = BTreeMap::<String, Vec<usize>>::new();
+    let mut remaining = count;
+    while remaining > 0 {
+        let taken = take(consumer, remaining).await;
+        remaining -= taken.len();
         for delivery in &taken {
-            seen.entry(key(delivery)).or_default().push(number(delivery));
+            numbers_by_key
+                .entry(key(delivery))
+                .or_default()
+                .push(number(delivery));
         }
         assert_eq!(consumer.ack_all(&taken), taken.len());
     }
 
-    seen
+    numbers_by_key
 }
 
 fn key(delivery: &Delivery) -> String {
@@ -137,6 +141,7 @@ fn key(delivery: &Delivery) -> String {
         .map_or_else(String::new, |key| String::from_utf8_lossy(key).into_owned())
 }
 
+/// The number of a record, which [`Fixture::append`] has put into its payload.
 fn number(delivery: &Delivery) -> usize {
     String::from_utf8_lossy(delivery.payload())
         .parse()
@@ -144,8 +149,8 @@ fn number(delivery: &Delivery) -> usize {
 }
 
 /// The result of [`handle`] for the records of [`keys`].
-fn expected(count: usize, keys: usize) -> BTreeMap<String, Vec<usize>> {
-    (0..keys)
-        .map(|key| (format!("k{key}"), (key..count).step_by(keys).collect()))
+fn expected(count: usize, key_count: usize) -> BTreeMap<String, Vec<usize>> {
+    (0..key_count)
+        .map(|key| (format!("k{key}"), (key..count).step_by(key_count).collect()))
         .collect()
 }

@@ -143,7 +143,7 @@ impl Consumer {
             entries_ready.as_mut().enable();
 
             if self.shared.is_closing_or_closed() {
-                return Err(self.closed("take"));
+                return Err(self.closed_error("take"));
             }
 
             if !self.shared.queue.lock().is_ready() {
@@ -173,8 +173,8 @@ impl Consumer {
 
         let counts = &self.shared.counts;
         counts.delivered.fetch_add(taken.len() as u64, Ordering::Relaxed);
-        let again = taken.iter().filter(|delivery| delivery.attempt > 1).count() as u64;
-        counts.again.fetch_add(again, Ordering::Relaxed);
+        let redelivered = taken.iter().filter(|delivery| delivery.attempt > 1).count() as u64;
+        counts.redelivered.fetch_add(redelivered, Ordering::Relaxed);
         self.shared
             .telemetry
             .count(EntryOutcome::Delivered, taken.len() as u64);
@@ -215,27 +215,27 @@ impl Consumer {
     pub fn ack_all<'a>(&self, deliveries: impl IntoIterator<Item = &'a Delivery>) -> usize {
         let mut queue = self.shared.queue.lock();
         let had_acks = queue.has_acks();
-        let before = queue.unstored_acks();
+        let unstored_before = queue.unstored_acks();
 
-        let mut count = 0;
+        let mut acked = 0;
         let mut late = 0;
         for delivery in deliveries {
             if queue.ack(delivery.ticket) {
-                count += 1;
+                acked += 1;
             } else {
                 late += 1;
             }
         }
 
         let is_ready = queue.is_ready();
-        // `unsettled` counts the acknowledgements that are not stored yet.
-        let unsettled = queue.unstored_acks();
+        let unstored = queue.unstored_acks();
         let has_retries = queue.can_start_retries();
         drop(queue);
 
         // The driver stores all acknowledgements that have come by the time it wakes up, so it is not woken
         // for each.
-        if !had_acks || has_retries || unsettled / ACKS_PER_WAKEUP > before / ACKS_PER_WAKEUP {
+        let has_filled_batch = unstored / ACKS_PER_WAKEUP > unstored_before / ACKS_PER_WAKEUP;
+        if !had_acks || has_retries || has_filled_batch {
             self.shared.driver_wakeup.notify_one();
         }
 
@@ -246,14 +246,14 @@ impl Consumer {
         self.shared
             .counts
             .acked
-            .fetch_add(count as u64, Ordering::Relaxed);
-        self.shared.telemetry.count(EntryOutcome::Acked, count as u64);
+            .fetch_add(acked as u64, Ordering::Relaxed);
+        self.shared.telemetry.count(EntryOutcome::Acked, acked as u64);
 
         if late > 0 {
             self.shared.counts.late.fetch_add(late, Ordering::Relaxed);
             self.shared.telemetry.late(late);
         }
-        count
+        acked
     }
 
     /// Reports that an entry could not be handled. It is delivered again after a pause, while others of its
@@ -340,19 +340,19 @@ impl Consumer {
     /// Cancel safe: the acknowledgements are stored nevertheless.
     pub async fn flush(&self) -> Result<()> {
         // Each call gets a number. The driver publishes the highest one that it has completed.
-        let wanted = self.shared.flushes_requested.fetch_add(1, Ordering::AcqRel) + 1;
+        let flush_number = self.shared.flushes_requested.fetch_add(1, Ordering::AcqRel) + 1;
         self.shared.driver_wakeup.notify_one();
 
         loop {
             let mut acks_stored = pin!(self.shared.acks_stored.notified());
             acks_stored.as_mut().enable();
 
-            if self.shared.flushes_done.load(Ordering::Acquire) >= wanted {
+            if self.shared.flushes_done.load(Ordering::Acquire) >= flush_number {
                 return Ok(());
             }
 
             if matches!(*self.shared.lifecycle.lock(), Lifecycle::Closed(_)) {
-                return Err(self.closed("flush"));
+                return Err(self.closed_error("flush"));
             }
             acks_stored.await;
         }
@@ -365,13 +365,13 @@ impl Consumer {
 
         Stats {
             delivered: counts.delivered.load(Ordering::Relaxed),
-            again: counts.again.load(Ordering::Relaxed),
+            again: counts.redelivered.load(Ordering::Relaxed),
             acked: counts.acked.load(Ordering::Relaxed),
             failed: counts.failed.load(Ordering::Relaxed),
             late: counts.late.load(Ordering::Relaxed),
             dead: counts.dead.load(Ordering::Relaxed),
             lost: counts.lost.load(Ordering::Relaxed),
-            troubles: counts.troubles.load(Ordering::Relaxed),
+            troubles: counts.backend_errors.load(Ordering::Relaxed),
         }
     }
 
@@ -389,8 +389,7 @@ impl Consumer {
     ///
     /// Cancel safe: the consumer closes nevertheless.
     pub async fn close(&self) -> Result<()> {
-        // `false`: the consumer is not dropped, so the driver waits for its handlers.
-        self.shared.stop(false);
+        self.shared.request_close();
 
         loop {
             let mut acks_stored = pin!(self.shared.acks_stored.notified());
@@ -403,7 +402,7 @@ impl Consumer {
             // The driver's task may have been aborted, for example with its runtime.
             let next_check = Instant::now() + Duration::from_secs(1);
             if timeout_at(next_check, acks_stored).await.is_err() && self.driver.is_finished() {
-                self.shared.ended(Err(self.shared.unclean_end()));
+                self.shared.mark_closed(Err(self.shared.unclean_close_error()));
             }
         }
     }
@@ -416,10 +415,10 @@ impl Consumer {
     /// Stops the driver at once, so that it stores nothing more and does not leave the group.
     pub(crate) fn crash(&self) {
         self.driver.abort();
-        self.shared.ended(Err(self.shared.unclean_end()));
+        self.shared.mark_closed(Err(self.shared.unclean_close_error()));
     }
 
-    fn closed(&self, op: &'static str) -> Error {
+    fn closed_error(&self, op: &'static str) -> Error {
         Error::new(
             ErrorKind::Closed,
             self.shared.backend,
@@ -431,8 +430,7 @@ impl Consumer {
 
 impl Drop for Consumer {
     fn drop(&mut self) {
-        // `true`: the consumer is dropped, so the driver does not wait for its handlers.
-        self.shared.stop(true);
+        self.shared.request_close_on_drop();
     }
 }
 

@@ -60,13 +60,13 @@ pub(crate) enum Lifecycle {
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) delivered: AtomicU64,
-    pub(crate) again: AtomicU64,
+    pub(crate) redelivered: AtomicU64,
     pub(crate) acked: AtomicU64,
     pub(crate) failed: AtomicU64,
     pub(crate) late: AtomicU64,
     pub(crate) dead: AtomicU64,
     pub(crate) lost: AtomicU64,
-    pub(crate) troubles: AtomicU64,
+    pub(crate) backend_errors: AtomicU64,
 }
 
 impl ConsumerState {
@@ -106,8 +106,17 @@ impl ConsumerState {
         self.origin + at.since(Time::ZERO)
     }
 
-    /// Asks the driver to end. With `is_dropped`, it does not wait for the handlers.
-    pub(crate) fn stop(&self, is_dropped: bool) {
+    /// Asks the driver to end once the handlers have finished.
+    pub(crate) fn request_close(&self) {
+        self.stop(false);
+    }
+
+    /// Asks the driver to end without waiting for the handlers.
+    pub(crate) fn request_close_on_drop(&self) {
+        self.stop(true);
+    }
+
+    fn stop(&self, is_dropped: bool) {
         let mut lifecycle = self.lifecycle.lock();
         match &mut *lifecycle {
             Lifecycle::Running => *lifecycle = Lifecycle::Closing { is_dropped },
@@ -124,7 +133,7 @@ impl ConsumerState {
     }
 
     /// Notes that the driver has ended.
-    pub(crate) fn ended(&self, result: Result<()>) {
+    pub(crate) fn mark_closed(&self, result: Result<()>) {
         let mut lifecycle = self.lifecycle.lock();
         if !matches!(*lifecycle, Lifecycle::Closed(_)) {
             *lifecycle = Lifecycle::Closed(result);
@@ -139,14 +148,14 @@ impl ConsumerState {
     }
 
     /// The error of a consumer whose entries are delivered again.
-    pub(crate) fn unclean_end(&self) -> Error {
+    pub(crate) fn unclean_close_error(&self) -> Error {
         let text = "entries were still being handled, or acknowledgements could not be stored";
         Error::new(ErrorKind::Timeout, self.backend, "close", text)
     }
 
     /// Counts and reports a failed call of the backend.
     pub(crate) fn report_error(&self, error: &Error) {
-        self.counts.troubles.fetch_add(1, Ordering::Relaxed);
+        self.counts.backend_errors.fetch_add(1, Ordering::Relaxed);
         self.telemetry.backend_error(error);
     }
 

@@ -21,7 +21,7 @@ pub(crate) const PREFIX: &str = "dead-";
 const STREAM: &str = "dead-stream";
 const FAILED_GROUP: &str = "dead-group";
 /// The id of the entry in its stream.
-const PLACE: &str = "dead-place";
+const ENTRY_ID: &str = "dead-place";
 const ATTEMPTS: &str = "dead-attempts";
 const REASON: &str = "dead-reason";
 /// The header of a record that was sent back: `STREAM/GROUP`, for the only group that has to handle it.
@@ -57,7 +57,7 @@ impl Origin {
         Some(Self {
             stream: text(STREAM)?,
             group: text(FAILED_GROUP)?,
-            place: text(PLACE)?.parse().ok()?,
+            place: text(ENTRY_ID)?.parse().ok()?,
             attempts: text(ATTEMPTS)?.parse().ok()?,
             reason: text(REASON)?,
         })
@@ -81,7 +81,7 @@ fn letter(dead: &DeadEntry, stream: &str, group: &str) -> Record {
     record
         .with_header(STREAM, stream.to_owned())
         .with_header(FAILED_GROUP, group.to_owned())
-        .with_header(PLACE, dead.id().to_string())
+        .with_header(ENTRY_ID, dead.id().to_string())
         .with_header(ATTEMPTS, dead.attempts().to_string())
         .with_header(REASON, String::from(&*dead.reason))
 }
@@ -99,15 +99,18 @@ pub(crate) fn for_group(record: Record, stream: &str, group: &str) -> Option<Rec
     };
 
     // A copy in another stream is for all groups of that stream.
-    let recipient = recipient
+    let recipient_group = recipient
         .strip_prefix(stream.as_bytes())
-        .and_then(|rest| rest.strip_prefix(b"/"));
-    let is_ours = recipient.is_none_or(|recipient| recipient == group.as_bytes());
-    is_ours.then(|| record.without_headers(RECIPIENT))
+        .and_then(|suffix| suffix.strip_prefix(b"/"));
+
+    match recipient_group {
+        Some(name) if name != group.as_bytes() => None,
+        _ => Some(record.without_headers(RECIPIENT)),
+    }
 }
 
 /// Checks the name of a group or a stream, which becomes a part of keys, topics and headers.
-pub(crate) fn check_name(backend: &'static str, what: &str, name: &str) -> Result<()> {
-    let checked = backends::text::check_name(&format!("a {what}"), name);
+pub(crate) fn check_name(backend: &'static str, noun: &str, name: &str) -> Result<()> {
+    let checked = backends::text::check_name(&format!("a {noun}"), name);
     checked.map_err(|text| Error::new(ErrorKind::Invalid, backend, "open", text))
 }

@@ -14,7 +14,7 @@ pub struct Delivery {
     pub(crate) attempt: u32,
     pub(crate) ticket: Ticket,
     /// Shared by the deliveries of a batch. When all of them are dropped, no outcome can come any more.
-    pub(crate) _handler: Arc<()>,
+    pub(crate) _liveness: Arc<()>,
 }
 
 /// Identifies a delivery: a slot in the consumer's table of entries in flight, and how often that slot was

@@ -84,7 +84,7 @@ struct Inner {
     disk: Disk,
     name: Box<str>,
     /// The position of the next record.
-    next: AtomicU64,
+    next_position: AtomicU64,
     groups: Mutex<Vec<Group>>,
     /// The id of the latest member. Ids start at 1.
     last_member_id: AtomicU64,
@@ -101,7 +101,7 @@ struct Group {
     assignor: Assignor,
     progress: Progress,
     /// The next position that the owner of the partition reads.
-    next: u64,
+    next_position: u64,
     /// The id of the member that owns the partition; 0 for none.
     owner: u64,
     is_removed: bool,
@@ -123,7 +123,7 @@ impl DiskStream {
     pub async fn open(disk: Disk, name: &str) -> Result<Self> {
         check_name(BACKEND, "stream", name)?;
         let lock = Lock::take(disk.directory(), name).await?;
-        if let Some(opened) = lock.opened().await {
+        if let Some(opened) = lock.open_stream().await {
             return Ok(Self(opened));
         }
 
@@ -131,24 +131,14 @@ impl DiskStream {
         let stream = name.to_owned();
 
         // `end` is the position after the last record.
-        let (mut end, stored) = disk
+        let (mut end, stored_groups) = disk
             .read("open", move |connection| {
-                let end: Option<i64> = connection.query_row(
-                    "SELECT max(position) FROM streams_entry WHERE stream = ?1",
-                    [&stream],
-                    |row| row.get(0),
-                )?;
-
-                let mut groups =
-                    connection.prepare("SELECT name, progress FROM streams_group WHERE stream = ?1")?;
-                let groups = groups.query_map([&stream], |row| Ok((row.get(0)?, row.get(1)?)))?;
-                let groups: Vec<(String, Vec<u8>)> = groups.collect::<rusqlite::Result<_>>()?;
-                Ok((end.map_or(0, |end| from_sql_int(end) + 1), groups))
+                Ok((read_end(connection, &stream)?, read_groups(connection, &stream)?))
             })
             .await?;
 
         let mut groups = Vec::new();
-        for (name, progress) in stored {
+        for (name, progress) in stored_groups {
             let progress = Progress::decode(&progress).ok_or_else(|| {
                 let text = format!("the progress of the group {name} cannot be read");
                 Error::new(ErrorKind::Corrupt, BACKEND, "open", text)
@@ -165,10 +155,10 @@ impl DiskStream {
             group.progress.limit_suspects(end);
         }
 
-        let new = Arc::new(Inner {
+        let inner = Arc::new(Inner {
             disk,
             name: name.into(),
-            next: AtomicU64::new(end),
+            next_position: AtomicU64::new(end),
             groups: Mutex::new(groups),
             last_member_id: AtomicU64::new(0),
             notifier: Notifier::default(),
@@ -177,7 +167,7 @@ impl DiskStream {
             _lock: Arc::clone(&lock),
         });
 
-        Ok(Self(lock.keep(new).await))
+        Ok(Self(lock.register(inner).await))
     }
 
     /// Deletes the stream with all its groups.
@@ -208,12 +198,11 @@ impl DiskStream {
 
 impl Group {
     fn new(name: &str, progress: Progress) -> Self {
-        let next = progress.low_watermark();
         Self {
             name: name.into(),
             assignor: Assignor::new(1),
+            next_position: progress.low_watermark(),
             progress,
-            next,
             owner: 0,
             is_removed: false,
         }
@@ -239,7 +228,7 @@ impl Inner {
     }
 
     /// The position of the oldest record, or of the next one if there are none.
-    async fn first(&self, op: &'static str) -> Result<u64> {
+    async fn first_position(&self, op: &'static str) -> Result<u64> {
         let stream = self.name.to_string();
         let first = self.disk.read(op, move |connection| {
             let query = "SELECT min(position) FROM streams_entry WHERE stream = ?1";
@@ -248,7 +237,7 @@ impl Inner {
 
         Ok(first
             .await?
-            .map_or_else(|| self.next.load(Ordering::Acquire), from_sql_int))
+            .map_or_else(|| self.next_position.load(Ordering::Acquire), from_sql_int))
     }
 
     /// The index of a group. A new one starts with the oldest record.
@@ -258,7 +247,7 @@ impl Inner {
             return Ok(index);
         }
 
-        let first = self.first("join").await?;
+        let first = self.first_position("join").await?;
         let index = {
             let mut groups = self.groups.lock();
             // Another call may have created the group meanwhile.
@@ -305,6 +294,21 @@ impl Inner {
     }
 }
 
+/// The position after the last stored record of a stream; 0 without records.
+fn read_end(connection: &Connection, stream: &str) -> rusqlite::Result<u64> {
+    let query = "SELECT max(position) FROM streams_entry WHERE stream = ?1";
+    let last: Option<i64> = connection.query_row(query, [stream], |row| row.get(0))?;
+    Ok(last.map_or(0, |last| from_sql_int(last) + 1))
+}
+
+/// The name and the encoded progress of each group of a stream.
+fn read_groups(connection: &Connection, stream: &str) -> rusqlite::Result<Vec<(String, Vec<u8>)>> {
+    let mut select = connection.prepare("SELECT name, progress FROM streams_group WHERE stream = ?1")?;
+    select
+        .query_map([stream], |row| Ok((row.get(0)?, row.get(1)?)))?
+        .collect()
+}
+
 /// The position before which all groups have handled everything.
 fn low_watermark(groups: &[Group]) -> u64 {
     let groups = groups.iter().filter(|group| !group.is_removed);
@@ -342,7 +346,7 @@ impl Stream for DiskStream {
             )?;
 
             // Positions follow the order of the writes, so no reader sees a later record first.
-            let first = shared.next.fetch_add(count as u64, Ordering::AcqRel);
+            let first = shared.next_position.fetch_add(count as u64, Ordering::AcqRel);
             for (position, record) in (first..).zip(&records) {
                 let key: &[u8] = record.key().map_or(&[], |key| key);
                 let payload = &record.payload()[..];
@@ -381,36 +385,37 @@ impl Stream for DiskStream {
 
     async fn waiting(&self, group: &str) -> Result<u64> {
         self.0.check_open("waiting")?;
-        let end = || self.0.next.load(Ordering::Acquire);
+        let end = || self.0.next_position.load(Ordering::Acquire);
 
-        let open = {
+        let group_count = {
             let groups = self.0.groups.lock();
             group_index(&groups, group).map(|index| groups[index].progress.count_pending(end()))
         };
 
-        let open = match open {
-            Some(open) => open,
-            None => end().saturating_sub(self.0.first("waiting").await?),
+        let count = match group_count {
+            Some(count) => count,
+            // A group that does not exist yet would get all records.
+            None => end().saturating_sub(self.0.first_position("waiting").await?),
         };
-        Ok(telemetry::waiting(BACKEND, &self.0.name, group, open))
+        Ok(telemetry::waiting(BACKEND, &self.0.name, group, count))
     }
 
     async fn groups(&self) -> Result<Vec<crate::Group>> {
         self.0.check_open("groups")?;
         let now = self.0.now();
-        let end = self.0.next.load(Ordering::Acquire);
+        let end = self.0.next_position.load(Ordering::Acquire);
         let groups = self.0.groups.lock();
 
         let existing = groups.iter().filter(|group| !group.is_removed);
-        let mut all: Vec<_> = existing
+        let mut listed: Vec<_> = existing
             .map(|group| {
                 let waiting = group.progress.count_pending(end);
                 crate::Group::new(&*group.name, waiting, group.assignor.count_members(now))
             })
             .collect();
 
-        all.sort_unstable_by(|one, other| one.name.cmp(&other.name));
-        Ok(all)
+        listed.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        Ok(listed)
     }
 
     async fn remove_group(&self, name: &str) -> Result<bool> {
@@ -434,7 +439,7 @@ impl Stream for DiskStream {
             )
         };
 
-        let end = Progress::new(self.0.next.load(Ordering::Acquire)).encode();
+        let end = Progress::new(self.0.next_position.load(Ordering::Acquire)).encode();
         let stream = self.0.name.to_string();
         let group = name.to_owned();
 
@@ -446,28 +451,28 @@ impl Stream for DiskStream {
 
             if is_last {
                 // Without records and groups, a restart would otherwise count positions from 0 again.
-                let keep =
+                let insert_marker =
                     "INSERT OR REPLACE INTO streams_group (stream, name, progress) VALUES (?1, ?2, ?3)";
-                connection.execute(keep, params![stream, END_MARKER, end])?;
+                connection.execute(insert_marker, params![stream, END_MARKER, end])?;
             }
 
-            let handled = "DELETE FROM streams_entry WHERE stream = ?1 AND position < ?2";
+            let delete_handled = "DELETE FROM streams_entry WHERE stream = ?1 AND position < ?2";
             connection
-                .execute(handled, params![stream, to_sql_int(low_watermark)])
+                .execute(delete_handled, params![stream, to_sql_int(low_watermark)])
                 .map(drop)
         };
 
-        let removed = self.0.disk.write("remove_group", remove).await;
-        if removed.is_err() {
+        let result = self.0.disk.write("remove_group", remove).await;
+        if result.is_err() {
             self.0.groups.lock()[index].is_removed = false;
         }
-        removed.map(|()| true)
+        result.map(|()| true)
     }
 
     async fn health(&self) -> Result<()> {
         self.0.check_open("health")?;
         self.0.disk.health().await?;
-        groups::check(self, CAPACITY).await
+        groups::check_backlog(self, CAPACITY).await
     }
 
     async fn close(&self) -> Result<()> {

@@ -8,6 +8,10 @@
 //! 3. It writes the entries that were given up to the dead letters.
 //! 4. It *exchanges* with the backend: one call stores acknowledgements and attempts, and fetches entries.
 //! 5. It releases *revoked* partitions, which other members should have, once their handlers have ended.
+//!
+//! In a [`FetchRequest`], `done` has the acknowledgements, `again` the retries that are about to start,
+//! `room` the number of entries to fetch, and `leaving` the revoked partitions. The `place` of an entry is
+//! its id.
 
 use std::{
     collections::HashSet,
@@ -53,16 +57,16 @@ pub(crate) struct Driver {
     ///
     /// Calls of `Consumer::flush` are numbered from 1. A flush also waits until the entries that were given
     /// up before it have been written to the dead letters, or that write has failed.
-    flushes_before_write: u64,
+    flushes_at_letter_write: u64,
     /// The same value for the latest write that has ended. Flushes up to this number wait for no dead
     /// letters.
-    flushes_with_letters: u64,
+    flushes_with_letters_written: u64,
     /// The next request. Acknowledgements stay in it until they are stored.
     request: FetchRequest,
     /// The member has attempts that no exchange has stored yet.
     has_unstored_attempts: bool,
-    /// Partitions that other members should have, each with the deadline for its handlers.
-    revoked: Vec<(u32, Instant)>,
+    /// Partitions that other members should have.
+    revoked: Vec<RevokedPartition>,
     /// Revoked partitions without handlers, which the next heartbeat gives up.
     released: Vec<u32>,
     /// How many deliveries had ended when the deadlines in `revoked` were set.
@@ -78,6 +82,18 @@ pub(crate) struct Driver {
     backoff: Option<Backoff>,
 }
 
+struct RevokedPartition {
+    partition: u32,
+    /// When its handlers are interrupted.
+    deadline: Instant,
+}
+
+/// Whether a turn of the loop has left more to do at once.
+enum Turn {
+    Busy,
+    Idle,
+}
+
 impl Driver {
     pub(crate) fn new(
         shared: Arc<ConsumerState>,
@@ -91,8 +107,8 @@ impl Driver {
             member,
             stream: stream.into(),
             dead_letters: options.dead_letters.clone().map(DeadLetterWriter::new),
-            flushes_before_write: 0,
-            flushes_with_letters: 0,
+            flushes_at_letter_write: 0,
+            flushes_with_letters_written: 0,
             options,
             request: FetchRequest::default(),
             has_unstored_attempts: false,
@@ -110,12 +126,12 @@ impl Driver {
     /// Runs until the consumer or its stream is closed.
     pub(crate) async fn run(mut self) {
         // The error with which the backend has reported that the stream is closed or the group removed.
-        let mut closed = None;
-        while closed.is_none() && !self.is_time_to_leave() {
+        let mut closed_error = None;
+        while closed_error.is_none() && !self.is_time_to_leave() {
             match self.turn().await {
-                Ok(true) => yield_now().await,
-                Ok(false) => self.wait_for_work().await,
-                Err(error) if error.kind() == ErrorKind::Closed => closed = Some(error),
+                Ok(Turn::Busy) => yield_now().await,
+                Ok(Turn::Idle) => self.wait_for_work().await,
+                Err(error) if error.kind() == ErrorKind::Closed => closed_error = Some(error),
                 Err(error) => {
                     self.shared.report_error(&error);
                     sleep(self.backoff.get_or_insert(BACKOFF).pause()).await;
@@ -127,22 +143,27 @@ impl Driver {
         let is_clean = self.leave().await;
 
         // That error does not count if the consumer was closing anyway, and has stored everything.
-        self.shared.ended(match closed {
+        let result = match closed_error {
             Some(error) if was_running || !is_clean => Err(error),
             _ if is_clean => Ok(()),
-            _ => Err(self.shared.unclean_end()),
-        });
+            _ => Err(self.shared.unclean_close_error()),
+        };
+        self.shared.mark_closed(result);
     }
 
-    /// Returns whether there is more to do at once.
-    async fn turn(&mut self) -> Result<bool> {
+    /// Does the steps that the head of this file lists.
+    async fn turn(&mut self) -> Result<Turn> {
         self.heartbeat().await?;
         self.advance_time();
         self.write_dead_letters().await;
 
         let has_more = self.exchange().await?;
         let has_released = self.release_partitions();
-        Ok(has_more || has_released)
+        Ok(if has_more || has_released {
+            Turn::Busy
+        } else {
+            Turn::Idle
+        })
     }
 
     /// Whether the consumer was asked to close, and has nothing more to wait for.
@@ -168,7 +189,8 @@ impl Driver {
                 .as_ref()
                 .is_some_and(|writer| !writer.is_backing_off());
         let is_stored = queue.unstored_acks() == 0 && !has_letters;
-        now >= deadline || is_stored && (is_dropped || queue.is_idle())
+        let waits_for_handlers = !is_dropped && !queue.is_idle();
+        now >= deadline || (is_stored && !waits_for_handlers)
     }
 
     /// Stores what is known about each entry that reached a handler, and leaves the group. Returns whether
@@ -189,25 +211,30 @@ impl Driver {
         self.shared.interrupted.notify_waiters();
         self.save_attempts(changes);
 
-        let mut last = FetchRequest {
+        let mut last_request = FetchRequest {
             done: mem::take(&mut self.request.done),
             flush: true,
             ..FetchRequest::default()
         };
 
         // One last exchange stores the acknowledgements, unless the backend is failing.
-        if !last.done.is_empty()
+        if !last_request.done.is_empty()
             && self.backoff.is_none()
-            && let Ok(fetched) = self.member.exchange(&last).await
+            && let Ok(fetched) = self.member.exchange(&last_request).await
         {
-            last.done = fetched.unsettled;
+            last_request.done = fetched.unsettled;
         }
 
         // These entries come again, and must not look as if no handler had seen them.
-        self.save_attempts(last.done.iter().map(|id| (*id, Attempts::from_deliveries(1))));
+        self.save_attempts(
+            last_request
+                .done
+                .iter()
+                .map(|id| (*id, Attempts::from_deliveries(1))),
+        );
 
-        let left = self.member.leave().await;
-        left.is_ok() && !was_interrupted && last.done.is_empty()
+        let leave_result = self.member.leave().await;
+        leave_result.is_ok() && !was_interrupted && last_request.done.is_empty()
     }
 
     /// Renews the lease when it is time to, and applies the assignment of partitions.
@@ -220,7 +247,7 @@ impl Driver {
         let result = self.member.beat(&self.released).await;
         if result.is_err() && now >= self.lease_end {
             // Other members may own the partitions by now.
-            self.shared.queue.lock().pause(true);
+            self.shared.queue.lock().set_paused(true);
         }
         let assignment = result?;
 
@@ -241,29 +268,32 @@ impl Driver {
         // A revoked partition is given up even if the backend no longer requests it: its fetched entries were
         // dropped, and only a new owner fetches them again.
         self.revoked
-            .retain(|(partition, _)| assignment.partitions.contains(partition));
+            .retain(|revoked| assignment.partitions.contains(&revoked.partition));
 
         for partition in assignment.leaving {
-            if !self.revoked.iter().any(|(revoked, _)| *revoked == partition) {
-                self.revoked.push((partition, now + self.options.drain));
+            if !self.revoked.iter().any(|revoked| revoked.partition == partition) {
+                self.revoked.push(RevokedPartition {
+                    partition,
+                    deadline: now + self.options.drain,
+                });
             }
         }
 
-        self.request.leaving = self.revoked.iter().map(|(partition, _)| *partition).collect();
+        self.request.leaving = self.revoked.iter().map(|revoked| revoked.partition).collect();
 
         let mut queue = self.shared.queue.lock();
         if self.close_deadline.is_none() {
-            let mut kept = assignment.partitions.clone();
-            kept.retain(|partition| !self.request.leaving.contains(partition));
-            queue.set_assigned(&kept);
+            let mut deliverable = assignment.partitions.clone();
+            deliverable.retain(|partition| !self.request.leaving.contains(partition));
+            queue.set_assigned(&deliverable);
         }
 
         if queue.drop_lost_partitions(&assignment.partitions) {
             self.shared.interrupted.notify_waiters();
         }
 
-        // The heartbeat has succeeded, so resume delivery. `pause` returns whether that changed the state.
-        let was_paused = queue.pause(false);
+        // The heartbeat has succeeded, so resume delivery.
+        let was_paused = queue.set_paused(false);
         if was_paused && queue.is_ready() {
             self.shared.entries_ready.notify_waiters();
         }
@@ -308,7 +338,7 @@ impl Driver {
             return;
         }
 
-        self.flushes_before_write = flushes;
+        self.flushes_at_letter_write = flushes;
         let max_wait = self.options.lease / HEARTBEATS_PER_LEASE;
         writer
             .write(entries, &self.stream, &self.shared.group, max_wait)
@@ -325,7 +355,7 @@ impl Driver {
         let Some(WriteOutcome { entries, errors, .. }) = outcome else {
             return;
         };
-        self.flushes_with_letters = self.flushes_before_write;
+        self.flushes_with_letters_written = self.flushes_at_letter_write;
 
         let mut queue = self.shared.queue.lock();
         for (entry, is_written) in &entries {
@@ -354,7 +384,7 @@ impl Driver {
             .as_ref()
             .is_some_and(DeadLetterWriter::is_writing)
         {
-            self.flushes_with_letters
+            self.flushes_with_letters_written
         } else {
             self.shared.flushes_requested.load(Ordering::Acquire)
         }
@@ -370,7 +400,8 @@ impl Driver {
         let has_acks = !self.request.done.is_empty();
         let has_attempts = !self.request.again.is_empty() || self.has_unstored_attempts;
         let wants_entries = self.request.room > 0;
-        if !has_acks && !has_attempts && !wants_entries && !is_flush {
+        let has_work = has_acks || has_attempts || wants_entries || is_flush;
+        if !has_work {
             return Ok(false);
         }
 
@@ -378,18 +409,18 @@ impl Driver {
         self.backoff = None;
         self.has_unstored_attempts = false;
 
-        // `acks` are those that were sent. The ones that the backend could not store stay in the request.
-        let acks = mem::replace(&mut self.request.done, fetched.unsettled);
+        // The acknowledgements that the backend could not store stay in the request.
+        let sent_acks = mem::replace(&mut self.request.done, fetched.unsettled);
         let has_more = !fetched.entries.is_empty() || !self.request.again.is_empty();
 
         let mut queue = self.shared.queue.lock();
-        queue.acks_stored(acks.len() - self.request.done.len());
+        queue.acks_stored(sent_acks.len() - self.request.done.len());
         queue.retries_stored();
         drop(queue);
 
         self.shared.counts.lost.fetch_add(fetched.lost, Ordering::Relaxed);
         self.shared.telemetry.lost(fetched.lost);
-        self.enqueue(fetched.entries, &acks);
+        self.enqueue(fetched.entries, &sent_acks);
 
         if is_flush && self.request.done.is_empty() {
             self.shared.flushes_done.store(flushes, Ordering::Release);
@@ -401,8 +432,8 @@ impl Driver {
     /// Fills the next request from the queue. Acknowledgements may *linger*, to be stored together later.
     fn prepare_request(&mut self, is_flush: bool) {
         let is_closing = self.close_deadline.is_some();
-        let may_linger =
-            !self.options.linger.is_zero() && !is_flush && !is_closing && self.revoked.is_empty();
+        let is_urgent = is_flush || is_closing || !self.revoked.is_empty();
+        let may_linger = !is_urgent && !self.options.linger.is_zero();
         let mut queue = self.shared.queue.lock();
 
         let mut lingers = may_linger && queue.unstored_acks() < MAX_UNSTORED_ACKS;
@@ -471,7 +502,7 @@ impl Driver {
                 let attempts = self.load_attempts(&entry);
                 match dead::for_group(entry.record, &self.stream, &self.shared.group) {
                     Some(record) => queue.push(entry.place, record, attempts),
-                    None => queue.skip(entry.place),
+                    None => queue.queue_ack(entry.place),
                 }
             }
 
@@ -503,21 +534,22 @@ impl Driver {
         // restarts the deadlines.
         if self.completed_count != queue.completed_count() {
             self.completed_count = queue.completed_count();
-            for (_, deadline) in &mut self.revoked {
-                *deadline = now + self.options.drain;
+            for revoked in &mut self.revoked {
+                revoked.deadline = now + self.options.drain;
             }
         }
 
-        for &(partition, deadline) in &self.revoked {
-            if now >= deadline && queue.interrupt(|other| other == partition) {
+        for revoked in self.revoked.iter().filter(|revoked| now >= revoked.deadline) {
+            let was_interrupted = queue.interrupt(|partition| partition == revoked.partition);
+            if was_interrupted {
                 self.shared.interrupted.notify_waiters();
             }
         }
 
-        let free = self
+        let idle = self
             .revoked
-            .extract_if(.., |(partition, _)| queue.is_partition_idle(*partition));
-        self.released.extend(free.map(|(partition, _)| partition));
+            .extract_if(.., |revoked| queue.is_partition_idle(revoked.partition));
+        self.released.extend(idle.map(|revoked| revoked.partition));
 
         if self.released.is_empty() {
             return false;

@@ -15,14 +15,14 @@ pub fn progress(bytes: &[u8]) {
         return;
     };
 
-    let low = progress.low_watermark();
+    let low_watermark = progress.low_watermark();
     assert_eq!(
-        Progress::decode(&progress.encode()).map(|again| again.low_watermark()),
-        Some(low)
+        Progress::decode(&progress.encode()).map(|decoded| decoded.low_watermark()),
+        Some(low_watermark)
     );
 
-    assert!(progress.mark_done(low), "the first open entry was done");
-    assert!(progress.low_watermark() > low);
+    assert!(progress.mark_done(low_watermark), "the first open entry was done");
+    assert!(progress.low_watermark() > low_watermark);
 }
 
 /// The stored members of a group are refused, or are stored again without a change.
@@ -36,8 +36,8 @@ pub fn share(bytes: &[u8]) {
 /// The headers that are read from any bytes are stored again without a change.
 pub fn headers(bytes: &[u8]) {
     let record = headers::decode(Record::new(""), &Bytes::copy_from_slice(bytes));
-    let again = headers::decode(Record::new(""), &headers::encode(&record).into());
-    assert!(again.headers().eq(record.headers()));
+    let decoded = headers::decode(Record::new(""), &headers::encode(&record).into());
+    assert!(decoded.headers().eq(record.headers()));
 }
 
 #[cfg(test)]

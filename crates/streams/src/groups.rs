@@ -34,19 +34,20 @@ impl Group {
 
 /// Returns an error if half of `capacity` or more records are kept that nobody reads: for a group without
 /// consumers, which the error names, or in a stream without any group.
-pub(crate) async fn check(stream: &impl Stream, capacity: usize) -> Result<()> {
+pub(crate) async fn check_backlog(stream: &impl Stream, capacity: usize) -> Result<()> {
     let groups = stream.groups().await?;
-    let max = (capacity as u64).div_ceil(2);
+    let threshold = (capacity as u64).div_ceil(2);
 
     let text = if groups.is_empty() {
         // For a group that does not exist, `waiting` counts all records.
         let waiting = stream.waiting("").await?;
-        (waiting >= max).then(|| format!("{waiting} records are kept, and no group reads them"))
+        (waiting >= threshold).then(|| format!("{waiting} records are kept, and no group reads them"))
     } else {
         let unused = groups
             .into_iter()
-            .filter(|group| group.consumers == 0 && group.waiting >= max);
-        unused.max_by_key(|group| group.waiting).map(|Group { name, waiting, .. }| {
+            .filter(|group| group.consumers == 0 && group.waiting >= threshold);
+        let largest = unused.max_by_key(|group| group.waiting);
+        largest.map(|Group { name, waiting, .. }| {
             format!("{waiting} records are kept for the group {name}, which has no consumers: start one, or remove it")
         })
     };

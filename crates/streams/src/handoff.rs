@@ -20,7 +20,7 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tokio::{sync::Notify, task::AbortHandle, time::timeout};
 
-use crate::{Consumer, Options, Record, Stream, telemetry};
+use crate::{Consumer, Options, Record, Stream, record::NO_KEY_HASH, telemetry};
 
 mod counted;
 mod live;
@@ -118,17 +118,17 @@ pub struct Stats {
 struct Inner<T> {
     target: T,
     hints: Arc<dyn crate::DynStream>,
-    limits: HandoffBuilder,
+    settings: HandoffBuilder,
     /// Identifies this run. The header `hint-run` of a hint is this text, followed by the number of the hint.
     run: Box<str>,
     /// The numbers of this run's hints that are not released yet.
     counted: Mutex<CountedHints>,
     /// The number of waiting hints of each key, by the hash of the key, in `SHARDS` maps. The hash 0 stands
     /// for a message without a key, which is not counted here.
-    keys: Box<[Mutex<HashMap<u64, u32>>]>,
+    hints_per_key: Box<[Mutex<HashMap<u64, u32>>]>,
     state: CachePadded<State>,
     /// When the oldest hint was written, in milliseconds since 1970; 0 without hints.
-    oldest: AtomicU64,
+    oldest_hint_millis: AtomicU64,
     /// Notified when the last hint is gone.
     drained: Notify,
     latencies: LatencyMeans,
@@ -254,16 +254,16 @@ impl HandoffBuilder {
         let shared = Arc::new(Inner {
             target,
             hints: Arc::new(hints),
-            limits: self,
+            settings: self,
             run: format!("{now:x}-{:x}-", std::process::id()).into(),
             counted: Mutex::default(),
-            keys: (0..SHARDS).map(|_| Mutex::default()).collect(),
+            hints_per_key: (0..SHARDS).map(|_| Mutex::default()).collect(),
             state: CachePadded(State {
                 is_target_down: AtomicBool::new(false),
                 pending: inherited.into(),
                 inherited: inherited.into(),
             }),
-            oldest: AtomicU64::new(0),
+            oldest_hint_millis: AtomicU64::new(0),
             drained: Notify::new(),
             latencies: LatencyMeans::default(),
             counts: Counts::default(),
@@ -298,24 +298,16 @@ impl<T: Target> Handoff<T> {
     pub async fn send(&self, record: Record) -> Result<Sent> {
         let shared = &self.shared;
         let key_hash = record.key_hash();
-        let reservation = match shared.reserve_if_waiting(key_hash) {
-            Some(reservation) => reservation,
-            None => {
-                let start = shared
-                    .latencies
-                    .begin(shared.counts.delivered.load(Ordering::Relaxed));
 
-                match shared.target.deliver(&record).await {
-                    Ok(()) => {
-                        shared.latencies.end(start);
-                        shared.counts.delivered.fetch_add(1, Ordering::Relaxed);
-                        return Ok(Sent::Delivered);
-                    }
-                    Err(error) if error.retry() == Retry::Never => return Err(error),
-                    Err(_) => {
-                        shared.state.is_target_down.store(true, Ordering::Release);
-                        shared.reserve(key_hash)
-                    }
+        let reservation = if let Some(reservation) = shared.reserve_if_waiting(key_hash) {
+            reservation
+        } else {
+            match shared.deliver_live(&record).await {
+                Ok(()) => return Ok(Sent::Delivered),
+                Err(error) if error.retry() == Retry::Never => return Err(error),
+                Err(_) => {
+                    shared.state.is_target_down.store(true, Ordering::Release);
+                    shared.reserve(key_hash)
                 }
             }
         };
@@ -397,10 +389,10 @@ struct KeyReservation<'a, T> {
     shared: &'a Inner<T>,
     /// The number of the hint in this run.
     number: u64,
-    /// 0 for a message without a key.
+    /// [`NO_KEY_HASH`] for a message without a key.
     key_hash: u64,
     bytes: u64,
-    is_kept: bool,
+    is_stored: bool,
 }
 
 impl<'a, T> KeyReservation<'a, T> {
@@ -411,7 +403,7 @@ impl<'a, T> KeyReservation<'a, T> {
             number,
             key_hash,
             bytes: 0,
-            is_kept: false,
+            is_stored: false,
         }
     }
 
@@ -421,17 +413,36 @@ impl<'a, T> KeyReservation<'a, T> {
         self.shared.counts.bytes.fetch_add(bytes, Ordering::AcqRel)
     }
 
-    /// Called when the hint is stored. Its replay releases the position.
-    fn keep_reserved(mut self) {
-        self.is_kept = true;
+    /// Called when the hint is stored. Its replay then releases the reservation.
+    fn mark_stored(mut self) {
+        self.is_stored = true;
     }
 }
 
 impl<T> Drop for KeyReservation<'_, T> {
     fn drop(&mut self) {
-        if !self.is_kept && self.shared.release(self.number, self.key_hash, self.bytes) {
+        if self.is_stored {
+            return;
+        }
+
+        let was_counted = self.shared.release(self.number, self.key_hash, self.bytes);
+        if was_counted {
             self.shared.remove_hints(1);
         }
+    }
+}
+
+impl<T: Target> Inner<T> {
+    /// Delivers a message at once. A success is counted, and may be a sample of the latency.
+    async fn deliver_live(&self, record: &Record) -> Result<()> {
+        let start = self
+            .latencies
+            .begin(self.counts.delivered.load(Ordering::Relaxed));
+        self.target.deliver(record).await?;
+
+        self.latencies.end(start);
+        self.counts.delivered.fetch_add(1, Ordering::Relaxed);
+        Ok(())
     }
 }
 
@@ -450,13 +461,14 @@ impl<T> Inner<T> {
             return Some(self.reserve(key_hash));
         }
 
-        if key_hash == 0 {
+        if key_hash == NO_KEY_HASH {
             return None;
         }
 
         let mut keys = self.shard(key_hash).lock();
-        // A key without hints has no entry, and `?` returns `None`.
-        *keys.get_mut(&key_hash)? += 1;
+        // A key without hints has no entry, so its message does not wait.
+        let hint_count = keys.get_mut(&key_hash)?;
+        *hint_count += 1;
         drop(keys);
         self.state.pending.fetch_add(1, Ordering::AcqRel);
         Some(KeyReservation::new(self, key_hash))
@@ -466,13 +478,13 @@ impl<T> Inner<T> {
     fn reserve(&self, key_hash: u64) -> KeyReservation<'_, T> {
         // Count first: other calls look at the keys only while there are hints.
         self.state.pending.fetch_add(1, Ordering::AcqRel);
-        if key_hash != 0 {
+        if key_hash != NO_KEY_HASH {
             *self.shard(key_hash).lock().entry(key_hash).or_default() += 1;
         }
         KeyReservation::new(self, key_hash)
     }
 
-    /// Releases the position and the space of a hint of this run. Returns `false` if they were released
+    /// Releases the key and the bytes of a hint of this run. Returns `false` if they were released
     /// already.
     fn release(&self, number: u64, key_hash: u64, bytes: u64) -> bool {
         let was_counted = self.counted.lock().remove(number);
@@ -484,7 +496,7 @@ impl<T> Inner<T> {
     }
 
     fn release_key(&self, key_hash: u64) {
-        if key_hash == 0 {
+        if key_hash == NO_KEY_HASH {
             return;
         }
 
@@ -505,18 +517,18 @@ impl<T> Inner<T> {
         });
 
         if before.is_ok_and(|before| before <= count) {
-            self.oldest.store(0, Ordering::Release);
+            self.oldest_hint_millis.store(0, Ordering::Release);
             self.drained.notify_waiters();
         }
     }
 
     fn shard(&self, key_hash: u64) -> &Mutex<HashMap<u64, u32>> {
-        &self.keys[(key_hash % SHARDS) as usize]
+        &self.hints_per_key[(key_hash % SHARDS) as usize]
     }
 
     /// Milliseconds since 1970.
     fn now(&self) -> u64 {
-        self.limits.clock.now().as_micros() / 1_000
+        self.settings.clock.now().as_micros() / 1_000
     }
 
     /// Stores a message as a hint.
@@ -524,20 +536,21 @@ impl<T> Inner<T> {
         let now = self.now();
         let size = record.size_if(|name| !name.starts_with(PREFIX)) as u64;
         let refusal = |kind, text: &str| Error::new(kind, self.hints.capability().backend, "hint", text);
-        // The first hint sets `oldest`. For any later one the exchange fails, and returns that time.
+        // The first hint sets the time of the oldest one. For any later one the exchange fails, and returns
+        // that time.
         let oldest = self
-            .oldest
+            .oldest_hint_millis
             .compare_exchange(0, now, Ordering::AcqRel, Ordering::Acquire);
 
-        if oldest.is_err_and(|oldest| now.saturating_sub(oldest) > millis(self.limits.window)) {
+        if oldest.is_err_and(|oldest| now.saturating_sub(oldest) > millis(self.settings.window)) {
             let text = "the target has been unavailable for longer than hints are kept";
             return Err(refusal(ErrorKind::Unavailable, text));
         }
 
-        let others = reservation.reserve_bytes(size);
+        let other_bytes = reservation.reserve_bytes(size);
         // Hints of earlier runs are assumed to be as large as this one.
-        let inherited = self.state.inherited.load(Ordering::Acquire).saturating_mul(size);
-        if others.saturating_add(size).saturating_add(inherited) > self.limits.bytes {
+        let inherited_bytes = self.state.inherited.load(Ordering::Acquire).saturating_mul(size);
+        if other_bytes.saturating_add(size).saturating_add(inherited_bytes) > self.settings.bytes {
             return Err(refusal(
                 ErrorKind::Overloaded,
                 "there is no room for more hints for the target",
@@ -546,7 +559,7 @@ impl<T> Inner<T> {
 
         let hint = record
             .with_header(CREATED_HEADER, now.to_string())
-            .with_header(TTL_HEADER, millis(self.limits.expiry).to_string())
+            .with_header(TTL_HEADER, millis(self.settings.expiry).to_string())
             .with_header(RUN_HEADER, format!("{}{}", self.run, reservation.number));
 
         match self.hints.append(vec![hint]).await.pop() {
@@ -554,7 +567,7 @@ impl<T> Inner<T> {
             None => return Err(refusal(ErrorKind::Corrupt, "the stream gave no receipt")),
         };
 
-        reservation.keep_reserved();
+        reservation.mark_stored();
         self.counts.hinted.fetch_add(1, Ordering::Relaxed);
         telemetry::hint(self.hints.name(), "hinted");
         Ok(())

@@ -71,8 +71,8 @@ pub trait InboxStore: fmt::Debug + Send + Sync + 'static {
 /// # Ok(())
 /// # }
 /// ```
-pub struct Inbox<H = Sequences> {
-    store: H,
+pub struct Inbox<Store = Sequences> {
+    store: Store,
     filter: Bloom,
     /// Locks by the hash of an id, since the same message may arrive twice at the same time.
     locks: Box<[AsyncMutex<()>]>,
@@ -95,7 +95,7 @@ pub struct InboxStats {
 
 const LOCK_COUNT: u64 = 256;
 
-impl<H: InboxStore> Inbox<H> {
+impl<Store: InboxStore> Inbox<Store> {
     /// Opens an inbox that knows the messages in `store`. Plan the filter for the expected number of
     /// messages: with more, it has more false positives.
     ///
@@ -107,7 +107,7 @@ impl<H: InboxStore> Inbox<H> {
     /// # Cancel safety
     ///
     /// Cancel safe.
-    pub async fn open(plan: Plan, store: H) -> Result<Self> {
+    pub async fn open(plan: Plan, store: Store) -> Result<Self> {
         let filter = Bloom::new(plan)?;
         store.each(&mut |id| _ = filter.insert_hash(hash(id))).await?;
 
@@ -143,11 +143,11 @@ impl<H: InboxStore> Inbox<H> {
             self.false_positives.fetch_add(1, Ordering::Relaxed);
         }
 
-        let done = handle.await?;
+        let output = handle.await?;
         self.store.insert(id).await?;
         self.filter.insert_hash(hash);
         self.fresh.fetch_add(1, Ordering::Relaxed);
-        Ok(Some(done))
+        Ok(Some(output))
     }
 
     /// The counters so far.
@@ -173,12 +173,12 @@ impl<H: InboxStore> Inbox<H> {
     }
 
     /// The exact store.
-    pub fn store(&self) -> &H {
+    pub fn store(&self) -> &Store {
         &self.store
     }
 }
 
-backends::impl_debug!(<H: fmt::Debug> Inbox { store });
+backends::impl_debug!(<Store: fmt::Debug> Inbox { store });
 
 /// Mixes the bits: publishers and sequences are small numbers.
 fn hash(Id { publisher, sequence }: Id) -> u64 {

@@ -1,7 +1,7 @@
 //! Streams on Apache Kafka. Feature `kafka`.
 //!
 //! A stream is a topic, and a group is the consumer group `name.group`. It commits the lowest offset that is
-//! not handled. The metadata of the commit tells which later ones are handled. *The driver* is librdkafka.
+//! not handled. The metadata of the commit tells which later ones are handled.
 
 use std::{
     sync::{
@@ -89,7 +89,7 @@ const DEAD_LETTER_EXTRA_BYTES: usize = 10_000;
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long `open` waits until all brokers know the topic.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
-/// The driver leaves the group after this time without a poll, unless the session timeout is longer.
+/// librdkafka leaves the group after this time without a poll, unless the session timeout is longer.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(300);
 
 impl Default for KafkaBuilder {
@@ -153,23 +153,22 @@ impl KafkaBuilder {
             name,
         };
 
-        let shape = TopicSpec {
+        let spec = TopicSpec {
             partitions: self.partitions,
             replicas: self.replication,
             settings: &[],
         };
 
-        let (partitions, _) = topic.open(&shape).await?;
+        let (partitions, _) = topic.open(&spec).await?;
         kafka
             .wait_for_brokers(vec![name.to_owned()], METADATA_TIMEOUT)
             .await;
         let settings = topic.settings(SETTINGS_TIMEOUT).await.unwrap_or_default();
-        let max = settings.get("max.message.bytes").and_then(|max| max.parse().ok());
-        let producer = Producer::new(producer_config(
-            &kafka,
-            self.linger,
-            max.unwrap_or(MAX_RECORD_BYTES),
-        ))?;
+        let topic_limit = settings
+            .get("max.message.bytes")
+            .and_then(|bytes| bytes.parse().ok());
+        let max_batch_bytes = topic_limit.unwrap_or(MAX_RECORD_BYTES);
+        let producer = Producer::new(producer_config(&kafka, self.linger, max_batch_bytes))?;
 
         Ok(KafkaStream(Arc::new(Inner {
             kafka,
@@ -184,16 +183,15 @@ impl KafkaBuilder {
     }
 }
 
-/// The configuration for a topic that accepts batches of up to `max` bytes.
-fn producer_config(kafka: &Kafka, linger: Duration, max: usize) -> ClientConfig {
+/// The configuration for a topic that accepts batches of up to `max_batch_bytes`.
+fn producer_config(kafka: &Kafka, linger: Duration, max_batch_bytes: usize) -> ClientConfig {
+    // The broker refuses a batch as a whole, so a record that is too large must not share one with others.
+    // Batches therefore stay at 90% of the limit.
+    let batch_bytes = (max_batch_bytes.min(MAX_RECORD_BYTES) / 10 * 9).max(1);
+
     let mut config = kafka.client_config();
     config
-        // The broker refuses a batch as a whole, so a record that is too large must not share one with
-        // others. Batches therefore stay at 90% of the limit.
-        .set(
-            "batch.size",
-            (max.min(MAX_RECORD_BYTES) / 10 * 9).max(1).to_string(),
-        )
+        .set("batch.size", batch_bytes.to_string())
         .set(
             "message.max.bytes",
             (MAX_RECORD_BYTES + DEAD_LETTER_EXTRA_BYTES).to_string(),
@@ -255,7 +253,7 @@ impl Inner {
             .set("enable.auto.offset.store", "false")
             .set("auto.offset.reset", "earliest")
             .set("session.timeout.ms", self.session.as_millis().to_string())
-            // The driver requires this to be no shorter than the session timeout.
+            // librdkafka requires this to be no shorter than the session timeout.
             .set(
                 "max.poll.interval.ms",
                 self.session.max(MAX_POLL_INTERVAL).as_millis().to_string(),
@@ -274,7 +272,7 @@ impl Inner {
         config
     }
 
-    /// Passes a record to the driver, once its queue has space.
+    /// Passes a record to librdkafka, once its queue has space.
     async fn produce(&self, record: &Record) -> Result<DeliveryFuture> {
         // The headers that a dead letter adds do not count, so that any accepted record can become one.
         let bytes = record.size_if(|name| !name.starts_with(PREFIX));
@@ -283,27 +281,26 @@ impl Inner {
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "append", text));
         }
 
-        let headers = record
-            .headers()
-            .fold(None, |headers: Option<OwnedHeaders>, (key, value)| {
-                let header = Header {
-                    key,
-                    value: Some(&value[..]),
-                };
-                Some(headers.unwrap_or_default().insert(header))
-            });
+        let mut headers: Option<OwnedHeaders> = None;
+        for (name, value) in record.headers() {
+            let header = Header {
+                key: name,
+                value: Some(&value[..]),
+            };
+            headers = Some(headers.unwrap_or_default().insert(header));
+        }
 
-        let mut sent = FutureRecord::<[u8], [u8]>::to(&self.name).payload(record.payload());
+        let mut message = FutureRecord::<[u8], [u8]>::to(&self.name).payload(record.payload());
         match record.key() {
-            Some(key) => sent = sent.key(key),
+            Some(key) => message = message.key(key),
             None => {
                 let rotation = self.rotation.fetch_add(1, Ordering::Relaxed);
-                sent = sent.partition((rotation % u64::from(self.partitions)) as i32);
+                message = message.partition((rotation % u64::from(self.partitions)) as i32);
             }
         }
 
-        sent.headers = headers;
-        self.producer.send("append", sent).await
+        message.headers = headers;
+        self.producer.send("append", message).await
     }
 }
 
@@ -343,8 +340,8 @@ impl Stream for KafkaStream {
         self.0.check_open("waiting")?;
         let shared = Arc::clone(&self.0);
         let name = group.to_owned();
-        let (count, _) = blocking("waiting", move || shared.waiting(&name)).await?;
-        Ok(telemetry::waiting(BACKEND, &self.0.name, group, count))
+        let backlog = blocking("waiting", move || shared.backlog(&name)).await?;
+        Ok(telemetry::waiting(BACKEND, &self.0.name, group, backlog.records))
     }
 
     async fn groups(&self) -> Result<Vec<Group>> {
@@ -370,8 +367,8 @@ impl Stream for KafkaStream {
             return Ok(());
         }
         let producer = self.0.producer.driver("close")?;
-        let deadline = self.0.kafka.request_timeout();
-        blocking("close", move || flush(&producer, deadline)).await
+        let timeout = self.0.kafka.request_timeout();
+        blocking("close", move || flush(&producer, timeout)).await
     }
 }
 
@@ -389,22 +386,25 @@ async fn stored_id(delivery: Result<DeliveryFuture>) -> Result<EntryId> {
 }
 
 /// The progress of a group, from its committed offset and metadata; `None` if it has committed nothing.
-fn progress(offset: Offset, metadata: &str) -> Option<Progress> {
-    let Offset::Offset(low) = offset else { return None };
-    let low = u64::try_from(low).ok()?;
-    // The metadata is the encoded progress in hexadecimal digits.
-    let digits = metadata.as_bytes().chunks(2);
-    let bytes = digits.map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok());
-    let stored = bytes
-        .collect::<Option<Vec<u8>>>()
-        .and_then(|bytes| Progress::decode(&bytes));
+fn committed_progress(offset: Offset, metadata: &str) -> Option<Progress> {
+    let Offset::Offset(offset) = offset else {
+        return None;
+    };
+    let offset = u64::try_from(offset).ok()?;
 
-    // Another program may have moved the offset. The metadata then no longer applies.
-    Some(
-        stored
-            .filter(|progress| progress.low_watermark() == low)
-            .unwrap_or_else(|| Progress::new(low)),
-    )
+    // The metadata is the encoded progress in hexadecimal digits.
+    match decode_hex(metadata).and_then(|bytes| Progress::decode(&bytes)) {
+        Some(progress) if progress.low_watermark() == offset => Some(progress),
+        // Another program may have moved the offset. The metadata then no longer applies.
+        _ => Some(Progress::new(offset)),
+    }
+}
+
+fn decode_hex(digits: &str) -> Option<Vec<u8>> {
+    let pairs = digits.as_bytes().chunks(2);
+    pairs
+        .map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok())
+        .collect()
 }
 
 backends::impl_debug!(KafkaStream {
@@ -556,7 +556,7 @@ mod tests {
     }
 
     /// A broker that refused the first request to a partition may accept the second one, and then drop the
-    /// first one when it is sent again. The driver reports both as stored.
+    /// first one when it is sent again. librdkafka reports both as stored.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_record_that_is_lost_is_not_told_to_be_appended() {
         let brokers = MockCluster::new(1).unwrap();
@@ -570,7 +570,7 @@ mod tests {
         let stream = KafkaStream(Arc::new(stream(&brokers.bootstrap_servers(), MAX_POLL_INTERVAL)));
         let append = async || stream.append(vec![Record::new("7")]).await.remove(0);
 
-        // The driver gets its producer id with the first record.
+        // librdkafka gets its producer id with the first record.
         append().await.unwrap();
         // On a busy machine, the response may come before the second request is sent.
         for _ in 0..50 {

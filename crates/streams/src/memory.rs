@@ -25,6 +25,7 @@ use crate::{
     backend::{Assignment, Assignor, Attempts, BoxFuture, Entry, FetchRequest, FetchResponse, Member},
     groups::{self, CAPACITY, in_use, removed},
     notifier::Notifier,
+    record::NO_KEY_HASH,
     store::closed,
     telemetry,
 };
@@ -76,17 +77,17 @@ struct GroupMembers {
 #[derive(Default)]
 struct Log {
     /// The offset of the oldest record.
-    first: u64,
+    first_offset: u64,
     records: VecDeque<Record>,
     /// One cursor for each group, at the index of the group.
-    groups: Vec<Cursor>,
+    cursors: Vec<Cursor>,
 }
 
 /// The progress of a group in a partition.
 struct Cursor {
     progress: Progress,
     /// The next record that the owner of the partition reads.
-    next: u64,
+    next_offset: u64,
     /// The id of the member that owns the partition; 0 for none.
     owner: u64,
     is_removed: bool,
@@ -150,9 +151,8 @@ impl Inner {
         }
 
         let selector = match record.key_hash() {
-            // The record has no key.
-            0 => self.rotation.fetch_add(1, Ordering::Relaxed),
-            selector => selector,
+            NO_KEY_HASH => self.rotation.fetch_add(1, Ordering::Relaxed),
+            key_hash => key_hash,
         };
 
         let partition = selector % self.partitions.len() as u64;
@@ -162,7 +162,7 @@ impl Inner {
     }
 
     /// The index of a group, which is created if it is new.
-    fn group(&self, name: &str) -> usize {
+    fn find_or_create_group(&self, name: &str) -> usize {
         let mut groups = self.groups.lock();
         if let Some(index) = group_index(&groups, name) {
             return index;
@@ -170,11 +170,11 @@ impl Inner {
 
         for log in &self.partitions {
             let mut log = log.lock();
-            let progress = Progress::new(log.first);
+            let progress = Progress::new(log.first_offset);
 
-            log.groups.push(Cursor {
+            log.cursors.push(Cursor {
                 progress,
-                next: 0,
+                next_offset: 0,
                 owner: 0,
                 is_removed: false,
             });
@@ -192,14 +192,15 @@ impl Inner {
 
     /// How many records a group has not handled; all records if there is no group.
     fn count_pending(&self, group: Option<usize>) -> u64 {
-        let open = |log: &Mutex<Log>| {
+        let mut count = 0;
+        for log in &self.partitions {
             let log = log.lock();
-            group.map_or(log.records.len() as u64, |group| {
-                log.groups[group].progress.count_pending(log.end())
-            })
-        };
-
-        self.partitions.iter().map(open).sum()
+            count += match group {
+                Some(group) => log.cursors[group].progress.count_pending(log.end()),
+                None => log.records.len() as u64,
+            };
+        }
+        count
     }
 
     /// The nanoseconds since the stream was created.
@@ -212,7 +213,7 @@ impl Inner {
         let groups = self.groups.lock();
 
         let existing = groups.iter().enumerate().filter(|(_, group)| !group.is_removed);
-        let mut all: Vec<_> = existing
+        let mut listed: Vec<_> = existing
             .map(|(index, GroupMembers { name, assignor, .. })| {
                 Group::new(
                     &**name,
@@ -222,8 +223,8 @@ impl Inner {
             })
             .collect();
 
-        all.sort_unstable_by(|one, other| one.name.cmp(&other.name));
-        all
+        listed.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        listed
     }
 }
 
@@ -235,21 +236,21 @@ fn group_index(groups: &[GroupMembers], name: &str) -> Option<usize> {
 
 impl Log {
     fn end(&self) -> u64 {
-        self.first + self.records.len() as u64
+        self.first_offset + self.records.len() as u64
     }
 
     /// Reads the next records for the owner of the partition.
     fn read(&mut self, group: usize, partition: u32, max: usize, entries: &mut Vec<Entry>) {
         let end = self.end();
-        let cursor = &mut self.groups[group];
+        let cursor = &mut self.cursors[group];
 
         let max_len = entries.len() + max;
-        while cursor.next < end && entries.len() < max_len {
-            let offset = cursor.next;
-            cursor.next += 1;
+        while cursor.next_offset < end && entries.len() < max_len {
+            let offset = cursor.next_offset;
+            cursor.next_offset += 1;
 
             if !cursor.progress.is_done(offset) {
-                let record = self.records[(offset - self.first) as usize].clone();
+                let record = self.records[(offset - self.first_offset) as usize].clone();
                 let tries = cursor.progress.tries(offset);
 
                 entries.push(Entry {
@@ -260,19 +261,19 @@ impl Log {
             }
         }
 
-        cursor.progress.mark_delivered(cursor.next);
+        cursor.progress.mark_delivered(cursor.next_offset);
     }
 
     /// Deletes records that all groups have handled, and returns how many.
     fn trim(&mut self) -> usize {
-        let groups = self.groups.iter().filter(|cursor| !cursor.is_removed);
-        let low = groups
+        let cursors = self.cursors.iter().filter(|cursor| !cursor.is_removed);
+        let low_watermark = cursors
             .map(|cursor| cursor.progress.low_watermark())
             .min()
-            .unwrap_or(self.first);
-        let count = low.min(self.end()).saturating_sub(self.first) as usize;
+            .unwrap_or(self.first_offset);
+        let count = low_watermark.min(self.end()).saturating_sub(self.first_offset) as usize;
         self.records.drain(..count);
-        self.first += count as u64;
+        self.first_offset += count as u64;
         count
     }
 }
@@ -298,7 +299,7 @@ impl Stream for Memory {
         self.0.check_open("join")?;
 
         Ok(Box::new(MemoryMember {
-            group: self.0.group(group),
+            group: self.0.find_or_create_group(group),
             id: self.0.last_member_id.fetch_add(1, Ordering::Relaxed) + 1,
             lease,
             assigned: Vec::new(),
@@ -343,7 +344,7 @@ impl Stream for Memory {
         for log in &self.0.partitions {
             let mut log = log.lock();
             let end = log.end();
-            let cursor = &mut log.groups[index];
+            let cursor = &mut log.cursors[index];
             cursor.is_removed = true;
             cursor.progress = Progress::new(end);
             self.0.record_count.fetch_sub(log.trim(), Ordering::Relaxed);
@@ -354,7 +355,7 @@ impl Stream for Memory {
 
     async fn health(&self) -> Result<()> {
         self.0.check_open("health")?;
-        groups::check(self, self.0.capacity).await
+        groups::check_backlog(self, self.0.capacity).await
     }
 
     async fn close(&self) -> Result<()> {
@@ -364,6 +365,8 @@ impl Stream for Memory {
     }
 }
 
+/// One consumer in its group. In its requests, `done` has the acknowledgements, `again` the retries, and
+/// `leaving` the partitions that it is about to give up.
 struct MemoryMember {
     shared: Arc<Inner>,
     /// The index of its group.
@@ -385,7 +388,7 @@ impl MemoryMember {
     /// Gives up partitions of which no entries are held.
     fn release_partitions(&self, partitions: &[u32]) {
         for partition in partitions {
-            let cursor = &mut self.log(*partition).lock().groups[self.group];
+            let cursor = &mut self.log(*partition).lock().cursors[self.group];
             if cursor.owner == self.id {
                 cursor.progress.release();
             }
@@ -418,31 +421,33 @@ impl MemoryMember {
             }
         };
 
-        // Take over the new partitions. Reading starts at the first record that is not handled.
-        for partition in assignment
-            .partitions
-            .iter()
-            .filter(|partition| !self.assigned.contains(partition))
-        {
-            let cursor = &mut self.log(*partition).lock().groups[self.group];
-            cursor.owner = self.id;
-            cursor.next = cursor.progress.low_watermark();
-            cursor.progress.take_over();
+        for partition in &assignment.partitions {
+            if !self.assigned.contains(partition) {
+                self.take_over(*partition);
+            }
         }
 
         self.assigned.clone_from(&assignment.partitions);
         Ok(assignment)
     }
 
+    /// Becomes the owner of a partition. Reading starts at the first record that is not handled.
+    fn take_over(&self, partition: u32) {
+        let cursor = &mut self.log(partition).lock().cursors[self.group];
+        cursor.owner = self.id;
+        cursor.next_offset = cursor.progress.low_watermark();
+        cursor.progress.take_over();
+    }
+
     fn store_acks(&self, request: &FetchRequest) {
         for id in &request.done {
-            self.log(id.partition).lock().groups[self.group]
+            self.log(id.partition).lock().cursors[self.group]
                 .progress
                 .mark_done(id.offset());
         }
 
         for (id, tries) in &request.again {
-            self.log(id.partition).lock().groups[self.group]
+            self.log(id.partition).lock().cursors[self.group]
                 .progress
                 .record_redelivery(id.offset(), *tries);
         }
@@ -459,19 +464,22 @@ impl MemoryMember {
 
     fn fetch(&mut self, request: &FetchRequest) -> Vec<Entry> {
         let mut entries = Vec::new();
-        let count = self.assigned.len();
-        for step in 0..count {
-            // Partitions get equal parts. Later ones also get what the earlier ones did not use.
-            self.rotation = (self.rotation + 1) % count;
+        let max_entries = request.room;
+        let partition_count = self.assigned.len();
+
+        for step in 0..partition_count {
+            self.rotation = (self.rotation + 1) % partition_count;
             let partition = self.assigned[self.rotation];
 
-            let max = (request.room - entries.len()).div_ceil(count - step);
+            // Partitions get equal parts. Later ones also get what the earlier ones did not use.
+            let partitions_left = partition_count - step;
+            let max = (max_entries - entries.len()).div_ceil(partitions_left);
             if max == 0 || request.leaving.contains(&partition) {
                 continue;
             }
 
             let mut log = self.log(partition).lock();
-            if log.groups[self.group].owner == self.id {
+            if log.cursors[self.group].owner == self.id {
                 log.read(self.group, partition, max, &mut entries);
             }
         }
@@ -519,7 +527,7 @@ impl Member for MemoryMember {
             .iter()
             .filter(|(id, _)| self.assigned.contains(&id.partition))
         {
-            let cursor = &mut self.log(id.partition).lock().groups[self.group];
+            let cursor = &mut self.log(id.partition).lock().cursors[self.group];
             if cursor.owner == self.id {
                 cursor.progress.set_attempts(id.offset(), *attempts);
             }
@@ -528,7 +536,7 @@ impl Member for MemoryMember {
 
     fn attempts(&self, id: EntryId) -> Option<Attempts> {
         let log = self.shared.partitions.get(id.partition as usize)?.lock();
-        log.groups[self.group].progress.attempts(id.offset())
+        log.cursors[self.group].progress.attempts(id.offset())
     }
 
     /// Tokio's clock, which tests can pause.

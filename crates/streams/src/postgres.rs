@@ -9,7 +9,7 @@
 //! | `stream_groups1` | each consumer group, with its members and their leases (an encoded [`Assignor`]) |
 //! | `stream_progress1` | each group and partition, with the handled positions (an encoded [`Progress`]) |
 //!
-//! The progress under the empty name says which records all groups have handled.
+//! The progress under the empty group name, [`ALL_GROUPS`], says which records all groups have handled.
 
 use std::{
     collections::BTreeMap,
@@ -36,7 +36,7 @@ use crate::{
     algorithm::progress::Progress,
     backend::{Assignor, Member},
     dead::check_name,
-    groups::{CAPACITY, check, in_use},
+    groups::{CAPACITY, check_backlog, in_use},
     notifier::Notifier,
     store::{closed, fail_all},
     telemetry,
@@ -51,6 +51,9 @@ use member::PostgresMember;
 
 const BACKEND: &str = "postgres";
 const PARTITIONS: u32 = 16;
+const MAX_PARTITIONS: u32 = 4_096;
+/// The group name under which `stream_progress1` has the progress that is common to all groups.
+const ALL_GROUPS: &str = "";
 /// How many records of a partition are deleted at once.
 const MAX_TRIMMED: i32 = 20_000;
 
@@ -79,11 +82,21 @@ struct Inner {
     postgres: Postgres,
     name: Box<str>,
     /// The number of the stream in the tables.
-    stream: i32,
+    stream_id: i32,
     partitions: u32,
     appends: Appends,
     notifier: Notifier,
     is_closed: AtomicBool,
+}
+
+/// A row of `stream_groups1`, as it was read.
+struct GroupRow {
+    /// The members and their leases.
+    assignor: Assignor,
+    /// Each change of the members raises it, for compare-and-set.
+    revision: i64,
+    /// The time of the server at the read.
+    now_millis: u64,
 }
 
 impl PostgresStream {
@@ -115,7 +128,7 @@ impl PostgresStream {
     /// Cancel safe.
     pub async fn open_with_partitions(postgres: Postgres, name: &str, partitions: u32) -> Result<Self> {
         check_name(BACKEND, "stream", name)?;
-        if !(1..=4_096).contains(&partitions) {
+        if !(1..=MAX_PARTITIONS).contains(&partitions) {
             let text = format!("{partitions} partitions: use 1 to 4,096");
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "open", text));
         }
@@ -131,14 +144,14 @@ impl PostgresStream {
             .first()
             .ok_or_else(|| Error::unexpected_reply(BACKEND, "open"))?;
 
-        let found: i32 = column("open", row, 1)?;
-        if found != partitions.cast_signed() {
-            let text = format!("the stream {name} has {found} partitions, not {partitions}");
+        let stored_partitions: i32 = column("open", row, 1)?;
+        if stored_partitions != partitions.cast_signed() {
+            let text = format!("the stream {name} has {stored_partitions} partitions, not {partitions}");
             return Err(Error::new(ErrorKind::Config, BACKEND, "open", text));
         }
 
         Ok(Self(Arc::new(Inner {
-            stream: column("open", row, 0)?,
+            stream_id: column("open", row, 0)?,
             postgres,
             name: name.into(),
             partitions,
@@ -215,13 +228,15 @@ impl Inner {
     }
 
     /// Runs a statement whose first argument is the number of the stream.
-    async fn query(&self, op: &'static str, sql: &str, more: &[Value<'_>]) -> Result<Vec<Row>> {
-        let stream: [Value<'_>; 1] = [(&self.stream, Type::INT4)];
-        self.postgres.query(op, sql, &[&stream, more].concat()).await
+    async fn query(&self, op: &'static str, sql: &str, other_values: &[Value<'_>]) -> Result<Vec<Row>> {
+        let stream: [Value<'_>; 1] = [(&self.stream_id, Type::INT4)];
+        self.postgres
+            .query(op, sql, &[&stream, other_values].concat())
+            .await
     }
 
     /// The position after the last record of each partition, once its pending records have positions.
-    async fn ends(&self, op: &'static str) -> Result<BTreeMap<i32, u64>> {
+    async fn partition_ends(&self, op: &'static str) -> Result<BTreeMap<i32, u64>> {
         let sql = "SELECT p.partition, coalesce((SELECT max(r.position) + 1 FROM patterns.stream_records1 r
                 WHERE r.stream = p.stream AND r.partition = p.partition), 0)
                 + (SELECT count(*) FROM patterns.stream_pending2 n WHERE n.stream = p.stream AND n.partition = p.partition)
@@ -232,27 +247,29 @@ impl Inner {
             .collect()
     }
 
-    /// The number of records that each group has not handled, by its name. The empty name has the number of
+    /// The number of records that each group has not handled, by its name. [`ALL_GROUPS`] has the number of
     /// records that the stream still keeps for any group.
     async fn count_pending(&self, op: &'static str) -> Result<BTreeMap<String, u64>> {
         // The ends are read last, so no group is ahead of them.
         let sql = "SELECT name, partition, low, progress FROM patterns.stream_progress1 WHERE stream = $1";
         let rows = self.query(op, sql, &[]).await.map_err(Error::mark_idempotent)?;
-        let ends = self.ends(op).await?;
+        let ends = self.partition_ends(op).await?;
 
-        // Sum over the partitions. Column 1 is the partition, and the progress begins at column 2.
-        let mut open = BTreeMap::<String, u64>::new();
+        let mut counts = BTreeMap::<String, u64>::new();
         for row in &rows {
-            let end = ends.get(&column::<i32>(op, row, 1)?).copied().unwrap_or(0);
-            *open.entry(column(op, row, 0)?).or_default() += progress(op, row, 2)?.count_pending(end);
+            let group: String = column(op, row, 0)?;
+            let partition: i32 = column(op, row, 1)?;
+            let progress = parse_progress(op, row, 2)?;
+
+            let end = ends.get(&partition).copied().unwrap_or(0);
+            *counts.entry(group).or_default() += progress.count_pending(end);
         }
 
-        Ok(open)
+        Ok(counts)
     }
 
-    /// The members of a group, the revision of its row, and the time of the server in milliseconds. `None` if
-    /// there is no such group. Each change of the members raises the revision, for compare-and-set.
-    async fn members(&self, op: &'static str, group: &str) -> Result<Option<(Assignor, i64, u64)>> {
+    /// Reads the row of a group; `None` if there is no such group.
+    async fn read_group(&self, op: &'static str, group: &str) -> Result<Option<GroupRow>> {
         let sql = "SELECT members, revision, (extract(epoch FROM clock_timestamp()) * 1000)::bigint
              FROM patterns.stream_groups1 WHERE stream = $1 AND name = $2";
         let rows = self
@@ -266,11 +283,11 @@ impl Inner {
             None => Assignor::new(self.partitions),
         };
 
-        Ok(Some((
+        Ok(Some(GroupRow {
             assignor,
-            column(op, row, 1)?,
-            from_sql_int(column(op, row, 2)?),
-        )))
+            revision: column(op, row, 1)?,
+            now_millis: from_sql_int(column(op, row, 2)?),
+        }))
     }
 
     /// Makes the space of deleted records usable for new ones, if that is due.
@@ -280,7 +297,11 @@ impl Inner {
             .query("vacuum", "SELECT patterns.stream_vacuum1()", &[])
             .await?;
 
-        if rows.first().map_or(Ok(false), |row| column("vacuum", row, 0))? {
+        let is_due = match rows.first() {
+            Some(row) => column("vacuum", row, 0)?,
+            None => false,
+        };
+        if is_due {
             let vacuum =
                 "VACUUM (SKIP_LOCKED, TRUNCATE off) patterns.stream_records1, patterns.stream_pending2";
             self.postgres.query("vacuum", vacuum, &[]).await?;
@@ -334,32 +355,40 @@ impl Stream for PostgresStream {
 
         // A random id, because each `RandomState` has different keys. The shift makes it fit a positive
         // `bigint`, and the lowest bit keeps it from being 0.
-        let id = RandomState::new().hash_one(group) >> 1 | 1;
-        Ok(Box::new(PostgresMember::new(
-            Arc::clone(&self.0),
-            group,
-            id,
-            lease,
-        )))
+        let random = RandomState::new().hash_one(group);
+        let member_id = (random >> 1) | 1;
+
+        let member = PostgresMember::new(Arc::clone(&self.0), group, member_id, lease);
+        Ok(Box::new(member))
     }
 
     async fn waiting(&self, group: &str) -> Result<u64> {
         self.0.check_open("waiting")?;
-        let open = self.0.count_pending("waiting").await?;
-        let count = open.get(group).or_else(|| open.get("")).copied().unwrap_or(0);
+        let counts = self.0.count_pending("waiting").await?;
+
+        // A group that does not exist yet would get all records that are kept.
+        let count = counts
+            .get(group)
+            .or_else(|| counts.get(ALL_GROUPS))
+            .copied()
+            .unwrap_or(0);
         Ok(telemetry::waiting(BACKEND, &self.0.name, group, count))
     }
 
     async fn groups(&self) -> Result<Vec<Group>> {
         self.0.check_open("groups")?;
-        let mut all = Vec::new();
+        let mut groups = Vec::new();
         for (name, waiting) in self.0.count_pending("groups").await? {
-            if let Some((assignor, _, now)) = self.0.members("groups", &name).await? {
-                all.push(Group::new(name, waiting, assignor.count_members(now)));
+            if let Some(row) = self.0.read_group("groups", &name).await? {
+                groups.push(Group::new(
+                    name,
+                    waiting,
+                    row.assignor.count_members(row.now_millis),
+                ));
             }
         }
 
-        Ok(all)
+        Ok(groups)
     }
 
     async fn remove_group(&self, name: &str) -> Result<bool> {
@@ -367,11 +396,11 @@ impl Stream for PostgresStream {
 
         // The delete applies only to the revision that was read. If a member has come meanwhile, look again.
         loop {
-            let Some((assignor, revision, now)) = self.0.members("remove_group", name).await? else {
+            let Some(row) = self.0.read_group("remove_group", name).await? else {
                 return Ok(false);
             };
 
-            if assignor.count_members(now) > 0 {
+            if row.assignor.count_members(row.now_millis) > 0 {
                 return Err(in_use(BACKEND, name));
             }
 
@@ -380,11 +409,12 @@ impl Stream for PostgresStream {
                 ), progress AS (DELETE FROM patterns.stream_progress1 WHERE stream = $1 AND name IN (SELECT name FROM gone))
                 SELECT name FROM gone";
 
-            let values: [Value<'_>; 2] = [(&name, Type::TEXT), (&revision, Type::INT8)];
-            if !self.0.query("remove_group", delete, &values).await?.is_empty() {
+            let values: [Value<'_>; 2] = [(&name, Type::TEXT), (&row.revision, Type::INT8)];
+            let deleted_rows = self.0.query("remove_group", delete, &values).await?;
+            if !deleted_rows.is_empty() {
                 // The remaining groups may have no members that would trim the stream.
-                let all: Vec<i32> = (0..self.0.partitions.cast_signed()).collect();
-                self.0.trim("remove_group", &all).await?;
+                let all_partitions: Vec<i32> = (0..self.0.partitions.cast_signed()).collect();
+                self.0.trim("remove_group", &all_partitions).await?;
                 return Ok(true);
             }
         }
@@ -393,7 +423,7 @@ impl Stream for PostgresStream {
     async fn health(&self) -> Result<()> {
         self.0.check_open("health")?;
         self.0.postgres.health().await?;
-        check(self, CAPACITY).await
+        check_backlog(self, CAPACITY).await
     }
 
     /// Leaves the connection open for its other users.
@@ -405,7 +435,7 @@ impl Stream for PostgresStream {
 }
 
 /// The progress in a partition, from the column `low` at `index`, and the column `progress` after it.
-fn progress(op: &'static str, row: &Row, index: usize) -> Result<Progress> {
+fn parse_progress(op: &'static str, row: &Row, index: usize) -> Result<Progress> {
     match column::<Option<&[u8]>>(op, row, index + 1)? {
         Some(stored) => Progress::decode(stored).ok_or_else(|| Error::unexpected_reply(BACKEND, op)),
         None => Ok(Progress::new(from_sql_int(column(op, row, index)?))),

@@ -13,6 +13,9 @@ pub(crate) mod batch;
 #[cfg(any(test, fuzzing, feature = "disk", feature = "postgres"))]
 pub(crate) mod headers;
 
+/// The [`Record::key_hash`] of a record without a key.
+pub(crate) const NO_KEY_HASH: u64 = 0;
+
 /// What is appended to a stream: a payload, an optional key, and headers. Cheap to clone.
 ///
 /// ```
@@ -37,8 +40,8 @@ struct Body {
 }
 
 impl Body {
-    fn set(&mut self, name: &str, value: Bytes) {
-        match self.headers.iter_mut().find(|(known, _)| **known == *name) {
+    fn set_header(&mut self, name: &str, value: Bytes) {
+        match self.headers.iter_mut().find(|(existing, _)| **existing == *name) {
             Some((_, old)) => *old = value,
             None => self.headers.push((name.into(), value)),
         }
@@ -94,7 +97,7 @@ impl Record {
     /// Adds a header, or replaces the one with this name.
     #[must_use]
     pub fn with_header(mut self, name: &str, value: impl Into<Bytes>) -> Self {
-        self.body_mut().set(name, value.into());
+        self.body_mut().set_header(name, value.into());
         self
     }
 
@@ -140,7 +143,7 @@ impl Record {
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&[u8]> {
         self.headers()
-            .find(|(known, _)| *known == name)
+            .find(|(existing, _)| *existing == name)
             .map(|(_, value)| &value[..])
     }
 
@@ -151,16 +154,17 @@ impl Record {
     }
 
     /// The size in bytes, with only the headers whose names match.
-    pub(crate) fn size_if(&self, counts: impl Fn(&str) -> bool) -> usize {
-        let headers = self.headers().filter(|(name, _)| counts(name));
+    pub(crate) fn size_if(&self, is_counted: impl Fn(&str) -> bool) -> usize {
+        let headers = self.headers().filter(|(name, _)| is_counted(name));
         let headers = headers.map(|(name, value)| name.len() + value.len());
         self.body().payload.len() + self.body().key.len() + headers.sum::<usize>()
     }
 
-    /// A hash of the key, which two keys may share; 0 without a key.
+    /// A hash of the key, which two keys may share; [`NO_KEY_HASH`] without a key.
     #[inline]
     pub(crate) fn key_hash(&self) -> u64 {
-        self.key().map_or(0, |key| xxh3_64(key).max(1))
+        // No key may have the hash 0, which stands for none.
+        self.key().map_or(NO_KEY_HASH, |key| xxh3_64(key).max(1))
     }
 }
 

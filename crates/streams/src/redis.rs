@@ -1,14 +1,19 @@
 //! Streams on Redis and Valkey, single and cluster. Feature `redis`.
 //!
+//! A stream has several *partitions*, each a Redis stream with the server's own consumer groups. A *member*
+//! is one consumer of a group, and owns some partitions while it renews its lease. This file opens the
+//! stream and appends to it; the module `member` reads from it.
+//!
 //! | key | holds |
 //! |---|---|
-//! | `{name}:streams1` | a hash: the number of partitions |
-//! | `{name:0}:streams1`, .. | the partitions, each a Redis stream with the server's own consumer groups |
-//! | `{name}:streams1:group` | a hash: the members of a group and their partitions |
-//! | `{name:0}:streams1:attempts:group`, .. | a hash: the attempts of the entries that are pending in a group |
+//! | `{NAME}:streams1` | a hash with the number of partitions |
+//! | `{NAME:0}:streams1`, .. | the records of each partition |
+//! | `{NAME}:streams1:GROUP` | a hash with the members of a group and their partitions |
+//! | `{NAME:0}:streams1:attempts:GROUP`, .. | a hash with the attempts to handle each unacknowledged entry |
 //!
-//! An entry has the fields `k` (key), `p` (payload) and `h.name` (headers), so any program that reads Redis
-//! streams can read it. An append also publishes to the channel `name:streams1`, which wakes waiting members.
+//! The braces are hash tags of Redis Cluster, and `streams1` names the version of this layout. An entry has
+//! the fields `k` (key), `p` (payload) and `h.HEADER`, so any program that reads Redis streams can read it.
+//! An append also publishes to the channel `NAME:streams1`, which wakes waiting members.
 
 use std::{
     collections::BTreeSet,
@@ -20,7 +25,7 @@ use std::{
     time::Duration,
 };
 
-use ::redis::{Cmd, Value, cmd};
+use ::redis::{Value, cmd};
 use backends::{
     Error, ErrorKind, Redis, Result,
     redis_1::{Batch, Reply, Script, redis_error},
@@ -31,8 +36,9 @@ use crate::{
     Capability, EntryId, Group, Record, Stream,
     backend::Member,
     dead::check_name,
-    groups::{CAPACITY, check},
+    groups::{CAPACITY, check_backlog},
     notifier::Notifier,
+    record::NO_KEY_HASH,
     store::{closed, fail_all},
     telemetry,
 };
@@ -49,10 +55,13 @@ pub use permits::RedisPermits;
 use member::RedisMember;
 
 const PARTITIONS: u32 = 16;
-/// A consumer without pending entries is removed from the server after this time of silence.
+const MAX_PARTITIONS: u32 = 4_096;
+/// The script `trim.lua` removes a consumer without pending entries after this time of silence.
 const MAX_CONSUMER_IDLE_MILLIS: &str = "60000";
-/// Waiting members are woken at most this often. Between two of these, they poll.
+/// Appends publish a wake-up at most this often. Members find the records in between by polling.
 const WAKE_INTERVAL: Duration = Duration::from_millis(1);
+/// The number of wake-ups that the subscription buffers.
+const WAKEUP_BUFFER: usize = 64;
 
 /// A stream on Redis or Valkey. A clone is the same handle.
 ///
@@ -69,27 +78,33 @@ pub struct RedisStream(Arc<Inner>);
 struct Inner {
     redis: Arc<Redis>,
     name: Box<str>,
-    /// The key of each partition.
-    keys: Box<[String]>,
+    /// The Redis key of each partition.
+    partition_keys: Box<[String]>,
     /// The channel on which appends wake waiting members.
     channel: String,
-    /// The script that renews a lease and assigns partitions.
-    assign: Script,
-    /// The script that deletes what all groups have handled.
-    trim: Script,
-    /// The script that counts the members of a group.
-    members: Script,
-    /// The script that reads the eviction policy, and the expiry of a key.
-    eviction: Script,
+    scripts: Scripts,
+    /// Wakes the members in this process that wait for records.
     notifier: Arc<Notifier>,
     /// The task that passes the messages of `channel` on to `notifier`.
     listener: AbortHandle,
-    /// When members were last woken, in microseconds since the stream was opened.
-    last_wakeup: AtomicU64,
-    origin: Instant,
-    /// Distributes records without a key over the partitions.
-    rotation: AtomicU64,
+    /// The earliest time of the next wake-up, in microseconds since `opened_at`.
+    next_wakeup_micros: AtomicU64,
+    opened_at: Instant,
+    /// Counts the records without a key, which go to the partitions in turn.
+    round_robin: AtomicU64,
     is_closed: AtomicBool,
+}
+
+/// The Lua scripts that the modules `member` and `groups` run.
+struct Scripts {
+    /// Renews a lease and assigns partitions.
+    assign: Script,
+    /// Deletes what all groups have handled.
+    trim: Script,
+    /// Counts the members of a group.
+    members: Script,
+    /// Reads the eviction policy, and the expiry of a key.
+    eviction: Script,
 }
 
 impl RedisStream {
@@ -127,61 +142,33 @@ impl RedisStream {
         let backend = redis.backend();
         check_name(backend, "stream", name)?;
 
-        if !(1..=4_096).contains(&partitions) {
+        if !(1..=MAX_PARTITIONS).contains(&partitions) {
             let text = format!("{partitions} partitions: use 1 to 4,096");
             return Err(Error::new(ErrorKind::Invalid, backend, "open", text));
         }
 
-        let meta_key = format!("{{{name}}}:streams1");
-        let mut connection = redis.connection()?;
-        let mut query = async |command: &Cmd| {
-            let reply = command.query_async::<Option<i64>>(&mut connection).await;
-            reply.map_err(|error| redis_error(backend, "open", error))
-        };
-
-        let created = query(cmd("HSETNX").arg(&meta_key).arg("partitions").arg(partitions)).await;
-        // A full server refuses to write, even if the stream exists. So its error counts only if the read
-        // below finds nothing.
-        let refusal = match created {
-            Err(error) if !is_full(&error) => return Err(error),
-            created => created.err(),
-        };
-
-        let found = query(cmd("HGET").arg(&meta_key).arg("partitions")).await?;
-        let found =
-            found.ok_or_else(|| refusal.unwrap_or_else(|| Error::unexpected_reply(backend, "open")))?;
-        if found != i64::from(partitions) {
-            let text = format!("the stream {name} has {found} partitions, not {partitions}");
+        let stored_partitions = create_or_read_partition_count(&redis, name, partitions).await?;
+        if stored_partitions != i64::from(partitions) {
+            let text = format!("the stream {name} has {stored_partitions} partitions, not {partitions}");
             return Err(Error::new(ErrorKind::Config, backend, "open", text));
         }
 
         let channel = format!("{name}:streams1");
         let notifier = Arc::<Notifier>::default();
-        let mut subscription = redis.subscribe(&[&channel], 64)?;
-        let waker = Arc::clone(&notifier);
-
-        let listener = tokio::spawn(async move {
-            // The subscription may have lost messages, so a reported loss wakes the members as well.
-            while subscription.next().await.is_some() {
-                waker.notify();
-            }
-        });
+        let listener = spawn_listener(&redis, &channel, Arc::clone(&notifier))?;
 
         Ok(Self(Arc::new(Inner {
             name: name.into(),
-            keys: (0..partitions)
-                .map(|number| format!("{{{name}:{number}}}:streams1"))
+            partition_keys: (0..partitions)
+                .map(|number| partition_key(name, number))
                 .collect(),
             channel,
-            assign: Script::new("beat", include_str!("redis/lua/assign.lua")),
-            trim: Script::new("trim", include_str!("redis/lua/trim.lua")),
-            members: Script::new("groups", include_str!("redis/lua/members.lua")),
-            eviction: Script::new("health", include_str!("redis/lua/eviction.lua")),
+            scripts: Scripts::new(),
             notifier,
-            listener: listener.abort_handle(),
-            last_wakeup: AtomicU64::new(0),
-            origin: Instant::now(),
-            rotation: AtomicU64::new(0),
+            listener,
+            next_wakeup_micros: AtomicU64::new(0),
+            opened_at: Instant::now(),
+            round_robin: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
             redis,
         })))
@@ -198,18 +185,21 @@ impl RedisStream {
     /// A dropped call may leave parts of the stream.
     pub async fn remove(&self) -> Result<()> {
         let shared = &*self.0;
-        let mut batch = Batch::with_capacity(shared.keys.len());
-        for key in &shared.keys {
+        let mut batch = Batch::with_capacity(shared.partition_keys.len());
+        for key in &shared.partition_keys {
             batch.push(cmd("XINFO").arg("GROUPS").arg(key));
         }
 
-        let replies = shared.send("remove", &batch).await?.into_iter().flatten();
-        let groups: BTreeSet<String> = replies.flat_map(|groups| reply::names(&groups)).collect();
+        // A partition that does not exist replies with an error, and has no groups.
+        let mut groups = BTreeSet::new();
+        for group_infos in shared.send("remove", &batch).await?.iter().flatten() {
+            groups.extend(reply::group_names(group_infos));
+        }
 
-        let mut keys = shared.keys.to_vec();
+        let mut keys = shared.partition_keys.to_vec();
         keys.extend(groups.iter().map(|group| shared.group_key(group)));
         keys.extend(groups.iter().flat_map(|group| shared.attempts_keys(group)));
-        keys.push(format!("{{{}}}:streams1", shared.name));
+        keys.push(metadata_key(&shared.name));
 
         let mut batch = Batch::with_capacity(keys.len());
         for key in keys {
@@ -220,6 +210,18 @@ impl RedisStream {
             reply?;
         }
         Ok(())
+    }
+}
+
+impl Scripts {
+    fn new() -> Self {
+        // The first argument is the operation that errors of the script name.
+        Self {
+            assign: Script::new("beat", include_str!("redis/lua/assign.lua")),
+            trim: Script::new("trim", include_str!("redis/lua/trim.lua")),
+            members: Script::new("groups", include_str!("redis/lua/members.lua")),
+            eviction: Script::new("health", include_str!("redis/lua/eviction.lua")),
+        }
     }
 }
 
@@ -241,32 +243,48 @@ impl Inner {
     }
 
     fn attempts_key(&self, group: &str, partition: u32) -> String {
-        format!("{}:attempts:{group}", self.keys[partition as usize])
+        format!("{}:attempts:{group}", self.partition_keys[partition as usize])
     }
 
     /// The keys with the attempts of a group, in all partitions.
     fn attempts_keys(&self, group: &str) -> Vec<String> {
-        (0..self.keys.len() as u32)
+        (0..self.partition_keys.len() as u32)
             .map(|partition| self.attempts_key(group, partition))
             .collect()
     }
 
-    /// Whether it is time to wake waiting members.
-    fn is_wake_due(&self) -> bool {
-        let interval = WAKE_INTERVAL.as_micros() as u64;
-        // Shifted by an interval, so that the first append wakes them.
-        let now = self.origin.elapsed().as_micros() as u64 + interval;
-        let last = self.last_wakeup.load(Ordering::Relaxed);
-        if now < last + interval {
+    /// Chooses a partition by the key of the record, or the next one in turn if it has no key.
+    fn choose_partition(&self, record: &Record) -> u32 {
+        let selector = match record.key_hash() {
+            NO_KEY_HASH => self.round_robin.fetch_add(1, Ordering::Relaxed),
+            key_hash => key_hash,
+        };
+        (selector % self.partition_keys.len() as u64) as u32
+    }
+
+    /// Returns whether the caller has to publish a wake-up. One caller in each [`WAKE_INTERVAL`] does.
+    fn try_claim_wakeup(&self) -> bool {
+        let now = self.opened_at.elapsed().as_micros() as u64;
+        let next_wakeup = self.next_wakeup_micros.load(Ordering::Relaxed);
+        if now < next_wakeup {
             return false;
         }
 
-        // Of concurrent appends, one wins.
-        self.last_wakeup
-            .compare_exchange(last, now, Ordering::Relaxed, Ordering::Relaxed)
+        let interval = WAKE_INTERVAL.as_micros() as u64;
+        self.next_wakeup_micros
+            .compare_exchange(next_wakeup, now + interval, Ordering::Relaxed, Ordering::Relaxed)
             .is_ok()
     }
 
+    /// The id of an appended record, from the reply to its `XADD`.
+    fn appended_id(&self, partition: u32, reply: Result<Value>) -> Result<EntryId> {
+        match reply::position(&reply?) {
+            Some(position) => Ok(EntryId { partition, position }),
+            None => Err(Error::unexpected_reply(self.backend(), "append")),
+        }
+    }
+
+    /// Sends commands as a pipeline, and returns the reply to each. `op` names the operation in errors.
     async fn send(&self, op: &'static str, batch: &Batch) -> Result<Vec<Result<Value>>> {
         let replies = self.redis.connection()?.send(op, batch).await;
         Ok(replies
@@ -277,26 +295,32 @@ impl Inner {
 
     /// Creates the group in all partitions where it is missing.
     async fn create_group(&self, group: &str) -> Result<()> {
-        let mut batch = Batch::with_capacity(self.keys.len());
-        for key in &self.keys {
+        const FROM_OLDEST_ENTRY: u32 = 0;
+
+        let mut batch = Batch::with_capacity(self.partition_keys.len());
+        for key in &self.partition_keys {
             batch.push(
                 cmd("XGROUP")
                     .arg("CREATE")
                     .arg(key)
                     .arg(group)
-                    // The group starts with the oldest entry.
-                    .arg(0)
+                    .arg(FROM_OLDEST_ENTRY)
                     .arg("MKSTREAM"),
             );
         }
+        let replies = self.send("join", &batch).await?;
 
-        for (key, created) in self.keys.iter().zip(self.send("join", &batch).await?) {
-            match created {
-                // A full server refuses the command before it looks for the group.
-                Err(error) if is_full(&error) && self.has_group(key, group).await => {}
-                // `BUSYGROUP` means that the group exists already.
-                Err(error) if error_code(&error) != Some("BUSYGROUP") => return Err(error),
-                _ => {}
+        for (key, reply) in self.partition_keys.iter().zip(replies) {
+            let Err(error) = reply else { continue };
+
+            let group_exists = if is_out_of_memory(&error) {
+                // The server has refused the command before it looked for the group.
+                self.has_group(key, group).await
+            } else {
+                error_code(&error) == Some("BUSYGROUP")
+            };
+            if !group_exists {
+                return Err(error);
             }
         }
 
@@ -309,17 +333,16 @@ impl Inner {
         batch.push(cmd("XINFO").arg("GROUPS").arg(key));
 
         let replies = self.send("join", &batch).await.unwrap_or_default();
-        replies
-            .iter()
-            .flatten()
-            .flat_map(reply::names)
-            .any(|name| name == group)
+        let Some(Ok(group_infos)) = replies.first() else {
+            return false;
+        };
+        reply::group_names(group_infos).iter().any(|name| name == group)
     }
 }
 
 impl Stream for RedisStream {
     fn capability(&self) -> Capability {
-        Capability::new(self.0.backend(), self.0.keys.len() as u32)
+        Capability::new(self.0.backend(), self.0.partition_keys.len() as u32)
             .shared()
             .durable()
             .leases()
@@ -338,18 +361,12 @@ impl Stream for RedisStream {
         let mut batch = Batch::with_capacity(records.len() + 1);
         let mut partitions = Vec::with_capacity(records.len());
         for record in &records {
-            let selector = match record.key_hash() {
-                // The record has no key.
-                0 => shared.rotation.fetch_add(1, Ordering::Relaxed),
-                selector => selector,
-            };
-
-            let partition = selector % shared.keys.len() as u64;
-            partitions.push(partition as u32);
-            push_xadd(&mut batch, &shared.keys[partition as usize], record);
+            let partition = shared.choose_partition(record);
+            partitions.push(partition);
+            push_xadd(&mut batch, &shared.partition_keys[partition as usize], record);
         }
 
-        if !records.is_empty() && shared.is_wake_due() {
+        if !records.is_empty() && shared.try_claim_wakeup() {
             batch.push(cmd("PUBLISH").arg(&shared.channel).arg(""));
         }
 
@@ -362,13 +379,11 @@ impl Stream for RedisStream {
         // The reply to the wake-up message is not needed.
         replies.truncate(records.len());
 
-        let to_id = |(partition, reply): (u32, Result<Value>)| {
-            let position = reply::position(&reply?);
-            let position = position.ok_or_else(|| Error::unexpected_reply(shared.backend(), "append"))?;
-            Ok(EntryId { partition, position })
-        };
-
-        let ids: Vec<_> = partitions.into_iter().zip(replies).map(to_id).collect();
+        let ids: Vec<_> = partitions
+            .into_iter()
+            .zip(replies)
+            .map(|(partition, reply)| shared.appended_id(partition, reply))
+            .collect();
         telemetry::appended(shared.backend(), &shared.name, ids.iter().flatten().count());
         ids
     }
@@ -377,38 +392,15 @@ impl Stream for RedisStream {
         self.0.check_open("join")?;
         self.0.create_group(group).await?;
 
-        // A random name for the member, because each `RandomState` has different keys.
-        let id = RandomState::new().hash_one(group);
-        Ok(Box::new(RedisMember::new(
-            Arc::clone(&self.0),
-            group,
-            format!("{id:016x}"),
-            lease,
-        )))
+        // Each `RandomState` has new keys, so this hash is a random number.
+        let member_name = format!("{:016x}", RandomState::new().hash_one(group));
+        let member = RedisMember::new(Arc::clone(&self.0), group, member_name, lease);
+        Ok(Box::new(member))
     }
 
     async fn waiting(&self, group: &str) -> Result<u64> {
         self.0.check_open("waiting")?;
-        let mut batch = Batch::with_capacity(2 * self.0.keys.len());
-        for key in &self.0.keys {
-            batch
-                .push(cmd("XLEN").arg(key))
-                .push(cmd("XINFO").arg("GROUPS").arg(key));
-        }
-
-        let mut count = 0;
-        let mut replies = self.0.send("waiting", &batch).await?.into_iter();
-        while let (Some(length), Some(groups)) = (replies.next(), replies.next()) {
-            let Value::Int(length) = length? else { continue };
-            count += match groups {
-                // If the group is unknown, or the server does not know its lag, all entries count.
-                Ok(groups) => reply::waiting(&groups, group).unwrap_or(length),
-                // The Redis stream does not exist.
-                Err(_) => length,
-            };
-        }
-
-        let count = u64::try_from(count).unwrap_or(0);
+        let count = self.0.count_waiting(group).await?;
         Ok(telemetry::waiting(self.0.backend(), &self.0.name, group, count))
     }
 
@@ -426,7 +418,7 @@ impl Stream for RedisStream {
         self.0.check_open("health")?;
         self.0.redis.health().await?;
         self.0.check_server().await?;
-        check(self, CAPACITY).await
+        check_backlog(self, CAPACITY).await
     }
 
     /// Leaves the connection open for its other users.
@@ -437,21 +429,80 @@ impl Stream for RedisStream {
     }
 }
 
-/// Adds the command that appends a record.
-fn push_xadd(batch: &mut Batch, key: &str, record: &Record) {
-    let mut words: Vec<&[u8]> = vec![b"XADD", key.as_bytes(), b"*"];
-    if let Some(key) = record.key() {
-        words.extend([&b"k"[..], key]);
+/// The key of the hash with the number of partitions: `{NAME}:streams1`.
+fn metadata_key(stream: &str) -> String {
+    format!("{{{stream}}}:streams1")
+}
+
+/// The key of a partition: `{NAME:PARTITION}:streams1`.
+fn partition_key(stream: &str, partition: u32) -> String {
+    format!("{{{stream}:{partition}}}:streams1")
+}
+
+/// Stores the number of partitions if the stream is new. Returns the stored number.
+async fn create_or_read_partition_count(redis: &Redis, stream: &str, partitions: u32) -> Result<i64> {
+    let key = metadata_key(stream);
+    let mut connection = redis.connection()?;
+    let to_error = |error| redis_error(redis.backend(), "open", error);
+
+    let write_result = cmd("HSETNX")
+        .arg(&key)
+        .arg("partitions")
+        .arg(partitions)
+        .query_async::<Option<i64>>(&mut connection)
+        .await;
+
+    // A server that is out of memory refuses the write even if the stream exists. So that error counts only
+    // if the read finds nothing.
+    let out_of_memory = match write_result.map_err(to_error) {
+        Ok(_) => None,
+        Err(error) if is_out_of_memory(&error) => Some(error),
+        Err(error) => return Err(error),
+    };
+
+    let read_result = cmd("HGET")
+        .arg(&key)
+        .arg("partitions")
+        .query_async::<Option<i64>>(&mut connection)
+        .await;
+
+    match read_result.map_err(to_error)? {
+        Some(count) => Ok(count),
+        None => Err(out_of_memory.unwrap_or_else(|| Error::unexpected_reply(redis.backend(), "open"))),
+    }
+}
+
+/// Spawns a task that notifies `notifier` of each message on `channel`.
+fn spawn_listener(redis: &Redis, channel: &str, notifier: Arc<Notifier>) -> Result<AbortHandle> {
+    let mut subscription = redis.subscribe(&[channel], WAKEUP_BUFFER)?;
+
+    let task = tokio::spawn(async move {
+        // The subscription also yields an item when it has lost messages, which wakes the members as well.
+        while subscription.next().await.is_some() {
+            notifier.notify();
+        }
+    });
+    Ok(task.abort_handle())
+}
+
+/// Adds the command that appends a record: `XADD PARTITION * [k KEY] [h.HEADER VALUE].. p PAYLOAD`.
+fn push_xadd(batch: &mut Batch, partition_key: &str, record: &Record) {
+    let mut arguments: Vec<&[u8]> = vec![b"XADD", partition_key.as_bytes(), b"*"];
+    if let Some(record_key) = record.key() {
+        arguments.extend([&b"k"[..], record_key]);
     }
 
-    let names: Vec<_> = record.headers().map(|(name, _)| format!("h.{name}")).collect();
-    for (name, (_, value)) in names.iter().zip(record.headers()) {
-        words.extend([name.as_bytes(), value]);
+    let header_fields: Vec<_> = record.headers().map(|(name, _)| format!("h.{name}")).collect();
+    for (field, (_, value)) in header_fields.iter().zip(record.headers()) {
+        arguments.extend([field.as_bytes(), value]);
     }
 
-    words.push(b"p");
+    // The closure writes the last argument, the payload, straight into the buffer of the batch.
+    arguments.push(b"p");
     let payload = record.payload();
-    batch.push_filled(&words, payload.len(), |out| out.extend_from_slice(payload));
+    batch.push_filled(&arguments, payload.len(), |buffer| {
+        buffer.extend_from_slice(payload);
+    });
 }
 
 /// The error code of the server's reply.
@@ -462,7 +513,7 @@ fn error_code(error: &Error) -> Option<&str> {
 }
 
 /// Whether the server has refused a command because it has reached `maxmemory`.
-fn is_full(error: &Error) -> bool {
+fn is_out_of_memory(error: &Error) -> bool {
     error_code(error) == Some("OOM")
 }
 

@@ -53,8 +53,8 @@ pub async fn relay(from: &impl Stream, group: &str, to: &impl Stream, stop: impl
         .ack_timeout(APPEND_TIMEOUT)
         .drain(APPEND_TIMEOUT)
         .retry_backoff(FIRST_PAUSE, MAX_PAUSE);
-    let relay = Relay(Consumer::join(from, group, options).await?);
-    let consumer = &relay.0;
+    let guard = CrashOnDrop(Consumer::join(from, group, options).await?);
+    let consumer = &guard.0;
     let mut stop = pin!(stop);
 
     // Records whose last append may or may not have succeeded. They are repeated until one surely has.
@@ -63,10 +63,10 @@ pub async fn relay(from: &impl Stream, group: &str, to: &impl Stream, stop: impl
     loop {
         // The pause before ambiguous records are repeated. Without any, it never ends.
         let pause = async {
-            match ambiguous.len() {
-                0 => pending().await,
-                _ => sleep(backoff.pause()).await,
+            if ambiguous.is_empty() {
+                pending::<()>().await;
             }
+            sleep(backoff.pause()).await;
         };
 
         let taken = select! {
@@ -88,18 +88,22 @@ pub async fn relay(from: &impl Stream, group: &str, to: &impl Stream, stop: impl
             .map(|(index, delivery)| copy(from, delivery, index < repeat_count))
             .collect();
 
-        for (index, (delivery, appended)) in batch.into_iter().zip(to.append(copies).await).enumerate() {
-            match appended {
+        let results = to.append(copies).await;
+
+        for (index, (delivery, result)) in batch.into_iter().zip(results).enumerate() {
+            let was_ambiguous = index < repeat_count;
+            match result {
                 Ok(_) => {
                     consumer.ack(&delivery);
                     backoff = BACKOFF;
                 }
-                Err(error) if index < repeat_count || error.retry() == Retry::Ambiguous => {
+                Err(error) if was_ambiguous || error.retry() == Retry::Ambiguous => {
                     consumer
                         .shared
                         .telemetry
                         .failed(delivery.id(), delivery.attempt(), &error.to_string());
 
+                    // Restart its ack timeout, because this loop repeats the record itself.
                     consumer.extend(&delivery);
                     ambiguous.push(delivery);
                 }
@@ -111,16 +115,16 @@ pub async fn relay(from: &impl Stream, group: &str, to: &impl Stream, stop: impl
     if ambiguous.is_empty() {
         consumer.close().await
     } else {
-        // Dropping `relay` ends the consumer as a crash does, so that its successor marks these records.
+        // Dropping `guard` ends the consumer as a crash does, so that its successor marks these records.
         Ok(())
     }
 }
 
 /// A consumer that ends as after a crash, unless it was closed. Its successor then knows that records may
 /// have been copied.
-struct Relay(Consumer);
+struct CrashOnDrop(Consumer);
 
-impl Drop for Relay {
+impl Drop for CrashOnDrop {
     fn drop(&mut self) {
         self.0.crash();
     }

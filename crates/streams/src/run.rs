@@ -82,9 +82,9 @@ impl Consumer {
     ///
     /// A dropped call drops the handlers in progress. Their entries are delivered again when the time for
     /// handling them is over, or when the consumer is dropped.
-    pub async fn run<T, E>(&self, handle: impl Fn(Delivery) -> T) -> Result<()>
+    pub async fn run<Fut, E>(&self, handle: impl Fn(Delivery) -> Fut) -> Result<()>
     where
-        T: Future<Output = Result<(), E>>,
+        Fut: Future<Output = Result<(), E>>,
         E: Display,
     {
         self.run_until(pending::<()>(), handle).await
@@ -101,9 +101,9 @@ impl Consumer {
     /// # Cancel safety
     ///
     /// A dropped call drops the handlers in progress, as one of [`run`](Self::run) does.
-    pub async fn run_until<T, E>(&self, stop: impl Future, handle: impl Fn(Delivery) -> T) -> Result<()>
+    pub async fn run_until<Fut, E>(&self, stop: impl Future, handle: impl Fn(Delivery) -> Fut) -> Result<()>
     where
-        T: Future<Output = Result<(), E>>,
+        Fut: Future<Output = Result<(), E>>,
         E: Display,
     {
         let mut stop = pin!(stop);
@@ -117,7 +117,11 @@ impl Consumer {
                 _ = &mut stop => break,
                 Some(()) = handlers.next() => {}
                 taken = self.take_with(1, TAKE_MODE), if handlers.len() < self.shared.parallel => match taken {
-                    Ok(taken) => handlers.extend(taken.into_iter().map(|delivery| Attempt::new(self, delivery).run(&handle))),
+                    Ok(taken) => {
+                        for delivery in taken {
+                            handlers.push(Attempt::new(self, delivery).run(&handle));
+                        }
+                    }
                     Err(_) => break,
                 },
             }
@@ -161,9 +165,9 @@ impl<'a> Attempt<'a> {
     }
 
     /// Calls the handler, and finishes the entry.
-    async fn run<T, E>(mut self, handle: &impl Fn(Delivery) -> T)
+    async fn run<Fut, E>(mut self, handle: &impl Fn(Delivery) -> Fut)
     where
-        T: Future<Output = Result<(), E>>,
+        Fut: Future<Output = Result<(), E>>,
         E: Display,
     {
         let Self {
@@ -181,18 +185,25 @@ impl<'a> Attempt<'a> {
 
         // From the outside in: whether it ended in time, whether it did not panic, and what it returned.
         match result {
-            Some(Ok(Ok(()))) => consumer.ack(delivery),
-            // The text of the error, and the kind and the delay of an `Error` inside of it.
-            Some(Ok(Err(error))) => match Error::describe(&error) {
-                (_, Some((_, Some(delay)))) => consumer.retry_after(delivery, delay),
-                (reason, Some((ErrorKind::Invalid, None))) => consumer.reject(delivery, &reason),
-                (reason, _) => consumer.fail(delivery, &reason),
-            },
-            Some(Err(panic)) => consumer.fail(delivery, &panic_reason(&*panic)),
-            None => consumer.fail(delivery, TIMEOUT_REASON),
-        };
+            Some(Ok(Ok(()))) => _ = consumer.ack(delivery),
+            Some(Ok(Err(error))) => self.report_error(&error),
+            Some(Err(panic)) => _ = consumer.fail(delivery, &panic_reason(&*panic)),
+            None => _ = consumer.fail(delivery, TIMEOUT_REASON),
+        }
 
         self.is_completed = true;
+    }
+
+    /// Postpones, rejects or fails the entry, as the handler's error demands.
+    fn report_error(&self, error: &dyn Display) {
+        // `describe` also finds the kind and the retry delay of an `Error` that is wrapped in `error`.
+        let (reason, kind_and_delay) = Error::describe(error);
+
+        match kind_and_delay {
+            Some((_, Some(delay))) => self.consumer.retry_after(&self.delivery, delay),
+            Some((ErrorKind::Invalid, None)) => self.consumer.reject(&self.delivery, &reason),
+            _ => self.consumer.fail(&self.delivery, &reason),
+        };
     }
 
     /// Returns when the entry has used up its time, or was taken away.
@@ -250,8 +261,9 @@ fn panic_reason(panic: &(dyn Any + Send)) -> String {
         .downcast_ref::<&str>()
         .copied()
         .or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    message.map_or_else(
-        || "the handler panicked".to_owned(),
-        |message| format!("the handler panicked: {message}"),
-    )
+
+    match message {
+        Some(message) => format!("the handler panicked: {message}"),
+        None => "the handler panicked".to_owned(),
+    }
 }

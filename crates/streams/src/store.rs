@@ -52,7 +52,7 @@ backends::contract! {
         ///
         /// A dropped call may have appended the record.
         fn append_one(&self, record: Record) -> impl Future<Output = Result<EntryId>> + Send {
-            async move { only(self.append(vec![record]).await, self.capability().backend) }
+            async move { single_result(self.append(vec![record]).await, self.capability().backend) }
         }
 
         /// Adds a member to a group. A new group is created, and starts with the oldest record. A
@@ -167,7 +167,7 @@ pub(crate) fn fail_all(error: &Error, count: usize) -> Vec<Result<EntryId>> {
 }
 
 /// The result of the only record.
-fn only(mut appended: Vec<Result<EntryId>>, backend: &'static str) -> Result<EntryId> {
+fn single_result(mut appended: Vec<Result<EntryId>>, backend: &'static str) -> Result<EntryId> {
     appended
         .pop()
         .unwrap_or_else(|| Err(Error::unexpected_reply(backend, "append")))

@@ -42,8 +42,8 @@ impl Telemetry {
             group: group.into(),
             #[cfg(feature = "metrics")]
             // The operation and the outcome, in the order of `EntryOutcome`.
-entries: [
-("take", "delivered"),
+            entries: [
+                ("take", "delivered"),
                 ("ack", "acked"),
                 ("ack", "late"),
                 ("fail", "failed"),

@@ -30,7 +30,7 @@ pub struct Assignor {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Lease {
     /// The time at which the lease ends.
-    until: u64,
+    end: u64,
     /// Its duration. The lease never ends later than this after `now`, even if the clock is set back.
     length: u64,
 }
@@ -55,10 +55,9 @@ impl Assignor {
     /// How many members have a valid lease.
     #[must_use]
     pub fn count_members(&self, now: u64) -> usize {
-        self.members
-            .values()
-            .filter(|lease| lease.until.min(now.saturating_add(lease.length)) > now)
-            .count()
+        // A lease lasts for at most its length from now, even if the clock was set back.
+        let is_valid = |lease: &&Lease| lease.end.min(now.saturating_add(lease.length)) > now;
+        self.members.values().filter(is_valid).count()
     }
 
     /// Renews the lease of a member, takes back the partitions it has given up, and returns those that it has
@@ -66,13 +65,13 @@ impl Assignor {
     /// leases start again.
     pub fn heartbeat(&mut self, now: u64, member: u64, lease: u64, given_up: &[u32]) -> Assignment {
         // Shorten leases that a clock which was set back has made too long, and drop those that have ended.
-        self.members.retain(|_, Lease { until, length }| {
-            *until = now.saturating_add(*length).min(*until);
-            *until > now
+        self.members.retain(|_, Lease { end, length }| {
+            *end = now.saturating_add(*length).min(*end);
+            *end > now
         });
 
-        let until = now.saturating_add(lease);
-        self.members.insert(member, Lease { until, length: lease });
+        let end = now.saturating_add(lease);
+        self.members.insert(member, Lease { end, length: lease });
 
         self.free_partitions(member, given_up);
         let surplus = self.take_partitions(member, given_up);
@@ -107,10 +106,10 @@ impl Assignor {
         let is_other_short = self
             .members
             .keys()
-            .any(|other| *other != member && self.count(*other) < min);
+            .any(|other| *other != member && self.count_partitions(*other) < min);
 
         let target = if is_other_short { min } else { max };
-        let mut owned = self.count(member);
+        let mut owned = self.count_partitions(member);
         for (partition, owner) in (0..).zip(&mut self.owners) {
             if owner.is_none() && owned < target && !given_up.contains(&partition) {
                 *owner = Some(member);
@@ -124,7 +123,8 @@ impl Assignor {
 
         // Without a free partition, another member gets its minimum only if this one gives one up.
         let has_free = self.owners.contains(&None);
-        usize::from(owned > min && is_other_short && !has_free)
+        let must_give_one_up = owned > min && is_other_short && !has_free;
+        usize::from(must_give_one_up)
     }
 
     /// Removes a member, with all its partitions.
@@ -140,45 +140,45 @@ impl Assignor {
     /// for none.
     #[cfg(any(test, fuzzing, feature = "postgres"))]
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let members = self
-            .members
-            .iter()
-            .flat_map(|(id, lease)| [*id, lease.until, lease.length]);
-        let owners = self.owners.iter().map(|owner| owner.unwrap_or(0));
-        let numbers = [self.members.len() as u64]
-            .into_iter()
-            .chain(members)
-            .chain(owners);
+        let mut numbers = vec![self.members.len() as u64];
+        for (id, lease) in &self.members {
+            numbers.extend([*id, lease.end, lease.length]);
+        }
+        numbers.extend(self.owners.iter().map(|owner| owner.unwrap_or(0)));
 
-        numbers.flat_map(u64::to_be_bytes).collect()
+        numbers.into_iter().flat_map(u64::to_be_bytes).collect()
     }
 
     /// Reads what [`encode`](Self::encode) returned; `None` for anything else.
     #[cfg(any(test, fuzzing, feature = "postgres"))]
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let numbers = bytes
-            .chunks(8)
-            .map(|number| Some(u64::from_be_bytes(number.try_into().ok()?)));
-        let numbers = numbers.collect::<Option<Vec<_>>>()?;
-        let (count, rest) = numbers.split_first()?;
-        // Each member has three numbers.
-        let (members, owners) = rest.split_at_checked(usize::try_from(*count).ok()?.checked_mul(3)?)?;
+        const NUMBERS_PER_MEMBER: usize = 3;
 
-        let (members, _) = members.as_chunks();
+        let (chunks, []) = bytes.as_chunks() else {
+            return None;
+        };
+        let numbers: Vec<u64> = chunks.iter().copied().map(u64::from_be_bytes).collect();
+
+        let (member_count, members_and_owners) = numbers.split_first()?;
+        let members_length = usize::try_from(*member_count)
+            .ok()?
+            .checked_mul(NUMBERS_PER_MEMBER)?;
+        let (members, owners) = members_and_owners.split_at_checked(members_length)?;
+        let (members, _) = members.as_chunks::<NUMBERS_PER_MEMBER>();
 
         Some(Self {
             members: members
                 .iter()
-                .map(|&[member, until, length]| (member, Lease { until, length }))
+                .map(|&[member, end, length]| (member, Lease { end, length }))
                 .collect(),
             owners: owners
                 .iter()
-                .map(|owner| Some(*owner).filter(|owner| *owner != 0))
+                .map(|&owner| (owner != 0).then_some(owner))
                 .collect(),
         })
     }
 
-    fn count(&self, member: u64) -> usize {
+    fn count_partitions(&self, member: u64) -> usize {
         self.owners.iter().filter(|owner| **owner == Some(member)).count()
     }
 }

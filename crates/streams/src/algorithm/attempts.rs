@@ -169,10 +169,8 @@ impl Attempts {
         };
 
         // The pause doubles with each earlier failure. The limit of 30 keeps the shift within a `u32`.
-        let pause = policy
-            .first_pause
-            .saturating_mul(1 << self.failures.min(30))
-            .min(policy.max_pause);
+        let factor = 1 << self.failures.min(30);
+        let pause = policy.first_pause.saturating_mul(factor).min(policy.max_pause);
 
         Self {
             count: self.next_number(),
@@ -185,15 +183,18 @@ impl Attempts {
     /// Whether the next attempt is a *last chance*: the previous one had no outcome, and this one reaches the
     /// limit. If the consumer crashes in it, the record is given up.
     pub(crate) fn is_last_chance(&self, policy: &RetryPolicy) -> bool {
-        matches!(self.status, Status::Unanswered | Status::LastUnanswered)
-            && policy.max_attempts > 0
-            && self.next_number() >= policy.max_attempts
+        let had_no_outcome = matches!(self.status, Status::Unanswered | Status::LastUnanswered);
+        let reaches_limit = policy.max_attempts > 0 && self.next_number() >= policy.max_attempts;
+        had_no_outcome && reaches_limit
     }
 
     /// Why the record is given up, as far as the stored state tells; `None` if it gets another attempt.
     pub(crate) fn give_up_reason(&self, policy: &RetryPolicy) -> Option<&'static str> {
+        if policy.max_attempts == 0 {
+            return None;
+        }
+
         match self.status {
-            _ if policy.max_attempts == 0 => None,
             Status::LastUnanswered if self.count >= policy.max_attempts => {
                 Some("each consumer that received it ended without an answer")
             }
@@ -205,10 +206,10 @@ impl Attempts {
         }
     }
 
-    /// Converts the due time from a clock that shows `from` to one that shows `to`.
-    pub(crate) fn on_other_clock(self, from: Time, to: Time) -> Self {
-        let due = if self.due > from {
-            to + self.due.since(from)
+    /// Converts the due time from one clock to another, given what both show at this moment.
+    pub(crate) fn on_other_clock(self, source_now: Time, target_now: Time) -> Self {
+        let due = if self.due > source_now {
+            target_now + self.due.since(source_now)
         } else {
             Time::ZERO
         };

@@ -24,7 +24,7 @@ use clock::Time;
 use hashbrown::{HashMap, hash_map::Entry as LaneEntry};
 
 use super::attempts::{Attempts, Outcome, RetryPolicy};
-use crate::{Delivery, EntryId, Record, delivery::Ticket};
+use crate::{Delivery, EntryId, Record, delivery::Ticket, record::NO_KEY_HASH};
 
 mod in_flight;
 mod lane;
@@ -107,8 +107,8 @@ impl TakeMode {
 struct QueuedEntry {
     id: EntryId,
     record: Record,
-    /// The hash of its key; [`NO_KEY`] without one.
-    lane: u64,
+    /// The hash of its key; [`NO_KEY_HASH`] without one. Entries without a key have no lane.
+    key_hash: u64,
     /// The earlier attempts. The one in progress is added when it ends.
     attempts: Attempts,
 }
@@ -119,9 +119,6 @@ pub(crate) struct DeadEntry {
     item: QueuedEntry,
     pub(crate) reason: Box<str>,
 }
-
-/// The lane of entries without a key, which keep no order.
-const NO_KEY: u64 = 0;
 
 /// The reason of a failure by the ack timeout.
 pub(crate) const TIMEOUT_REASON: &str = "no answer within the time for handling it";
@@ -178,18 +175,18 @@ impl DeliveryQueue {
 
         let item = QueuedEntry {
             id,
-            lane: record.key_hash(),
+            key_hash: record.key_hash(),
             record,
             attempts,
         };
 
-        if item.lane != NO_KEY {
-            let key = item.lane;
+        if item.key_hash != NO_KEY_HASH {
+            let key = item.key_hash;
             // If an entry of the key is in progress, this one waits in its lane.
             match self.lanes.entry(key) {
                 LaneEntry::Occupied(mut lane) => {
                     lane.get_mut().waiting.push(item);
-                    return self.list_if_early(key);
+                    return self.enqueue_early_key(key);
                 }
                 LaneEntry::Vacant(lane) => _ = lane.insert(Lane::new()),
             }
@@ -200,7 +197,7 @@ impl DeliveryQueue {
 
     /// Queues the acknowledgement of an entry. It is called directly for an entry that is not meant for this
     /// group, and so never reaches a handler.
-    pub(crate) fn skip(&mut self, id: EntryId) {
+    pub(crate) fn queue_ack(&mut self, id: EntryId) {
         self.unstored_acks += 1;
         self.acks.push(id);
     }
@@ -208,9 +205,13 @@ impl DeliveryQueue {
     /// Whether a handler should call `take`: there may be an entry for it, or a last chance waits until a
     /// handler is free.
     pub(crate) fn is_ready(&self) -> bool {
-        let has_new =
-            (!self.ready.is_empty() || !self.early_keys.is_empty()) && !self.retries.reserves_handlers();
-        !self.is_paused && (has_new || self.retries.has_ready() || self.retries.needs_free_handler())
+        if self.is_paused {
+            return false;
+        }
+
+        let has_new_entries = !self.ready.is_empty() || !self.early_keys.is_empty();
+        let can_take_new = has_new_entries && !self.retries.reserves_handlers();
+        can_take_new || self.retries.has_ready() || self.retries.needs_free_handler()
     }
 
     /// Delivers up to `max` entries as a batch.
@@ -227,7 +228,7 @@ impl DeliveryQueue {
         while taken.len() < max
             && let Some(item) = self.retries.pop_ready()
         {
-            taken.push(self.in_flight.take(item, batch));
+            taken.push(self.in_flight.deliver(item, batch));
         }
 
         if taken.is_empty() {
@@ -258,15 +259,15 @@ impl DeliveryQueue {
         // If the caller works in order, the next entries of these keys may follow early.
         let allows_early = self.rules.max_in_flight_per_key > 1 && mode.is_in_order;
         for item in self.ready.drain(..count) {
-            if allows_early && let Some(lane) = self.lanes.get_mut(&item.lane) {
+            if allows_early && let Some(lane) = self.lanes.get_mut(&item.key_hash) {
                 lane.allows_early = true;
-                if lane.waiting.first().is_some() && !lane.is_listed {
-                    lane.is_listed = true;
-                    self.early_keys.push_back(item.lane);
+                if lane.waiting.first().is_some() && !lane.is_in_early_keys {
+                    lane.is_in_early_keys = true;
+                    self.early_keys.push_back(item.key_hash);
                 }
             }
 
-            taken.push(self.in_flight.take(item, batch));
+            taken.push(self.in_flight.deliver(item, batch));
         }
     }
 
@@ -278,24 +279,24 @@ impl DeliveryQueue {
             let Some(lane) = self.lanes.get_mut(&key) else {
                 continue;
             };
-            lane.is_listed = false;
+            lane.is_in_early_keys = false;
 
             // Keys get equal parts of the remaining space. The `+ 1` is this key, which has left the list.
-            let part = (max - taken.len()).div_ceil(self.early_keys.len() + 1);
-            for _ in 0..part {
+            let share = (max - taken.len()).div_ceil(self.early_keys.len() + 1);
+            for _ in 0..share {
                 let Some(item) = lane.pop_early(self.rules.max_in_flight_per_key) else {
                     break;
                 };
-                taken.push(self.in_flight.take(item, batch));
+                taken.push(self.in_flight.deliver(item, batch));
             }
 
-            self.list_if_early(key);
+            self.enqueue_early_key(key);
         }
     }
 
     /// Acknowledges an entry; `false` if this consumer no longer holds it.
     pub(crate) fn ack(&mut self, ticket: Ticket) -> bool {
-        let Some(item) = self.take_back(ticket) else {
+        let Some(item) = self.end_delivery(ticket) else {
             return false;
         };
         self.finish(&item);
@@ -306,12 +307,12 @@ impl DeliveryQueue {
     /// consumer no longer holds it. Later entries of its key that were already delivered are taken back and
     /// delivered again after it.
     pub(crate) fn fail(&mut self, ticket: Ticket, now: Time, outcome: Outcome, reason: &str) -> Option<bool> {
-        let mut item = self.take_back(ticket)?;
+        let mut item = self.end_delivery(ticket)?;
         item.attempts = item.attempts.ended(outcome, now, &self.rules.retry);
         self.changed_attempts.insert(item.id, item.attempts);
 
         let is_assigned = self.assigned.contains(&item.id.partition);
-        let is_first = self.take_back_behind(&item, is_assigned);
+        let is_only_in_progress = self.recall_later_entries(&item, is_assigned);
 
         if item.attempts.give_up_reason(&self.rules.retry).is_some() {
             self.dead.push_back(DeadEntry {
@@ -321,11 +322,11 @@ impl DeliveryQueue {
             return Some(true);
         }
 
-        match self.lanes.get_mut(&item.lane) {
+        match self.lanes.get_mut(&item.key_hash) {
             // The next owner of the partition continues with the stored attempts.
             _ if !is_assigned => self.forget(&item),
             // An earlier entry of the key is still in progress, so this one goes back to wait in the lane.
-            Some(lane) if !is_first => {
+            Some(lane) if !is_only_in_progress => {
                 lane.in_progress -= 1;
                 lane.waiting.put_back([item].into_iter());
             }
@@ -362,10 +363,8 @@ impl DeliveryQueue {
         // Eight checks for each timeout, because a check scans all batches.
         self.next_timeout_check = now + self.rules.ack_timeout / 8;
         let mut count = 0;
-        for TimedOut { ticket, is_handled } in self
-            .in_flight
-            .timed_out(now, self.rules.max_in_flight_per_key > 1)
-        {
+        let in_order = self.rules.max_in_flight_per_key > 1;
+        for TimedOut { ticket, is_handled } in self.in_flight.timed_out(now, in_order) {
             if is_handled {
                 let attempt = self.in_flight.attempt(ticket);
                 let failed = self.fail(ticket, now, Outcome::Failed, TIMEOUT_REASON);
@@ -441,9 +440,11 @@ impl DeliveryQueue {
             return;
         }
 
-        match self.dead.pop_front() {
-            Some(dead) if is_written => self.finish(&dead.item),
-            dead => self.dead.extend(dead),
+        let Some(dead) = self.dead.pop_front() else { return };
+        if is_written {
+            self.finish(&dead.item);
+        } else {
+            self.dead.push_back(dead);
         }
     }
 
@@ -469,17 +470,17 @@ impl DeliveryQueue {
 
     /// Pauses or resumes delivery, and returns whether the state has changed. The driver pauses it while it
     /// does not know whether this member still owns its partitions.
-    pub(crate) fn pause(&mut self, is_paused: bool) -> bool {
+    pub(crate) fn set_paused(&mut self, is_paused: bool) -> bool {
         mem::replace(&mut self.is_paused, is_paused) != is_paused
     }
 
     /// Drops delivered entries of all partitions but these: other members handle them. Returns whether there
     /// were any.
     pub(crate) fn drop_lost_partitions(&mut self, partitions: &[u32]) -> bool {
-        let is_any = self.interrupt(|partition| !partitions.contains(&partition));
+        let was_any_interrupted = self.interrupt(|partition| !partitions.contains(&partition));
         self.changed_attempts
             .retain(|id, _| partitions.contains(&id.partition));
-        is_any
+        was_any_interrupted
     }
 
     /// Takes the entries of the affected partitions away from their handlers, and drops their unwritten dead
@@ -535,25 +536,24 @@ impl DeliveryQueue {
         }
 
         let is_assigned = |item: &QueuedEntry| partitions.contains(&item.id.partition);
-        let before = self.buffered;
+        let buffered_before = self.buffered;
 
-        self.buffered -= self
-            .lanes
-            .values_mut()
-            .map(|lane| lane.waiting.retain(is_assigned))
-            .sum::<usize>();
+        for lane in self.lanes.values_mut() {
+            let dropped = lane.waiting.retain(is_assigned);
+            self.buffered -= dropped;
+        }
 
-        let new = extract(&mut self.ready, |item| !is_assigned(item));
-        let (started, waiting) = self.retries.remove(|item| !is_assigned(item));
+        let new_entries = extract(&mut self.ready, |item| !is_assigned(item));
+        let (started_retries, waiting_retries) = self.retries.remove(|item| !is_assigned(item));
 
         // No handler got these, so the attempts that were stored for them are taken back.
         self.changed_attempts
-            .extend(started.iter().map(|item| (item.id, item.attempts)));
-        for item in new.iter().chain(&started).chain(&waiting) {
+            .extend(started_retries.iter().map(|item| (item.id, item.attempts)));
+        for item in new_entries.iter().chain(&started_retries).chain(&waiting_retries) {
             self.forget(item);
         }
 
-        before - self.buffered
+        buffered_before - self.buffered
     }
 
     /// Queues an entry that is the first of its key.
@@ -580,20 +580,20 @@ impl DeliveryQueue {
         if !item.attempts.is_new() {
             self.changed_attempts.remove(&item.id);
         }
-        self.skip(item.id);
+        self.queue_ack(item.id);
         self.forget(item);
     }
 
     /// Removes an entry that was in progress.
     fn forget(&mut self, item: &QueuedEntry) {
         self.buffered -= 1;
-        self.advance_lane(item.lane);
+        self.advance_lane(item.key_hash);
     }
 
     /// Notes that an entry of the key is no longer in progress. If it was the only one, the next waiting
     /// entry is queued, or the lane is removed if none waits.
     fn advance_lane(&mut self, key: u64) {
-        if key == NO_KEY {
+        if key == NO_KEY_HASH {
             return;
         }
 
@@ -604,7 +604,7 @@ impl DeliveryQueue {
         let lane = entry.get_mut();
         if lane.in_progress > 1 {
             lane.in_progress -= 1;
-            return self.list_if_early(key);
+            return self.enqueue_early_key(key);
         }
 
         lane.allows_early = false;
@@ -614,8 +614,8 @@ impl DeliveryQueue {
         }
     }
 
-    /// Lists a key whose next entry may be delivered early.
-    fn list_if_early(&mut self, key: u64) {
+    /// Adds a key to `early_keys` if its next entry may be delivered early.
+    fn enqueue_early_key(&mut self, key: u64) {
         if self.rules.max_in_flight_per_key == 1 {
             return;
         }
@@ -624,15 +624,14 @@ impl DeliveryQueue {
             return;
         };
 
-        if lane.is_listed
-            || lane.waiting.first().is_none()
-            || !lane.can_deliver_early(self.rules.max_in_flight_per_key)
-        {
+        if lane.is_in_early_keys || lane.waiting.first().is_none() {
             return;
         }
 
-        lane.is_listed = true;
-        self.early_keys.push_back(key);
+        if lane.can_deliver_early(self.rules.max_in_flight_per_key) {
+            lane.is_in_early_keys = true;
+            self.early_keys.push_back(key);
+        }
     }
 
     /// Removes stale and repeated keys from the list when there are many.
@@ -649,12 +648,12 @@ impl DeliveryQueue {
         early_keys.retain(|key| {
             lanes
                 .get_mut(key)
-                .is_some_and(|lane| mem::take(&mut lane.is_listed))
+                .is_some_and(|lane| mem::take(&mut lane.is_in_early_keys))
         });
 
         for key in &*early_keys {
             if let Some(lane) = lanes.get_mut(key) {
-                lane.is_listed = true;
+                lane.is_in_early_keys = true;
             }
         }
     }
@@ -662,8 +661,8 @@ impl DeliveryQueue {
     /// Takes back the entries of the same key that were delivered after `item`, and stops early delivery for
     /// the key. They wait in the lane again if the partition `is_assigned`, and are dropped otherwise.
     /// Returns whether `item` is then the only entry of its key in progress.
-    fn take_back_behind(&mut self, item: &QueuedEntry, is_assigned: bool) -> bool {
-        let Some(lane) = self.lanes.get_mut(&item.lane) else {
+    fn recall_later_entries(&mut self, item: &QueuedEntry, is_assigned: bool) -> bool {
+        let Some(lane) = self.lanes.get_mut(&item.key_hash) else {
             return true;
         };
 
@@ -672,7 +671,7 @@ impl DeliveryQueue {
             return true;
         }
 
-        let later = self.in_flight.take_later(item.lane, item.id);
+        let later = self.in_flight.take_later(item.key_hash, item.id);
         lane.in_progress -= later.len() as u32;
 
         if is_assigned {
@@ -685,7 +684,7 @@ impl DeliveryQueue {
     }
 
     /// Ends the delivery with this ticket, and returns its entry; `None` if it has already ended.
-    fn take_back(&mut self, ticket: Ticket) -> Option<QueuedEntry> {
+    fn end_delivery(&mut self, ticket: Ticket) -> Option<QueuedEntry> {
         let item = self.in_flight.remove(ticket)?;
         self.retries.ended(&item);
         Some(item)

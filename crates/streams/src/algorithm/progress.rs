@@ -17,6 +17,9 @@ mod extension;
 #[cfg_attr(fuzzing, allow(dead_code, reason = "the fuzz targets have no backend"))]
 mod stored;
 
+/// The number of entries in a word of the bitmap.
+const WORD_BITS: u64 = 64;
+
 /// Which entries are done, in any order, and the attempts of the others.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Progress {
@@ -37,10 +40,11 @@ pub(crate) struct Progress {
 impl Progress {
     /// All entries before `start` are done.
     pub(crate) fn new(start: u64) -> Self {
-        // Round down to a multiple of 64, and set the bits of the offsets from there up to `start`.
-        let base = start & !63;
-        let words = if start > base {
-            VecDeque::from([(1 << (start - base)) - 1])
+        // Round down to the start of a word, and set the bits of the offsets from there up to `start`.
+        let done_bits = start % WORD_BITS;
+        let base = start - done_bits;
+        let words = if done_bits > 0 {
+            VecDeque::from([(1 << done_bits) - 1])
         } else {
             VecDeque::new()
         };
@@ -55,20 +59,17 @@ impl Progress {
 
     /// The first entry that is not done.
     pub(crate) fn low_watermark(&self) -> u64 {
-        self.base
-            + self
-                .words
-                .front()
-                .map_or(0, |word| u64::from(word.trailing_ones()))
+        let first_word = self.words.front().copied().unwrap_or(0);
+        self.base + u64::from(first_word.trailing_ones())
     }
 
     pub(crate) fn is_done(&self, offset: u64) -> bool {
         let Some(bit_index) = offset.checked_sub(self.base) else {
             return true;
         };
-        self.words
-            .get((bit_index / 64) as usize)
-            .is_some_and(|word| word >> (bit_index % 64) & 1 == 1)
+        let word = (bit_index / WORD_BITS) as usize;
+        let bit = 1 << (bit_index % WORD_BITS);
+        self.words.get(word).is_some_and(|bits| bits & bit != 0)
     }
 
     /// Marks an entry as done, and returns whether it was not done before.
@@ -77,35 +78,40 @@ impl Progress {
             return false;
         };
 
-        let word = (bit_index / 64) as usize;
-        let bit = 1 << (bit_index % 64);
+        let word = (bit_index / WORD_BITS) as usize;
+        let bit = 1 << (bit_index % WORD_BITS);
 
         if word >= self.words.len() {
             self.words.resize(word + 1, 0);
         }
 
-        let is_new = self.words[word] & bit == 0;
+        let was_pending = self.words[word] & bit == 0;
         self.words[word] |= bit;
         self.drop_full_words();
 
         if !self.attempts.is_empty() {
             self.attempts.remove(&offset);
         }
-        is_new
+        was_pending
     }
 
     /// Drops leading words whose entries are all done. The low watermark is then always in the first word.
     fn drop_full_words(&mut self) {
         while self.words.front() == Some(&u64::MAX) {
             self.words.pop_front();
-            self.base += 64;
+            self.base += WORD_BITS;
         }
     }
 
     /// All entries that are done.
     pub(crate) fn done(&self) -> impl Iterator<Item = u64> {
-        let end = self.base + self.words.len() as u64 * 64;
-        (0..self.base).chain((self.base..end).filter(|offset| self.is_done(*offset)))
+        let done_in_bitmap = (self.base..self.bitmap_end()).filter(|offset| self.is_done(*offset));
+        (0..self.base).chain(done_in_bitmap)
+    }
+
+    /// The offset after the last bit of the bitmap.
+    fn bitmap_end(&self) -> u64 {
+        self.base + self.words.len() as u64 * WORD_BITS
     }
 
     /// How many entries before `end` are not done.
@@ -118,10 +124,10 @@ impl Progress {
     /// [`Entry::tries`](crate::backend::Entry::tries). Without stored attempts, it is 1 for an entry before
     /// `delivered_end`, and otherwise 0.
     pub(crate) fn tries(&self, offset: u64) -> u32 {
-        self.attempts(offset)
-            .map_or(u32::from(offset < self.delivered_end), |attempts| {
-                attempts.tries()
-            })
+        match self.attempts(offset) {
+            Some(attempts) => attempts.tries(),
+            None => u32::from(offset < self.delivered_end),
+        }
     }
 
     pub(crate) fn attempts(&self, offset: u64) -> Option<Attempts> {
@@ -136,10 +142,10 @@ impl Progress {
 
     /// Notes that the entry is delivered for the `tries`-th time, unless its attempts say so already.
     pub(crate) fn record_redelivery(&mut self, offset: u64, tries: u32) {
-        if self
+        let is_recorded = self
             .attempts(offset)
-            .is_none_or(|attempts| attempts.count() != tries)
-        {
+            .is_some_and(|attempts| attempts.count() == tries);
+        if !is_recorded {
             self.set_attempts(offset, Attempts::from_deliveries(tries));
         }
     }

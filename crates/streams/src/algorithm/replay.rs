@@ -18,8 +18,8 @@ pub(crate) struct ReplayThrottle {
 pub(crate) struct LiveLatency {
     /// Without a replay.
     pub(crate) baseline: u64,
-    /// Now.
-    pub(crate) now: u64,
+    /// During the current replay.
+    pub(crate) current: u64,
 }
 
 /// The share that stands for all of the time.
@@ -56,7 +56,8 @@ impl ReplayThrottle {
     /// There is no pause while the number of hints grows: live messages then queue behind the hints of their
     /// keys, so only the end of the replay helps them.
     pub(crate) fn pause_after(&mut self, elapsed: u64, live: Option<LiveLatency>, is_growing: bool) -> u64 {
-        let Some(LiveLatency { baseline, now }) = live.filter(|_| !is_growing) else {
+        let live_to_protect = if is_growing { None } else { live };
+        let Some(LiveLatency { baseline, current }) = live_to_protect else {
             self.batch = (self.batch * 2).min(MAX_BATCH);
             return 0;
         };
@@ -69,7 +70,7 @@ impl ReplayThrottle {
         };
 
         // Up to an eighth slower is normal variation.
-        self.share = if now > baseline + baseline / 8 {
+        self.share = if current > baseline + baseline / 8 {
             (self.share / 2).max(MIN_SHARE)
         } else {
             (self.share + SHARE_STEP).min(FULL_SHARE / 2)
@@ -91,11 +92,11 @@ mod tests {
 
         let slow = LiveLatency {
             baseline: 100,
-            now: 150,
+            current: 150,
         };
         let fast = LiveLatency {
             baseline: 100,
-            now: 105,
+            current: 105,
         };
         let before = replay.pause_after(1_000, Some(fast), false);
         (0..10).for_each(|_| _ = replay.pause_after(1_000, Some(slow), false));

@@ -35,19 +35,19 @@ async fn what_a_dead_consumer_had_goes_to_the_others_in_order(fixture: Fixture) 
     first.abandon();
     let next = expect_ok(Consumer::join(&fixture.other, "g", options()).await);
 
-    let mut again = 0;
+    let mut redelivered = 0;
     while handled.values().map(Vec::len).sum::<usize>() < 300 {
         for delivery in take(&next, 50).await {
             let was_lost = lost.iter().any(|lost| lost.id() == delivery.id());
             assert!(!was_lost || delivery.attempt() == 2, "{delivery:?}");
-            again += usize::from(was_lost);
+            redelivered += usize::from(was_lost);
             handled.entry(key(&delivery)).or_default().push(number(&delivery));
             next.ack(&delivery);
         }
     }
 
     assert_eq!(handled, expected(300, 30));
-    assert_eq!(again, lost.len());
+    assert_eq!(redelivered, lost.len());
 }
 
 /// A member is silent for longer than its lease, while another one works and leaves.
@@ -71,15 +71,12 @@ async fn a_member_that_was_missed_begins_anew(fixture: Fixture) {
     fetch(&mut other, ids.len()).await;
     let (handled, remaining) = ids.split_at(3);
 
-    expect_ok(
-        other
-            .exchange(&FetchRequest {
-                done: handled.to_vec(),
-                flush: true,
-                ..FetchRequest::default()
-            })
-            .await,
-    );
+    let ack_request = FetchRequest {
+        done: handled.to_vec(),
+        flush: true,
+        ..FetchRequest::default()
+    };
+    expect_ok(other.exchange(&ack_request).await);
 
     expect_ok(other.leave().await);
 
@@ -87,7 +84,7 @@ async fn a_member_that_was_missed_begins_anew(fixture: Fixture) {
     assert_eq!(
         expect_ok(first.beat(&[]).await),
         Assignment::default(),
-        "what it has of before is not to be handled"
+        "the partitions from before the end of the lease are not reported as lost"
     );
 
     assert_eq!(expect_ok(first.beat(&[]).await).partitions, assignment.partitions);
@@ -123,7 +120,7 @@ async fn fetch(member: &mut Box<dyn Member>, count: usize) -> BTreeSet<EntryId> 
 
 async fn a_leaving_member_hands_over_without_repeats(fixture: Fixture) {
     fixture.append(keys(400, 400)).await;
-    let mut seen = BTreeMap::new();
+    let mut delivery_counts = BTreeMap::new();
     for round in 0..4 {
         let consumer = fixture.join("g").await;
         // The entries are being handled when the consumer is closed.
@@ -137,40 +134,39 @@ async fn a_leaving_member_hands_over_without_repeats(fixture: Fixture) {
         let (closed, acked) = tokio::join!(consumer.close(), handle);
         expect_ok(closed);
         assert_eq!(acked, taken.len(), "round {round}");
-        taken
-            .iter()
-            .for_each(|delivery| *seen.entry(number(delivery)).or_insert(0) += 1);
+        for delivery in &taken {
+            *delivery_counts.entry(number(delivery)).or_insert(0) += 1;
+        }
     }
 
-    let rest = 400 - seen.len();
-    for numbers in handle(&fixture.join("g").await, rest).await.into_values() {
-        numbers
-            .into_iter()
-            .for_each(|number| *seen.entry(number).or_insert(0) += 1);
+    let remaining = 400 - delivery_counts.len();
+    let handled = handle(&fixture.join("g").await, remaining).await;
+    for number in handled.into_values().flatten() {
+        *delivery_counts.entry(number).or_insert(0) += 1;
     }
 
     assert!(
-        seen.len() == 400 && seen.values().all(|count| *count == 1),
-        "some came twice: {seen:?}"
+        delivery_counts.len() == 400 && delivery_counts.values().all(|count| *count == 1),
+        "some came twice: {delivery_counts:?}"
     );
 }
 
 /// An entry that crashes every consumer becomes a dead letter, and none of the 59 others does.
 async fn an_entry_that_kills_goes_to_the_dead_letters_alone(fixture: Fixture) {
-    const KILLER: usize = 17;
+    const POISON: usize = 17;
 
     fixture.append(keys(60, 60)).await;
     let options = || options().attempts(3).dead_letters(Arc::clone(&fixture.dead));
     let mut handled = Vec::new();
 
-    let mut deaths = 0;
+    let mut crashes = 0;
     while handled.len() < 59 {
         let consumer = fixture.join_with("g", options()).await;
-        'life: while handled.len() < 59 {
+        'until_crash: while handled.len() < 59 {
             for delivery in take(&consumer, 60).await {
-                if number(&delivery) == KILLER {
-                    deaths += 1;
-                    break 'life;
+                if number(&delivery) == POISON {
+                    crashes += 1;
+                    break 'until_crash;
                 }
 
                 handled.push(number(&delivery));
@@ -185,11 +181,11 @@ async fn an_entry_that_kills_goes_to_the_dead_letters_alone(fixture: Fixture) {
             expect_ok(consumer.close().await);
         }
 
-        assert!(deaths <= 3, "it kills for ever: {handled:?}");
+        assert!(crashes <= 3, "the poison entry is never given up: {handled:?}");
     }
 
     let inspector = expect_ok(Consumer::join(&fixture.dead, "inspector", super::options()).await);
-    assert_eq!(number(&take_one(&inspector).await), KILLER);
+    assert_eq!(number(&take_one(&inspector).await), POISON);
     expect_nothing(&inspector).await;
     handled.sort_unstable();
     handled.dedup();

@@ -51,10 +51,8 @@ async fn what_was_appended_comes_whole(fixture: Fixture) {
     }
 
     for (id, record) in ids.iter().zip(&records) {
-        assert_eq!(
-            received.iter().find(|(at, _)| at == id).map(|(_, record)| record),
-            Some(record)
-        );
+        let delivered = received.iter().find(|(delivered_id, _)| delivered_id == id);
+        assert_eq!(delivered.map(|(_, record)| record), Some(record));
     }
 
     assert!(fixture.stream.append(Vec::new()).await.is_empty());
@@ -80,7 +78,7 @@ async fn each_group_gets_everything_and_each_member_a_part(fixture: Fixture) {
 
     // Another member gets its share of later entries, and none that are handled.
     let other = expect_ok(Consumer::join(&fixture.other, "a", options()).await);
-    let mut seen = BTreeMap::new();
+    let mut delivery_counts = BTreeMap::new();
 
     let mut shares = [0, 0];
     for round in 0.. {
@@ -95,7 +93,7 @@ async fn each_group_gets_everything_and_each_member_a_part(fixture: Fixture) {
                     .map_or_else(|_| Vec::new(), expect_ok);
 
                 for delivery in &taken {
-                    *seen.entry((round, key(delivery))).or_insert(0) += 1;
+                    *delivery_counts.entry((round, key(delivery))).or_insert(0) += 1;
                 }
 
                 member.ack_all(&taken);
@@ -110,8 +108,8 @@ async fn each_group_gets_everything_and_each_member_a_part(fixture: Fixture) {
     }
 
     assert!(
-        seen.values().all(|count| *count == 1),
-        "some came twice: {seen:?}"
+        delivery_counts.values().all(|count| *count == 1),
+        "some came twice: {delivery_counts:?}"
     );
     expect_ok(other.close().await);
     expect_ok(one.close().await);

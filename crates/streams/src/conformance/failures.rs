@@ -29,7 +29,7 @@ async fn what_fails_comes_again_and_holds_up_its_own_key_alone(fixture: Fixture)
         for delivery in take(&consumer, 8).await {
             if number(&delivery) == 0 && delivery.attempt() < 4 {
                 assert!(consumer.fail(&delivery, "not yet"));
-                assert!(!consumer.ack(&delivery), "it is not in these hands any more");
+                assert!(!consumer.ack(&delivery), "a failed delivery was acknowledged");
             } else {
                 order.push(number(&delivery));
                 consumer.ack(&delivery);
@@ -37,7 +37,7 @@ async fn what_fails_comes_again_and_holds_up_its_own_key_alone(fixture: Fixture)
         }
     }
 
-    let of = |key: usize| {
+    let order_of_key = |key: usize| {
         order
             .iter()
             .copied()
@@ -45,7 +45,10 @@ async fn what_fails_comes_again_and_holds_up_its_own_key_alone(fixture: Fixture)
             .collect::<Vec<_>>()
     };
 
-    assert_eq!((of(0), of(1)), (vec![0, 2, 4, 6], vec![1, 3, 5, 7]));
+    assert_eq!(
+        (order_of_key(0), order_of_key(1)),
+        (vec![0, 2, 4, 6], vec![1, 3, 5, 7])
+    );
     let rank = |wanted: usize| order.iter().position(|number| *number == wanted);
     assert!(rank(7) < rank(0), "the other key had to wait: {order:?}");
     assert_eq!((consumer.stats().failed, consumer.stats().again), (3, 3));
@@ -80,7 +83,7 @@ async fn poison_goes_to_the_dead_letters_and_comes_back_when_asked(fixture: Fixt
     let letter = take_one(&inspector).await;
     let origin = Origin::of(letter.record()).unwrap_or_else(|| panic!("no origin: {letter:?}"));
 
-    let wanted = Origin {
+    let expected_origin = Origin {
         stream: fixture.stream.name().to_owned(),
         group: "billing".to_owned(),
         place: ids[13],
@@ -90,7 +93,7 @@ async fn poison_goes_to_the_dead_letters_and_comes_back_when_asked(fixture: Fixt
 
     assert_eq!(
         (origin, number(&letter), key(&letter)),
-        (wanted, 13, "k3".to_owned())
+        (expected_origin, 13, "k3".to_owned())
     );
     expect_ok(consumer.flush().await);
     assert_eq!(expect_ok(fixture.stream.waiting("billing").await), 0);
@@ -107,12 +110,16 @@ async fn poison_goes_to_the_dead_letters_and_comes_back_when_asked(fixture: Fixt
     let redriven = expect_ok(redrive(&fixture.dead, &fixture.stream).await);
     assert_eq!((redriven.back, redriven.others), (1, 1));
 
-    let again = take_one(&consumer).await;
+    let redelivered = take_one(&consumer).await;
     assert_eq!(
-        (number(&again), again.attempt(), again.headers().len()),
+        (
+            number(&redelivered),
+            redelivered.attempt(),
+            redelivered.headers().len()
+        ),
         (13, 1, 0)
     );
-    consumer.ack(&again);
+    consumer.ack(&redelivered);
 }
 
 /// Entries that are taken together are handled one after the other. All of them take longer than the ack
@@ -121,14 +128,14 @@ async fn what_waits_for_those_before_it_loses_no_time(fixture: Fixture) {
     const COUNT: usize = 6;
 
     fixture.append(keys(COUNT, COUNT)).await;
-    let time = Duration::from_millis(800);
-    let consumer = fixture.join_with("g", options().ack_timeout(time)).await;
+    let ack_timeout = Duration::from_millis(800);
+    let consumer = fixture.join_with("g", options().ack_timeout(ack_timeout)).await;
 
     let mut remaining = COUNT;
     while remaining > 0 {
         for delivery in take(&consumer, COUNT).await {
             // The time that handling takes.
-            let _ = timeout(time / 4, pending::<()>()).await;
+            let _ = timeout(ack_timeout / 4, pending::<()>()).await;
             assert!(consumer.ack(&delivery) && delivery.attempt() == 1, "{delivery:?}");
             remaining -= 1;
         }
@@ -140,8 +147,8 @@ async fn what_waits_for_those_before_it_loses_no_time(fixture: Fixture) {
 /// `extend` keeps an entry from timing out, while one that is not extended is delivered again.
 async fn handlers_have_as_long_as_they_ask_for(fixture: Fixture) {
     fixture.append(keys(2, 2)).await;
-    let time = Duration::from_millis(400);
-    let consumer = fixture.join_with("g", options().ack_timeout(time)).await;
+    let ack_timeout = Duration::from_millis(400);
+    let consumer = fixture.join_with("g", options().ack_timeout(ack_timeout)).await;
     let mut slow = None;
 
     let mut silent = None;
@@ -159,14 +166,14 @@ async fn handlers_have_as_long_as_they_ask_for(fixture: Fixture) {
 
     let (slow, silent) = slow.zip(silent).unwrap_or_else(|| panic!("both came"));
     // Extend this one until the other has come again, which takes longer than the time limit.
-    let again = loop {
-        match timeout(time / 4, consumer.take(1)).await {
+    let redelivered = loop {
+        match timeout(ack_timeout / 4, consumer.take(1)).await {
             Ok(taken) => break expect_ok(taken).remove(0),
             Err(_) => assert!(consumer.extend(&slow)),
         }
     };
 
-    assert_eq!((number(&again), again.attempt()), (1, 2));
+    assert_eq!((number(&redelivered), redelivered.attempt()), (1, 2));
     assert!(consumer.ack(&slow) && !consumer.ack(&silent) && !consumer.extend(&silent));
 
     let late = consumer
@@ -176,7 +183,7 @@ async fn handlers_have_as_long_as_they_ask_for(fixture: Fixture) {
         (late, consumer.stats().late),
         (Err((ErrorKind::Conflict, Retry::Never)), 2)
     );
-    assert!(consumer.ack(&again));
+    assert!(consumer.ack(&redelivered));
 }
 
 /// With several entries of a key in flight, a failure takes back the later ones, which come again in order.
@@ -194,7 +201,7 @@ async fn a_key_may_have_several_out_and_keeps_its_order_after_a_failure(fixture:
     assert!(consumer.ack(&first[0]) && consumer.fail(&first[2], "not yet"));
     assert!(
         !consumer.extend(&first[3]) && !consumer.ack(&first[4]),
-        "they come again behind it"
+        "entries after the failed one were not taken back"
     );
     assert!(consumer.ack(&first[1]));
 

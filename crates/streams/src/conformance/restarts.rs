@@ -49,11 +49,12 @@ async fn pauses_survive_a_stop_and_a_crash(fixture: Fixture) {
     assert!(first.fail(&taken[0], "down"));
 
     let fail = async {
-        expect_nothing_more(&first).await;
+        wait_until_closing(&first).await;
         assert!(first.fail(&taken[1], "down"));
     };
 
-    expect_ok(tokio::join!(first.close(), fail).0);
+    let (closed, ()) = tokio::join!(first.close(), fail);
+    expect_ok(closed);
 
     // These records have no key, so they go to all partitions, and pass the ones that wait.
     let count = fixture.stream.capability().partitions as usize;
@@ -83,7 +84,7 @@ async fn pauses_survive_a_stop_and_a_crash(fixture: Fixture) {
 }
 
 /// Returns when a closing consumer has stopped delivering.
-async fn expect_nothing_more(consumer: &Consumer) {
+async fn wait_until_closing(consumer: &Consumer) {
     expect_ok(consumer.flush().await);
     assert_eq!(kind_of(consumer.take(1).await), ErrorKind::Closed);
 }
@@ -164,25 +165,28 @@ async fn a_crash_sends_no_fetched_record_to_the_dead_letters(fixture: Fixture) {
 async fn a_record_that_waits_for_hours_makes_no_later_one_come_again(fixture: Fixture) {
     const COUNT: usize = 6_400;
 
-    // Both keys are in one partition, so that it has more handled records than a short bitmap holds.
+    // The postponed key and the busy one share a partition, which so gets more handled records than a short
+    // bitmap holds.
     let ids = fixture.append(keys(40, 40)).await;
-    let in_partition = |partition| {
+    let keys_in_partition = |partition| {
         (0..40)
             .filter(|key| ids[*key].partition == partition)
             .collect::<Vec<_>>()
     };
 
-    let keys = ids
+    let neighbours = ids
         .iter()
-        .map(|id| in_partition(id.partition))
+        .map(|id| keys_in_partition(id.partition))
         .find(|keys| keys.len() >= 2);
-    let keys = keys.unwrap_or_else(|| panic!("no two of 40 keys share a partition"));
+    let Some(&[postponed_key, busy_key, ..]) = neighbours.as_deref() else {
+        panic!("no two of 40 keys share a partition");
+    };
 
     let first = fixture
         .join_with("g", options().max_in_flight_per_key(COUNT))
         .await;
     for delivery in take_all(&first, 40).await {
-        let is_held = if number(&delivery) == keys[0] {
+        let is_held = if number(&delivery) == postponed_key {
             first.retry_after(&delivery, HOUR)
         } else {
             first.ack(&delivery)
@@ -190,7 +194,7 @@ async fn a_record_that_waits_for_hours_makes_no_later_one_come_again(fixture: Fi
         assert!(is_held);
     }
 
-    fixture.append((0..COUNT).map(|_| format!("k{}", keys[1]))).await;
+    fixture.append((0..COUNT).map(|_| format!("k{busy_key}"))).await;
     handle(&first, COUNT).await;
     expect_ok(first.close().await);
 

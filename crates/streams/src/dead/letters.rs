@@ -194,8 +194,9 @@ impl<'a> DeadLetters<'a> {
 
             if let Some(groups) = self.groups().await? {
                 // Leave the letters of removed groups where they are. Every group would skip their records.
-                let orphans = selected.extract_if(.., |letter| !groups.contains(&letter.origin.group));
-                removed_group = orphans.last().map(|letter| letter.origin.group).or(removed_group);
+                for orphan in selected.extract_if(.., |letter| !groups.contains(&letter.origin.group)) {
+                    removed_group = Some(orphan.origin.group);
+                }
             }
 
             for batch in selected.chunks(BATCH) {
@@ -270,16 +271,19 @@ impl<'a> DeadLetters<'a> {
         };
 
         for entry in entries {
-            match Origin::of(&entry.record).filter(|origin| origin.stream == self.stream.name()) {
-                Some(origin) => {
-                    let letter = DeadLetter {
-                        id: entry.place,
-                        origin,
-                        record: entry.record.without_headers(PREFIX),
-                    };
-                    page.selected.extend(filter(&letter).then_some(letter));
-                }
-                None => page.others += 1,
+            let origin = Origin::of(&entry.record).filter(|origin| origin.stream == self.stream.name());
+            let Some(origin) = origin else {
+                page.others += 1;
+                continue;
+            };
+
+            let letter = DeadLetter {
+                id: entry.place,
+                origin,
+                record: entry.record.without_headers(PREFIX),
+            };
+            if filter(&letter) {
+                page.selected.push(letter);
             }
         }
 

@@ -30,15 +30,15 @@ pub(super) struct Reader<'a> {
     stream: &'a dyn DynStream,
     member: Box<dyn Member>,
     next_heartbeat: Instant,
-    /// When `read` reaches this number, the reader checks whether it has read all letters. It grows if new
-    /// ones arrive.
-    expected: u64,
+    /// When `read_count` reaches this number, the reader checks whether it has read all letters. It grows if
+    /// new ones arrive.
+    expected_count: u64,
     /// The reading ends after this many entries, even if letters arrive as fast as they are read.
-    max_read: u64,
+    max_read_count: u64,
     /// The number of entries that were read.
-    read: u64,
+    read_count: u64,
     /// How many of them were acknowledged.
-    removed: u64,
+    removed_count: u64,
     is_at_end: bool,
 }
 
@@ -50,32 +50,32 @@ impl<'a> Reader<'a> {
             stream,
             member,
             next_heartbeat: Instant::now(),
-            expected: 0,
-            max_read: 0,
-            read: 0,
-            removed: 0,
+            expected_count: 0,
+            max_read_count: 0,
+            read_count: 0,
+            removed_count: 0,
             is_at_end: false,
         };
 
-        match reader.acquire().await {
+        match reader.acquire_all_partitions().await {
             Ok(()) => Ok(reader),
             Err(error) => reader.close(Err(error)).await,
         }
     }
 
     /// Waits until this member owns all partitions, and then counts the letters.
-    async fn acquire(&mut self) -> Result<()> {
+    async fn acquire_all_partitions(&mut self) -> Result<()> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let owned = self.heartbeat().await?;
             if owned >= self.stream.capability().partitions as usize {
-                self.expected = self.stream.waiting(GROUP).await?;
+                self.expected_count = self.stream.waiting(GROUP).await?;
                 // Each letter may be sent back, fail again, and be read as a new one.
-                self.max_read = self
-                    .expected
+                self.max_read_count = self
+                    .expected_count
                     .saturating_mul(2)
                     .saturating_add(PAGE_ENTRIES as u64);
-                self.is_at_end = self.expected == 0;
+                self.is_at_end = self.expected_count == 0;
                 return Ok(());
             }
 
@@ -103,7 +103,7 @@ impl<'a> Reader<'a> {
 
         let mut page = Vec::new();
         let mut bytes = 0;
-        let mut last_entry = Instant::now();
+        let mut last_entry_at = Instant::now();
 
         while !self.is_at_end && page.len() < PAGE_ENTRIES && bytes < PAGE_BYTES {
             let entries = self
@@ -115,20 +115,20 @@ impl<'a> Reader<'a> {
 
             if entries.is_empty() {
                 let _ = timeout(POLL_INTERVAL, self.member.wait()).await;
-                self.is_at_end = last_entry.elapsed() >= IDLE_TIMEOUT;
+                self.is_at_end = last_entry_at.elapsed() >= IDLE_TIMEOUT;
                 continue;
             }
 
-            last_entry = Instant::now();
-            self.read += entries.len() as u64;
+            last_entry_at = Instant::now();
+            self.read_count += entries.len() as u64;
             bytes += entries.iter().map(|entry| entry.record.size()).sum::<usize>();
             page.extend(entries);
 
-            if self.read >= self.expected {
+            if self.read_count >= self.expected_count {
                 // Count again: letters that arrived in one partition may have been read in place of older
-                // ones of another. `waiting` no longer includes the removed letters, but `read` does.
-                self.expected = self.removed + self.stream.waiting(GROUP).await?;
-                self.is_at_end = self.read >= self.expected.min(self.max_read);
+                // ones of another. `waiting` no longer includes the removed letters, but `read_count` does.
+                self.expected_count = self.removed_count + self.stream.waiting(GROUP).await?;
+                self.is_at_end = self.read_count >= self.expected_count.min(self.max_read_count);
             }
         }
 
@@ -137,7 +137,7 @@ impl<'a> Reader<'a> {
 
     /// Acknowledges letters, and waits until that is stored.
     pub(super) async fn remove(&mut self, ids: Vec<EntryId>) -> Result<()> {
-        self.removed += ids.len() as u64;
+        self.removed_count += ids.len() as u64;
 
         self.exchange(FetchRequest {
             done: ids,
@@ -150,17 +150,21 @@ impl<'a> Reader<'a> {
 
     /// Leaves the group, and returns `result` unless that fails.
     pub(super) async fn close<T>(mut self, result: Result<T>) -> Result<T> {
-        let left = self.member.leave().await;
-        result.and_then(|value| left.map(|()| value))
+        let leave_result = self.member.leave().await;
+        let value = result?;
+        leave_result?;
+        Ok(value)
     }
 
     /// Repeats a request until all of it is done, and keeps the lease meanwhile.
     async fn exchange(&mut self, mut request: FetchRequest) -> Result<Vec<Entry>> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            let partitions = self.stream.capability().partitions as usize;
-            if Instant::now() >= self.next_heartbeat && self.heartbeat().await? < partitions {
-                return Err(self.conflict());
+            if Instant::now() >= self.next_heartbeat {
+                let owned = self.heartbeat().await?;
+                if owned < self.stream.capability().partitions as usize {
+                    return Err(self.conflict());
+                }
             }
 
             let error = match self.member.exchange(&request).await {

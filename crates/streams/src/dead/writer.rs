@@ -126,8 +126,8 @@ async fn append(
     letters: Vec<Record>,
 ) -> WriteOutcome {
     let mut errors = Vec::new();
-    if !has_group {
-        errors.extend(create_group(&*stream).await.err());
+    if !has_group && let Err(error) = create_group(&*stream).await {
+        errors.push(error);
     }
     let has_group = errors.is_empty();
 
@@ -136,7 +136,9 @@ async fn append(
         .into_iter()
         .zip(results.iter().map(Result::is_ok))
         .collect();
-    errors.extend(results.into_iter().find_map(Result::err));
+    if let Some(first_error) = results.into_iter().find_map(Result::err) {
+        errors.push(first_error);
+    }
 
     WriteOutcome {
         entries,

@@ -94,7 +94,7 @@ impl InboxStore for DiskLedger {
 
     async fn each(&self, visit: &mut (dyn FnMut(Id) + Send)) -> Result<()> {
         // The `place` of the last row that was visited. Row ids start at 1.
-        let mut last = 0_i64;
+        let mut last_row_id = 0_i64;
         loop {
             let inbox = self.inbox.to_string();
             let page = self.disk.read("each", move |connection| {
@@ -103,7 +103,7 @@ impl InboxStore for DiskLedger {
                      WHERE inbox = ?1 AND place > ?2 ORDER BY place LIMIT ?3",
                 )?;
 
-                let rows = select.query_map(params![inbox, last, PAGE_ROWS], |row| {
+                let rows = select.query_map(params![inbox, last_row_id, PAGE_ROWS], |row| {
                     let publisher: i64 = row.get(1)?;
                     let sequence: i64 = row.get(2)?;
                     let id = Id {
@@ -118,11 +118,11 @@ impl InboxStore for DiskLedger {
             });
 
             let page = page.await?;
-            let Some((end, _)) = page.last() else {
+            let Some((row_id, _)) = page.last() else {
                 return Ok(());
             };
 
-            last = *end;
+            last_row_id = *row_id;
             for (_, id) in page {
                 visit(id);
             }

@@ -7,8 +7,8 @@
 //! - Within a process, all calls that open the stream share one `Lock`. It remembers the state of the open
 //!   stream (`Inner`: the next position and the groups), so that they share that state too.
 //!
-//! To open a stream, a caller takes the lock with `take`, and asks `opened` for an existing state. If there
-//! is none, it loads one, and registers it with `keep`.
+//! To open a stream, a caller takes the lock with `take`, and asks `open_stream` for an existing state. If
+//! there is none, it loads one, and registers it with `register`.
 
 use std::{
     collections::HashMap,
@@ -35,7 +35,16 @@ pub(super) struct Lock {
     file: File,
     /// The state of the stream, while this process has it open. It is weak, because that state owns this
     /// lock.
-    opened: Mutex<Weak<Inner>>,
+    open_stream: Mutex<Weak<Inner>>,
+}
+
+/// The outcome of one attempt to take the lock.
+enum LockAttempt {
+    Taken(Arc<Lock>),
+    /// Another process holds it. `process_id` is the content of the file.
+    Held {
+        process_id: String,
+    },
 }
 
 /// The locks that this process holds, by the path of their file. A second `flock` on the same file would
@@ -58,9 +67,9 @@ impl Lock {
     ///
     /// Cancel safe.
     pub(super) async fn take(directory: &Path, stream: &str) -> Result<Arc<Self>> {
-        let failed = |text: String| Error::new(ErrorKind::Config, BACKEND, "open", text);
+        let config_error = |text: String| Error::new(ErrorKind::Config, BACKEND, "open", text);
         let directory = directory.canonicalize().map_err(|error| {
-            failed(format!(
+            config_error(format!(
                 "the directory {} cannot be read: {error}",
                 directory.display()
             ))
@@ -71,15 +80,15 @@ impl Lock {
 
         loop {
             let taken = Self::try_take(&path).map_err(|error| {
-                failed(format!("{} cannot be written: {error}", path.display())).with_source(error)
+                config_error(format!("{} cannot be written: {error}", path.display())).with_source(error)
             })?;
 
             match taken {
-                Ok(lock) => return Ok(lock),
-                Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
-                Err(owner) => {
+                LockAttempt::Taken(lock) => return Ok(lock),
+                LockAttempt::Held { .. } if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                LockAttempt::Held { process_id } => {
                     let text = format!(
-                        "the stream {stream} in {} belongs to the process {owner}",
+                        "the stream {stream} in {} belongs to the process {process_id}",
                         directory.display()
                     );
                     return Err(Error::new(ErrorKind::Unavailable, BACKEND, "open", text));
@@ -89,14 +98,11 @@ impl Lock {
     }
 
     /// Tries once to take the lock, or returns the one that this process already holds.
-    ///
-    /// The outer error is a failure of the file system. The inner error means that another process holds the
-    /// lock, and is the id of that process.
-    fn try_take(path: &Path) -> std::io::Result<Result<Arc<Self>, String>> {
+    fn try_take(path: &Path) -> std::io::Result<LockAttempt> {
         let mut locks = PROCESS_LOCKS.lock();
         let locks = locks.get_or_insert_default();
         if let Some(lock) = locks.get(path).and_then(Weak::upgrade) {
-            return Ok(Ok(lock));
+            return Ok(LockAttempt::Taken(lock));
         }
 
         // Do not truncate yet: the file may hold the id of another process that has the lock.
@@ -109,7 +115,8 @@ impl Lock {
         // Only `WOULDBLOCK` means that another process has the lock. Other errors come from file systems
         // without locks, where the stream is used unlocked.
         if flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK) {
-            return Ok(Err(fs::read_to_string(path)?));
+            let process_id = fs::read_to_string(path)?;
+            return Ok(LockAttempt::Held { process_id });
         }
 
         // Write the id of this process. That may fail on a full disk, and the lock holds anyway.
@@ -118,37 +125,37 @@ impl Lock {
             .and_then(|()| file.write_all(std::process::id().to_string().as_bytes()));
         let lock = Arc::new(Self {
             file,
-            opened: Mutex::default(),
+            open_stream: Mutex::default(),
         });
 
         locks.retain(|_, lock| lock.strong_count() > 0);
         locks.insert(path.to_owned(), Arc::downgrade(&lock));
-        Ok(Ok(lock))
+        Ok(LockAttempt::Taken(lock))
     }
 
     /// Returns the state of the stream if this process has it open. Returns `None` if the stream or its disk
     /// was closed, so that the caller opens it anew.
-    pub(super) async fn opened(&self) -> Option<Arc<Inner>> {
-        let shared = self.opened.lock().upgrade()?;
+    pub(super) async fn open_stream(&self) -> Option<Arc<Inner>> {
+        let shared = self.open_stream.lock().upgrade()?;
         // The health check only serves to find out whether the disk was closed.
-        let is_closed = shared.is_closed() || is_closed(&shared.disk.health().await);
+        let is_closed = shared.is_closed() || is_disk_closed(&shared.disk.health().await);
         (!is_closed).then_some(shared)
     }
 
     /// Registers `new` as the state of the stream, and returns it. If a concurrent call has registered a
     /// state first, returns that one instead.
-    pub(super) async fn keep(&self, new: Arc<Inner>) -> Arc<Inner> {
+    pub(super) async fn register(&self, new: Arc<Inner>) -> Arc<Inner> {
         // This is a compare-and-swap. The mutex cannot be held across the `await`, so the loop stores `new`
         // only if the registered state is still the one from before the check.
         loop {
-            let before = Weak::clone(&self.opened.lock());
-            if let Some(other) = self.opened().await {
+            let before = Weak::clone(&self.open_stream.lock());
+            if let Some(other) = self.open_stream().await {
                 return other;
             }
 
-            let mut opened = self.opened.lock();
-            if Weak::ptr_eq(&before, &opened) {
-                *opened = Arc::downgrade(&new);
+            let mut registered = self.open_stream.lock();
+            if Weak::ptr_eq(&before, &registered) {
+                *registered = Arc::downgrade(&new);
                 return new;
             }
         }
@@ -156,7 +163,7 @@ impl Lock {
 }
 
 /// Whether a health check has failed because the disk was closed.
-fn is_closed(health: &Result<()>) -> bool {
+fn is_disk_closed(health: &Result<()>) -> bool {
     health
         .as_ref()
         .is_err_and(|error| error.kind() == ErrorKind::Closed)

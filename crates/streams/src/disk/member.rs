@@ -3,6 +3,9 @@
 //! The stream has one partition, so one member of a group owns it, and the others stand by. The group's
 //! progress, which says what is handled, is in memory. The owner changes it there, and writes it to SQLite
 //! before it reads further records.
+//!
+//! In a [`FetchRequest`], `done` has the acknowledgements, `again` the retries that are about to start,
+//! `room` the number of entries to fetch, and `leaving` the partitions that the member is about to give up.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -79,10 +82,11 @@ impl DiskMember {
         loop {
             let from = {
                 let group = &self.shared.groups.lock()[self.group];
-                if group.owner != self.id || group.next >= self.shared.next.load(Ordering::Acquire) {
+                let end = self.shared.next_position.load(Ordering::Acquire);
+                if group.owner != self.id || group.next_position >= end {
                     return Ok(Vec::new());
                 }
-                group.next
+                group.next_position
             };
 
             let stream = self.shared.name.to_string();
@@ -93,15 +97,16 @@ impl DiskMember {
 
             let group = &mut groups[self.group];
             // Another member may have taken the partition over during the read.
-            if group.owner != self.id || group.next != from || rows.is_empty() {
+            let was_taken_over = group.owner != self.id || group.next_position != from;
+            if was_taken_over || rows.is_empty() {
                 return Ok(Vec::new());
             }
 
             let mut entries = Vec::with_capacity(rows.len());
             for (position, record) in rows {
                 // Missing positions belong to appends that failed.
-                group.progress.skip(group.next, position);
-                group.next = position + 1;
+                group.progress.skip(group.next_position, position);
+                group.next_position = position + 1;
 
                 if !group.progress.is_done(position) {
                     let tries = group.progress.tries(position);
@@ -113,7 +118,7 @@ impl DiskMember {
                 }
             }
 
-            group.progress.mark_delivered(group.next);
+            group.progress.mark_delivered(group.next_position);
             if !entries.is_empty() {
                 return Ok(entries);
             }
@@ -152,7 +157,7 @@ impl Member for DiskMember {
             let is_owner = !assignment.partitions.is_empty();
             if is_owner && !self.is_owner {
                 group.owner = self.id;
-                group.next = group.progress.low_watermark();
+                group.next_position = group.progress.low_watermark();
                 group.progress.take_over();
                 // Stored before the first entry is read: if an entry ends the process, the next one has to
                 // count that attempt.
@@ -182,13 +187,10 @@ impl Member for DiskMember {
             self.shared.check_open("take")?;
             self.seen_notifications = self.shared.notifier.count();
 
-            // The only partition is being revoked if `leaving` has any.
-            let max_entries = if request.leaving.is_empty() {
-                request.room
-            } else {
-                0
-            };
-            let entries = if max_entries > 0 {
+            // The stream has one partition, so any revoked partition is that one.
+            let is_revoked = !request.leaving.is_empty();
+            let max_entries = request.room;
+            let entries = if max_entries > 0 && !is_revoked {
                 self.fetch(max_entries).await?
             } else {
                 Vec::new()

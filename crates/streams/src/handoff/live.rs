@@ -14,7 +14,7 @@ pub(super) struct LatencyMeans {
     /// During a replay, in the same unit.
     during_replay: AtomicU64,
     /// When the last measured delivery ended.
-    last: AtomicU64,
+    last_sample_end: AtomicU64,
     is_replaying: AtomicBool,
 }
 
@@ -40,7 +40,7 @@ impl LatencyMeans {
     pub(super) fn end(&self, start: Option<u64>) {
         let Some(start) = start else { return };
         let now = monotonic_nanos();
-        self.last.store(now, Ordering::Relaxed);
+        self.last_sample_end.store(now, Ordering::Relaxed);
 
         let mean = if self.is_replaying.load(Ordering::Relaxed) {
             &self.during_replay
@@ -53,19 +53,22 @@ impl LatencyMeans {
 
         // An exponential moving average. A sample counts as at most about 8 times the mean, which limits
         // outliers such as a delivery that the system has suspended.
-        let new = if previous == 0 {
+        let updated = if previous == 0 {
             elapsed * SCALE
         } else {
-            previous - previous / SCALE + elapsed.min(previous / SCALE * 8 + 1)
+            let previous_nanos = previous / SCALE;
+            let sample = elapsed.min(previous_nanos * 8 + 1);
+            previous - previous_nanos + sample
         };
 
-        mean.store(new, Ordering::Relaxed);
+        mean.store(updated, Ordering::Relaxed);
     }
 
     /// Notes that a replay begins or ends.
     pub(super) fn set_replaying(&self, is_replaying: bool) {
         // At the start of a replay, its mean starts from the baseline.
-        if self.is_replaying.swap(is_replaying, Ordering::Relaxed) != is_replaying && is_replaying {
+        let was_replaying = self.is_replaying.swap(is_replaying, Ordering::Relaxed);
+        if is_replaying && !was_replaying {
             self.during_replay
                 .store(self.baseline.load(Ordering::Relaxed), Ordering::Relaxed);
         }
@@ -77,9 +80,10 @@ impl LatencyMeans {
 
     /// The current means, if there is live traffic.
     pub(super) fn live(&self) -> Option<LiveLatency> {
-        let is_recent = monotonic_nanos().saturating_sub(self.last.load(Ordering::Relaxed)) < RECENT_NANOS;
+        let is_recent =
+            monotonic_nanos().saturating_sub(self.last_sample_end.load(Ordering::Relaxed)) < RECENT_NANOS;
         let baseline = self.baseline.load(Ordering::Relaxed);
-        let now = self.during_replay.load(Ordering::Relaxed);
-        (is_recent && baseline > 0).then_some(LiveLatency { baseline, now })
+        let current = self.during_replay.load(Ordering::Relaxed);
+        (is_recent && baseline > 0).then_some(LiveLatency { baseline, current })
     }
 }

@@ -44,7 +44,7 @@ pub(super) async fn replay<T: Target>(shared: Arc<Inner<T>>, consumer: Consumer)
         };
 
         shared.latencies.set_replaying(true);
-        let elapsed = shared.deliver(&consumer, &taken, &mut throttle).await;
+        let elapsed = shared.deliver_batch(&consumer, &taken, &mut throttle).await;
 
         let count = shared.release_delivered(&consumer, &taken);
         if shared.state.pending.load(Ordering::Acquire) <= count {
@@ -54,9 +54,10 @@ pub(super) async fn replay<T: Target>(shared: Arc<Inner<T>>, consumer: Consumer)
         }
 
         shared.remove_hints(count);
-        let is_growing = trend.count(shared.counts.hinted.load(Ordering::Relaxed), taken.len() as u64);
-        owed_pause +=
-            Duration::from_nanos(throttle.pause_after(elapsed, shared.latencies.live(), is_growing));
+        let written = shared.counts.hinted.load(Ordering::Relaxed);
+        let is_growing = trend.add_batch(written, taken.len() as u64);
+        let pause_nanos = throttle.pause_after(elapsed, shared.latencies.live(), is_growing);
+        owed_pause += Duration::from_nanos(pause_nanos);
 
         if shared.state.pending.load(Ordering::Acquire) == 0 {
             shared.latencies.set_replaying(false);
@@ -80,7 +81,7 @@ fn numeric_header(hint: &Delivery, name: &str) -> u64 {
 #[derive(Debug, Default)]
 struct BacklogTrend {
     /// Total number of hints written when the current sample began.
-    before: u64,
+    written_before: u64,
     /// The number of hints delivered since then.
     delivered: u64,
     is_growing: bool,
@@ -89,14 +90,14 @@ struct BacklogTrend {
 impl BacklogTrend {
     /// Adds a delivered batch; `written` is the total so far. Returns whether, in the last full sample, hints
     /// were written more than half as fast as they were delivered.
-    fn count(&mut self, written: u64, delivered: u64) -> bool {
+    fn add_batch(&mut self, written: u64, delivered: u64) -> bool {
         const SAMPLE_SIZE: u64 = 64;
 
         self.delivered += delivered;
 
         if self.delivered >= SAMPLE_SIZE {
-            self.is_growing = 2 * (written - self.before) > self.delivered;
-            self.before = written;
+            self.is_growing = 2 * (written - self.written_before) > self.delivered;
+            self.written_before = written;
             self.delivered = 0;
         }
 
@@ -107,28 +108,31 @@ impl BacklogTrend {
 impl<T: Target> Inner<T> {
     /// Delivers hints of different keys concurrently, until the target has received all. While it is
     /// unavailable, a single hint probes it. Returns the nanoseconds that the successful deliveries took.
-    async fn deliver(&self, consumer: &Consumer, hints: &[Delivery], throttle: &mut ReplayThrottle) -> u64 {
+    async fn deliver_batch(
+        &self,
+        consumer: &Consumer,
+        hints: &[Delivery],
+        throttle: &mut ReplayThrottle,
+    ) -> u64 {
         let mut remaining: Vec<&Delivery> = hints.iter().collect();
         let mut backoff = BACKOFF;
 
         let mut elapsed = 0;
         while !remaining.is_empty() {
             let start = monotonic_nanos();
-            let count = if self.state.is_target_down.load(Ordering::Acquire) {
-                1
+            let is_probe = self.state.is_target_down.load(Ordering::Acquire);
+
+            // Whether each hint that was tried is done.
+            let results: Vec<bool> = if is_probe || remaining.len() == 1 {
+                vec![self.deliver_hint(remaining[0]).await]
             } else {
-                remaining.len()
+                join_all(remaining.iter().map(|hint| self.deliver_hint(hint))).await
             };
+            let are_all_done = results.iter().all(|is_done| *is_done);
 
-            let results: Vec<bool> = match count {
-                1 => vec![self.apply(remaining[0]).await],
-                _ => join_all(remaining.iter().map(|hint| self.apply(hint))).await,
-            };
-
-            // Hints without a result were not tried, and remain.
+            // `retain` visits the hints in order. Those without a result were not tried, and remain.
             let mut results = results.into_iter();
-            let are_all_done = results.as_slice().iter().all(|done| *done);
-            remaining.retain(|_| !results.next().unwrap_or(false));
+            remaining.retain(|_| results.next() != Some(true));
             self.state.is_target_down.store(!are_all_done, Ordering::Release);
 
             if are_all_done {
@@ -148,12 +152,12 @@ impl<T: Target> Inner<T> {
     }
 
     /// Delivers a hint unless it has expired. Returns whether it is done.
-    async fn apply(&self, hint: &Delivery) -> bool {
-        let at = numeric_header(hint, CREATED_HEADER);
-        let ttl = numeric_header(hint, TTL_HEADER).min(millis(self.limits.expiry));
-        self.update_oldest(at);
+    async fn deliver_hint(&self, hint: &Delivery) -> bool {
+        let created_millis = numeric_header(hint, CREATED_HEADER);
+        let ttl = numeric_header(hint, TTL_HEADER).min(millis(self.settings.expiry));
+        self.update_oldest(created_millis);
 
-        if self.now().saturating_sub(at) > ttl {
+        if self.now().saturating_sub(created_millis) > ttl {
             self.counts.expired.fetch_add(1, Ordering::Relaxed);
 
             telemetry::hint_lost(self.hints.name(), hint.id(), "expired", &"the hint has expired");
@@ -182,26 +186,26 @@ impl<T: Target> Inner<T> {
         true
     }
 
-    /// Lowers the time of the oldest hint to `at`. The time for which new hints are accepted counts from the
-    /// oldest one, also after a restart.
-    fn update_oldest(&self, at: u64) {
-        let oldest = self.oldest.load(Ordering::Acquire);
-        if oldest == 0 || at < oldest {
-            self.oldest.store(at, Ordering::Release);
+    /// Lowers the time of the oldest hint to `created_millis`. The time for which new hints are accepted
+    /// counts from the oldest one, also after a restart.
+    fn update_oldest(&self, created_millis: u64) {
+        let oldest = self.oldest_hint_millis.load(Ordering::Acquire);
+        if oldest == 0 || created_millis < oldest {
+            self.oldest_hint_millis.store(created_millis, Ordering::Release);
         }
     }
 
     /// Acknowledges delivered hints, and releases their keys. Returns by how many the number of waiting hints
     /// has to fall: a hint that was delivered twice counts once.
     fn release_delivered(&self, consumer: &Consumer, hints: &[Delivery]) -> u64 {
-        let mut own = 0;
+        let mut of_this_run = 0;
         let mut inherited = 0;
         for hint in hints {
             let is_acknowledged = consumer.ack(hint);
-            match self.number(hint) {
+            match self.number_in_this_run(hint) {
                 Some(number) => {
                     let bytes = hint.size_if(|name| !name.starts_with(PREFIX)) as u64;
-                    own += u64::from(self.release(number, hint.key_hash(), bytes));
+                    of_this_run += u64::from(self.release(number, hint.key_hash(), bytes));
                 }
                 // After a late acknowledgement, the hint comes again, and is counted then.
                 None => inherited += u64::from(is_acknowledged),
@@ -213,11 +217,11 @@ impl<T: Target> Inner<T> {
         if inherited > 0 {
             self.state.inherited.fetch_sub(inherited, Ordering::AcqRel);
         }
-        own + inherited
+        of_this_run + inherited
     }
 
     /// The number of a hint; `None` if it is from an earlier run.
-    fn number(&self, hint: &Delivery) -> Option<u64> {
+    fn number_in_this_run(&self, hint: &Delivery) -> Option<u64> {
         let number = hint.header(RUN_HEADER)?.strip_prefix(self.run.as_bytes())?;
         str::from_utf8(number).ok()?.parse().ok()
     }

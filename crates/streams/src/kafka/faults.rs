@@ -1,7 +1,7 @@
 //! Errors that keep records from a Kafka consumer and do not resolve themselves: missing permissions for a
 //! topic or a group, and damaged records.
 //!
-//! The driver, librdkafka, reports such an error once. So each member remembers its last one, and the
+//! librdkafka reports such an error once. So each member remembers its last one, and the
 //! stream's `health` returns it until a probe can read the partition again.
 
 use std::{sync::Weak, time::Duration};
@@ -23,7 +23,7 @@ use super::Inner;
 /// How long a broker may take to tell whether a partition is readable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The last lasting error of a member. The driver reports each one once.
+/// The last lasting error of a member. librdkafka reports each one once.
 #[derive(Debug, Default)]
 pub(super) struct Faults(Mutex<Option<Fault>>);
 
@@ -31,21 +31,21 @@ pub(super) struct Faults(Mutex<Option<Fault>>);
 struct Fault {
     code: Code,
     /// The partition and its next offset; `None` if the error is about the group.
-    at: Option<(i32, u64)>,
+    location: Option<(i32, u64)>,
 }
 
 impl Faults {
-    /// Notes an error, unless the driver recovers from it.
-    pub(super) fn record(&self, code: Code, at: Option<(i32, u64)>) {
+    /// Notes an error, unless librdkafka recovers from it.
+    pub(super) fn record(&self, code: Code, location: Option<(i32, u64)>) {
         if kafka_error("take", KafkaError::MessageConsumption(code)).retry() == Retry::Never {
-            *self.0.lock() = Some(Fault { code, at });
+            *self.0.lock() = Some(Fault { code, location });
         }
     }
 
     /// Clears an error of the group: the member has received partitions.
     pub(super) fn clear_group_error(&self) {
         let mut fault = self.0.lock();
-        fault.take_if(|fault| fault.at.is_none());
+        fault.take_if(|fault| fault.location.is_none());
     }
 }
 
@@ -55,8 +55,8 @@ impl Inner {
         let members: Vec<_> = self.faults.lock().iter().filter_map(Weak::upgrade).collect();
         for faults in members {
             let Some(fault) = *faults.0.lock() else { continue };
-            let has_recovered = match fault.at {
-                Some((partition, next)) => self.can_read(partition, next).await?,
+            let has_recovered = match fault.location {
+                Some((partition, offset)) => self.can_read(partition, offset).await?,
                 None => false,
             };
 
@@ -69,8 +69,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Whether the partition can be read at offset `next`.
-    async fn can_read(&self, partition: i32, next: u64) -> Result<bool> {
+    /// Whether the partition can be read at `offset`.
+    async fn can_read(&self, partition: i32, offset: u64) -> Result<bool> {
         let mut config = self.consumer_config("health");
         let name = self.name.clone();
         config.set("enable.partition.eof", "true");
@@ -78,7 +78,7 @@ impl Inner {
         let read = move || -> KafkaResult<bool> {
             let consumer: BaseConsumer = config.create()?;
             let mut list = TopicPartitionList::new();
-            list.add_partition_offset(&name, partition, Offset::Offset(next as i64))?;
+            list.add_partition_offset(&name, partition, Offset::Offset(offset as i64))?;
             consumer.assign(&list)?;
 
             loop {

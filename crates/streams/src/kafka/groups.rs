@@ -16,35 +16,47 @@ use rdkafka::{
     types::RDKafkaErrorCode as Code,
 };
 
-use super::{BACKEND, Inner, progress};
+use super::{BACKEND, Inner, committed_progress};
 use crate::{Group, groups::in_use};
 
+/// What a group has left to do in a topic.
+pub(super) struct Backlog {
+    /// The number of records that it has not handled.
+    pub(super) records: u64,
+    /// Whether it has committed any offset for the topic.
+    has_commits: bool,
+}
+
 impl Inner {
-    /// How many records a group has not handled, and whether it has committed any offset.
-    pub(super) fn waiting(&self, group: &str) -> KafkaResult<(u64, bool)> {
+    /// Reads the backlog of a group from the brokers. Blocks.
+    pub(super) fn backlog(&self, group: &str) -> KafkaResult<Backlog> {
         let consumer: BaseConsumer = self.consumer_config(group).create()?;
-        let deadline = self.kafka.request_timeout();
+        let timeout = self.kafka.request_timeout();
         let mut list = TopicPartitionList::new();
         for partition in 0..self.partitions {
             list.add_partition(&self.name, partition as i32);
         }
 
-        let committed = consumer.committed_offsets(list, deadline)?;
-        let mut count = 0;
+        let committed = consumer.committed_offsets(list, timeout)?;
+        let mut backlog = Backlog {
+            records: 0,
+            has_commits: false,
+        };
 
-        let mut is_known = false;
-        for element in committed.elements() {
-            let (first, end) = consumer.fetch_watermarks(&self.name, element.partition(), deadline)?;
+        for commit in committed.elements() {
+            let (first, end) = consumer.fetch_watermarks(&self.name, commit.partition(), timeout)?;
             let first = first.max(0) as u64;
             let end = end.max(0) as u64;
-            let progress = progress(element.offset(), element.metadata());
-            count += progress.map_or(end - first, |progress| {
-                progress.count_pending(end).min(end - first)
-            });
-            is_known |= matches!(element.offset(), Offset::Offset(_));
+            let retained = end - first;
+
+            backlog.records += match committed_progress(commit.offset(), commit.metadata()) {
+                Some(progress) => progress.count_pending(end).min(retained),
+                None => retained,
+            };
+            backlog.has_commits |= matches!(commit.offset(), Offset::Offset(_));
         }
 
-        Ok((count, is_known))
+        Ok(backlog)
     }
 
     /// All groups, sorted by name.
@@ -52,24 +64,25 @@ impl Inner {
         let shared = Arc::clone(self);
         let list = move || {
             let consumer: BaseConsumer = shared.kafka.client_config().create()?;
-            let found = consumer.fetch_group_list(None, shared.kafka.request_timeout())?;
-            let mut all = Vec::new();
+            let cluster_groups = consumer.fetch_group_list(None, shared.kafka.request_timeout())?;
+            let mut groups = Vec::new();
             let prefix = format!("{}.", shared.name);
 
-            for group in found.groups() {
+            for group in cluster_groups.groups() {
                 let Some(name) = group.name().strip_prefix(&prefix) else {
                     continue;
                 };
 
                 // The prefix is ambiguous: `orders.dead.doctor` may be the group `doctor` of the stream
                 // `orders.dead`. A group belongs to this stream only if it has committed an offset for it.
-                if let (waiting, true) = shared.waiting(name)? {
-                    all.push(Group::new(name, waiting, group.members().len()));
+                let backlog = shared.backlog(name)?;
+                if backlog.has_commits {
+                    groups.push(Group::new(name, backlog.records, group.members().len()));
                 }
             }
 
-            all.sort_unstable_by(|one, other| one.name.cmp(&other.name));
-            Ok(all)
+            groups.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+            Ok(groups)
         };
 
         blocking("groups", list).await
@@ -80,19 +93,24 @@ impl Inner {
         let shared = Arc::clone(self);
         let group = name.to_owned();
 
-        let (_, is_ours) = blocking("remove_group", move || shared.waiting(&group)).await?;
-        if !is_ours {
+        let backlog = blocking("remove_group", move || shared.backlog(&group)).await?;
+        if !backlog.has_commits {
             return Ok(false);
         }
 
-        let failed = |error| kafka_error("remove_group", error);
+        let to_error = |error| kafka_error("remove_group", error);
         let (admin, options) = admin(&self.kafka, "remove_group")?;
 
         let id = format!("{}.{name}", self.name);
-        match admin.delete_groups(&[&id], &options).await.map_err(failed)?.pop() {
+        match admin
+            .delete_groups(&[&id], &options)
+            .await
+            .map_err(to_error)?
+            .pop()
+        {
             Some(Err((_, Code::NonEmptyGroup))) => Err(in_use(BACKEND, name)),
             Some(Err((_, Code::GroupIdNotFound))) | None => Ok(false),
-            Some(Err((_, code))) => Err(failed(KafkaError::AdminOp(code))),
+            Some(Err((_, code))) => Err(to_error(KafkaError::AdminOp(code))),
             Some(Ok(_)) => Ok(true),
         }
     }

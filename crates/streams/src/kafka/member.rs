@@ -1,12 +1,15 @@
 //! A member of a Kafka consumer group.
 //!
-//! *The driver*, librdkafka, fetches records in the background, into a queue for each partition. The member
+//! librdkafka fetches records in the background, into a queue for each partition. The member
 //! reads these queues, notes acknowledgements in the progress of the partition, and commits that progress:
 //! asynchronously every 100 ms, and synchronously where a caller relies on it.
 //!
 //! The brokers move partitions between members in a *rebalance*. The member takes over assigned partitions at
 //! once. It keeps revoked ones until the consumer has finished their entries, and the rebalance waits for
 //! that.
+//!
+//! In a [`FetchRequest`], `done` has the acknowledgements, `again` the retries that are about to start,
+//! `room` the number of entries to fetch, and `leaving` the partitions that the member is about to give up.
 
 use std::{collections::BTreeMap, mem, sync::Arc, thread, time::Duration};
 
@@ -75,7 +78,7 @@ pub(super) struct KafkaMember {
     batch: RecordBatch,
     faults: Arc<Faults>,
     /// Records that were deleted before they were read, and are not reported yet.
-    lost: u64,
+    lost_records: u64,
     /// Records that the brokers have lost, as an error that is not reported yet.
     truncation: Option<Error>,
 }
@@ -119,7 +122,7 @@ impl KafkaMember {
             rotation: 0,
             batch: RecordBatch::default(),
             faults,
-            lost: 0,
+            lost_records: 0,
             truncation: None,
         })
     }
@@ -145,11 +148,11 @@ impl KafkaMember {
                 Some(Err(error @ KafkaError::MessageConsumptionFatal(_))) => {
                     return Err(kafka_error("take", error));
                 }
-                // The driver continues by itself.
+                // librdkafka continues by itself.
                 Some(Err(KafkaError::MessageConsumption(code))) => self.faults.record(code, None),
                 // Records arrive in the queues of their partitions.
                 Some(_) => {}
-                // A single empty poll may mean that the driver was busy with other work.
+                // A single empty poll may mean that librdkafka was busy with other work.
                 None if !was_empty => was_empty = true,
                 None => return Ok(()),
             }
@@ -170,7 +173,7 @@ impl KafkaMember {
                     return Err(error);
                 }
             }
-            // Even a revocation of nothing has to be confirmed to the driver.
+            // Even a revocation of nothing has to be confirmed to librdkafka.
             Some(Rebalance::Revoked(partitions)) if partitions.count() == 0 => {
                 self.unassign(Vec::new()).await?;
             }
@@ -205,7 +208,9 @@ impl KafkaMember {
         // Every rebalance ends here. Brokers have refused the asynchronous commits during it.
         self.mark_all_dirty();
         self.assigned.extend(takeover.partitions);
-        self.truncation = takeover.truncation.or(self.truncation.take());
+        if takeover.truncation.is_some() {
+            self.truncation = takeover.truncation;
+        }
 
         if !self.assigned.is_empty() {
             self.faults.clear_group_error();
@@ -222,7 +227,7 @@ impl KafkaMember {
         }
 
         // Commit synchronously. If other members own the partitions already, that fails, and is ignored.
-        let _ = self.commit(true).await;
+        let _ = self.commit(CommitMode::Sync).await;
         self.assigned
             .retain(|partition, _| !partitions.contains(partition));
         self.buffered
@@ -264,7 +269,8 @@ impl KafkaMember {
         let mut entries = mem::take(&mut self.buffered);
         self.buffered = entries.split_off(entries.len().min(max));
 
-        let has_more = self.read(max.min(entries.len() + MAX_READ), &mut entries);
+        let max_after_read = max.min(entries.len() + MAX_READ);
+        let has_more = self.read(max_after_read, &mut entries);
         if has_more {
             // No count equals this one, so `wait` returns at once.
             self.seen_notifications = u64::MAX;
@@ -273,7 +279,7 @@ impl KafkaMember {
         entries
     }
 
-    /// Adds records that the driver has fetched to `entries`, until it has `max`. Returns whether there may
+    /// Adds records that librdkafka has fetched to `entries`, until it has `max`. Returns whether there may
     /// be more.
     fn read(&mut self, max: usize, entries: &mut Vec<Entry>) -> bool {
         let mut partitions: Vec<i32> = self.assigned.keys().copied().collect();
@@ -284,8 +290,8 @@ impl KafkaMember {
         let mut has_more = false;
         for (index, partition) in partitions.into_iter().enumerate() {
             // Partitions get equal parts. Later ones also get what the earlier ones did not use.
-            let part = max.saturating_sub(entries.len()).div_ceil(count - index);
-            has_more |= self.read_partition(partition, part, entries);
+            let share = max.saturating_sub(entries.len()).div_ceil(count - index);
+            has_more |= self.read_partition(partition, share, entries);
         }
 
         has_more
@@ -303,7 +309,7 @@ impl KafkaMember {
         }
 
         let records = state.records.take(max);
-        let mut batched = Vec::new();
+        let mut ids_and_tries = Vec::new();
 
         for record in records.iter() {
             if let Some(code) = record.error() {
@@ -323,7 +329,7 @@ impl KafkaMember {
                 }
             };
             // Move past missing offsets, and count the deleted records among them that were not handled.
-            self.lost += state.skip_to(offset, first_kept);
+            self.lost_records += state.skip_to(offset, first_kept);
 
             if let Some(tries) = state.accept(record) {
                 self.batch.add(
@@ -331,19 +337,19 @@ impl KafkaMember {
                     record.payload(),
                     record.headers(),
                 );
-                batched.push((EntryId::at_offset(partition as u32, offset), tries));
+                ids_and_tries.push((EntryId::at_offset(partition as u32, offset), tries));
             }
             if self.batch.is_full() {
-                entries.extend(finish_batch(&mut self.batch, &mut batched));
+                entries.extend(finish_batch(&mut self.batch, &mut ids_and_tries));
             }
         }
 
-        entries.extend(finish_batch(&mut self.batch, &mut batched));
+        entries.extend(finish_batch(&mut self.batch, &mut ids_and_tries));
         records.iter().len() == max
     }
 
     /// Commits if that is due. Returns an error if a commit that the request relies on has failed.
-    async fn commit_for(&mut self, request: &FetchRequest) -> Result<()> {
+    async fn commit_if_due(&mut self, request: &FetchRequest) -> Result<()> {
         // A flush and a retry need a synchronous commit, and so does the first delivery from a partition.
         let has_retries = !request.again.is_empty();
         let mut is_sync = request.flush || has_retries;
@@ -354,7 +360,12 @@ impl KafkaMember {
             return Ok(());
         }
 
-        match self.commit(is_sync).await {
+        let mode = if is_sync {
+            CommitMode::Sync
+        } else {
+            CommitMode::Async
+        };
+        match self.commit(mode).await {
             Err(error) if request.flush || has_retries => Err(error),
             Ok(CommitOutcome::Fenced(error)) if has_retries => Err(kafka_error("ack", error)),
             // The progress stays dirty for the next commit. A fenced member must not fail its flushes: the
@@ -363,15 +374,17 @@ impl KafkaMember {
         }
     }
 
-    /// Commits the progress of each partition. With `is_sync`, it is stored when the call returns.
-    async fn commit(&mut self, is_sync: bool) -> Result<CommitOutcome> {
+    /// Commits the progress of each partition. In the synchronous mode, it is stored when the call returns.
+    async fn commit(&mut self, mode: CommitMode) -> Result<CommitOutcome> {
+        let is_sync = matches!(mode, CommitMode::Sync);
         self.next_commit = Instant::now() + COMMIT_INTERVAL;
 
-        let commits: Vec<(i32, Commit)> = self
-            .assigned
-            .iter_mut()
-            .filter_map(|(partition, state)| Some((*partition, state.take_commit(is_sync)?)))
-            .collect();
+        let mut commits = Vec::new();
+        for (partition, state) in &mut self.assigned {
+            if let Some(commit) = state.take_commit(is_sync) {
+                commits.push((*partition, commit));
+            }
+        }
         if commits.is_empty() {
             return Ok(CommitOutcome::Accepted);
         }
@@ -425,7 +438,7 @@ impl Member for KafkaMember {
                 .revoked
                 .extract_if(.., |partition| given_up.contains(&(*partition as u32)));
             self.released.extend(released);
-            // The driver takes back all partitions of a rebalance at once, so wait for the last of them.
+            // librdkafka takes back all partitions of a rebalance at once, so wait for the last of them.
             if self.revoked.is_empty() && !self.released.is_empty() {
                 let released = mem::take(&mut self.released);
                 self.unassign(released).await?;
@@ -455,7 +468,7 @@ impl Member for KafkaMember {
             self.update_progress(request);
             let mut entries = self.fetch(request.room);
 
-            if let Err(error) = self.commit_for(request).await {
+            if let Err(error) = self.commit_if_due(request).await {
                 // The repeated call returns these entries, before the later ones that are buffered.
                 self.buffered.splice(..0, entries);
                 return Err(error);
@@ -467,7 +480,7 @@ impl Member for KafkaMember {
             }
             Ok(FetchResponse {
                 entries,
-                lost: mem::take(&mut self.lost),
+                lost: mem::take(&mut self.lost_records),
                 ..FetchResponse::default()
             })
         })
@@ -488,7 +501,7 @@ impl Member for KafkaMember {
                 state.release();
             }
 
-            let committed = self.commit(true).await;
+            let committed = self.commit(CommitMode::Sync).await;
             self.end();
 
             match committed? {
@@ -567,9 +580,13 @@ fn is_fenced(error: &KafkaError) -> bool {
     )
 }
 
-/// Makes entries of the records of a batch. `batched` has the id of each, and how often it was delivered.
-fn finish_batch(batch: &mut RecordBatch, batched: &mut Vec<(EntryId, u32)>) -> impl Iterator<Item = Entry> {
-    batched
+/// Makes entries of the records of a batch. `ids_and_tries` has the id of each, and how often it was
+/// delivered.
+fn finish_batch(
+    batch: &mut RecordBatch,
+    ids_and_tries: &mut Vec<(EntryId, u32)>,
+) -> impl Iterator<Item = Entry> {
+    ids_and_tries
         .drain(..)
         .zip(batch.finish())
         .map(|((id, tries), record)| Entry {

@@ -2,7 +2,7 @@
 //! [`Progress`] in it.
 //!
 //! The progress says which offsets are handled. A commit stores the lowest unhandled offset, and the rest of
-//! the progress as its metadata. *The driver* is librdkafka.
+//! the progress as its metadata.
 
 use std::{fmt::Write as _, sync::Arc, time::Duration};
 
@@ -40,8 +40,8 @@ pub(super) struct AssignedPartition {
     pub(super) is_dirty: bool,
     /// The last commit was asynchronous, so it is not known to have succeeded.
     is_unconfirmed: bool,
-    /// The group does not know yet that this member has received entries.
-    is_new: bool,
+    /// No commit has told the group yet that this member has received entries.
+    is_before_first_delivery: bool,
 }
 
 /// What is committed for a partition.
@@ -53,7 +53,7 @@ pub(super) struct Commit {
 }
 
 impl AssignedPartition {
-    /// Must be called before the driver is assigned the partition, or its first records would go to the
+    /// Must be called before librdkafka is assigned the partition, or its first records would go to the
     /// common queue.
     pub(super) fn new(
         consumer: &Arc<Consumer>,
@@ -77,7 +77,7 @@ impl AssignedPartition {
             next_rewind: Instant::now(),
             is_dirty: false,
             is_unconfirmed: false,
-            is_new: true,
+            is_before_first_delivery: true,
         })
     }
 
@@ -85,7 +85,7 @@ impl AssignedPartition {
         self.reader.next_offset() as u64
     }
 
-    /// Rewinds the partition after an error, since a rebalance may have made the driver skip a record.
+    /// Rewinds the partition after an error, since a rebalance may have made librdkafka skip a record.
     /// Returns whether it may be read.
     pub(super) fn recover(&mut self, consumer: &Consumer, topic: &str, partition: i32) -> bool {
         if self.reader.has_failed() && Instant::now() >= self.next_rewind {
@@ -148,12 +148,12 @@ impl AssignedPartition {
         let Some(progress) = &mut self.progress else {
             return false;
         };
-        if !self.is_new || next <= progress.low_watermark() {
+        if !self.is_before_first_delivery || next <= progress.low_watermark() {
             return false;
         }
 
         progress.mark_active();
-        self.is_new = false;
+        self.is_before_first_delivery = false;
         self.is_dirty = true;
         true
     }
@@ -168,8 +168,12 @@ impl AssignedPartition {
 
     /// What has to be committed, if anything. A synchronous commit also repeats an unconfirmed one.
     pub(super) fn take_commit(&mut self, is_sync: bool) -> Option<Commit> {
-        let is_due = self.is_dirty || is_sync && self.is_unconfirmed;
-        let progress = self.progress.as_ref().filter(|_| is_due)?;
+        let needs_confirmation = is_sync && self.is_unconfirmed;
+        if !self.is_dirty && !needs_confirmation {
+            return None;
+        }
+
+        let progress = self.progress.as_ref()?;
         self.is_dirty = false;
         self.is_unconfirmed = !is_sync;
 

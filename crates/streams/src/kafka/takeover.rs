@@ -13,9 +13,8 @@ use backends::{
 use rdkafka::{Offset, TopicPartitionList, consumer::Consumer as _, error::KafkaResult};
 
 use super::{
-    Inner,
+    Inner, committed_progress,
     partition::{AssignedPartition, Consumer, truncation_error},
-    progress,
 };
 use crate::{algorithm::progress::Progress, notifier::Notifier};
 
@@ -55,7 +54,7 @@ pub(super) fn take_over(
     for (commit, epoch) in committed.elements().iter().zip(leader_epochs(&committed)) {
         let partition = commit.partition();
         let has_epoch = epoch >= 0;
-        let mut progress = progress(commit.offset(), commit.metadata());
+        let mut progress = committed_progress(commit.offset(), commit.metadata());
 
         let mut offset = Offset::Beginning;
         if let Some(progress) = &mut progress {

@@ -54,10 +54,10 @@ pub(super) struct Appends {
 type LockedQueue = Queue<Job<Results>>;
 type Results = Vec<Result<EntryId>>;
 
-/// The records of one caller.
-struct Job<T> {
+/// The records of one caller, and the channel for the response to it.
+struct Job<Response> {
     records: Vec<Record>,
-    response: oneshot::Sender<T>,
+    response: oneshot::Sender<Response>,
 }
 
 /// What a batch has done with the records of one caller.
@@ -68,7 +68,23 @@ struct Outcome {
     waiting: Vec<(Vec<usize>, oneshot::Receiver<Results>)>,
 }
 
-/// The arguments of the functions that append.
+/// The partition that a batch has chosen for a record, and how its write has ended.
+#[derive(Default)]
+struct Placement {
+    partition: i32,
+    /// `None` while the record is not written, because its partition is locked.
+    result: Option<Result<EntryId>>,
+}
+
+/// The records of one caller that wait for one locked partition.
+#[derive(Default)]
+struct Deferred {
+    /// The index of each among the records of the caller.
+    indexes: Vec<usize>,
+    records: Vec<Record>,
+}
+
+/// The arguments of the SQL functions that append, with one item for each record.
 #[derive(Default)]
 struct Batch<'a> {
     partitions: Vec<i32>,
@@ -105,8 +121,9 @@ impl Inner {
             return fail_all(&abandoned(BACKEND, "append"), count);
         };
 
-        for (indexes, later) in waiting {
-            for (index, result) in indexes.into_iter().zip(later.await.unwrap_or_default()) {
+        for (indexes, receiver) in waiting {
+            let deferred_results = receiver.await.unwrap_or_default();
+            for (index, result) in indexes.into_iter().zip(deferred_results) {
                 results[index] = Some(result);
             }
         }
@@ -124,23 +141,26 @@ impl Inner {
         tx: &(impl super::GenericClient + Sync),
         records: &[Record],
     ) -> Result<Vec<EntryId>> {
-        let keyless = self.next_partition(&BTreeSet::new());
+        let keyless_partition = self.next_partition(&BTreeSet::new());
         let mut batch = Batch::default();
         for record in records {
-            batch.push(self.partition_of(record).unwrap_or(keyless), record);
+            batch.push(self.partition_of(record).unwrap_or(keyless_partition), record);
         }
 
         let sql = "SELECT partition, first FROM patterns.stream_append_in2($1, $2, $3, $4, $5)";
         let rows = self
             .postgres
-            .query_in(tx, "append", sql, &batch.values(&self.stream))
+            .query_in(tx, "append", sql, &batch.values(&self.stream_id))
             .await;
-        let rows = rows.map_err(stale_snapshot)?;
+        let rows = rows.map_err(mark_conflict_retryable)?;
 
         // *Pending* records get their positions after the commit. The result then has a row for each record,
         // with -1 as its partition and a provisional id. Otherwise it has a row for each partition.
-        let first: Option<i32> = rows.first().map(|row| column("append", row, 0)).transpose()?;
-        if first != Some(-1) {
+        let are_pending = match rows.first() {
+            Some(row) => column::<i32>("append", row, 0)? == -1,
+            None => false,
+        };
+        if !are_pending {
             return batch.all_ids(&rows);
         }
 
@@ -159,93 +179,93 @@ impl Inner {
     async fn run(self: Arc<Self>, mut worker: Worker<Job<Outcome>>) {
         while let Some(jobs) = worker.next_batch(batch_size) {
             let records: Vec<&Record> = jobs.iter().flat_map(|job| &job.records).collect();
-            let mut written = self.write_unlocked(&records).await.into_iter();
+            let mut placements = self.write_unlocked(&records).await.into_iter();
 
             for job in jobs {
-                let outcome = self.queue_locked(job.records, &mut written);
+                let outcome = self.queue_locked(job.records, &mut placements);
                 let _ = job.response.send(outcome);
             }
         }
     }
 
-    /// Writes the records whose partitions are free. Returns the partition of each record, and its result
-    /// unless it has to wait.
-    async fn write_unlocked(&self, records: &[&Record]) -> Vec<(i32, Option<Result<EntryId>>)> {
-        let keyed: Vec<Option<i32>> = records.iter().map(|record| self.partition_of(record)).collect();
-        // The partition 0 is a placeholder, which the first round replaces.
-        let mut written: Vec<_> = records.iter().map(|_| (0, None)).collect();
+    /// Writes the records whose partitions are free. Returns the placement of each record.
+    async fn write_unlocked(&self, records: &[&Record]) -> Vec<Placement> {
+        let partitions_by_key: Vec<Option<i32>> =
+            records.iter().map(|record| self.partition_of(record)).collect();
+        let mut placements: Vec<_> = records.iter().map(|_| Placement::default()).collect();
         let mut locked = self.locked_partitions();
 
         // Each round writes what it can, and adds the partitions that turn out to be locked to `locked`.
         // Records with a key then have to wait. Those without one try another partition in the next round.
         loop {
-            let keyless = self.next_partition(&locked);
+            let keyless_partition = self.next_partition(&locked);
             let mut batch = Batch::default();
-
             let mut indexes = Vec::new();
 
-            for (index, (partition, result)) in written.iter_mut().enumerate() {
-                *partition = keyed[index].unwrap_or(keyless);
-                if result.is_none() && !locked.contains(partition) {
-                    batch.push(*partition, records[index]);
+            for (index, placement) in placements.iter_mut().enumerate() {
+                placement.partition = partitions_by_key[index].unwrap_or(keyless_partition);
+                if placement.result.is_none() && !locked.contains(&placement.partition) {
+                    batch.push(placement.partition, records[index]);
                     indexes.push(index);
                 }
             }
 
             if indexes.is_empty() {
-                return written;
+                return placements;
             }
 
             let rows = self
                 .postgres
-                .query("append", TRY_APPEND, &batch.values(&self.stream))
+                .query("append", TRY_APPEND, &batch.values(&self.stream_id))
                 .await;
 
-            let ids = match rows.map_err(stale_snapshot).and_then(|rows| batch.ids(&rows)) {
+            let ids = match rows
+                .map_err(mark_conflict_retryable)
+                .and_then(|rows| batch.ids(&rows))
+            {
                 Ok(ids) => ids,
                 Err(error) => {
                     for index in indexes {
-                        written[index].1 = Some(Err(error.clone_without_source()));
+                        placements[index].result = Some(Err(error.clone_without_source()));
                     }
-                    return written;
+                    return placements;
                 }
             };
 
-            self.announce(ids.iter().flatten().count());
+            self.report_appended(ids.iter().flatten().count());
 
             for (index, id) in indexes.into_iter().zip(ids) {
                 match id {
-                    Some(id) => written[index].1 = Some(Ok(id)),
-                    None => _ = locked.insert(written[index].0),
+                    Some(id) => placements[index].result = Some(Ok(id)),
+                    None => _ = locked.insert(placements[index].partition),
                 }
             }
         }
     }
 
-    /// Takes the results of one caller's records from the front of `written`. Passes the records without a
+    /// Takes the results of one caller's records from the front of `placements`. Passes the records without a
     /// result to the queues of their locked partitions.
     fn queue_locked(
         self: &Arc<Self>,
         records: Vec<Record>,
-        written: impl Iterator<Item = (i32, Option<Result<EntryId>>)>,
+        placements: impl Iterator<Item = Placement>,
     ) -> Outcome {
         let mut outcome = Outcome {
             results: Vec::with_capacity(records.len()),
             waiting: Vec::new(),
         };
 
-        let mut locked = BTreeMap::<i32, (Vec<usize>, Vec<Record>)>::new();
-
-        for (index, (record, (partition, result))) in records.into_iter().zip(written).enumerate() {
-            if result.is_none() {
-                let (indexes, records) = locked.entry(partition).or_default();
-                indexes.push(index);
-                records.push(record);
+        let mut deferred_by_partition = BTreeMap::<i32, Deferred>::new();
+        for (index, (record, placement)) in records.into_iter().zip(placements).enumerate() {
+            if placement.result.is_none() {
+                let deferred = deferred_by_partition.entry(placement.partition).or_default();
+                deferred.indexes.push(index);
+                deferred.records.push(record);
             }
-            outcome.results.push(result);
+            outcome.results.push(placement.result);
         }
 
-        for (partition, (indexes, records)) in locked {
+        for (partition, Deferred { indexes, records }) in deferred_by_partition {
             let (response, results) = oneshot::channel();
             let queue = self.queue_of(partition);
 
@@ -293,12 +313,15 @@ impl Inner {
         let _permit = self.appends.lock_waits.acquire().await;
         let rows = self
             .postgres
-            .query("append", APPEND, &batch.values(&self.stream))
+            .query("append", APPEND, &batch.values(&self.stream_id))
             .await;
 
-        match rows.map_err(stale_snapshot).and_then(|rows| batch.all_ids(&rows)) {
+        match rows
+            .map_err(mark_conflict_retryable)
+            .and_then(|rows| batch.all_ids(&rows))
+        {
             Ok(ids) => {
-                self.announce(ids.len());
+                self.report_appended(ids.len());
                 ids.into_iter().map(Ok).collect()
             }
             Err(error) => fail_all(&error, batch.partitions.len()),
@@ -306,7 +329,7 @@ impl Inner {
     }
 
     /// Wakes the members in this process, and counts the appended records.
-    fn announce(&self, appended: usize) {
+    fn report_appended(&self, appended: usize) {
         self.notifier.notify();
         telemetry::appended(BACKEND, &self.name, appended);
     }
@@ -364,18 +387,19 @@ impl<'a> Batch<'a> {
     /// The ids of the records, from the first position in each partition. `None` for a partition that was
     /// left out.
     fn ids(&self, rows: &[Row]) -> Result<Vec<Option<EntryId>>> {
-        let mut next = BTreeMap::new();
+        let mut next_positions = BTreeMap::new();
         for row in rows {
-            next.insert(
-                column::<i32>("append", row, 0)?,
-                from_sql_int(column("append", row, 1)?),
-            );
+            let partition: i32 = column("append", row, 0)?;
+            let first_position = from_sql_int(column("append", row, 1)?);
+            next_positions.insert(partition, first_position);
         }
 
+        // The records of a partition have consecutive positions.
         let ids = self.partitions.iter().map(|partition| {
-            let next = next.get_mut(partition)?;
-            *next += 1;
-            Some(EntryId::at_offset(partition.cast_unsigned(), *next - 1))
+            let next_position = next_positions.get_mut(partition)?;
+            let id = EntryId::at_offset(partition.cast_unsigned(), *next_position);
+            *next_position += 1;
+            Some(id)
         });
         Ok(ids.collect())
     }
@@ -407,7 +431,7 @@ fn batch_size<T>(waiting: &VecDeque<Job<T>>) -> usize {
 
 /// Marks a conflict as safe to retry. It occurs if a transaction reads from a snapshot, and another one has
 /// appended since: the positions that it chooses are then taken.
-fn stale_snapshot(error: Error) -> Error {
+fn mark_conflict_retryable(error: Error) -> Error {
     if error.kind() == ErrorKind::Conflict {
         error.with_retry(Retry::Safe)
     } else {

@@ -3,6 +3,9 @@
 //! The members of a group and their leases are one row, which a heartbeat changes by compare-and-set. The
 //! owner of a partition has its [`Progress`] in memory: which positions are handled, and the attempts of the
 //! others. One call of the function `stream_take1` stores the changed progress, and reads the next records.
+//!
+//! In a [`FetchRequest`], `done` has the acknowledgements, `again` the retries that are about to start,
+//! `room` the number of entries to fetch, and `leaving` the partitions that the member is about to give up.
 
 use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 
@@ -20,8 +23,8 @@ use tokio::{
 };
 
 use super::{
-    BACKEND, Inner, from_sql_int, progress, to_sql_int,
-    watch::{SERVER, ServerWatch},
+    BACKEND, GroupRow, Inner, from_sql_int, parse_progress, to_sql_int,
+    watch::{SERVER_START_SQL, ServerWatch},
 };
 use crate::{
     EntryId, Record,
@@ -57,11 +60,20 @@ pub(super) struct PostgresMember {
 struct AssignedPartition {
     progress: Progress,
     /// The position of the next record to read.
-    next: u64,
+    next_position: u64,
     /// The progress has changed since it was stored.
     is_dirty: bool,
     /// The stored progress says that no entry is being handled. The next delivery has to change that.
-    is_clean: bool,
+    is_stored_as_idle: bool,
+}
+
+/// The progress that has to be stored, as parallel arrays for SQL.
+#[derive(Default)]
+struct ChangedProgress {
+    partitions: Vec<i32>,
+    /// The first position of each partition that is not handled.
+    low_watermarks: Vec<i64>,
+    encoded: Vec<Vec<u8>>,
 }
 
 impl PostgresMember {
@@ -89,15 +101,19 @@ impl PostgresMember {
         given_up: &[u32],
     ) -> Result<(Assignment, bool)> {
         loop {
-            let found = self.shared.members(op, &self.group).await?;
-            let (mut assignor, revision, now) = found.ok_or_else(|| removed(BACKEND, op))?;
+            let row = self.shared.read_group(op, &self.group).await?;
+            let GroupRow {
+                mut assignor,
+                revision,
+                now_millis,
+            } = row.ok_or_else(|| removed(BACKEND, op))?;
             let was_member = assignor.contains(self.id);
 
             let assignment = if lease.is_zero() {
                 assignor.leave(self.id);
                 Assignment::default()
             } else {
-                assignor.heartbeat(now, self.id, lease.as_millis() as u64, given_up)
+                assignor.heartbeat(now_millis, self.id, lease.as_millis() as u64, given_up)
             };
 
             let update = "UPDATE patterns.stream_groups1 SET revision = revision + 1, members = $4
@@ -128,111 +144,180 @@ impl PostgresMember {
         ];
 
         let rows = self.shared.query("beat", update, &values).await?;
-        let ends = self.shared.ends("beat").await?;
+        let ends = self.shared.partition_ends("beat").await?;
 
         for row in rows {
-            let mut progress = progress("beat", &row, 1)?;
+            let partition: i32 = column("beat", &row, 0)?;
+            let mut progress = parse_progress("beat", &row, 1)?;
+
+            // *Suspects* are entries that a crashed owner may have fetched. None lies beyond the end.
             let is_dirty = progress.has_suspects();
-            progress.limit_suspects(ends.get(&column("beat", &row, 0)?).copied().unwrap_or(0));
+            progress.limit_suspects(ends.get(&partition).copied().unwrap_or(0));
 
-            let next = progress.low_watermark();
-            let assigned = AssignedPartition {
+            let state = AssignedPartition {
+                next_position: progress.low_watermark(),
                 progress,
-                next,
                 is_dirty,
-                is_clean: true,
+                is_stored_as_idle: true,
             };
-
-            self.assigned
-                .insert(column::<i32>("beat", &row, 0)?.cast_unsigned(), assigned);
+            self.assigned.insert(partition.cast_unsigned(), state);
         }
 
         Ok(())
     }
 
-    /// Stores the changed progress, and reads up to `max_entries` entries of the partitions `read`.
-    async fn store_and_read(&mut self, read: &[u32], max_entries: usize) -> Result<Vec<Entry>> {
-        // Three parallel arrays for the changed partitions: number, low watermark, and encoded progress.
-        let mut saved = Vec::new();
-        let mut lows = Vec::new();
-        let mut stored = Vec::new();
-        for (partition, state) in self.assigned.iter().filter(|(_, state)| state.is_dirty) {
-            saved.push(partition.cast_signed());
-            lows.push(to_sql_int(state.progress.low_watermark()));
-            stored.push(state.progress.encode());
-        }
+    /// Stores the changed progress, if there is any.
+    async fn store_progress(&mut self) -> Result<()> {
+        self.store_and_read(&[], 0).await.map(drop)
+    }
 
-        if saved.is_empty() && read.is_empty() {
+    /// Stores the changed progress, and reads up to `max_entries` entries of `partitions`.
+    async fn store_and_read(&mut self, partitions: &[u32], max_entries: usize) -> Result<Vec<Entry>> {
+        let changed = self.changed_progress();
+        if changed.partitions.is_empty() && partitions.is_empty() {
             return Ok(Vec::new());
         }
 
-        let next: Vec<i64> = read
-            .iter()
-            .map(|partition| to_sql_int(self.assigned[partition].next))
-            .collect();
-        let read: Vec<i32> = read.iter().map(|partition| partition.cast_signed()).collect();
-        let max_entries = max_entries.min(MAX_FETCH);
-        let max_per_partition = max_entries.div_ceil(read.len().max(1));
+        let rows = self.call_take(&changed, partitions, max_entries).await?;
 
-        // `SERVER` identifies the running server. After a restart or a failover the condition is false, so
-        // nothing is stored or read. `query` adds the stream as `$1`.
+        let mut records = Vec::new();
+        let mut stored_partitions = Vec::new();
+        for row in &rows {
+            let partition = column::<i32>("take", row, 0)?;
+            // A row with a negative position confirms that the progress of its partition was stored.
+            let Ok(position) = u64::try_from(column::<i64>("take", row, 1)?) else {
+                stored_partitions.push(partition);
+                continue;
+            };
+
+            let id = EntryId::at_offset(partition.cast_unsigned(), position);
+            records.push((id, parse_record(row)?));
+        }
+        records.sort_by_key(|(id, _)| *id);
+
+        for partition in changed.partitions {
+            if !stored_partitions.contains(&partition) {
+                // Another member has the partition by now, or the server has changed.
+                self.assigned.remove(&partition.cast_unsigned());
+            } else if let Some(state) = self.assigned.get_mut(&partition.cast_unsigned()) {
+                state.is_dirty = false;
+                state.is_stored_as_idle = state.progress.is_idle();
+            }
+        }
+
+        Ok(records
+            .into_iter()
+            .filter_map(|(id, record)| self.accept(id, record))
+            .collect())
+    }
+
+    fn changed_progress(&self) -> ChangedProgress {
+        let mut changed = ChangedProgress::default();
+        for (partition, state) in self.assigned.iter().filter(|(_, state)| state.is_dirty) {
+            changed.partitions.push(partition.cast_signed());
+            changed
+                .low_watermarks
+                .push(to_sql_int(state.progress.low_watermark()));
+            changed.encoded.push(state.progress.encode());
+        }
+        changed
+    }
+
+    /// Calls the SQL function `stream_take1`, which stores `changed` and reads from `partitions`.
+    async fn call_take(
+        &self,
+        changed: &ChangedProgress,
+        partitions: &[u32],
+        max_entries: usize,
+    ) -> Result<Vec<Row>> {
+        let next_positions: Vec<i64> = partitions
+            .iter()
+            .map(|partition| to_sql_int(self.assigned[partition].next_position))
+            .collect();
+        let partitions: Vec<i32> = partitions
+            .iter()
+            .map(|partition| partition.cast_signed())
+            .collect();
+        let max_entries = max_entries.min(MAX_FETCH);
+        let max_per_partition = max_entries.div_ceil(partitions.len().max(1));
+
+        // After a restart or a failover of the server the condition is false, so nothing is stored or read.
+        // `query` adds the stream as `$1`.
         let sql = format!(
-            "SELECT * FROM patterns.stream_take1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10) WHERE {SERVER} = $11"
+            "SELECT * FROM patterns.stream_take1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10) WHERE {SERVER_START_SQL} = $11"
         );
 
         let values: [Value<'_>; 10] = [
             (&&*self.group, Type::TEXT),
             (&self.id.cast_signed(), Type::INT8),
-            (&saved, Type::INT4_ARRAY),
-            (&lows, Type::INT8_ARRAY),
-            (&stored, Type::BYTEA_ARRAY),
-            (&read, Type::INT4_ARRAY),
-            (&next, Type::INT8_ARRAY),
+            (&changed.partitions, Type::INT4_ARRAY),
+            (&changed.low_watermarks, Type::INT8_ARRAY),
+            (&changed.encoded, Type::BYTEA_ARRAY),
+            (&partitions, Type::INT4_ARRAY),
+            (&next_positions, Type::INT8_ARRAY),
             (&(max_per_partition as i32), Type::INT4),
             (&(max_entries as i32), Type::INT4),
-            (&self.watch.server(), Type::INT8),
+            (&self.watch.server_start(), Type::INT8),
         ];
 
-        let rows = self
-            .shared
+        self.shared
             .query("take", &sql, &values)
             .await
-            .map_err(Error::mark_idempotent)?;
+            .map_err(Error::mark_idempotent)
+    }
 
-        let mut entries = Vec::new();
-        let mut confirmed = Vec::new();
-        for row in &rows {
-            let partition = column::<i32>("take", row, 0)?;
-            // A row with a negative position confirms that the progress of its partition was stored.
-            let Ok(position) = u64::try_from(column::<i64>("take", row, 1)?) else {
-                confirmed.push(partition);
-                continue;
-            };
-
-            entries.push((
-                EntryId::at_offset(partition.cast_unsigned(), position),
-                parse_record(row)?,
-            ));
-        }
-
-        entries.sort_by_key(|(id, _)| *id);
-
-        for partition in saved {
-            if confirmed.contains(&partition) {
-                if let Some(state) = self.assigned.get_mut(&partition.cast_unsigned()) {
-                    state.is_dirty = false;
-                    state.is_clean = state.progress.is_idle();
-                }
-            } else {
-                // Another member has the partition by now, or the server has changed.
-                self.assigned.remove(&partition.cast_unsigned());
+    /// Stores that this member has given up partitions, and forgets them.
+    async fn release_partitions(&mut self, partitions: &[u32]) -> Result<()> {
+        let mut has_released = false;
+        for partition in partitions {
+            if let Some(state) = self.assigned.get_mut(partition) {
+                state.progress.release();
+                state.is_dirty = true;
+                has_released = true;
             }
         }
 
-        Ok(entries
-            .into_iter()
-            .filter_map(|(id, record)| self.accept(id, record))
-            .collect())
+        if has_released {
+            self.store_progress().await?;
+            self.assigned
+                .retain(|partition, _| !partitions.contains(partition));
+        }
+        Ok(())
+    }
+
+    /// Notes the acknowledgements and the retries of a request in the progress of their partitions.
+    fn update_progress(&mut self, request: &FetchRequest) {
+        for id in &request.done {
+            let Some(state) = self.assigned.get_mut(&id.partition) else {
+                continue;
+            };
+
+            // A position that was not read yet is that of a record which a failover has lost.
+            if id.offset() < state.next_position {
+                let has_changed = state.progress.mark_done(id.offset());
+                state.is_dirty |= has_changed;
+            }
+        }
+
+        for (id, tries) in &request.again {
+            if let Some(state) = self.assigned.get_mut(&id.partition) {
+                state.progress.record_redelivery(id.offset(), *tries);
+                state.is_dirty = true;
+            }
+        }
+    }
+
+    /// The partitions that are not revoked. Each call starts with another one, so that they take turns.
+    fn next_read_order(&mut self, revoked: &[u32]) -> Vec<u32> {
+        let mut partitions: Vec<u32> = self.assigned.keys().copied().collect();
+        partitions.retain(|partition| !revoked.contains(partition));
+
+        if !partitions.is_empty() {
+            self.rotation += 1;
+            let first = self.rotation % partitions.len();
+            partitions.rotate_left(first);
+        }
+        partitions
     }
 
     /// Makes an entry of a record, unless it is handled.
@@ -241,18 +326,18 @@ impl PostgresMember {
         let position = id.offset();
 
         // Positions that were skipped belong to records that all groups had handled, and that are deleted.
-        state.progress.skip(state.next, position);
-        state.next = position + 1;
+        state.progress.skip(state.next_position, position);
+        state.next_position = position + 1;
 
         if state.progress.is_done(position) {
             return None;
         }
 
         let tries = state.progress.tries(position);
-        state.progress.mark_delivered(state.next);
+        state.progress.mark_delivered(state.next_position);
 
         // If this member dies with these entries, the next one has to know that they were delivered.
-        state.is_dirty |= state.is_clean;
+        state.is_dirty |= state.is_stored_as_idle;
         Some(Entry {
             place: id,
             record,
@@ -272,26 +357,27 @@ impl PostgresMember {
             .map(|partition| partition.cast_signed())
             .collect();
 
-        let mut lost = None;
+        let mut loss_message = None;
         for (partition, last) in self.shared.trim("beat", &partitions).await? {
             let end = from_sql_int(last + 1);
             if let Some(state) = self.assigned.get_mut(&partition.cast_unsigned())
-                && state.next > end
+                && state.next_position > end
             {
-                lost = Some(format!(
+                loss_message = Some(format!(
                     "the server has lost records {end} to {} of partition {partition}: the group continues with the next ones",
-                    state.next - 1
+                    state.next_position - 1
                 ));
                 state.progress.truncate(end);
-                state.next = end;
+                state.next_position = end;
                 state.is_dirty = true;
             }
         }
 
-        self.watch.vacuum(&self.shared);
-        lost.map_or(Ok(()), |text| {
-            Err(Error::new(ErrorKind::Corrupt, BACKEND, "beat", text))
-        })
+        self.watch.spawn_vacuum(&self.shared);
+        match loss_message {
+            Some(text) => Err(Error::new(ErrorKind::Corrupt, BACKEND, "beat", text)),
+            None => Ok(()),
+        }
     }
 }
 
@@ -299,23 +385,12 @@ impl Member for PostgresMember {
     fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
         Box::pin(async move {
             self.shared.check_open("beat")?;
-            let mut has_released = false;
-            for partition in given_up {
-                if let Some(state) = self.assigned.get_mut(partition) {
-                    state.progress.release();
-                    state.is_dirty = true;
-                    has_released = true;
-                }
-            }
-
-            if has_released {
-                self.store_and_read(&[], 0).await?;
-                self.assigned.retain(|partition, _| !given_up.contains(partition));
-            }
+            self.release_partitions(given_up).await?;
 
             let (assignment, was_member) = self.renew_lease("beat", self.lease, given_up).await?;
             let has_lease_ended = !was_member && !self.assigned.is_empty();
-            if self.watch.has_changed(&self.shared).await? || has_lease_ended {
+            let has_server_changed = self.watch.detect_restart(&self.shared).await?;
+            if has_server_changed || has_lease_ended {
                 // Other members may have had the partitions, or the server has other records. Report all
                 // partitions as lost. The next heartbeat returns them as new ones.
                 self.assigned.clear();
@@ -325,14 +400,15 @@ impl Member for PostgresMember {
 
             self.assigned
                 .retain(|partition, _| assignment.partitions.contains(partition));
-            let new = assignment
+
+            let new_partitions: Vec<i32> = assignment
                 .partitions
                 .iter()
-                .filter(|partition| !self.assigned.contains_key(partition));
-
-            let new: Vec<i32> = new.map(|partition| partition.cast_signed()).collect();
-            if !new.is_empty() {
-                self.take_over(&new).await?;
+                .filter(|partition| !self.assigned.contains_key(partition))
+                .map(|partition| partition.cast_signed())
+                .collect();
+            if !new_partitions.is_empty() {
+                self.take_over(&new_partitions).await?;
             }
 
             if Instant::now() >= self.next_trim {
@@ -345,49 +421,25 @@ impl Member for PostgresMember {
     fn exchange<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>> {
         Box::pin(async move {
             self.shared.check_open("take")?;
-            self.watch.report()?;
+            self.watch.take_error()?;
 
-            for id in &request.done {
-                if let Some(state) = self.assigned.get_mut(&id.partition)
-                    // A position that was not read yet is that of a record which a failover has lost.
-                    && id.offset() < state.next
-                {
-                    state.is_dirty |= state.progress.mark_done(id.offset());
-                }
-            }
-
-            for (id, tries) in &request.again {
-                if let Some(state) = self.assigned.get_mut(&id.partition) {
-                    state.progress.record_redelivery(id.offset(), *tries);
-                    state.is_dirty = true;
-                }
-            }
+            self.update_progress(request);
 
             self.seen_notifications = self.shared.notifier.count();
             let max_entries = request.room.saturating_sub(self.buffered.len());
 
-            let mut read: Vec<u32> = self
-                .assigned
-                .keys()
-                .copied()
-                .filter(|partition| !request.leaving.contains(partition))
-                .collect();
-
-            if max_entries == 0 {
-                read.clear();
-            } else if !read.is_empty() {
-                self.rotation += 1;
-                let first = self.rotation % read.len();
-                read.rotate_left(first);
-            }
-
-            let fetched = self.store_and_read(&read, max_entries).await?;
+            let partitions = if max_entries > 0 {
+                self.next_read_order(&request.leaving)
+            } else {
+                Vec::new()
+            };
+            let fetched = self.store_and_read(&partitions, max_entries).await?;
             self.buffered.extend(fetched);
 
             if !self.buffered.is_empty() {
                 // Before the entries are returned, store that their partitions are in use. This makes a call
                 // only for partitions whose stored progress still says that nothing is being handled.
-                self.store_and_read(&[], 0).await?;
+                self.store_progress().await?;
             }
 
             let mut entries = if request.room > 0 {
@@ -417,10 +469,10 @@ impl Member for PostgresMember {
         Box::pin(async move {
             for state in self.assigned.values_mut() {
                 state.progress.release();
-                state.is_dirty |= !state.is_clean;
+                state.is_dirty |= !state.is_stored_as_idle;
             }
 
-            let stored = self.store_and_read(&[], 0).await;
+            let stored = self.store_progress().await;
             self.assigned.clear();
 
             let left = match self.renew_lease("leave", Duration::ZERO, &[]).await {

@@ -7,8 +7,10 @@ use parking_lot::Mutex;
 
 use super::{BACKEND, Inner};
 
-/// Identifies a run of a server. It changes with every restart and every failover.
-pub(super) const SERVER: &str = "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint";
+/// An SQL expression for the start time of the server, in microseconds. It changes with every restart and
+/// every failover.
+pub(super) const SERVER_START_SQL: &str =
+    "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint";
 
 /// Watches the server for one member.
 ///
@@ -17,33 +19,33 @@ pub(super) const SERVER: &str = "(extract(epoch FROM pg_postmaster_start_time())
 /// from which it has loaded its progress.
 #[derive(Default)]
 pub(super) struct ServerWatch {
-    server: Option<i64>,
+    server_start: Option<i64>,
     /// An error that the member has not reported yet.
     unreported: Arc<Mutex<Option<Error>>>,
 }
 
 impl ServerWatch {
-    /// The value of [`SERVER`] at the last check.
-    pub(super) const fn server(&self) -> Option<i64> {
-        self.server
+    /// The value of [`SERVER_START_SQL`] at the last check.
+    pub(super) const fn server_start(&self) -> Option<i64> {
+        self.server_start
     }
 
-    /// Returns whether the server has changed since the last call.
-    pub(super) async fn has_changed(&mut self, stream: &Inner) -> Result<bool> {
+    /// Queries the start time of the server, and returns whether it has changed since the last call. A change
+    /// also becomes an unreported error.
+    pub(super) async fn detect_restart(&mut self, stream: &Inner) -> Result<bool> {
         let rows = stream
             .postgres
-            .query("beat", &format!("SELECT {SERVER}"), &[])
+            .query("beat", &format!("SELECT {SERVER_START_SQL}"), &[])
             .await;
         let rows = rows.map_err(Error::mark_idempotent)?;
 
-        let server = column(
-            "beat",
-            rows.first()
-                .ok_or_else(|| Error::unexpected_reply(BACKEND, "beat"))?,
-            0,
-        )?;
+        let row = rows
+            .first()
+            .ok_or_else(|| Error::unexpected_reply(BACKEND, "beat"))?;
+        let server_start = column("beat", row, 0)?;
 
-        let has_changed = self.server.replace(server).is_some_and(|before| before != server);
+        let previous_start = self.server_start.replace(server_start);
+        let has_changed = previous_start.is_some_and(|previous| previous != server_start);
         if has_changed {
             let text = "the server was restarted or replaced: the group continues from its stored progress";
             let error = Error::new(ErrorKind::Unavailable, BACKEND, "beat", text);
@@ -54,7 +56,7 @@ impl ServerWatch {
     }
 
     /// Vacuums in the background, since that may take longer than the lease.
-    pub(super) fn vacuum(&self, stream: &Arc<Inner>) {
+    pub(super) fn spawn_vacuum(&self, stream: &Arc<Inner>) {
         let stream = Arc::clone(stream);
         let unreported = Arc::clone(&self.unreported);
 
@@ -68,7 +70,7 @@ impl ServerWatch {
     }
 
     /// Returns the error that has not been reported yet, once.
-    pub(super) fn report(&self) -> Result<()> {
+    pub(super) fn take_error(&self) -> Result<()> {
         self.unreported.lock().take().map_or(Ok(()), Err)
     }
 }

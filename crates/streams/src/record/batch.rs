@@ -36,7 +36,7 @@ impl RecordParts {
             headers: Vec::new(),
         };
         for (name, length) in self.headers {
-            body.set(&name, bytes.split_to(length));
+            body.set_header(&name, bytes.split_to(length));
         }
 
         body
@@ -52,16 +52,17 @@ impl RecordBatch {
     ) {
         self.bytes.extend_from_slice(key);
         self.bytes.extend_from_slice(payload);
-        let headers = headers.map(|(name, value)| {
+
+        let mut header_lengths = Vec::with_capacity(headers.size_hint().0);
+        for (name, value) in headers {
             self.bytes.extend_from_slice(value);
-            (String::from_utf8_lossy(name).into_owned(), value.len())
-        });
-        let headers = headers.collect();
+            header_lengths.push((String::from_utf8_lossy(name).into_owned(), value.len()));
+        }
 
         self.parts.push(RecordParts {
             key: key.len(),
             payload: payload.len(),
-            headers,
+            headers: header_lengths,
         });
     }
 
@@ -71,7 +72,7 @@ impl RecordBatch {
 
     /// Returns the records in their order, and starts a new batch.
     pub(crate) fn finish(&mut self) -> impl Iterator<Item = Record> {
-        let mut rest = Bytes::copy_from_slice(&self.bytes);
+        let mut shared_bytes = Bytes::copy_from_slice(&self.bytes);
 
         self.bytes.clear();
 
@@ -81,7 +82,7 @@ impl RecordBatch {
         let batch: Arc<[Body]> = self
             .parts
             .drain(..)
-            .map(|parts| parts.split_from(&mut rest))
+            .map(|parts| parts.split_from(&mut shared_bytes))
             .collect();
 
         (0..batch.len()).map(move |index| Record {

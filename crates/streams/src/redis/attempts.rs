@@ -1,5 +1,8 @@
 //! The attempts of pending entries, in one hash for each partition and group.
 //!
+//! An entry is *pending* from its delivery until its acknowledgement. One member of the group owns a
+//! partition at a time, and a new owner *inherits* the pending entries of earlier ones.
+//!
 //! A field is the id of an entry, with its [`Attempts`] as the value. A field `released:CONSUMER` says that
 //! this consumer gave up the partition in good order: those of its pending entries that have no field never
 //! reached a handler.
@@ -11,7 +14,7 @@ use ::redis::{Cmd, Value, cmd};
 use super::reply;
 use crate::{Position, backend::Attempts};
 
-const RELEASED: &str = "released:";
+const RELEASED_PREFIX: &str = "released:";
 
 /// A member's copy of the hash of a partition that it owns.
 #[derive(Debug)]
@@ -65,7 +68,7 @@ impl AttemptHash {
             cmd("HGETALL").arg(&self.key).clone(),
             cmd("HDEL")
                 .arg(&self.key)
-                .arg(format!("{RELEASED}{consumer}"))
+                .arg(format!("{RELEASED_PREFIX}{consumer}"))
                 .clone(),
         ]
     }
@@ -82,10 +85,16 @@ impl AttemptHash {
                 return None;
             };
 
-            match name.strip_prefix(RELEASED.as_bytes()) {
+            match name.strip_prefix(RELEASED_PREFIX.as_bytes()) {
                 Some(consumer) => released.push(String::from_utf8_lossy(consumer).into_owned()),
-                // Without a value that this release can read, the server's count of deliveries applies.
-                None => attempts.extend(reply::position(field).zip(Attempts::from_bytes(value))),
+                None => {
+                    // Without a value that this release can read, the server's count of deliveries applies.
+                    if let Some(position) = reply::position(field)
+                        && let Some(saved) = Attempts::from_bytes(value)
+                    {
+                        attempts.insert(position, saved);
+                    }
+                }
             }
         }
 
@@ -100,9 +109,8 @@ impl AttemptHash {
             // The server's count may be one ahead of the saved one, after an attempt that was counted and
             // then taken back. If it is further ahead, a consumer of release 0.1.0, which saves no attempts,
             // has had the entry since. The saved attempts are then outdated.
-            if let Some(saved) = attempts
-                .remove(&position)
-                .filter(|saved| saved.next_number() >= deliveries)
+            if let Some(saved) = attempts.remove(&position)
+                && saved.next_number() >= deliveries
             {
                 self.current.insert(position, saved);
             }
@@ -125,8 +133,11 @@ impl AttemptHash {
     pub(super) fn finish_takeover(&mut self) {
         if let Inherited::Loaded { attempts, released } = &self.inherited {
             self.obsolete.extend(attempts.keys().map(Position::to_string));
-            self.obsolete
-                .extend(released.iter().map(|consumer| format!("{RELEASED}{consumer}")));
+            self.obsolete.extend(
+                released
+                    .iter()
+                    .map(|consumer| format!("{RELEASED_PREFIX}{consumer}")),
+            );
         }
         self.inherited = Inherited::Claimed;
     }
@@ -156,19 +167,20 @@ impl AttemptHash {
         }
     }
 
-    /// Stores the changed attempts, if there are any. Call [`saved`](Self::saved) when it has succeeded.
+    /// Stores the changed attempts, if there are any. Call [`mark_saved`](Self::mark_saved) when it has
+    /// succeeded.
     pub(super) fn save_command(&self) -> Option<Cmd> {
-        (!self.unsaved.is_empty()).then(|| self.set_fields())
+        (!self.unsaved.is_empty()).then(|| self.hset_unsaved_command())
     }
 
-    pub(super) fn saved(&mut self) {
+    pub(super) fn mark_saved(&mut self) {
         self.unsaved.clear();
     }
 
     /// Stores the changed attempts and the release by `consumer`, both or neither.
     pub(super) fn release_command(&self, consumer: &str) -> Cmd {
-        let mut command = self.set_fields();
-        command.arg(format!("{RELEASED}{consumer}")).arg("");
+        let mut command = self.hset_unsaved_command();
+        command.arg(format!("{RELEASED_PREFIX}{consumer}")).arg("");
         command
     }
 
@@ -184,7 +196,7 @@ impl AttemptHash {
         Some(command)
     }
 
-    fn set_fields(&self) -> Cmd {
+    fn hset_unsaved_command(&self) -> Cmd {
         let mut command = cmd("HSET");
         command.arg(&self.key);
 

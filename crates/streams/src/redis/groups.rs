@@ -19,16 +19,33 @@ const KEEP_GROUP: &str = "";
 const DELETE_IF_EMPTY: &str = "forget";
 
 impl Inner {
-    /// All groups, sorted by name.
-    pub(super) async fn groups(&self) -> Result<Vec<Group>> {
-        let mut batch = Batch::with_capacity(2 * self.keys.len());
-        for key in &self.keys {
-            batch
-                .push(cmd("XLEN").arg(key))
-                .push(cmd("XINFO").arg("GROUPS").arg(key));
+    /// How many records a group has not handled.
+    pub(super) async fn count_waiting(&self, group: &str) -> Result<u64> {
+        let mut replies = self
+            .send("waiting", &self.lengths_and_groups_batch())
+            .await?
+            .into_iter();
+        let mut count = 0;
+
+        while let (Some(length), Some(groups)) = (replies.next(), replies.next()) {
+            let Value::Int(length) = length? else { continue };
+            count += match groups {
+                // If the group is unknown, or the server does not know its lag, all entries count.
+                Ok(groups) => reply::waiting(&groups, group).unwrap_or(length),
+                // The Redis stream does not exist.
+                Err(_) => length,
+            };
         }
 
-        let mut replies = self.send("groups", &batch).await?.into_iter();
+        Ok(u64::try_from(count).unwrap_or(0))
+    }
+
+    /// All groups, sorted by name.
+    pub(super) async fn groups(&self) -> Result<Vec<Group>> {
+        let mut replies = self
+            .send("groups", &self.lengths_and_groups_batch())
+            .await?
+            .into_iter();
         let mut waiting = BTreeMap::<String, i64>::new();
         while let (Some(length), Some(groups)) = (replies.next(), replies.next()) {
             // The Redis stream may not exist before there is a group.
@@ -36,19 +53,19 @@ impl Inner {
                 continue;
             };
 
-            for name in reply::names(&groups) {
+            for name in reply::group_names(&groups) {
                 let count = reply::waiting(&groups, &name).unwrap_or(length);
                 *waiting.entry(name).or_default() += count;
             }
         }
 
-        let mut all = Vec::with_capacity(waiting.len());
+        let mut groups = Vec::with_capacity(waiting.len());
         for (name, count) in waiting {
             let consumers = self.count_members(&name, KEEP_GROUP).await?;
-            all.push(Group::new(name, u64::try_from(count).unwrap_or(0), consumers));
+            groups.push(Group::new(name, u64::try_from(count).unwrap_or(0), consumers));
         }
 
-        Ok(all)
+        Ok(groups)
     }
 
     /// Removes a group without members, and returns whether it existed.
@@ -57,8 +74,8 @@ impl Inner {
             return Err(in_use(self.backend(), name));
         }
 
-        let mut batch = Batch::with_capacity(self.keys.len());
-        for key in &self.keys {
+        let mut batch = Batch::with_capacity(self.partition_keys.len());
+        for key in &self.partition_keys {
             batch.push(cmd("XGROUP").arg("DESTROY").arg(key).arg(name));
         }
 
@@ -72,19 +89,11 @@ impl Inner {
             }
         }
 
-        let mut batch = Batch::with_capacity(self.keys.len());
-        for key in self.attempts_keys(name) {
-            batch.push(cmd("UNLINK").arg(key));
-        }
-
-        self.send("remove_group", &batch)
-            .await?
-            .into_iter()
-            .try_for_each(|removed| removed.map(drop))?;
+        self.delete_attempts(name).await?;
 
         if existed {
             // The remaining groups may have no members that would trim the stream.
-            self.each_partition("remove_group", &self.trim, MAX_CONSUMER_IDLE_MILLIS)
+            self.run_on_each_partition("remove_group", &self.scripts.trim, MAX_CONSUMER_IDLE_MILLIS)
                 .await?;
         }
         Ok(existed)
@@ -92,9 +101,11 @@ impl Inner {
 
     /// Returns an error if the server may evict or expire records.
     pub(super) async fn check_server(&self) -> Result<()> {
-        let replies = self.each_partition("health", &self.eviction, "").await?;
+        let replies = self
+            .run_on_each_partition("health", &self.scripts.eviction, "")
+            .await?;
 
-        for (key, reply) in self.keys.iter().zip(replies) {
+        for (key, reply) in self.partition_keys.iter().zip(replies) {
             // The reply has the eviction policy, and the milliseconds until the key expires (-1 for never).
             let Value::Array(parts) = reply else { continue };
             let [Value::BulkString(policy), Value::Int(expiry)] = &parts[..] else {
@@ -116,22 +127,48 @@ impl Inner {
         Ok(())
     }
 
-    /// How many members of a group are alive.
+    /// Two commands for each partition, which return its length and its groups.
+    fn lengths_and_groups_batch(&self) -> Batch {
+        let mut batch = Batch::with_capacity(2 * self.partition_keys.len());
+        for key in &self.partition_keys {
+            batch.push(cmd("XLEN").arg(key));
+            batch.push(cmd("XINFO").arg("GROUPS").arg(key));
+        }
+        batch
+    }
+
+    /// Deletes the hashes in which a group counts its attempts to handle entries.
+    async fn delete_attempts(&self, group: &str) -> Result<()> {
+        let mut batch = Batch::with_capacity(self.partition_keys.len());
+        for key in self.attempts_keys(group) {
+            batch.push(cmd("UNLINK").arg(key));
+        }
+
+        for reply in self.send("remove_group", &batch).await? {
+            reply?;
+        }
+        Ok(())
+    }
+
+    /// How many members of a group are alive. `mode` is [`KEEP_GROUP`] or [`DELETE_IF_EMPTY`].
     async fn count_members(&self, group: &str, mode: &str) -> Result<usize> {
-        match self
-            .members
-            .run(&self.redis, &[self.group_key(group)], &mode)
-            .await?
-        {
+        let keys = [self.group_key(group)];
+
+        match self.scripts.members.run(&self.redis, &keys, &mode).await? {
             Value::Int(count) => Ok(usize::try_from(count).unwrap_or(0)),
             _ => Err(Error::unexpected_reply(self.backend(), "groups")),
         }
     }
 
     /// Runs a script on each partition.
-    async fn each_partition(&self, op: &'static str, script: &Script, argument: &str) -> Result<Vec<Value>> {
+    async fn run_on_each_partition(
+        &self,
+        op: &'static str,
+        script: &Script,
+        argument: &str,
+    ) -> Result<Vec<Value>> {
         let calls: Vec<_> = self
-            .keys
+            .partition_keys
             .iter()
             .map(|key| (vec![key.as_str()], argument))
             .collect();

@@ -1,13 +1,15 @@
 //! A member of a group, on the consumer groups of Redis.
 //!
 //! Each partition is a Redis stream. The script `assign.lua` keeps the leases of the members, and gives each
-//! partition one owner. An exchange has two steps: the owner [claims](claim) the entries that are *pending*,
-//! which is delivered and not acknowledged, from earlier owners. Then one [pipeline] stores acknowledgements
+//! partition one owner. An entry is *pending* from its delivery until its acknowledgement.
+//!
+//! The consumer calls `beat` to renew the lease, and `exchange` to acknowledge and fetch entries. An exchange
+//! first [claims](claim) the pending entries of earlier owners. Then one [pipeline] stores acknowledgements
 //! and reads new entries.
 
 use std::{mem, sync::Arc, time::Duration};
 
-use ::redis::{Cmd, cmd};
+use ::redis::{Cmd, Value, cmd};
 use backends::{
     Error, Result,
     redis_1::{Batch, is_unknown_script, kit},
@@ -82,7 +84,7 @@ impl RedisMember {
     fn command(&self, name: &str, partition: u32) -> Cmd {
         let mut command = cmd(name);
         command
-            .arg(&self.shared.keys[partition as usize])
+            .arg(&self.shared.partition_keys[partition as usize])
             .arg(&*self.group);
         command
     }
@@ -108,11 +110,12 @@ impl RedisMember {
             SERVER_TIME,
             self.name.clone(),
             lease.as_millis().to_string(),
-            shared.keys.len().to_string(),
+            shared.partition_keys.len().to_string(),
         ];
         arguments.extend(released.iter().map(u32::to_string));
 
         let reply = shared
+            .scripts
             .assign
             .run(&shared.redis, &[shared.group_key(&self.group)], &arguments)
             .await?;
@@ -143,9 +146,9 @@ impl RedisMember {
 
         let mut batch = Batch::with_capacity(2 * self.assigned.len());
         for partition in &self.assigned {
-            let key = &shared.keys[partition.number as usize];
+            let key = &shared.partition_keys[partition.number as usize];
             batch.push(&self.command("XPENDING", partition.number));
-            batch.push(&shared.trim.by_hash(&[key], &MAX_CONSUMER_IDLE_MILLIS));
+            batch.push(&shared.scripts.trim.by_hash(&[key], &MAX_CONSUMER_IDLE_MILLIS));
         }
 
         let mut replies = shared.send("beat", &batch).await?.into_iter();
@@ -155,16 +158,8 @@ impl RedisMember {
                 break;
             };
 
-            if let Ok(pending) = pending
-                && partition.unclaimed.is_none()
-            {
-                if reply::has_others(&pending, self.name.as_bytes()) {
-                    // Claim again, from the start of the partition.
-                    partition.unclaimed = Some(Position::default());
-                } else if reply::last_pending(&pending) > partition.last_received {
-                    // This member has pending entries that it never received.
-                    partition.recover_lost_reply();
-                }
+            if let Ok(summary) = pending {
+                claim_missed_entries(partition, &summary, &self.name);
             }
 
             if trimmed.is_err_and(|error| is_unknown_script(&error)) {
@@ -174,8 +169,9 @@ impl RedisMember {
 
         // Running a script, unlike calling it by its hash, loads it into the server.
         for number in without_script {
-            let key = &shared.keys[number as usize];
+            let key = &shared.partition_keys[number as usize];
             shared
+                .scripts
                 .trim
                 .run(&shared.redis, &[key], &MAX_CONSUMER_IDLE_MILLIS)
                 .await?;
@@ -190,7 +186,7 @@ impl RedisMember {
         self.shared.create_group(&self.group).await?;
 
         for partition in &mut self.assigned {
-            partition.unclaimed = None;
+            partition.first_unclaimed = None;
             partition.last_received = Some(Position::default());
             partition.attempts.finish_takeover();
         }
@@ -248,7 +244,8 @@ impl Member for RedisMember {
             self.release(|partition| given_up.contains(&partition)).await?;
 
             let (mut assignment, joined_at) = self.renew_lease(self.lease, given_up).await?;
-            let has_rejoined = self.joined_at.replace(joined_at) != Some(joined_at);
+            let has_rejoined = self.joined_at != Some(joined_at);
+            self.joined_at = Some(joined_at);
             if has_rejoined && !self.assigned.is_empty() {
                 // The lease had ended, so other members may have had the partitions meanwhile. Report them as
                 // lost. The next heartbeat returns them as new ones.
@@ -311,13 +308,29 @@ impl Member for RedisMember {
 
 backends::impl_debug!(RedisMember { name, assigned });
 
+/// Makes a partition claim pending entries again if its `XPENDING` summary shows any that the member has not
+/// received.
+fn claim_missed_entries(partition: &mut AssignedPartition, summary: &Value, member_name: &str) {
+    let is_claiming = partition.first_unclaimed.is_some();
+    if is_claiming {
+        return;
+    }
+
+    if reply::has_other_consumers(summary, member_name.as_bytes()) {
+        // A previous owner has read entries after it lost the partition. Claim again from the start.
+        partition.first_unclaimed = Some(Position::default());
+    } else if reply::last_pending(summary) > partition.last_received {
+        partition.recover_lost_reply();
+    }
+}
+
 /// Reads the reply of `assign.lua`: when the member joined, the number of its partitions, these partitions,
 /// and the revoked ones among them.
 fn parse_assignment(numbers: &[u64]) -> Option<(Assignment, u64)> {
-    let [joined_at, count, rest @ ..] = numbers else {
+    let [joined_at, count, partitions @ ..] = numbers else {
         return None;
     };
-    let (owned, revoked) = rest.split_at_checked(*count as usize)?;
+    let (owned, revoked) = partitions.split_at_checked(*count as usize)?;
 
     let assignment = Assignment {
         partitions: owned.iter().map(|number| *number as u32).collect(),

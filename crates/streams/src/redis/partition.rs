@@ -10,7 +10,7 @@ use crate::Position;
 pub(super) struct AssignedPartition {
     pub(super) number: u32,
     /// Pending entries from this position on are still to be claimed; `None` once all are claimed.
-    pub(super) unclaimed: Option<Position>,
+    pub(super) first_unclaimed: Option<Position>,
     /// The last entry that was received. Later entries that are pending under this member's name were in a
     /// lost reply.
     pub(super) last_received: Option<Position>,
@@ -22,7 +22,7 @@ impl AssignedPartition {
     pub(super) fn new(number: u32, attempts_key: String) -> Self {
         Self {
             number,
-            unclaimed: Some(Position::default()),
+            first_unclaimed: Some(Position::default()),
             last_received: None,
             attempts: AttemptHash::new(attempts_key),
         }
@@ -35,6 +35,6 @@ impl AssignedPartition {
     /// Claims what is pending behind the last received entry before anything else is read.
     pub(super) fn recover_lost_reply(&mut self) {
         let from = self.last_received.map_or(Position::default(), Position::next);
-        self.unclaimed = Some(self.unclaimed.map_or(from, |unclaimed| unclaimed.min(from)));
+        self.first_unclaimed = Some(self.first_unclaimed.map_or(from, |unclaimed| unclaimed.min(from)));
     }
 }

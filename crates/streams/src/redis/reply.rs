@@ -38,14 +38,17 @@ fn decimal(digits: &[u8]) -> Option<u64> {
 
 /// The entries of one stream, from a reply to `XREADGROUP`.
 pub(super) fn read(reply: Value) -> Option<Vec<(Position, Record)>> {
-    match reply {
-        Value::Nil => Some(Vec::new()),
-        Value::Array(mut streams) => match streams.pop()? {
-            Value::Array(mut stream) => range(stream.pop()?),
-            _ => None,
-        },
-        _ => None,
-    }
+    // The reply is `[[key, entries]]`, or nil without new entries.
+    let mut streams = match reply {
+        Value::Nil => return Some(Vec::new()),
+        Value::Array(streams) => streams,
+        _ => return None,
+    };
+
+    let Value::Array(mut key_and_entries) = streams.pop()? else {
+        return None;
+    };
+    range(key_and_entries.pop()?)
 }
 
 /// The entries, from a reply to `XRANGE`.
@@ -54,6 +57,7 @@ pub(super) fn range(reply: Value) -> Option<Vec<(Position, Record)>> {
     entries.into_iter().map(entry).collect()
 }
 
+/// Parses `[id, [field, value, ..]]`.
 fn entry(entry: Value) -> Option<(Position, Record)> {
     let Value::Array(parts) = entry else { return None };
     let [id, Value::Array(fields)]: [Value; 2] = parts.try_into().ok()? else {
@@ -78,10 +82,10 @@ fn entry(entry: Value) -> Option<(Position, Record)> {
         }
     }
 
-    let record = Record::keyed(key, payload);
-    let record = headers
-        .into_iter()
-        .fold(record, |record, (name, value)| record.with_header(&name, value));
+    let mut record = Record::keyed(key, payload);
+    for (name, value) in headers {
+        record = record.with_header(&name, value);
+    }
     Some((position(&id)?, record))
 }
 
@@ -117,16 +121,20 @@ fn pending_entry(entry: &Value) -> Option<PendingEntry> {
     })
 }
 
-/// Whether consumers other than `own` have pending entries, from the summary of `XPENDING`.
-pub(super) fn has_others(reply: &Value, own: &[u8]) -> bool {
+/// Whether consumers other than `own_name` have pending entries, from the summary of `XPENDING`.
+pub(super) fn has_other_consumers(reply: &Value, own_name: &[u8]) -> bool {
     let Value::Array(parts) = reply else { return false };
     let Some(Value::Array(consumers)) = parts.get(SUMMARY_CONSUMERS) else {
         return false;
     };
 
-    consumers.iter().any(|consumer| match consumer {
-        Value::Array(parts) => !matches!(parts.first(), Some(Value::BulkString(name)) if name == own),
-        _ => false,
+    // Each consumer is an array of its name and its number of pending entries.
+    consumers.iter().any(|consumer| {
+        let Value::Array(name_and_count) = consumer else {
+            return false;
+        };
+        let is_own = matches!(name_and_count.first(), Some(Value::BulkString(name)) if name == own_name);
+        !is_own
     })
 }
 
@@ -147,24 +155,20 @@ pub(super) fn waiting(reply: &Value, group: &str) -> Option<i64> {
 }
 
 /// The names of all groups, from the same reply.
-pub(super) fn names(reply: &Value) -> Vec<String> {
+pub(super) fn group_names(reply: &Value) -> Vec<String> {
     groups(reply).filter_map(name).collect()
 }
 
+/// The fields of each group in a reply to `XINFO GROUPS`, as names and values in turn.
 fn groups(reply: &Value) -> impl Iterator<Item = &[Value]> {
-    let groups = if let Value::Array(groups) = reply {
-        &groups[..]
-    } else {
-        &[]
-    };
+    as_array(reply).unwrap_or_default().iter().filter_map(as_array)
+}
 
-    groups.iter().filter_map(|fields| {
-        if let Value::Array(fields) = fields {
-            Some(&fields[..])
-        } else {
-            None
-        }
-    })
+fn as_array(value: &Value) -> Option<&[Value]> {
+    match value {
+        Value::Array(items) => Some(items),
+        _ => None,
+    }
 }
 
 fn name(fields: &[Value]) -> Option<String> {

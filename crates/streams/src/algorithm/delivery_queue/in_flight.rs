@@ -19,14 +19,14 @@ use crate::{Delivery, EntryId, delivery::Ticket};
 pub(super) struct InFlight {
     slots: Vec<Slot>,
     /// The indexes of unused slots.
-    free: Vec<u32>,
+    free_slots: Vec<u32>,
     batches: Vec<TakenBatch>,
     /// The indexes of unused batches.
     free_batches: Vec<u32>,
     /// Number of batches so far.
     batch_number: u64,
     /// Number of entries in flight, indexed by partition.
-    counts: Vec<usize>,
+    partition_counts: Vec<usize>,
     /// Number of entries that have left the table.
     completed_count: u64,
 }
@@ -43,7 +43,7 @@ struct InFlightEntry {
     /// The index of its batch in `batches`.
     batch: u32,
     /// Its position in the batch, from 0.
-    rank: u32,
+    position: u32,
 }
 
 struct TakenBatch {
@@ -61,7 +61,7 @@ struct TakenBatch {
     /// for earlier batches.
     must_restart: bool,
     /// Each delivery holds a clone. When none is left, no outcome can come any more.
-    handler: Arc<()>,
+    liveness: Arc<()>,
 }
 
 /// An entry whose time limit is exceeded.
@@ -77,7 +77,7 @@ impl InFlight {
         self.begin_batch_with(now, ack_timeout, Arc::default())
     }
 
-    fn begin_batch_with(&mut self, now: Time, ack_timeout: Duration, handler: Arc<()>) -> u32 {
+    fn begin_batch_with(&mut self, now: Time, ack_timeout: Duration, liveness: Arc<()>) -> u32 {
         self.batch_number += 1;
         let number = self.batch_number;
 
@@ -88,13 +88,13 @@ impl InFlight {
             timeout_start: now,
             ack_timeout,
             must_restart: false,
-            handler,
+            liveness,
         };
 
         match self.free_batches.pop() {
-            Some(free) => {
-                self.batches[free as usize] = batch;
-                free
+            Some(index) => {
+                self.batches[index as usize] = batch;
+                index
             }
             None => {
                 self.batches.push(batch);
@@ -111,19 +111,19 @@ impl InFlight {
     }
 
     /// Delivers an entry as part of a batch.
-    pub(super) fn take(&mut self, item: QueuedEntry, batch: u32) -> Delivery {
-        let number = self.free.pop().unwrap_or_else(|| {
+    pub(super) fn deliver(&mut self, item: QueuedEntry, batch: u32) -> Delivery {
+        let slot_index = self.free_slots.pop().unwrap_or_else(|| {
             self.slots.push(Slot::default());
             self.slots.len() as u32 - 1
         });
 
         let partition = item.id.partition as usize;
-        if partition >= self.counts.len() {
-            self.counts.resize(partition + 1, 0);
+        if partition >= self.partition_counts.len() {
+            self.partition_counts.resize(partition + 1, 0);
         }
 
-        self.counts[partition] += 1;
-        let slot = &mut self.slots[number as usize];
+        self.partition_counts[partition] += 1;
+        let slot = &mut self.slots[slot_index as usize];
         slot.generation = slot.generation.wrapping_add(1);
 
         let state = &mut self.batches[batch as usize];
@@ -132,16 +132,16 @@ impl InFlight {
             id: item.id,
             attempt: item.attempts.next_number(),
             ticket: Ticket {
-                slot: number,
+                slot: slot_index,
                 generation: slot.generation,
             },
-            _handler: Arc::clone(&state.handler),
+            _liveness: Arc::clone(&state.liveness),
         };
 
         slot.entry = Some(InFlightEntry {
             item,
             batch,
-            rank: state.taken,
+            position: state.taken,
         });
 
         state.unfinished += 1;
@@ -163,8 +163,8 @@ impl InFlight {
             .filter(|slot| slot.generation == ticket.generation)?;
         let InFlightEntry { item, batch, .. } = slot.entry.take()?;
 
-        self.free.push(ticket.slot);
-        self.counts[item.id.partition as usize] -= 1;
+        self.free_slots.push(ticket.slot);
+        self.partition_counts[item.id.partition as usize] -= 1;
         self.completed_count += 1;
         self.finish_in_batch(batch);
         Some(item)
@@ -196,25 +196,25 @@ impl InFlight {
     /// Starts the time limit of entries that had none so far, `ack_timeout` for each. They move from their
     /// batches into one new batch.
     pub(super) fn start_timeouts(&mut self, tickets: &[Ticket], now: Time, ack_timeout: Duration) {
-        let mut new = None;
+        let mut new_batch = None;
         for ticket in tickets {
-            let Some(old) = self.entry(*ticket).map(|entry| entry.batch) else {
+            let Some(old_batch) = self.entry(*ticket).map(|entry| entry.batch) else {
                 continue;
             };
 
-            let handler = Arc::clone(&self.batches[old as usize].handler);
-            let batch = *new.get_or_insert_with(|| self.begin_batch_with(now, ack_timeout, handler));
+            let liveness = Arc::clone(&self.batches[old_batch as usize].liveness);
+            let batch = *new_batch.get_or_insert_with(|| self.begin_batch_with(now, ack_timeout, liveness));
             let state = &mut self.batches[batch as usize];
-            let rank = state.taken;
+            let position = state.taken;
             state.unfinished += 1;
             state.taken += 1;
 
             if let Some(entry) = self.entry(*ticket) {
                 entry.batch = batch;
-                entry.rank = rank;
+                entry.position = position;
             }
 
-            self.finish_in_batch(old);
+            self.finish_in_batch(old_batch);
         }
     }
 
@@ -238,7 +238,7 @@ impl InFlight {
     pub(super) fn timed_out(&mut self, now: Time, in_order: bool) -> Vec<TimedOut> {
         let is_timed = |batch: &TakenBatch| batch.unfinished > 0 && batch.ack_timeout < Duration::MAX;
         // The number of the oldest batch with a running time limit.
-        let first = self
+        let oldest = self
             .batches
             .iter()
             .filter(|batch| is_timed(batch))
@@ -246,11 +246,14 @@ impl InFlight {
             .min();
 
         let mut timed_out = Vec::new();
-        for (number, batch) in (0_u32..)
-            .zip(&mut self.batches)
-            .filter(|(_, batch)| is_timed(batch))
-        {
-            if in_order && Some(batch.number) != first {
+        for index in 0..self.batches.len() {
+            let batch = &mut self.batches[index];
+            if !is_timed(batch) {
+                continue;
+            }
+
+            let waits_for_earlier_batch = in_order && Some(batch.number) != oldest;
+            if waits_for_earlier_batch {
                 batch.must_restart = true;
             } else if batch.must_restart {
                 // The restart happens here, so that an acknowledgement does not have to read the clock.
@@ -258,35 +261,37 @@ impl InFlight {
                 batch.must_restart = false;
             } else if batch.timeout_start + batch.ack_timeout <= now {
                 batch.timeout_start = now;
-                // Only the batch itself holds the handle, so all its deliveries were dropped.
-                let is_dropped = Arc::strong_count(&batch.handler) == 1;
-                timed_out.push((number, is_dropped));
+                timed_out.extend(self.timed_out_entries(index as u32));
             }
         }
 
         timed_out
-            .into_iter()
-            .flat_map(|(batch, is_dropped)| self.unfinished_entries(batch, is_dropped))
-            .collect()
     }
 
-    /// The first unfinished entry of a batch, or all of them with `are_all`. Only the first one counts as
-    /// handled.
-    fn unfinished_entries(&self, batch: u32, are_all: bool) -> Vec<TimedOut> {
-        let mut found: Vec<_> = self.find(|entry| entry.batch == batch).collect();
-        found.sort_unstable_by_key(|(entry, _)| entry.rank);
-        found.truncate(if are_all { found.len() } else { 1 });
+    /// The first unfinished entry of a batch that has timed out, or all of them if its deliveries were
+    /// dropped. Only the first one counts as handled.
+    fn timed_out_entries(&self, batch: u32) -> impl Iterator<Item = TimedOut> {
+        let mut unfinished: Vec<_> = self.find(move |entry| entry.batch == batch).collect();
+        unfinished.sort_unstable_by_key(|(entry, _)| entry.position);
 
-        let timed_out = |(rank, (_, ticket))| TimedOut {
-            ticket,
-            is_handled: rank == 0,
-        };
-        found.into_iter().enumerate().map(timed_out).collect()
+        // The batch itself holds one reference.
+        let has_deliveries = Arc::strong_count(&self.batches[batch as usize].liveness) > 1;
+        if has_deliveries {
+            unfinished.truncate(1);
+        }
+
+        unfinished
+            .into_iter()
+            .enumerate()
+            .map(|(index, (_, ticket))| TimedOut {
+                ticket,
+                is_handled: index == 0,
+            })
     }
 
     /// Takes back the entries of a key that are behind `id`, in their order.
-    pub(super) fn take_later(&mut self, lane: u64, id: EntryId) -> Vec<QueuedEntry> {
-        self.take_back(|item| item.lane == lane && item.id > id)
+    pub(super) fn take_later(&mut self, key_hash: u64, id: EntryId) -> Vec<QueuedEntry> {
+        self.take_back(|item| item.key_hash == key_hash && item.id > id)
     }
 
     /// Takes back the matching entries, in their order.
@@ -306,12 +311,12 @@ impl InFlight {
         &self,
         is_wanted: impl Fn(&InFlightEntry) -> bool,
     ) -> impl Iterator<Item = (&InFlightEntry, Ticket)> {
-        (0..).zip(&self.slots).filter_map(move |(number, slot)| {
+        (0..).zip(&self.slots).filter_map(move |(slot_index, slot)| {
             let entry = slot.entry.as_ref().filter(|entry| is_wanted(entry))?;
             Some((
                 entry,
                 Ticket {
-                    slot: number,
+                    slot: slot_index,
                     generation: slot.generation,
                 },
             ))
@@ -329,12 +334,12 @@ impl InFlight {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.free.len() == self.slots.len()
+        self.free_slots.len() == self.slots.len()
     }
 
     /// Whether no entry of the partition is being handled.
     pub(super) fn is_partition_idle(&self, partition: u32) -> bool {
-        self.counts
+        self.partition_counts
             .get(partition as usize)
             .is_none_or(|count| *count == 0)
     }

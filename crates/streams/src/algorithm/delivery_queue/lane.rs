@@ -15,7 +15,7 @@ pub(super) struct Lane {
     /// All entries in progress are in their first attempt, so others may follow early.
     pub(super) allows_early: bool,
     /// The key is in [`DeliveryQueue::early_keys`](super::DeliveryQueue).
-    pub(super) is_listed: bool,
+    pub(super) is_in_early_keys: bool,
 }
 
 /// A queue that allocates nothing until it is used.
@@ -41,7 +41,8 @@ impl Lane {
     /// Takes the next entry, if it may be delivered early.
     pub(super) fn pop_early(&mut self, max_in_progress: usize) -> Option<QueuedEntry> {
         // A redelivered entry may crash its consumer, so nothing follows it early.
-        self.allows_early &= self.waiting.first().is_some_and(|next| next.attempts.is_new());
+        let is_next_new = self.waiting.first().is_some_and(|next| next.attempts.is_new());
+        self.allows_early &= is_next_new;
         if !self.can_deliver_early(max_in_progress) {
             return None;
         }
@@ -66,17 +67,17 @@ impl LazyQueue {
 
     /// Puts entries to the front, in their order.
     pub(super) fn put_back(&mut self, items: impl DoubleEndedIterator<Item = QueuedEntry>) {
-        let all = self.0.get_or_insert_default();
+        let queue = self.0.get_or_insert_default();
         for item in items.rev() {
-            all.push_front(item);
+            queue.push_front(item);
         }
     }
 
     /// Keeps only the entries for which `is_kept` returns `true`. Returns the number of the others.
     pub(super) fn retain(&mut self, is_kept: impl Fn(&QueuedEntry) -> bool) -> usize {
-        let Some(all) = &mut self.0 else { return 0 };
-        let before = all.len();
-        all.retain(is_kept);
-        before - all.len()
+        let Some(queue) = &mut self.0 else { return 0 };
+        let before = queue.len();
+        queue.retain(is_kept);
+        before - queue.len()
     }
 }

@@ -15,9 +15,10 @@ use super::{QueuedEntry, extract};
 use crate::algorithm::attempts::RetryPolicy;
 
 /// How many attempts are stored at once, at first and at most.
-const FIRST_BATCH: usize = 32;
-const MAX_BATCH: usize = 1_024;
+const FIRST_BATCH_SIZE: usize = 32;
+const MAX_BATCH_SIZE: usize = 1_024;
 
+/// The entries of a consumer's queue that wait for another attempt.
 pub(super) struct Retries {
     policy: RetryPolicy,
     /// Entries in a pause, by its end and by arrival.
@@ -39,7 +40,7 @@ pub(super) struct Retries {
     /// Entries whose next attempt is stored.
     ready: VecDeque<QueuedEntry>,
     /// How many attempts are stored at once. It doubles after each full batch.
-    batch: usize,
+    batch_size: usize,
     /// How many new entries are delivered before the next batch starts. Otherwise, retries that are always
     /// due would starve them.
     new_entries_owed: usize,
@@ -57,7 +58,7 @@ impl Retries {
             has_free_handler: false,
             starting: VecDeque::new(),
             ready: VecDeque::new(),
-            batch: FIRST_BATCH,
+            batch_size: FIRST_BATCH_SIZE,
             new_entries_owed: 0,
         }
     }
@@ -81,9 +82,12 @@ impl Retries {
 
     /// Ends the pauses that are over.
     pub(super) fn tick(&mut self, now: Time) {
-        while let Some(entry) = self.paused.first_entry()
-            && entry.key().0 <= now
-        {
+        while let Some(entry) = self.paused.first_entry() {
+            let (pause_end, _) = *entry.key();
+            if pause_end > now {
+                break;
+            }
+
             let item = entry.remove();
             self.push_due(item);
         }
@@ -102,14 +106,16 @@ impl Retries {
     /// Whether `start` would move entries on. A batch starts only when handlers have taken the previous one.
     /// This limits the attempts that a crash counts although no handler got them.
     pub(super) fn can_start(&self) -> bool {
-        let has_turn = !self.due.is_empty() && self.new_entries_owed == 0;
-        let has_batch = if self.is_last_chance_next() {
+        let is_previous_batch_taken = self.starting.is_empty() && self.ready.is_empty();
+        if !is_previous_batch_taken {
+            return false;
+        }
+
+        if self.is_last_chance_next() {
             self.has_free_handler
         } else {
-            has_turn
-        };
-
-        has_batch && self.starting.is_empty() && self.ready.is_empty()
+            !self.due.is_empty() && self.new_entries_owed == 0
+        }
     }
 
     /// Whether a last chance waits for a free handler.
@@ -128,7 +134,8 @@ impl Retries {
             .starting
             .front()
             .is_some_and(|item| item.attempts.is_last_chance(&self.policy));
-        is_storing || self.has_free_handler && self.is_last_chance_next()
+        let is_about_to_store = self.has_free_handler && self.is_last_chance_next();
+        is_storing || is_about_to_store
     }
 
     fn is_last_chance_next(&self) -> bool {
@@ -145,7 +152,7 @@ impl Retries {
                 self.starting.push_back(item);
             }
 
-            let count = self.batch.min(self.due.len());
+            let count = self.batch_size.min(self.due.len());
             self.starting.extend(self.due.drain(..count));
         }
 
@@ -154,8 +161,8 @@ impl Retries {
 
     /// Notes that the attempts of the last [`start`](Self::start) are stored.
     pub(super) fn stored(&mut self) {
-        if self.starting.len() >= self.batch {
-            self.batch = (self.batch * 2).min(MAX_BATCH);
+        if self.starting.len() >= self.batch_size {
+            self.batch_size = (self.batch_size * 2).min(MAX_BATCH_SIZE);
         }
         self.ready.append(&mut self.starting);
     }

@@ -3,21 +3,21 @@
 //!
 //! The progress has one bit for each offset from `base` on, in words of 64 bits. A set bit is a done entry.
 
-use super::Progress;
+use super::{Progress, WORD_BITS};
 
 impl Progress {
-    /// Skips entries before `start`, which were deleted. Returns how many of those from `from` on were not
-    /// done.
+    /// Skips entries before `log_start`, which were deleted. Returns how many of those from `from` on were
+    /// not done.
     #[cfg(any(test, feature = "kafka"))]
-    pub(crate) fn skip_deleted(&mut self, from: u64, start: u64) -> u64 {
-        let end = self.base + self.words.len() as u64 * 64;
-        let deleted = start.saturating_sub(from.max(self.base));
-        let unhandled = deleted - self.done_between(from, start).count() as u64;
+    pub(crate) fn skip_deleted(&mut self, from: u64, log_start: u64) -> u64 {
+        let end = self.bitmap_end();
+        let deleted = log_start.saturating_sub(from.max(self.base));
+        let unhandled = deleted - self.done_between(from, log_start).count() as u64;
 
-        if start > self.low_watermark() {
-            let later: Vec<u64> = self.done_between(start, end).collect();
-            self.restart_at(start);
-            for offset in later {
+        if log_start > self.low_watermark() {
+            let done_later: Vec<u64> = self.done_between(log_start, end).collect();
+            self.restart_at(log_start);
+            for offset in done_later {
                 self.mark_done(offset);
             }
         }
@@ -28,7 +28,7 @@ impl Progress {
     /// The offsets from `from` to `to` that are marked as done in the bitmap.
     #[cfg(any(test, feature = "kafka"))]
     fn done_between(&self, from: u64, to: u64) -> impl Iterator<Item = u64> {
-        let end = self.base + self.words.len() as u64 * 64;
+        let end = self.bitmap_end();
         (from.max(self.base)..to.min(end)).filter(|offset| self.is_done(*offset))
     }
 
@@ -42,8 +42,8 @@ impl Progress {
             return;
         }
 
-        let word = ((end - self.base) / 64) as usize;
-        let bit = (end - self.base) % 64;
+        let word = ((end - self.base) / WORD_BITS) as usize;
+        let bit = (end - self.base) % WORD_BITS;
         // Keep the word that contains `end`, and clear its bits from `end` on.
         self.words.truncate(word + 1);
         if let Some(last) = self.words.get_mut(word) {

@@ -15,15 +15,20 @@
 //! A *run* is a range of neighbouring offsets. Its *distance* is counted from the end of the previous run, or
 //! from `base`.
 
-use super::Progress;
+use std::ops::Range;
+
+use super::{Progress, WORD_BITS};
 use crate::algorithm::attempts::{Attempts, Status, from_millis};
 
 const VERSION: u64 = 1;
+/// The status of a run takes the lowest bits of the number that has its failures.
+const STATUS_BITS: u32 = 3;
+const STATUS_MASK: u64 = (1 << STATUS_BITS) - 1;
 /// The maximum number of bytes of everything but the runs.
 const MAX_HEADER_BYTES: usize = 32;
 /// Units of due times in milliseconds. With a larger one, more neighbours have equal attempts and share a
 /// run.
-const UNITS: [u64; 3] = [1, 1_000, 60_000];
+const DUE_UNITS_MILLIS: [u64; 3] = [1, 1_000, 60_000];
 /// The maximum distance of a stored offset from `base`. Damaged data could otherwise take all memory when it
 /// is read.
 const MAX_SPAN: u64 = 1 << 30;
@@ -50,7 +55,9 @@ impl Progress {
 
         // A repeated record is worse than an early retry, so done entries get most of the space. Attempts get
         // what these leave, and at least a third.
-        let attempt_bytes = self.encode_attempts(capacity.saturating_sub(done_bytes.len()).max(capacity / 3));
+        let attempt_capacity = capacity.saturating_sub(done_bytes.len()).max(capacity / 3);
+        let attempt_bytes = self.encode_attempts(attempt_capacity);
+
         // Drop the last eighth of the done runs until both parts fit.
         while !done.is_empty() && done_bytes.len() + attempt_bytes.len() > capacity {
             done.truncate(done.len() * 7 / 8);
@@ -66,8 +73,8 @@ impl Progress {
         bytes
     }
 
-    /// Adds what [`encode_extension`](Self::encode_extension) returned, and tells whether a consumer was at
-    /// work. `None` for anything else.
+    /// Adds what [`encode_extension`](Self::encode_extension) returned, and returns whether a consumer was
+    /// active. `None` for anything else.
     pub(super) fn decode_extension(&mut self, base: u64, mut bytes: &[u8]) -> Option<bool> {
         let bytes = &mut bytes;
         if read_varint(bytes)? != VERSION {
@@ -77,61 +84,73 @@ impl Progress {
         let was_active = read_varint(bytes)? == 1;
         self.delivered_end = base.checked_add(read_varint(bytes)?)?;
 
-        let mut end = base;
-        for _ in 0..read_varint(bytes)? {
-            let run = read_run(bytes, base, &mut end)?;
-            for number in run {
-                self.mark_done(number);
+        self.decode_done_runs(base, bytes)?;
+        self.decode_attempt_runs(base, bytes)?;
+        Some(was_active)
+    }
+
+    fn decode_done_runs(&mut self, base: u64, bytes: &mut &[u8]) -> Option<()> {
+        let run_count = read_varint(bytes)?;
+        let mut previous_end = base;
+
+        for _ in 0..run_count {
+            for offset in read_run(bytes, base, &mut previous_end)? {
+                self.mark_done(offset);
             }
         }
+        Some(())
+    }
 
-        let unit = read_varint(bytes)?;
-        let mut end = base;
+    fn decode_attempt_runs(&mut self, base: u64, bytes: &mut &[u8]) -> Option<()> {
+        let unit_millis = read_varint(bytes)?;
+        let run_count = read_varint(bytes)?;
+        let mut previous_end = base;
+        let mut due_units = 0_u64;
 
-        let mut due = 0_u64;
-        for _ in 0..read_varint(bytes)? {
-            let run = read_run(bytes, base, &mut end)?;
+        for _ in 0..run_count {
+            let run = read_run(bytes, base, &mut previous_end)?;
             let count = u32::try_from(read_varint(bytes)?).ok()?;
-            // The status is in the lowest three bits.
-            let packed = read_varint(bytes)?;
-            let failures = u32::try_from(packed >> 3).ok()?;
-            let status = Status::from_number(packed & 7)?;
+            let failures_and_status = read_varint(bytes)?;
+            let due_difference = from_zigzag(read_varint(bytes)?);
+            due_units = due_units.wrapping_add_signed(due_difference);
 
-            due = due.wrapping_add_signed(from_zigzag(read_varint(bytes)?));
-
-            if self.attempts.len() as u64 + (run.end - run.start) > 2 * MAX_ATTEMPTS as u64 {
+            let entry_count = self.attempts.len() as u64 + (run.end - run.start);
+            if entry_count > 2 * MAX_ATTEMPTS as u64 {
                 return None;
             }
 
             let attempts = Attempts {
                 count,
-                failures,
-                status,
-                due: from_millis(due.saturating_mul(unit)),
+                failures: u32::try_from(failures_and_status >> STATUS_BITS).ok()?,
+                status: Status::from_number(failures_and_status & STATUS_MASK)?,
+                due: from_millis(due_units.saturating_mul(unit_millis)),
             };
-            for number in run {
-                self.set_attempts(number, attempts);
+            for offset in run {
+                self.set_attempts(offset, attempts);
             }
         }
-
-        Some(was_active)
+        Some(())
     }
 
     /// The start and the end of each run of done entries in `count` words from `first_word` on.
     pub(super) fn done_runs(&self, first_word: usize, count: usize) -> Vec<(u64, u64)> {
-        let words = self.words.iter().enumerate().take((MAX_SPAN / 64) as usize);
+        let words = self
+            .words
+            .iter()
+            .enumerate()
+            .take((MAX_SPAN / WORD_BITS) as usize);
         let mut runs: Vec<(u64, u64)> = Vec::new();
 
         for (index, word) in words.skip(first_word).take(count) {
             // Each round finds the lowest group of set bits, and clears it. A group that continues the last
             // run, as at the start of a word, extends that run.
-            let mut rest = *word;
-            while rest != 0 {
-                let offset = rest.trailing_zeros();
-                let length = (rest >> offset).trailing_ones();
-                rest &= u64::MAX.checked_shl(offset + length).unwrap_or(0);
+            let mut bits_left = *word;
+            while bits_left != 0 {
+                let offset = bits_left.trailing_zeros();
+                let length = (bits_left >> offset).trailing_ones();
+                bits_left &= u64::MAX.checked_shl(offset + length).unwrap_or(0);
 
-                let start = self.base + index as u64 * 64 + u64::from(offset);
+                let start = self.base + index as u64 * WORD_BITS + u64::from(offset);
                 match runs.last_mut() {
                     Some((_, end)) if *end == start => *end += u64::from(length),
                     _ => runs.push((start, start + u64::from(length))),
@@ -146,7 +165,7 @@ impl Progress {
     fn encode_attempts(&self, max_bytes: usize) -> Vec<u8> {
         let mut runs = Vec::new();
         let mut bytes = Vec::new();
-        for unit in UNITS {
+        for unit in DUE_UNITS_MILLIS {
             runs = self.attempt_runs(unit);
             bytes = encode_attempt_runs(self.base, unit, &runs);
             if bytes.len() <= max_bytes {
@@ -163,7 +182,7 @@ impl Progress {
             runs.truncate((runs.len() * 7 / 8).min(max_bytes));
             let mut kept = runs.clone();
             kept.sort_unstable_by_key(|run| run.first);
-            bytes = encode_attempt_runs(self.base, UNITS[UNITS.len() - 1], &kept);
+            bytes = encode_attempt_runs(self.base, DUE_UNITS_MILLIS[DUE_UNITS_MILLIS.len() - 1], &kept);
         }
 
         bytes
@@ -187,7 +206,7 @@ impl Progress {
             };
 
             match runs.last_mut() {
-                Some(run) if run.first + run.length == first && run.fields() == next.fields() => {
+                Some(run) if run.first + run.length == first && run.has_equal_attempts(&next) => {
                     run.length += 1;
                 }
                 _ => runs.push(next),
@@ -199,13 +218,11 @@ impl Progress {
 }
 
 impl AttemptRun {
-    fn fields(&self) -> (u32, u32, Status, u64) {
-        (
-            self.attempts.count,
-            self.attempts.failures,
-            self.attempts.status,
-            self.due,
-        )
+    fn has_equal_attempts(&self, other: &Self) -> bool {
+        self.attempts.count == other.attempts.count
+            && self.attempts.failures == other.attempts.failures
+            && self.attempts.status == other.attempts.status
+            && self.due == other.due
     }
 }
 
@@ -234,14 +251,13 @@ fn encode_attempt_runs(base: u64, unit: u64, runs: &[AttemptRun]) -> Vec<u8> {
         write_varint(&mut bytes, run.first - previous_end);
         write_varint(&mut bytes, run.length);
         write_varint(&mut bytes, run.attempts.count.into());
-        write_varint(
-            &mut bytes,
-            u64::from(run.attempts.failures) << 3 | run.attempts.status as u64,
-        );
-        write_varint(
-            &mut bytes,
-            to_zigzag(run.due.wrapping_sub(previous_due).cast_signed()),
-        );
+
+        let failures_and_status =
+            (u64::from(run.attempts.failures) << STATUS_BITS) | run.attempts.status as u64;
+        write_varint(&mut bytes, failures_and_status);
+
+        let due_difference = run.due.wrapping_sub(previous_due).cast_signed();
+        write_varint(&mut bytes, to_zigzag(due_difference));
         previous_end = run.first + run.length;
         previous_due = run.due;
     }
@@ -250,7 +266,7 @@ fn encode_attempt_runs(base: u64, unit: u64, runs: &[AttemptRun]) -> Vec<u8> {
 }
 
 /// Reads the run that follows `end`, and moves `end` behind it.
-fn read_run(bytes: &mut &[u8], base: u64, end: &mut u64) -> Option<std::ops::Range<u64>> {
+fn read_run(bytes: &mut &[u8], base: u64, end: &mut u64) -> Option<Range<u64>> {
     let start = end.checked_add(read_varint(bytes)?)?;
     *end = start.checked_add(read_varint(bytes)?)?;
     (*end - base <= MAX_SPAN).then_some(start..*end)
@@ -280,7 +296,7 @@ fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
 
 /// Maps numbers near zero to small unsigned ones, as Protocol Buffers do.
 fn to_zigzag(number: i64) -> u64 {
-    (number << 1 ^ number >> 63).cast_unsigned()
+    ((number << 1) ^ (number >> 63)).cast_unsigned()
 }
 
 fn from_zigzag(number: u64) -> i64 {

@@ -11,7 +11,7 @@
 //! [extension](super::extension). A *suspect* is an entry that a crashed consumer may have passed to a
 //! handler.
 
-use super::Progress;
+use super::{Progress, WORD_BITS};
 use crate::algorithm::attempts::Attempts;
 
 /// After a crash, this many entries may have been fetched since the progress was stored.
@@ -22,6 +22,13 @@ const MAX_RUNS: usize = 48;
 const RUN_BYTES: usize = 16;
 const EXTENSION_BYTES_PER_RUN: usize = 12;
 const VERSION: u8 = 1;
+
+/// Neighbouring entries with equally many deliveries.
+struct DeliveryRun {
+    first_offset: u64,
+    length: u32,
+    deliveries: u32,
+}
 
 impl Progress {
     /// Marks the offsets from `from` up to `to` as done, because no entry has them or ever will.
@@ -36,8 +43,8 @@ impl Progress {
         if self.low_watermark() >= from && done == self.low_watermark() - self.base {
             self.restart_at(to);
         } else {
-            for number in from..to {
-                self.mark_done(number);
+            for offset in from..to {
+                self.mark_done(offset);
             }
         }
     }
@@ -85,15 +92,21 @@ impl Progress {
     /// delivered again, and attempts that do not fit start anew.
     #[cfg(any(test, feature = "kafka"))]
     pub(crate) fn encode_within(&self, max_bytes: usize) -> Vec<u8> {
-        let whole = self.encode();
-        if whole.len() <= max_bytes {
-            return whole;
+        let full_form = self.encode();
+        if full_form.len() <= max_bytes {
+            return full_form;
         }
 
         // A run of done entries takes about 3 bytes, and a word of the bitmap 8.
         // Keep the form that is shorter for the done entries. The runs for release 0.1.0 are left out.
-        let is_bitmap_shorter = self.done_runs(0, MAX_WORDS).len() * 3 > self.words.len().min(MAX_WORDS) * 8;
-        self.encode_parts(if is_bitmap_shorter { MAX_WORDS } else { 1 }, 0, max_bytes)
+        let bytes_as_runs = self.done_runs(0, MAX_WORDS).len() * 3;
+        let bytes_as_bitmap = self.words.len().min(MAX_WORDS) * 8;
+        let max_words = if bytes_as_runs > bytes_as_bitmap {
+            MAX_WORDS
+        } else {
+            1
+        };
+        self.encode_parts(max_words, 0, max_bytes)
     }
 
     /// Encodes up to `max_words` of the bitmap and `max_runs` runs, and then an extension within `max_bytes`
@@ -109,10 +122,10 @@ impl Progress {
             bytes.extend(word.to_be_bytes());
         }
 
-        for (first, length, count) in self.delivery_runs(max_runs) {
-            bytes.extend(first.to_be_bytes());
-            bytes.extend(length.to_be_bytes());
-            bytes.extend(count.to_be_bytes());
+        for run in self.delivery_runs(max_runs) {
+            bytes.extend(run.first_offset.to_be_bytes());
+            bytes.extend(run.length.to_be_bytes());
+            bytes.extend(run.deliveries.to_be_bytes());
         }
 
         // There is nothing for an extension to add.
@@ -121,10 +134,8 @@ impl Progress {
         }
 
         let capacity = max_bytes.saturating_sub(bytes.len()) / RUN_BYTES * EXTENSION_BYTES_PER_RUN;
-        for part in self
-            .encode_extension(words, capacity)
-            .chunks(EXTENSION_BYTES_PER_RUN)
-        {
+        let extension = self.encode_extension(words, capacity);
+        for part in extension.chunks(EXTENSION_BYTES_PER_RUN) {
             let mut padded = [0; EXTENSION_BYTES_PER_RUN];
             padded[..part.len()].copy_from_slice(part);
             // Disguise 12 bytes as a run: 8 in place of the offset, a length of 0, and 4 in place of the
@@ -137,18 +148,23 @@ impl Progress {
         bytes
     }
 
-    /// The first runs of entries with equally many deliveries: the first offset, the length, and the
-    /// deliveries.
-    fn delivery_runs(&self, max_runs: usize) -> Vec<(u64, u32, u32)> {
-        let mut runs: Vec<(u64, u32, u32)> = Vec::new();
-        for (&number, attempts) in &self.attempts {
-            if let Some((first, length, count)) = runs.last_mut()
-                && *first + u64::from(*length) == number
-                && *count == attempts.count()
+    /// The first `max_runs` runs of entries that have attempts.
+    fn delivery_runs(&self, max_runs: usize) -> Vec<DeliveryRun> {
+        let mut runs: Vec<DeliveryRun> = Vec::new();
+        for (&offset, attempts) in &self.attempts {
+            let deliveries = attempts.count();
+
+            if let Some(run) = runs.last_mut()
+                && run.first_offset + u64::from(run.length) == offset
+                && run.deliveries == deliveries
             {
-                *length += 1;
+                run.length += 1;
             } else if runs.len() < max_runs {
-                runs.push((number, 1, attempts.count()));
+                runs.push(DeliveryRun {
+                    first_offset: offset,
+                    length: 1,
+                    deliveries,
+                });
             } else {
                 break;
             }
@@ -165,11 +181,12 @@ impl Progress {
         };
 
         let (base, rest) = rest.split_first_chunk()?;
-        let (&words, rest) = rest.split_first()?;
-        let (words, runs) = rest.split_at_checked(usize::from(words) * 8)?;
+        let (&word_count, rest) = rest.split_first()?;
+        let (words, runs) = rest.split_at_checked(usize::from(word_count) * 8)?;
 
         let base = u64::from_be_bytes(*base);
-        if base % 64 != 0 || base > i64::MAX.cast_unsigned() || runs.len() % RUN_BYTES != 0 {
+        let is_base_valid = base % WORD_BITS == 0 && base <= i64::MAX.cast_unsigned();
+        if !is_base_valid || runs.len() % RUN_BYTES != 0 {
             return None;
         }
 
@@ -180,22 +197,7 @@ impl Progress {
         };
 
         progress.drop_full_words();
-        let mut extension = Vec::new();
-        for run in runs.chunks(RUN_BYTES) {
-            let first = big_endian(&run[..8]);
-            let length = big_endian(&run[8..12]);
-            // A run of length 0 carries 12 bytes of the extension, and covers no entry.
-            if length == 0 {
-                extension.extend(&run[..8]);
-                extension.extend(&run[12..]);
-            }
-
-            let attempts = Attempts::from_deliveries(big_endian(&run[12..]) as u32);
-            let end = first.checked_add(length.min(MAX_SUSPECTS))?;
-            for number in first..end {
-                progress.set_attempts(number, attempts);
-            }
-        }
+        let extension = progress.decode_runs(runs)?;
 
         let was_active = if extension.is_empty() {
             *is_clean != 1
@@ -211,6 +213,33 @@ impl Progress {
 
         progress.take_over();
         Some(progress)
+    }
+
+    /// Adds the deliveries of the stored runs, and returns the bytes of the extension that they carry.
+    fn decode_runs(&mut self, runs: &[u8]) -> Option<Vec<u8>> {
+        let mut extension = Vec::new();
+
+        for run in runs.chunks(RUN_BYTES) {
+            let offset_field = &run[..8];
+            let length = big_endian(&run[8..12]);
+            let deliveries_field = &run[12..];
+
+            // A run of length 0 carries 12 bytes of the extension, and covers no entry.
+            if length == 0 {
+                extension.extend(offset_field);
+                extension.extend(deliveries_field);
+                continue;
+            }
+
+            let attempts = Attempts::from_deliveries(big_endian(deliveries_field) as u32);
+            let first = big_endian(offset_field);
+            let end = first.checked_add(length.min(MAX_SUSPECTS))?;
+            for offset in first..end {
+                self.set_attempts(offset, attempts);
+            }
+        }
+
+        Some(extension)
     }
 }
 

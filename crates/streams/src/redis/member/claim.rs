@@ -3,6 +3,9 @@
 //! The new owner of a partition needs the pending entries of earlier owners. A member whose reply was lost
 //! needs its own. It lists them page by page (`XPENDING`), takes them over (`XCLAIM`), and reads their
 //! records (`XRANGE`). On a cluster, partitions whose server fails are left for a later exchange.
+//!
+//! In a [`FetchRequest`], `room` is the number of entries to fetch, and `leaving` has the partitions that the
+//! member is about to give up.
 
 use ::redis::cmd;
 use backends::{Error, Result, redis_1::Batch};
@@ -23,10 +26,21 @@ const PAGE_ENTRIES: usize = 128;
 /// One page of the pending entries of each partition.
 #[derive(Default)]
 struct Page {
-    /// The entries to claim, each with how often it may have been delivered.
-    entries: Vec<(EntryId, u32)>,
-    /// Each partition, with the start of its next page if it has one.
-    cursors: Vec<(u32, Option<Position>)>,
+    entries: Vec<EntryToClaim>,
+    cursors: Vec<Cursor>,
+}
+
+struct EntryToClaim {
+    id: EntryId,
+    /// How often it may have been delivered.
+    tries: u32,
+}
+
+/// Where the claiming continues in a partition.
+struct Cursor {
+    partition: u32,
+    /// `None` after the last page.
+    next_page: Option<Position>,
 }
 
 struct ClaimedEntry {
@@ -60,13 +74,9 @@ impl RedisMember {
         let mut failed = FailedPartitions::default();
         self.load_attempts(&mut failed).await?;
 
-        while self.response.entries.len() < request.room {
-            let starts: Vec<(u32, Position)> = self
-                .assigned
-                .iter()
-                .filter_map(|partition| Some((partition.number, partition.unclaimed?)))
-                .filter(|(number, _)| !request.leaving.contains(number) && !failed.contains(*number))
-                .collect();
+        let max_entries = request.room;
+        while self.response.entries.len() < max_entries {
+            let starts = self.page_starts(&request.leaving, &failed);
             if starts.is_empty() {
                 break;
             }
@@ -76,7 +86,7 @@ impl RedisMember {
 
             // A partition with a failure repeats its whole page later, which keeps its entries in order.
             self.claiming.retain(|id| failed.contains(id.partition));
-            page.cursors.retain(|(partition, _)| !failed.contains(*partition));
+            page.cursors.retain(|cursor| !failed.contains(cursor.partition));
             claimed.retain(|entry| !failed.contains(entry.id.partition));
             self.accept_claimed(claimed, &page.cursors).await?;
         }
@@ -93,14 +103,28 @@ impl RedisMember {
         }
     }
 
+    /// Each partition that has entries to claim and is neither revoked nor failed, with its first unclaimed
+    /// position.
+    fn page_starts(&self, revoked: &[u32], failed: &FailedPartitions) -> Vec<(u32, Position)> {
+        let mut starts = Vec::new();
+        for partition in &self.assigned {
+            let Some(start) = partition.first_unclaimed else {
+                continue;
+            };
+            if !revoked.contains(&partition.number) && !failed.contains(partition.number) {
+                starts.push((partition.number, start));
+            }
+        }
+        starts
+    }
+
     /// Reads the stored attempts of new partitions.
     async fn load_attempts(&mut self, failed: &mut FailedPartitions) -> Result<()> {
         let mut batch = Batch::default();
-        for partition in self
-            .assigned
-            .iter()
-            .filter(|partition| !partition.attempts.is_loaded())
-        {
+        for partition in &self.assigned {
+            if partition.attempts.is_loaded() {
+                continue;
+            }
             for command in partition.attempts.load_commands(&self.name) {
                 batch.push(&command);
             }
@@ -110,22 +134,28 @@ impl RedisMember {
         }
 
         let mut replies = self.shared.send("take", &batch).await?.into_iter();
-        for partition in self
-            .assigned
-            .iter_mut()
-            .filter(|partition| !partition.attempts.is_loaded())
-        {
+        for partition in &mut self.assigned {
+            if partition.attempts.is_loaded() {
+                continue;
+            }
+
+            // The replies to `HGETALL` and `HDEL`.
             let (Some(fields), Some(deleted)) = (replies.next(), replies.next()) else {
                 break;
             };
 
-            match deleted.and(fields).map(|fields| partition.attempts.load(&fields)) {
-                Ok(Some(())) => {}
-                Ok(None) => failed.add(
+            let fields = match deleted.and(fields) {
+                Ok(fields) => fields,
+                Err(error) => {
+                    failed.add(partition.number, error);
+                    continue;
+                }
+            };
+            if partition.attempts.load(&fields).is_none() {
+                failed.add(
                     partition.number,
                     Error::unexpected_reply(self.shared.backend(), "take"),
-                ),
-                Err(error) => failed.add(partition.number, error),
+                );
             }
         }
 
@@ -163,24 +193,26 @@ impl RedisMember {
 
             // Only a full page can have a successor.
             let last_of_full_page = entries.get(PAGE_ENTRIES - 1);
-            page.cursors
-                .push((partition, last_of_full_page.map(|last| last.position.next())));
+            let next_page = last_of_full_page.map(|last| last.position.next());
+            page.cursors.push(Cursor { partition, next_page });
 
             for entry in entries {
                 let id = EntryId {
                     partition,
                     position: entry.position,
                 };
-                page.entries
-                    .extend(self.tries(id, &entry).map(|tries| (id, tries)));
+                if let Some(tries) = self.adopt_pending(id, &entry) {
+                    page.entries.push(EntryToClaim { id, tries });
+                }
             }
         }
 
         Ok(page)
     }
 
-    /// How often a pending entry may have been delivered; `None` if this member has received it already.
-    fn tries(&mut self, id: EntryId, entry: &PendingEntry) -> Option<u32> {
+    /// Takes over the stored attempts of a pending entry, and returns how often it may have been delivered.
+    /// Returns `None` if this member has received it already.
+    fn adopt_pending(&mut self, id: EntryId, entry: &PendingEntry) -> Option<u32> {
         let is_own = entry.consumer == self.name.as_bytes();
         let was_claim_reply_lost = is_own && self.claiming.contains(&id);
         let partition = self.partition_mut(id.partition)?;
@@ -207,14 +239,14 @@ impl RedisMember {
     /// Takes entries over, and reads their records.
     async fn claim_entries(
         &mut self,
-        entries: Vec<(EntryId, u32)>,
+        entries: Vec<EntryToClaim>,
         failed: &mut FailedPartitions,
     ) -> Result<Vec<ClaimedEntry>> {
         const MIN_IDLE_MILLIS: u32 = 0;
 
         let mut batch = Batch::with_capacity(2 * entries.len());
-        for (id, _) in &entries {
-            let key = &self.shared.keys[id.partition as usize];
+        for EntryToClaim { id, .. } in &entries {
+            let key = &self.shared.partition_keys[id.partition as usize];
             let position = id.position.to_string();
 
             // `JUSTID` leaves the server's count of deliveries as it is.
@@ -229,11 +261,11 @@ impl RedisMember {
             batch.push(cmd("XRANGE").arg(key).arg(&position).arg(&position));
         }
 
-        self.claiming.extend(entries.iter().map(|(id, _)| *id));
+        self.claiming.extend(entries.iter().map(|entry| entry.id));
         let mut replies = self.shared.send("take", &batch).await?.into_iter();
 
         let mut claimed = Vec::with_capacity(entries.len());
-        for (id, tries) in entries {
+        for EntryToClaim { id, tries } in entries {
             let (Some(claim), Some(range)) = (replies.next(), replies.next()) else {
                 break;
             };
@@ -253,11 +285,7 @@ impl RedisMember {
 
     /// Adds claimed entries to the response, and moves the partitions to their next pages. Deleted entries
     /// are acknowledged, and count as lost.
-    async fn accept_claimed(
-        &mut self,
-        claimed: Vec<ClaimedEntry>,
-        cursors: &[(u32, Option<Position>)],
-    ) -> Result<()> {
+    async fn accept_claimed(&mut self, claimed: Vec<ClaimedEntry>, cursors: &[Cursor]) -> Result<()> {
         let mut acks = Batch::default();
         for ClaimedEntry { id, tries, record } in claimed {
             match record {
@@ -278,15 +306,15 @@ impl RedisMember {
             }
         }
 
-        for &(number, cursor) in cursors {
-            let Some(partition) = self.partition_mut(number) else {
+        for cursor in cursors {
+            let Some(partition) = self.partition_mut(cursor.partition) else {
                 continue;
             };
 
-            partition.unclaimed = cursor;
+            partition.first_unclaimed = cursor.next_page;
             // `None` would mean that nothing is known yet. After a page, it is at least the lowest position.
             partition.last_received.get_or_insert_default();
-            if cursor.is_none() {
+            if cursor.next_page.is_none() {
                 partition.attempts.finish_takeover();
             }
         }

@@ -3,6 +3,9 @@
 //!
 //! A large pipeline is sent in several *chunks*, so that the member parses the replies to one while the
 //! server works on the next. On a cluster, some commands may fail and others succeed.
+//!
+//! In a [`FetchRequest`], `done` has the acknowledgements, `again` the retries that are about to start,
+//! `room` the number of entries to fetch, and `leaving` the partitions that the member is about to give up.
 
 use std::{fmt::Write as _, sync::Arc};
 
@@ -15,7 +18,7 @@ use super::{MAX_POLL_INTERVAL, MIN_POLL_INTERVAL, RedisMember};
 use crate::{
     EntryId,
     backend::{Entry, FetchRequest},
-    redis::{error_code, is_full, reply},
+    redis::{error_code, is_out_of_memory, reply},
 };
 
 /// A pipeline that reads at least this many entries has [`CHUNKS`] chunks.
@@ -86,7 +89,8 @@ impl RedisMember {
 
         if !reads.is_empty() {
             self.seen_notifications = notifications;
-            self.schedule_poll(self.response.entries.len() == entries_before);
+            let was_read_empty = self.response.entries.len() == entries_before;
+            self.schedule_poll(was_read_empty);
         }
 
         let command_count: usize = chunks.iter().map(|chunk| chunk.purposes.len()).sum();
@@ -113,20 +117,30 @@ impl RedisMember {
         let mut readable: Vec<u32> = self
             .assigned
             .iter()
-            .filter(|partition| partition.unclaimed.is_none() && !request.leaving.contains(&partition.number))
+            .filter(|partition| {
+                partition.first_unclaimed.is_none() && !request.leaving.contains(&partition.number)
+            })
             .map(|partition| partition.number)
             .collect();
 
         // The first partitions get the remainder, so they take turns at being first.
-        let count = readable.len().max(1);
-        self.rotation = (self.rotation + 1) % count;
+        let partition_count = readable.len().max(1);
+        self.rotation = (self.rotation + 1) % partition_count;
         readable.rotate_left(self.rotation);
 
-        let reads = readable.into_iter().enumerate().map(|(index, partition)| Read {
-            partition,
-            max_entries: wanted / count + usize::from(index < wanted % count),
-        });
-        reads.filter(|read| read.max_entries > 0).collect()
+        let share = wanted / partition_count;
+        let remainder = wanted % partition_count;
+        let mut reads = Vec::new();
+        for (index, partition) in readable.into_iter().enumerate() {
+            let max_entries = if index < remainder { share + 1 } else { share };
+            if max_entries > 0 {
+                reads.push(Read {
+                    partition,
+                    max_entries,
+                });
+            }
+        }
+        reads
     }
 
     fn schedule_poll(&mut self, was_read_empty: bool) {
@@ -142,8 +156,8 @@ impl RedisMember {
     /// The commands for a request, without empty chunks.
     fn build_chunks(&mut self, request: &FetchRequest, reads: &[Read]) -> Vec<Chunk> {
         let wanted: usize = reads.iter().map(|read| read.max_entries).sum();
-        let count = if wanted >= MIN_ENTRIES_TO_SPLIT { CHUNKS } else { 1 };
-        let mut chunks: Vec<Chunk> = (0..count).map(|_| Chunk::default()).collect();
+        let chunk_count = if wanted >= MIN_ENTRIES_TO_SPLIT { CHUNKS } else { 1 };
+        let mut chunks: Vec<Chunk> = (0..chunk_count).map(|_| Chunk::default()).collect();
 
         for (id, attempt) in &request.again {
             chunks[0].push(&self.count_retry_command(*id, *attempt), Purpose::CountRetry);
@@ -151,12 +165,10 @@ impl RedisMember {
 
         let mut acks = request.done.clone();
         acks.sort_unstable_by_key(|id| id.partition);
-        for (index, ids) in acks
-            .chunk_by(|one, next| one.partition == next.partition)
-            .enumerate()
-        {
+        let acks_by_partition = acks.chunk_by(|one, next| one.partition == next.partition);
+        for (index, ids) in acks_by_partition.enumerate() {
             // The acknowledgements of the partitions are dealt out to the chunks in turn.
-            chunks[index % count].push(&self.ack_command(ids), Purpose::Ack(ids.to_vec()));
+            chunks[index % chunk_count].push(&self.ack_command(ids), Purpose::Ack(ids.to_vec()));
         }
 
         self.forget_attempts(&request.done);
@@ -171,7 +183,7 @@ impl RedisMember {
             }
             // In the last chunk, so that it follows the acknowledgements.
             if let Some(delete) = partition.attempts.take_delete_command() {
-                chunks[count - 1].push(&delete, Purpose::DeleteAttempts);
+                chunks[chunk_count - 1].push(&delete, Purpose::DeleteAttempts);
             }
         }
 
@@ -180,7 +192,7 @@ impl RedisMember {
                 partition: read.partition,
             };
             // The reads are spread evenly over the chunks, in order.
-            chunks[index * count / reads.len()].push(&self.read_command(read), purpose);
+            chunks[index * chunk_count / reads.len()].push(&self.read_command(read), purpose);
         }
 
         chunks.retain(|chunk| !chunk.batch.is_empty());
@@ -223,7 +235,7 @@ impl RedisMember {
         command.arg("COUNT").arg(read.max_entries);
         command
             .arg("STREAMS")
-            .arg(&self.shared.keys[read.partition as usize])
+            .arg(&self.shared.partition_keys[read.partition as usize])
             .arg(NEW_ENTRIES);
         command
     }
@@ -248,10 +260,13 @@ impl RedisMember {
             };
 
             for purpose in &chunk.purposes {
-                match replies.next().map(|reply| self.handle_reply(purpose, reply?)) {
-                    Some(Ok(())) => {}
-                    Some(Err(error)) => self.handle_failure(purpose, Some(error), request, &mut failures),
-                    None => self.handle_failure(purpose, None, request, &mut failures),
+                let Some(reply) = replies.next() else {
+                    self.handle_failure(purpose, None, request, &mut failures);
+                    continue;
+                };
+
+                if let Err(error) = reply.and_then(|reply| self.handle_reply(purpose, reply)) {
+                    self.handle_failure(purpose, Some(error), request, &mut failures);
                 }
             }
         }
@@ -278,7 +293,7 @@ impl RedisMember {
             }
             Purpose::SaveAttempts { partition } => {
                 if let Some(assigned) = self.partition_mut(partition) {
-                    assigned.attempts.saved();
+                    assigned.attempts.mark_saved();
                 }
             }
             Purpose::Ack(_) | Purpose::CountRetry | Purpose::DeleteAttempts => {}
@@ -300,7 +315,7 @@ impl RedisMember {
             Purpose::CountRetry => failures.has_unstored_retry = true,
             // A server that is out of memory refuses the attempts, but still counts deliveries. Retries go
             // on, because only handled entries free memory.
-            Purpose::SaveAttempts { .. } if error.as_ref().is_some_and(is_full) => {}
+            Purpose::SaveAttempts { .. } if error.as_ref().is_some_and(is_out_of_memory) => {}
             // Retries must not start without their stored attempts. Other attempts can wait for the next
             // exchange.
             Purpose::SaveAttempts { .. } => failures.has_unstored_retry |= !request.again.is_empty(),
@@ -314,6 +329,8 @@ impl RedisMember {
         }
 
         failures.count += 1;
-        failures.last_error = error.or(failures.last_error.take());
+        if error.is_some() {
+            failures.last_error = error;
+        }
     }
 }
