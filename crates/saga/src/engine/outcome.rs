@@ -33,7 +33,16 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_
 pub(super) struct Waiters {
     /// The number of waiting callers. It is usually zero, and a saga then ends without taking the lock.
     count: AtomicUsize,
-    ends: Mutex<HashMap<SagaId, Arc<Notify>>>,
+    by_saga: Mutex<HashMap<SagaId, SagaWaiters>>,
+}
+
+/// The callers that wait for one saga.
+#[derive(Debug, Default)]
+struct SagaWaiters {
+    /// The reference count of `end` cannot replace this: a waiter drops its clone outside of the lock.
+    count: usize,
+    /// Notified when this engine stops running the saga.
+    end: Arc<Notify>,
 }
 
 /// A caller that waits, until it is dropped.
@@ -113,7 +122,7 @@ async fn wait<T: Value, S, L: SagaLog>(
     engine: &Inner<T, S, L>,
     saga: &SagaId,
 ) -> Result<Option<SagaOutcome<T>>> {
-    let waiter = engine.waiters.join(saga);
+    let waiter = engine.waiters.register(saga);
     let mut backoff = BACKOFF;
     loop {
         let mut end = pin!(waiter.end.notified());
@@ -158,9 +167,13 @@ pub(super) fn stored_outcome<T: Value>(
 }
 
 impl Waiters {
-    fn join<'a>(&'a self, saga: &'a SagaId) -> Waiter<'a> {
+    fn register<'a>(&'a self, saga: &'a SagaId) -> Waiter<'a> {
         self.count.fetch_add(1, Ordering::SeqCst);
-        let end = Arc::clone(self.ends.lock().entry(saga.clone()).or_default());
+
+        let mut by_saga = self.by_saga.lock();
+        let entry = by_saga.entry(saga.clone()).or_default();
+        entry.count += 1;
+        let end = Arc::clone(&entry.end);
 
         Waiter {
             waiters: self,
@@ -172,22 +185,42 @@ impl Waiters {
     /// Notifies the callers that wait for this saga.
     pub(super) fn notify(&self, saga: &SagaId) {
         if self.count.load(Ordering::SeqCst) > 0
-            && let Some(end) = self.ends.lock().get(saga)
+            && let Some(entry) = self.by_saga.lock().get(saga)
         {
-            end.notify_waiters();
+            entry.end.notify_waiters();
         }
     }
 }
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        let mut ends = self.waiters.ends.lock();
-        // One reference is in the map, the other in `self`.
-        if Arc::strong_count(&self.end) == 2 {
-            ends.remove(self.saga);
+        let mut by_saga = self.waiters.by_saga.lock();
+        if let Some(entry) = by_saga.get_mut(self.saga) {
+            entry.count -= 1;
+            if entry.count == 0 {
+                by_saga.remove(self.saga);
+            }
         }
 
-        drop(ends);
+        drop(by_saga);
         self.waiters.count.fetch_sub(1, Ordering::SeqCst);
     }
+}
+
+#[test]
+fn waiters_that_are_dropped_at_the_same_time_leave_no_entry() {
+    let waiters = Waiters::default();
+    let saga = SagaId::from("a");
+    let first = waiters.register(&saga);
+    let second = waiters.register(&saga);
+
+    // The fields of a waiter are dropped after its `drop` has released the lock. This clone stands for a
+    // thread that is suspended in between.
+    let field_of_first = Arc::clone(&first.end);
+    drop(first);
+    assert_eq!(waiters.by_saga.lock().len(), 1, "the second still waits");
+
+    drop(second);
+    drop(field_of_first);
+    assert!(waiters.by_saga.lock().is_empty());
 }
