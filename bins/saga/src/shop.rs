@@ -15,6 +15,11 @@ pub(crate) mod disk;
 /// The balance of each customer at the start, in cents.
 pub(crate) const INITIAL_BALANCE: u64 = 1_000_000;
 
+/// The number of barriers for the stock, and of those for the payments.
+const SHARDS: usize = 16;
+/// The number of keys that a barrier remembers. A call is repeated or undone within moments.
+const BARRIER_CAPACITY: usize = 65_536;
+
 /// Accounts and stock. Calls with the same key take effect once.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "a run has one")]
@@ -23,32 +28,35 @@ pub(crate) enum Ledger {
     Disk(OnDisk),
 }
 
-/// Calls a method of either kind. The futures of the disk are large, so they are boxed.
-macro_rules! either {
-    ($ledger:expr, $($call:tt)*) => {
-        match $ledger {
-            Ledger::Memory(ledger) => ledger.$($call)*,
-            Ledger::Disk(ledger) => Box::pin(ledger.$($call)*).await,
-        }
-    };
-}
-
+// The futures of the disk are large, so they are boxed.
 impl Ledger {
     pub(crate) async fn reserve(&self, key: Key<'_>, item: u64) -> StepResult {
-        either!(self, reserve(key, item))
+        match self {
+            Self::Memory(ledger) => ledger.reserve(key, item),
+            Self::Disk(ledger) => Box::pin(ledger.reserve(key, item)).await,
+        }
     }
 
     pub(crate) async fn release(&self, key: Key<'_>, item: u64) -> StepResult {
-        either!(self, release(key, item))
+        match self {
+            Self::Memory(ledger) => ledger.release(key, item),
+            Self::Disk(ledger) => Box::pin(ledger.release(key, item)).await,
+        }
     }
 
     /// Returns the number of the payment.
     pub(crate) async fn charge(&self, key: Key<'_>, customer: u64, cents: u64) -> Result<u64, StepError> {
-        either!(self, charge(key, customer, cents))
+        match self {
+            Self::Memory(ledger) => ledger.charge(key, customer, cents),
+            Self::Disk(ledger) => Box::pin(ledger.charge(key, customer, cents)).await,
+        }
     }
 
     pub(crate) async fn refund(&self, key: Key<'_>, customer: u64) -> StepResult {
-        either!(self, refund(key, customer))
+        match self {
+            Self::Memory(ledger) => ledger.refund(key, customer),
+            Self::Disk(ledger) => Box::pin(ledger.refund(key, customer)).await,
+        }
     }
 
     pub(crate) async fn totals(&self) -> saga::Result<Totals> {
@@ -83,11 +91,16 @@ pub(crate) struct InMemory {
     initial_stock: i64,
     balances: Vec<AtomicI64>,
     revenue: AtomicI64,
-    /// The number of the next payment.
-    payments: AtomicU64,
-    reserved: [Barrier; 16],
-    /// Remembers the number and the cents of each payment.
-    paid: [Barrier<(u64, u64)>; 16],
+    next_payment: AtomicU64,
+    stock_barriers: [Barrier; SHARDS],
+    payment_barriers: [Barrier<Payment>; SHARDS],
+}
+
+/// The response to a charge, which its refund gets from the barrier.
+#[derive(Clone, Copy, Debug)]
+struct Payment {
+    number: u64,
+    cents: u64,
 }
 
 impl InMemory {
@@ -95,56 +108,60 @@ impl InMemory {
         let initial_stock = i64::try_from(args.pieces).unwrap_or(i64::MAX);
         let balance = i64::try_from(INITIAL_BALANCE).unwrap_or(i64::MAX);
 
-        // A barrier needs to remember only recent keys, since a call is repeated or undone within moments.
         Self {
             stock: (0..args.items).map(|_| AtomicI64::new(initial_stock)).collect(),
             initial_stock,
             balances: (0..args.customers).map(|_| AtomicI64::new(balance)).collect(),
             revenue: AtomicI64::new(0),
-            payments: AtomicU64::new(0),
-            reserved: std::array::from_fn(|_| Barrier::with_capacity(65_536)),
-            paid: std::array::from_fn(|_| Barrier::with_capacity(65_536)),
+            next_payment: AtomicU64::new(0),
+            stock_barriers: std::array::from_fn(|_| Barrier::with_capacity(BARRIER_CAPACITY)),
+            payment_barriers: std::array::from_fn(|_| Barrier::with_capacity(BARRIER_CAPACITY)),
         }
     }
 }
 
 /// The index of the barrier for a saga.
 fn shard(key: Key<'_>) -> usize {
-    // Ids end with a counter, so their last byte varies most.
-    usize::from(key.saga.bytes().next_back().unwrap_or_default() % 16)
+    // Ids end with a counter, such as `order-17`.
+    let counter = key.saga.rsplit('-').next().unwrap_or_default();
+    counter.parse::<usize>().unwrap_or_default() % SHARDS
 }
 
-/// Takes `count` if there is as much, and else refuses with `otherwise`.
-fn take(from: &AtomicI64, count: i64, otherwise: &str) -> Result<(), StepError> {
-    let enough = |left: i64| (left >= count).then_some(left - count);
-    let taken = from.fetch_update(Ordering::Relaxed, Ordering::Relaxed, enough);
-    taken.map(|_| ()).map_err(|_| StepError::refused(otherwise))
+/// Subtracts `amount` if as much is available, and else refuses with `reason`.
+fn withdraw(available: &AtomicI64, amount: i64, reason: &str) -> StepResult {
+    let subtract = |left: i64| (left >= amount).then_some(left - amount);
+    match available.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract) {
+        Ok(_) => Ok(()),
+        Err(_) => Err(StepError::refused(reason)),
+    }
 }
 
 impl InMemory {
     fn reserve(&self, key: Key<'_>, item: u64) -> StepResult {
-        self.reserved[shard(key)].act(key, || take(&self.stock[item as usize], 1, "sold out"))
+        self.stock_barriers[shard(key)].act(key, || withdraw(&self.stock[item as usize], 1, "sold out"))
     }
 
     fn release(&self, key: Key<'_>, item: u64) -> StepResult {
-        self.reserved[shard(key)].undo(key, |()| {
+        self.stock_barriers[shard(key)].undo(key, |()| {
             self.stock[item as usize].fetch_add(1, Ordering::Relaxed);
             Ok(())
         })
     }
 
     fn charge(&self, key: Key<'_>, customer: u64, cents: u64) -> Result<u64, StepError> {
-        let paid = self.paid[shard(key)].act(key, || {
+        let payment = self.payment_barriers[shard(key)].act(key, || {
             let amount = cents.cast_signed();
-            take(&self.balances[customer as usize], amount, "not enough money")?;
+            withdraw(&self.balances[customer as usize], amount, "not enough money")?;
             self.revenue.fetch_add(amount, Ordering::Relaxed);
-            Ok((self.payments.fetch_add(1, Ordering::Relaxed), cents))
-        });
-        paid.map(|(payment, _)| payment)
+
+            let number = self.next_payment.fetch_add(1, Ordering::Relaxed);
+            Ok(Payment { number, cents })
+        })?;
+        Ok(payment.number)
     }
 
     fn refund(&self, key: Key<'_>, customer: u64) -> StepResult {
-        self.paid[shard(key)].undo(key, |(_, cents)| {
+        self.payment_barriers[shard(key)].undo(key, |Payment { cents, .. }| {
             self.revenue.fetch_sub(cents.cast_signed(), Ordering::Relaxed);
             self.balances[customer as usize].fetch_add(cents.cast_signed(), Ordering::Relaxed);
             Ok(())
@@ -165,11 +182,27 @@ impl InMemory {
 
         for (item, left) in (0..).zip(&self.stock) {
             let left = left.load(Ordering::Relaxed);
-            totals.sold += self.initial_stock - left;
-            totals.sold_value += (self.initial_stock - left) * price(item).cast_signed();
+            let sold = self.initial_stock - left;
+            totals.sold += sold;
+            totals.sold_value += sold * price(item).cast_signed();
             totals.is_overdrawn |= left < 0;
         }
 
         totals
     }
+}
+
+#[test]
+fn consecutive_orders_use_all_barriers() {
+    let mut orders_by_shard = [0; SHARDS];
+    for number in 0..10 * SHARDS {
+        let key = Key {
+            saga: &format!("order-{number}"),
+            step: "charge",
+            is_undo: false,
+        };
+        orders_by_shard[shard(key)] += 1;
+    }
+
+    assert_eq!(orders_by_shard, [10; SHARDS]);
 }
