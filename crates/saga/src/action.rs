@@ -58,7 +58,7 @@ impl StepError {
     /// A failure that may have had an effect, whatever the error says.
     #[must_use]
     pub fn unknown<'a>(error: impl Into<Box<dyn Error + 'a>>) -> Self {
-        Self::Unknown(text(&*error.into()))
+        Self::Unknown(message_with_causes(&*error.into()))
     }
 
     /// Converts this kind of box as `?` converts a `Box<dyn Error>`. Rust allows no type to convert from both
@@ -73,10 +73,10 @@ impl StepError {
 impl<'a, E: Into<Box<dyn Error + 'a>>> From<E> for StepError {
     fn from(error: E) -> Self {
         let error: Box<dyn Error + 'a> = error.into();
-        let why = text(&*error);
+        let why = message_with_causes(&*error);
 
-        // An error type of the service speaks for itself: it may report an effect, with a later refusal as
-        // its source.
+        // Only in a wrapper are the sources searched for a refusal. Any other error may report an effect,
+        // even if its source is the refusal of a later request.
         let is_refusal = if is_wrapper::<E>() {
             backends::Error::wraps_refusal(&*error)
         } else {
@@ -99,7 +99,7 @@ fn is_wrapper<E>() -> bool {
 }
 
 /// The text of an error, with those of its causes.
-fn text(error: &dyn Error) -> String {
+fn message_with_causes(error: &dyn Error) -> String {
     let mut why = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
@@ -143,6 +143,7 @@ pub(crate) trait DynAction<T, S>: Send + Sync {
     fn run<'a>(&self, value: &'a mut T, call: &'a Call<S>) -> BoxFuture<'a, StepResult>;
 }
 
+/// Adapts an [`Action`] to [`DynAction`].
 pub(crate) struct Function<A>(pub(crate) A);
 
 impl<T: 'static, S: 'static, A: for<'a> Action<'a, T, S>> DynAction<T, S> for Function<A> {

@@ -60,9 +60,13 @@ impl Backoff {
 
     /// The pause after this many attempts, or `None` after the last one.
     pub(crate) fn pause(&self, attempts: u32) -> Option<Duration> {
-        let doubled = || 2_u32.saturating_pow(attempts.saturating_sub(1));
-        (attempts < self.times || self.times == u32::MAX)
-            .then(|| self.first.saturating_mul(doubled()).min(self.max_delay))
+        let is_unlimited = self.times == u32::MAX;
+        if attempts >= self.times && !is_unlimited {
+            return None;
+        }
+
+        let factor = 2_u32.saturating_pow(attempts.saturating_sub(1));
+        Some(self.first.saturating_mul(factor).min(self.max_delay))
     }
 }
 

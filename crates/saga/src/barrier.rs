@@ -71,7 +71,7 @@ pub const fn admit(mark: Option<Mark>, is_undo: bool) -> Admission {
 /// assert_eq!(charged, 500);
 /// ```
 pub struct Barrier<R = ()> {
-    marks: Mutex<StepResults<R>>,
+    results: Mutex<StepResults<R>>,
     capacity: usize,
 }
 
@@ -97,7 +97,7 @@ impl<R: Clone> Barrier<R> {
     #[must_use]
     pub fn with_capacity(capacity: usize) -> Self {
         Self {
-            marks: Mutex::new(StepResults {
+            results: Mutex::new(StepResults {
                 by_step: HashMap::new(),
                 order: VecDeque::new(),
             }),
@@ -113,16 +113,19 @@ impl<R: Clone> Barrier<R> {
     /// The errors of `effect`, in which case the barrier stores nothing; a refusal if the step was undone
     /// before.
     pub fn act(&self, key: Key<'_>, effect: impl FnOnce() -> Result<R, StepError>) -> Result<R, StepError> {
-        let marks = &mut *self.marks.lock();
-        let name = name(key);
+        let results = &mut *self.results.lock();
+        let id = step_id(key);
 
-        let stored = marks.by_step.get(&name);
-        match (admit(stored.map(mark), false), stored) {
+        let stored = results.by_step.get(&id);
+        let is_undo = false;
+        let admission = admit(stored.map(mark_of), is_undo);
+
+        match (admission, stored) {
             (Admission::Repeat, Some(Some(response))) => Ok(response.clone()),
             (Admission::Late, _) => Err(StepError::refused(LATE_STEP)),
             _ => {
                 let response = effect()?;
-                marks.insert(name, Some(response.clone()), self.capacity);
+                results.insert(id, Some(response.clone()), self.capacity);
                 Ok(response)
             }
         }
@@ -135,35 +138,43 @@ impl<R: Clone> Barrier<R> {
     ///
     /// The errors of `effect`, in which case the barrier stores nothing.
     pub fn undo(&self, key: Key<'_>, effect: impl FnOnce(&R) -> StepResult) -> StepResult {
-        let marks = &mut *self.marks.lock();
-        let name = name(key);
+        let results = &mut *self.results.lock();
+        let id = step_id(key);
 
-        let stored = marks.by_step.get(&name);
-        match (admit(stored.map(mark), true), stored) {
+        let stored = results.by_step.get(&id);
+        let is_undo = true;
+        let admission = admit(stored.map(mark_of), is_undo);
+
+        match (admission, stored) {
             (Admission::Run, Some(Some(response))) => effect(response)?,
             (Admission::Repeat, _) => return Ok(()),
+            // The step has not arrived. The mark refuses it if it comes later.
             _ => {}
         }
 
-        marks.insert(name, None, self.capacity);
+        results.insert(id, None, self.capacity);
         Ok(())
     }
 }
 
 impl<R> StepResults<R> {
-    fn insert(&mut self, name: Box<str>, response: Option<R>, capacity: usize) {
-        if self.by_step.insert(name.clone(), response).is_none() {
-            self.order.push_back(name);
-            if self.order.len() > capacity
-                && let Some(oldest) = self.order.pop_front()
-            {
-                self.by_step.remove(&oldest);
-            }
+    /// Stores the response of a step, and evicts the oldest step if there are more than `capacity`.
+    fn insert(&mut self, id: Box<str>, response: Option<R>, capacity: usize) {
+        let was_known = self.by_step.insert(id.clone(), response).is_some();
+        if was_known {
+            return;
+        }
+
+        self.order.push_back(id);
+        if self.order.len() > capacity
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.by_step.remove(&oldest);
         }
     }
 }
 
-fn mark<R>(stored: &Option<R>) -> Mark {
+fn mark_of<R>(stored: &Option<R>) -> Mark {
     if stored.is_some() {
         Mark::Acted
     } else {
@@ -171,8 +182,8 @@ fn mark<R>(stored: &Option<R>) -> Mark {
     }
 }
 
-/// One name for a step and its compensation.
-fn name(key: Key<'_>) -> Box<str> {
+/// One id for a step and its compensation.
+fn step_id(key: Key<'_>) -> Box<str> {
     [key.saga, "/", key.step].concat().into()
 }
 
@@ -182,4 +193,4 @@ impl<R: Clone> Default for Barrier<R> {
     }
 }
 
-backends::impl_debug!(<R> Barrier { steps: marks.lock().by_step.len() });
+backends::impl_debug!(<R> Barrier { steps: results.lock().by_step.len() });

@@ -16,7 +16,7 @@ pub struct Call<S = ()> {
     pub(crate) is_undo: bool,
     pub(crate) attempt: u32,
     /// Whether an earlier owner of the saga may have called it.
-    pub(crate) was_called: bool,
+    pub(crate) is_inherited: bool,
 }
 
 /// The data that all sagas of an engine share.
@@ -49,16 +49,16 @@ impl<S> Call<S> {
             step: 0,
             is_undo: false,
             attempt: 1,
-            was_called: false,
+            is_inherited: false,
         }
     }
 
     /// Moves on to the first attempt at a step or compensation.
-    pub(crate) const fn begin(&mut self, step: usize, is_undo: bool, was_called: bool) {
+    pub(crate) const fn begin(&mut self, step: usize, is_undo: bool, is_inherited: bool) {
         self.step = step;
         self.is_undo = is_undo;
         self.attempt = 1;
-        self.was_called = was_called;
+        self.is_inherited = is_inherited;
     }
 
     /// The idempotency key of this effect.
@@ -99,7 +99,7 @@ impl<S> Call<S> {
     /// ```
     #[must_use]
     pub const fn is_first(&self) -> bool {
-        self.attempt == 1 && !self.was_called
+        self.attempt == 1 && !self.is_inherited
     }
 
     /// The services, which the call also dereferences to.

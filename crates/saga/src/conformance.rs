@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use crate::{Append, Capability, DynSagaLog, Head, Lease, ListFilter, Phase, SagaId};
+use crate::{Append, Capability, DynSagaLog, Head, Lease, ListFilter, Phase, SagaId, Stored};
 
 mod lists;
 mod owners;
@@ -21,9 +21,9 @@ mod records;
 pub struct Fixture {
     log: Arc<dyn DynSagaLog>,
     /// A second handle on `log`, as another process would have it.
-    other: Arc<dyn DynSagaLog>,
+    second_handle: Arc<dyn DynSagaLog>,
     /// A log of another name on the same backend.
-    apart: Arc<dyn DynSagaLog>,
+    separate_log: Arc<dyn DynSagaLog>,
 }
 
 backends::conformance_case!(Fixture, Capability);
@@ -39,8 +39,16 @@ pub fn cases() -> Vec<Case> {
 
 impl Fixture {
     /// Creates a fixture from two handles on one empty log, and a handle on another log.
-    pub fn new(log: Arc<dyn DynSagaLog>, other: Arc<dyn DynSagaLog>, apart: Arc<dyn DynSagaLog>) -> Self {
-        Self { log, other, apart }
+    pub fn new(
+        log: Arc<dyn DynSagaLog>,
+        second_handle: Arc<dyn DynSagaLog>,
+        separate_log: Arc<dyn DynSagaLog>,
+    ) -> Self {
+        Self {
+            log,
+            second_handle,
+            separate_log,
+        }
     }
 
     /// Begins a saga that the owner `one` holds until the time 100.
@@ -54,6 +62,13 @@ impl Fixture {
         );
 
         saga
+    }
+
+    /// Claims a saga through the second handle, for the owner `two` until the time 300.
+    async fn take_over(&self, saga: &SagaId) -> Stored {
+        let head = self.head(saga).await;
+        let claimed = self.second_handle.claim(&head, &lease("two", 300)).await.unwrap();
+        claimed.unwrap()
     }
 
     async fn head(&self, saga: &SagaId) -> Head {
@@ -74,7 +89,7 @@ fn lease(owner: &str, until: u64) -> Lease {
 
 /// The arguments to append the record `index`, counted from 0, in epoch 1 at the time 2. The saga keeps
 /// running, and its lease stays.
-const fn record(index: u64, record: &[u8]) -> Append<'_> {
+const fn append_at(index: u64, record: &[u8]) -> Append<'_> {
     Append {
         epoch: 1,
         place: index,
@@ -86,12 +101,12 @@ const fn record(index: u64, record: &[u8]) -> Append<'_> {
 }
 
 /// Lists the ids of `filter`, page by page.
-async fn ids(log: &Arc<dyn DynSagaLog>, filter: ListFilter, page: usize) -> Vec<String> {
+async fn list_ids(log: &Arc<dyn DynSagaLog>, filter: ListFilter, page_size: usize) -> Vec<String> {
     let mut ids = Vec::new();
     let mut after = None;
     loop {
-        let heads = log.list(filter, after.as_ref(), page).await.unwrap();
-        assert!(heads.len() <= page);
+        let heads = log.list(filter, after.as_ref(), page_size).await.unwrap();
+        assert!(heads.len() <= page_size);
         let Some(last) = heads.last() else { return ids };
         after = Some(last.saga.clone());
         ids.extend(heads.iter().map(|head| head.saga.to_string()));

@@ -20,7 +20,7 @@ use backends::{
 
 use crate::{
     Append, Capability, Head, Lease, ListFilter, Phase, SagaId, SagaLog, Stored,
-    store::{closed, int, taken},
+    store::{closed_error, sql_int, taken_over_error},
 };
 
 #[cfg_attr(
@@ -56,7 +56,7 @@ const MIGRATIONS: &[&str] = &["
     ) STRICT, WITHOUT ROWID;
     "];
 
-const HEAD: &str =
+const SELECT_HEAD: &str =
     "SELECT id, phase, epoch, length, owner, until, cancelled, changed, number FROM saga_heads";
 
 /// A log in a local directory. Acknowledged records survive `kill -9` and a power cut.
@@ -111,7 +111,7 @@ impl DiskLog {
     /// Returns the name of the log for a closure on the thread of the database, or `Closed`.
     fn name_if_open(&self, op: &'static str) -> Result<Arc<str>> {
         if self.is_closed.load(Ordering::Relaxed) {
-            return Err(closed(BACKEND, op));
+            return Err(closed_error(BACKEND, op));
         }
         Ok(Arc::clone(&self.name))
     }
@@ -134,21 +134,27 @@ impl SagaLog for DiskLog {
                     "INSERT INTO saga_heads (log, id, phase, epoch, length, owner, until, cancelled, changed)
                      VALUES (?1, ?2, 0, 1, 1, ?3, ?4, 0, ?5) ON CONFLICT DO NOTHING",
                 )?;
-                let until = int(lease.until);
+                let values = params![
+                    &*log,
+                    saga.as_str(),
+                    &*lease.owner,
+                    sql_int(lease.until),
+                    sql_int(at)
+                ];
+                let is_inserted = insert.execute(values)? == 1;
 
-                let at = int(at);
-                if insert.execute(params![&*log, saga.as_str(), &*lease.owner, until, at])? == 1 {
+                if is_inserted {
                     insert_record(connection, connection.last_insert_rowid(), 0, &record)?;
                     return Ok(true);
                 }
 
                 // The id exists. The same first record means that this call is a repetition, which also
                 // returns `true`.
-                let mut first = connection.prepare_cached(
+                let mut compare_first = connection.prepare_cached(
                     "SELECT record = ?3 FROM saga_records JOIN saga_heads ON saga = number
                      WHERE log = ?1 AND id = ?2 AND place = 0",
                 )?;
-                first.query_row(params![&*log, saga.as_str(), record], |row| row.get(0))
+                compare_first.query_row(params![&*log, saga.as_str(), record], |row| row.get(0))
             })
             .await
     }
@@ -158,75 +164,20 @@ impl SagaLog for DiskLog {
         let id = saga.clone();
         let record = append.record.map(<[u8]>::to_vec);
 
-        let Append {
-            epoch,
-            place: index,
-            phase,
-            until,
-            at,
-            ..
-        } = append;
+        // The closure below runs on another thread, so it borrows from its own copy of the record.
+        let append = Append {
+            record: None,
+            ..append
+        };
 
-        let epoch = int(epoch);
-        let index = int(index);
-        let at = int(at);
-
-        // The closure returns whether a cancel was requested, or `None` if the append is rejected.
         let appended = self.disk.write("append", move |connection| {
-            let added = i64::from(record.is_some());
-            // The number of the saga in the tables, and whether a cancel was requested.
-let response = |row: &Row<'_>| Ok((row.get::<_, i64>(0)?, row.get::<_, bool>(1)?));
-            let mut found = None;
-
-            // The arguments: ?1 log, ?2 id, ?3 epoch, ?4 expected length, ?5 number of new records, ?6 time,
-// ?7 new phase, ?8 new end of the lease.
-//
-// Most appends change neither the phase nor the lease, so this update touches no index.
-            if phase == Phase::Running && until.is_none() {
-                let mut update = connection.prepare_cached(
-                    "UPDATE saga_heads SET length = length + ?5, changed = ?6
-                     WHERE log = ?1 AND id = ?2 AND epoch = ?3 AND length = ?4 AND phase = 0
-                     RETURNING number, cancelled",
-                )?;
-
-                let values = params![&*log, id.as_str(), epoch, index, added, at];
-                found = update.query_row(values, response).optional()?;
-            }
-
-            // The general case. After a cancel request, an append with a record does not end the saga.
-if found.is_none() {
-                let mut update = connection.prepare_cached(
-                    "UPDATE saga_heads SET length = length + ?5, changed = ?6, until = coalesce(?8, until),
-                        phase = CASE WHEN ?7 = 2 AND ?5 = 1 AND cancelled = 1 THEN 0 ELSE ?7 END
-                     WHERE log = ?1 AND id = ?2 AND epoch = ?3 AND length = ?4 AND phase <> 2
-                     RETURNING number, cancelled",
-                )?;
-
-                let phase = phase.number();
-let until = until.map(int);
-                let values = params![&*log, id.as_str(), epoch, index, added, at, phase, until];
-                found = update.query_row(values, response).optional()?;
-            }
-
-            if let Some((number, cancelled)) = found {
-                if let Some(record) = record {
-                    insert_record(connection, number, index, &record)?;
-                }
-                return Ok(Some(cancelled));
-            }
-
-            if record.is_none() {
-                return Ok(None);
-            }
-
-            // A repeated append, whose response was lost.
-            let mut again = connection.prepare_cached(
-                "SELECT cancelled FROM saga_heads WHERE log = ?1 AND id = ?2 AND epoch = ?3 AND length = ?4 + 1",
-            )?;
-            again.query_row(params![&*log, id.as_str(), epoch, index], |row| row.get(0)).optional()
+            let append = Append {
+                record: record.as_deref(),
+                ..append
+            };
+            try_append(connection, &log, id.as_str(), &append)
         });
-
-        appended.await?.ok_or_else(|| taken(BACKEND, saga))
+        appended.await?.ok_or_else(|| taken_over_error(BACKEND, saga))
     }
 
     async fn claim(&self, head: &Head, lease: &Lease) -> Result<Option<Stored>> {
@@ -240,10 +191,10 @@ let until = until.map(int);
                     "UPDATE saga_heads SET epoch = epoch + 1, owner = ?5, until = ?6
                      WHERE log = ?1 AND id = ?2 AND epoch = ?3 AND until = ?4 AND phase <> 2",
                 )?;
-                let epoch = int(head.epoch);
-                let expected_until = int(head.lease.until);
+                let epoch = sql_int(head.epoch);
+                let expected_until = sql_int(head.lease.until);
                 let owner = &*lease.owner;
-                let until = int(lease.until);
+                let until = sql_int(lease.until);
 
                 let id = head.saga.as_str();
                 if update.execute(params![&*log, id, epoch, expected_until, owner, until])? == 0 {
@@ -263,8 +214,8 @@ let until = until.map(int);
     }
 
     async fn list(&self, filter: ListFilter, after: Option<&SagaId>, limit: usize) -> Result<Vec<Head>> {
-        // Ids are never empty, so an empty one comes before all of them.
         let log = self.name_if_open("list")?;
+        // Ids are never empty, so an empty one comes before all of them.
         let after = after.map_or("", SagaId::as_str).to_owned();
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
 
@@ -272,15 +223,16 @@ let until = until.map(int);
             .read("list", move |connection| {
                 // Every condition mentions ?3, so that all statements take the same arguments.
                 let (condition, until) = match filter {
-                    ListFilter::Due(at) => ("phase = 0 AND until <= ?3", int(at)),
+                    ListFilter::Due(at) => ("phase = 0 AND until <= ?3", sql_int(at)),
                     ListFilter::Parked => ("phase = 1 AND ?3 = 0", 0),
                     ListFilter::All => ("?3 = 0", 0),
                 };
 
-                let query = format!("{HEAD} WHERE log = ?1 AND id > ?2 AND {condition} ORDER BY id LIMIT ?4");
-                let mut heads = connection.prepare_cached(&query)?;
-                heads
-                    .query_map(params![&*log, after, until, limit], head)?
+                let query =
+                    format!("{SELECT_HEAD} WHERE log = ?1 AND id > ?2 AND {condition} ORDER BY id LIMIT ?4");
+                let mut select = connection.prepare_cached(&query)?;
+                select
+                    .query_map(params![&*log, after, until, limit], parse_head)?
                     .collect()
             })
             .await
@@ -306,21 +258,24 @@ let until = until.map(int);
 
         self.disk
             .write("forget", move |connection| {
-                let mut old = connection.prepare_cached(
+                let mut select = connection.prepare_cached(
                     "SELECT number FROM saga_heads WHERE log = ?1 AND phase = 2 AND changed < ?2
                      ORDER BY changed LIMIT ?3",
                 )?;
-                let old = old.query_map(params![&*log, int(before), limit], |row| row.get::<_, i64>(0))?;
-                let old: Vec<i64> = old.collect::<rusqlite::Result<_>>()?;
-                let mut records = connection.prepare_cached("DELETE FROM saga_records WHERE saga = ?1")?;
+                let rows =
+                    select.query_map(params![&*log, sql_int(before), limit], |row| row.get::<_, i64>(0))?;
+                let numbers: Vec<i64> = rows.collect::<rusqlite::Result<_>>()?;
 
-                let mut heads = connection.prepare_cached("DELETE FROM saga_heads WHERE number = ?1")?;
-                for number in &old {
-                    records.execute([number])?;
-                    heads.execute([number])?;
+                let mut delete_records =
+                    connection.prepare_cached("DELETE FROM saga_records WHERE saga = ?1")?;
+                let mut delete_head =
+                    connection.prepare_cached("DELETE FROM saga_heads WHERE number = ?1")?;
+                for number in &numbers {
+                    delete_records.execute([number])?;
+                    delete_head.execute([number])?;
                 }
 
-                Ok(old.len())
+                Ok(numbers.len())
             })
             .await
     }
@@ -337,6 +292,97 @@ let until = until.map(int);
     }
 }
 
+/// The columns of a head that an append has updated.
+struct UpdatedHead {
+    /// The key of the saga in `saga_records`.
+    number: i64,
+    is_cancelled: bool,
+}
+
+/// Returns whether a cancel was requested, or `None` if the append is rejected.
+fn try_append(
+    connection: &Connection,
+    log: &str,
+    id: &str,
+    append: &Append<'_>,
+) -> rusqlite::Result<Option<bool>> {
+    let index = sql_int(append.place);
+
+    if let Some(head) = update_head(connection, log, id, append)? {
+        if let Some(record) = append.record {
+            insert_record(connection, head.number, index, record)?;
+        }
+        return Ok(Some(head.is_cancelled));
+    }
+
+    if append.record.is_none() {
+        return Ok(None);
+    }
+
+    // If the saga already has this record, the append is a repetition whose response was lost.
+    let mut select = connection.prepare_cached(
+        "SELECT cancelled FROM saga_heads WHERE log = ?1 AND id = ?2 AND epoch = ?3 AND length = ?4 + 1",
+    )?;
+    let values = params![log, id, sql_int(append.epoch), index];
+    select.query_row(values, |row| row.get(0)).optional()
+}
+
+/// Updates the head for an append. Returns `None` if the saga has ended, or has another epoch or length.
+fn update_head(
+    connection: &Connection,
+    log: &str,
+    id: &str,
+    append: &Append<'_>,
+) -> rusqlite::Result<Option<UpdatedHead>> {
+    let epoch = sql_int(append.epoch);
+    let expected_length = sql_int(append.place);
+    let new_records = i64::from(append.record.is_some());
+    let now = sql_int(append.at);
+
+    // Most appends change neither the phase nor the lease, so this update touches no index.
+    if append.phase == Phase::Running && append.until.is_none() {
+        let mut update = connection.prepare_cached(
+            "UPDATE saga_heads SET length = length + ?5, changed = ?6
+             WHERE log = ?1 AND id = ?2 AND epoch = ?3 AND length = ?4 AND phase = 0
+             RETURNING number, cancelled",
+        )?;
+
+        let values = params![log, id, epoch, expected_length, new_records, now];
+        if let Some(head) = update.query_row(values, parse_updated_head).optional()? {
+            return Ok(Some(head));
+        }
+    }
+
+    // The general case. The `CASE` keeps a record from ending the saga after a cancel request.
+    let mut update = connection.prepare_cached(
+        "UPDATE saga_heads SET length = length + ?5, changed = ?6, until = coalesce(?8, until),
+            phase = CASE WHEN ?7 = 2 AND ?5 = 1 AND cancelled = 1 THEN 0 ELSE ?7 END
+         WHERE log = ?1 AND id = ?2 AND epoch = ?3 AND length = ?4 AND phase <> 2
+         RETURNING number, cancelled",
+    )?;
+
+    let new_phase = append.phase.number();
+    let new_until = append.until.map(sql_int);
+    let values = params![
+        log,
+        id,
+        epoch,
+        expected_length,
+        new_records,
+        now,
+        new_phase,
+        new_until
+    ];
+    update.query_row(values, parse_updated_head).optional()
+}
+
+fn parse_updated_head(row: &Row<'_>) -> rusqlite::Result<UpdatedHead> {
+    Ok(UpdatedHead {
+        number: row.get(0)?,
+        is_cancelled: row.get(1)?,
+    })
+}
+
 fn insert_record(connection: &Connection, saga: i64, index: i64, record: &[u8]) -> rusqlite::Result<()> {
     let mut insert =
         connection.prepare_cached("INSERT INTO saga_records (saga, place, record) VALUES (?1, ?2, ?3)")?;
@@ -344,27 +390,27 @@ fn insert_record(connection: &Connection, saga: i64, index: i64, record: &[u8]) 
 }
 
 fn load(connection: &Connection, log: &str, saga: &SagaId) -> rusqlite::Result<Option<Stored>> {
-    let mut heads = connection.prepare_cached(&format!("{HEAD} WHERE log = ?1 AND id = ?2"))?;
-    let found = heads.query_row(params![log, saga.as_str()], |row| {
+    let mut select_head = connection.prepare_cached(&format!("{SELECT_HEAD} WHERE log = ?1 AND id = ?2"))?;
+    let found = select_head.query_row(params![log, saga.as_str()], |row| {
         // Column 8 is `number`.
-        Ok((head(row)?, row.get::<_, i64>(8)?))
+        Ok((parse_head(row)?, row.get::<_, i64>(8)?))
     });
 
     let Some((head, number)) = found.optional()? else {
         return Ok(None);
     };
 
-    let mut records =
+    let mut select_records =
         connection.prepare_cached("SELECT record FROM saga_records WHERE saga = ?1 ORDER BY place")?;
-    let records = records
+    let records = select_records
         .query_map([number], |row| row.get(0))?
         .collect::<rusqlite::Result<_>>()?;
 
     Ok(Some(Stored { head, records }))
 }
 
-/// Reads a row of the statement [`HEAD`].
-fn head(row: &Row<'_>) -> rusqlite::Result<Head> {
+/// Reads a row of the statement [`SELECT_HEAD`].
+fn parse_head(row: &Row<'_>) -> rusqlite::Result<Head> {
     let number = |index| row.get::<_, i64>(index).map(i64::cast_unsigned);
     let phase = row.get(1)?;
 

@@ -33,17 +33,17 @@ use tokio::{
 
 use crate::{BoxFuture, History, Memory, Saga, SagaId, SagaLog, SagaOutcome, call::SagaContext, telemetry};
 
-mod count;
 mod drive;
 mod outcome;
 mod owned_saga;
 mod recover;
+mod running_sagas;
 mod skewed_leases;
 mod step_call;
 
-use count::Count;
 use outcome::Waiters;
 pub use recover::Recovered;
+use running_sagas::RunningSagas;
 
 /// The value that is passed from step to step: any type that can be stored as JSON and read back.
 pub trait Value: Serialize + DeserializeOwned + Send + 'static {}
@@ -77,23 +77,24 @@ struct Inner<T, S, L> {
     /// Identifies the kind of saga in metrics and logs; may be empty.
     name: Box<str>,
     saga: Saga<T, S>,
+    /// The order of the steps, and the services.
     context: Arc<SagaContext<S>>,
     /// Pairs of steps that may run at the same time.
-    parallel: Vec<(usize, usize)>,
+    parallel_pairs: Vec<(usize, usize)>,
     log: L,
     clock: Arc<dyn Clock>,
     owner: Arc<str>,
-    /// The duration of a lease in microseconds.
-    lease: u64,
+    lease_micros: u64,
     /// Limits concurrent attempts at steps of recovered sagas.
     attempt_permits: Semaphore,
     max_running: u64,
     retention: Duration,
     drain_timeout: Duration,
     /// The sagas in progress in this process.
-    count: Count,
+    running: RunningSagas,
     /// Sagas that pause between two attempts. A cancel wakes them.
-    pausing: Mutex<HashMap<SagaId, Arc<Notify>>>,
+    cancel_signals: Mutex<HashMap<SagaId, Arc<Notify>>>,
+    /// Callers that wait for the outcome of a saga that they do not run.
     waiters: Waiters,
 }
 
@@ -171,15 +172,11 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
             let run = drive::execute(Arc::clone(&self.0), id.into(), value);
             let backend = self.0.log.capability().backend;
 
-            telemetry::execute(
-                backend,
-                &self.0.name,
-                DetachOnDrop {
-                    future: Some(Box::pin(run)),
-                    was_polled: false,
-                },
-            )
-            .await
+            let run = DetachOnDrop {
+                future: Some(Box::pin(run)),
+                was_polled: false,
+            };
+            telemetry::execute(backend, &self.0.name, run).await
         }
     }
 
@@ -197,8 +194,10 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         async move {
             let id = id.into();
             let is_running = self.0.log.cancel(&id).await?;
-            if let Some(pausing) = self.0.pausing.lock().get(&id).filter(|_| is_running) {
-                pausing.notify_waiters();
+
+            // Wakes the saga if it pauses between two attempts in this engine.
+            if is_running && let Some(signal) = self.0.cancel_signals.lock().get(&id) {
+                signal.notify_waiters();
             }
             Ok(is_running)
         }
@@ -237,7 +236,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// The number of sagas that are in progress in this process.
     #[must_use]
     pub fn running(&self) -> u64 {
-        self.0.count.running()
+        self.0.running.count()
     }
 
     /// Rejects new sagas with `Closed`, and waits for those in progress, at most for the time set by
@@ -250,7 +249,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// [`Timeout`](crate::ErrorKind::Timeout) if sagas are still in progress. They continue while the process
     /// runs, and are recovered afterwards.
     pub async fn close(&self) -> Result<()> {
-        if self.0.count.close(self.0.drain_timeout).await {
+        if self.0.running.close(self.0.drain_timeout).await {
             return Ok(());
         }
 
@@ -352,11 +351,11 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
 
         let plan = self.saga.plan(backend)?;
 
-        telemetry::begin(backend, &self.name);
+        telemetry::register_counters(backend, &self.name);
 
         Ok(Engine(Arc::new(Inner {
             name: self.name,
-            parallel: self.saga.parallel_pairs(&plan),
+            parallel_pairs: self.saga.parallel_pairs(&plan),
             saga: self.saga,
             context: Arc::new(SagaContext {
                 plan,
@@ -365,13 +364,13 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
             log: self.log,
             clock: self.clock,
             owner: self.owner.unwrap_or_else(random_owner).into(),
-            lease: micros(self.lease),
+            lease_micros: micros(self.lease),
             attempt_permits: Semaphore::new(self.recovery_concurrency),
             max_running: self.max_running,
             retention: self.retention,
             drain_timeout: self.drain_timeout,
-            count: Count::default(),
-            pausing: Mutex::default(),
+            running: RunningSagas::default(),
+            cancel_signals: Mutex::default(),
             waiters: Waiters::default(),
         })))
     }
@@ -402,6 +401,7 @@ struct DetachOnDrop<F>
 where
     F: Future<Output: Send + 'static> + Send + 'static,
 {
+    /// `None` once it has completed.
     future: Option<Pin<Box<F>>>,
     was_polled: bool,
 }
@@ -431,7 +431,8 @@ where
     F: Future<Output: Send + 'static> + Send + 'static,
 {
     fn drop(&mut self) {
-        if let Some(future) = self.future.take().filter(|_| self.was_polled)
+        if self.was_polled
+            && let Some(future) = self.future.take()
             && let Ok(runtime) = Handle::try_current()
         {
             runtime.spawn(future as BoxFuture<'static, F::Output>);

@@ -5,13 +5,13 @@
     reason = "each function panics if its property is broken"
 )]
 
-use crate::{Cause, codec::Reader, plan::Plan, record::Event, rule::State};
+use crate::{Cause, codec::Reader, plan::Plan, record::Event, rule::State, step_set::StepSet};
 
 /// Reads `bytes` as the records of a saga, each after its length, and replays them up to the first invalid
 /// one. Nothing may panic, and the state may only name steps of the plan.
 pub fn log(bytes: &[u8]) {
-    let mut records = Reader(bytes);
-    let Some(Event::Begun { plan, .. }) = records.bytes().and_then(read) else {
+    let mut records = Reader::new(bytes);
+    let Some(Event::Begun { plan, .. }) = records.bytes().and_then(read_and_round_trip) else {
         return;
     };
 
@@ -22,25 +22,22 @@ pub fn log(bytes: &[u8]) {
     );
 
     let mut state = State::new(&plan);
-    while let Some(event) = records.bytes().and_then(read) {
-        if event
-            .change()
-            .is_none_or(|change| state.apply(&plan, change).is_err())
-        {
+    while let Some(event) = records.bytes().and_then(read_and_round_trip) {
+        let Some(change) = event.change() else { return };
+        if state.apply(&plan, change).is_err() {
             return;
         }
 
         let _ = Cause::of(&event, &plan);
-        let _ = state.next(&plan, 0);
-        assert_eq!(
-            (state.started | state.done | state.undone | state.stuck) & !plan.all(),
-            0
-        );
+        let _ = state.next(&plan, StepSet::EMPTY);
+
+        let named_steps = state.started | state.done | state.undone | state.stuck;
+        assert!(named_steps.is_subset_of(plan.all()));
     }
 }
 
 /// Reads a record, and checks that it is written again without a change.
-fn read(record: &[u8]) -> Option<Event<'_>> {
+fn read_and_round_trip(record: &[u8]) -> Option<Event<'_>> {
     let (at, event) = Event::read(record).ok()?;
 
     // Writing cuts off a long reason.
@@ -61,7 +58,7 @@ mod tests {
     fn sample(events: &[Event<'_>]) -> Vec<u8> {
         let steps = [("a", 0), ("b", 1), ("c", 1)].map(|(name, after)| PlannedStep {
             name: name.into(),
-            after,
+            predecessors: StepSet::from_bits(after),
             has_undo: true,
             is_forward: false,
         });
@@ -102,7 +99,7 @@ mod tests {
                 done,
                 Event::Turned {
                     is_overdue: true,
-                    called: 3,
+                    called: StepSet::from_bits(0b11),
                 },
                 stuck,
                 Event::Retried,

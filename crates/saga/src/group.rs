@@ -40,9 +40,9 @@ pub struct Branch<T, S = ()>(Steps<T, S>);
 /// # let _ = saga;
 /// ```
 pub fn parallel<T, S>(branches: impl IntoIterator<Item = Branch<T, S>>) -> Step<T, S> {
-    let mut steps = Steps::none();
+    let mut steps = Steps::empty();
     for Branch(branch) in branches {
-        steps.beside(branch);
+        steps.add_in_parallel(branch);
     }
     Step(steps)
 }
@@ -54,12 +54,13 @@ pub fn branch<T: 'static, P: 'static, S>(
     part: fn(&mut T) -> &mut P,
     steps: impl IntoIterator<Item = Step<T, S>>,
 ) -> Branch<T, S> {
-    let merger: Arc<dyn MergeChanges<T>> = Arc::new(Part(part));
-    let mut branch = Steps::none();
+    let merger: Arc<dyn MergeChanges<T>> = Arc::new(Part { part });
+    let mut branch = Steps::empty();
     for Step(step) in steps {
-        branch.then(step);
+        branch.add_in_sequence(step);
     }
 
+    // A step of a nested branch keeps its own part.
     for step in &mut branch.all {
         step.merger.get_or_insert_with(|| Arc::clone(&merger));
     }
@@ -80,27 +81,30 @@ pub fn sub<T: 'static, P: 'static, S: 'static>(
     saga: Saga<P, S>,
 ) -> Step<T, S> {
     let Steps { all, last } = saga.steps;
-    let within = |step: StepDefinition<P, S>| {
-        let wrap = |action| Arc::new(PartAction { part, action }) as Arc<dyn DynAction<T, S>>;
-        StepDefinition {
-            name: format!("{name}.{}", step.name),
-            after: step.after,
-            action: wrap(step.action),
-            undo: step.undo.map(wrap),
-            is_forward: step.is_forward,
-            timeout: step.timeout,
-            backoff: step.backoff,
-            undo_backoff: step.undo_backoff,
-            merger: step
-                .merger
-                .map(|merger| Arc::new(NestedPart { part, merger }) as Arc<dyn MergeChanges<T>>),
-        }
-    };
+    let all = all.into_iter().map(|step| nest_step(name, part, step)).collect();
+    Step(Steps { all, last })
+}
 
-    Step(Steps {
-        all: all.into_iter().map(within).collect(),
-        last,
-    })
+/// Turns a step of the inner saga `saga_name`, whose value is a `P`, into a step on that `part` of a `T`.
+fn nest_step<T: 'static, P: 'static, S: 'static>(
+    saga_name: &str,
+    part: fn(&mut T) -> &mut P,
+    step: StepDefinition<P, S>,
+) -> StepDefinition<T, S> {
+    let nest_action = |action| Arc::new(PartAction { part, action }) as Arc<dyn DynAction<T, S>>;
+    let nest_merger = |merger| Arc::new(NestedPart { part, merger }) as Arc<dyn MergeChanges<T>>;
+
+    StepDefinition {
+        name: format!("{saga_name}.{}", step.name),
+        predecessors: step.predecessors,
+        action: nest_action(step.action),
+        undo: step.undo.map(nest_action),
+        is_forward: step.is_forward,
+        timeout: step.timeout,
+        backoff: step.backoff,
+        undo_backoff: step.undo_backoff,
+        merger: step.merger.map(nest_merger),
+    }
 }
 
 /// Moves the part that a step may change from its copy into the value of the saga.
@@ -111,15 +115,18 @@ pub(crate) trait MergeChanges<T>: Send + Sync {
     fn address_range(&self, value: &mut T) -> Range<usize>;
 }
 
-struct Part<T, P>(fn(&mut T) -> &mut P);
+/// The part `P` of a value `T`.
+struct Part<T, P> {
+    part: fn(&mut T) -> &mut P,
+}
 
 impl<T, P> MergeChanges<T> for Part<T, P> {
     fn merge(&self, value: &mut T, copy: &mut T) {
-        mem::swap((self.0)(value), (self.0)(copy));
+        mem::swap((self.part)(value), (self.part)(copy));
     }
 
     fn address_range(&self, value: &mut T) -> Range<usize> {
-        let start = ptr::from_mut((self.0)(value)).addr();
+        let start = ptr::from_mut((self.part)(value)).addr();
         start..start + size_of::<P>()
     }
 }

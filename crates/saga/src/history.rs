@@ -2,13 +2,7 @@
 
 use backends::Result;
 
-use crate::{
-    Cause, Head, Phase, Stored,
-    plan::{Plan, one},
-    record::Event,
-    replay::Replay,
-    rule::State,
-};
+use crate::{Cause, Head, Phase, Stored, plan::Plan, record::Event, replay::Replay, rule::State};
 
 /// The history of a saga. It is read from the log alone, and needs neither the steps nor the type of the
 /// value.
@@ -99,7 +93,7 @@ impl History {
     /// [`Corrupt`](crate::ErrorKind::Corrupt) if it is damaged. `backend` is the name that the error carries.
     pub fn read(stored: &Stored, backend: &'static str) -> Result<Self> {
         let mut entries = Vec::with_capacity(stored.records.len());
-        let replay = Replay::of(stored, backend, |at, event, plan| {
+        let replay = Replay::with_visitor(stored, backend, |at, event, plan| {
             entries.push(Entry::of(at, event, plan));
         })?;
 
@@ -112,12 +106,14 @@ impl History {
             ..
         } = replay;
 
-        let names = plan.steps().iter().enumerate();
+        let mut steps = Vec::with_capacity(plan.steps().len());
+        for (index, step) in plan.steps().iter().enumerate() {
+            steps.push((step.name.to_string(), StepState::of(&state, index)));
+        }
+
         Ok(Self {
             head: stored.head.clone(),
-            steps: names
-                .map(|(index, step)| (step.name.to_string(), StepState::of(&state, index)))
-                .collect(),
+            steps,
             entries,
             value: String::from_utf8_lossy(&value).into_owned(),
             cause,
@@ -184,19 +180,17 @@ impl EntryKind {
 }
 
 impl StepState {
-    const fn of(state: &State, index: usize) -> Self {
-        let step = one(index);
-
+    const fn of(state: &State, step: usize) -> Self {
         // A step may be in several sets. The latest state counts.
-        if state.stuck & step != 0 {
+        if state.stuck.contains(step) {
             Self::Parked
-        } else if state.undone & step != 0 {
+        } else if state.undone.contains(step) {
             Self::Undone
-        } else if state.refused & step != 0 {
+        } else if state.refused.contains(step) {
             Self::Refused
-        } else if state.done & step != 0 {
+        } else if state.done.contains(step) {
             Self::Done
-        } else if state.started & step != 0 {
+        } else if state.started.contains(step) {
             Self::Started
         } else {
             Self::Waiting

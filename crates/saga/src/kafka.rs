@@ -13,7 +13,7 @@
 //! # Format
 //!
 //! These are the parts of a record of version 1. Numbers are LEB128. A string follows its length. The *epoch*
-//! of a saga grows with each new owner, and a *place* is the index of a record in its saga, from 0. A lease
+//! of a saga grows with each new owner, and its records are counted from 0. A lease
 //! is the name of the owner and the end of the lease. A phase is a byte: 0 running, 1 parked, 2 ended.
 //!
 //! | part | holds |
@@ -32,8 +32,8 @@
 //! | 4, cancel | id |
 //! | 5, forget | a time, and ids up to the end: those that ended before the time are removed |
 //! | 6, mark | nothing |
-//! | 7, part | offset of a mark, and sagas in their state at the mark: see `copy.rs` |
-//! | 8, whole | offset of a mark, and the number of sagas in all its parts |
+//! | 7, part | offset of a mark, and sagas in their state at the mark: see `snapshot.rs` |
+//! | 8, complete | offset of a mark, and the number of sagas in all its parts |
 //!
 //! The rule is part of the format, since processes of different releases must come to the same result. A
 //! release that changes the rule needs a new version of the records.
@@ -41,38 +41,38 @@
 //! # Compaction
 //!
 //! Forgotten sagas still take space in the topic. When they take most of it, the process that forgets sagas
-//! compacts the topic. It writes a mark, then a copy of all sagas at the mark, in parts, and then a record
-//! that the copy is complete. After that, it deletes all records before the mark. Other processes write
-//! meanwhile.
+//! compacts the topic. It writes a mark, then a snapshot of all sagas at the mark, in parts, and then a
+//! record that the snapshot is complete. After that, it deletes all records before the mark. Other processes
+//! write meanwhile.
 //!
 //! A reader that starts at the mark gets the same state as all others. Let S(n) be the state after all
-//! records before the offset n, and m the mark. The copy is S(m), since its writer took it after applying
-//! exactly these records. The reader finds the complete copy, since nothing is deleted before the copy is
-//! complete. Until then it sets other records aside; afterwards it applies those behind the mark, in order.
-//! Marks and copies do not change the state. So the reader has S(n) for every n from there on.
+//! records before the offset n, and m the mark. The snapshot is S(m), since its writer took it after applying
+//! exactly these records. The reader finds the complete snapshot, since nothing is deleted before the
+//! snapshot is complete. Until then it sets other records aside; afterwards it applies those behind the mark,
+//! in order. Marks and snapshots do not change the state. So the reader has S(n) for every n from there on.
 //!
-//! A copy describes the past, so no later command can invalidate it, and it is never rejected. An incomplete
-//! copy is ignored, and nothing was deleted for it. A reader that is overtaken by a deletion starts again
-//! behind the gap. Brokers that are killed may forget how far they had deleted, and keep some of the older
-//! files. So the topic may start with any record: the reader skips those before a mark, and may find several
-//! marks, whose copies were made at the same time. If no copy is complete, something else has deleted
-//! records, which is an error.
+//! A snapshot describes the past, so no later command can invalidate it, and it is never rejected. An
+//! incomplete snapshot is ignored, and nothing was deleted for it. A reader that is overtaken by a deletion
+//! starts again behind the gap. Brokers that are killed may forget how far they had deleted, and keep some of
+//! the older files. So the topic may start with any record: the reader skips those before a mark, and may
+//! find several marks, whose snapshots were made at the same time. If no snapshot is complete, something else
+//! has deleted records, which is an error.
 
 use std::sync::Arc;
 
 use backends::{Error, ErrorKind, Kafka, Result, rdkafka_0_39::kit::Topic, text::check_name};
 use tokio::time::Instant;
 
-use crate::{Append, Capability, Head, Lease, ListFilter, SagaId, SagaLog, Stored, store::taken};
+use crate::{Append, Capability, Head, Lease, ListFilter, SagaId, SagaLog, Stored, store::taken_over_error};
 
 mod command;
 mod compact;
-mod copy;
-mod ends;
 mod follower;
+mod offsets;
 mod pending_commands;
 mod producer;
 mod sagas;
+mod snapshot;
 mod state;
 mod topic_log;
 
@@ -106,11 +106,13 @@ const FORGET_BATCH: usize = 1_000;
 pub struct KafkaLog(Arc<Handle>);
 
 /// Stops the thread that reads the topic when the last clone is dropped.
-struct Handle(Arc<TopicLog>);
+struct Handle {
+    topic_log: Arc<TopicLog>,
+}
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.0.stop(Instant::now());
+        self.topic_log.stop(Instant::now());
     }
 }
 
@@ -153,8 +155,8 @@ impl KafkaLog {
         .open_log("sagas", MAX_MESSAGE_BYTES)
         .await?;
 
-        let (shared, progress) = TopicLog::new(kafka, name, topic)?;
-        let log = Self(Arc::new(Handle(shared)));
+        let (topic_log, progress) = TopicLog::new(kafka, name, topic)?;
+        let log = Self(Arc::new(Handle { topic_log }));
         log.topic_log().read_all(progress).await?;
         Ok(log)
     }
@@ -165,7 +167,7 @@ impl KafkaLog {
         &self.topic_log().name
     }
 
-    /// Writes a copy of all sagas to the topic, and deletes the records before it.
+    /// Writes a snapshot of all sagas to the topic, and deletes the records before it.
     /// [`forget`](SagaLog::forget) does this itself when it frees more space than it takes.
     ///
     /// # Errors
@@ -190,19 +192,19 @@ impl KafkaLog {
     ///
     /// If the future is dropped, the log may have been deleted.
     pub async fn remove(&self) -> Result<()> {
-        let shared = self.topic_log();
-        shared.check_open("remove")?;
+        let topic_log = self.topic_log();
+        topic_log.check_open("remove")?;
 
         Topic {
-            kafka: &shared.kafka,
+            kafka: &topic_log.kafka,
             op: "remove",
-            name: &shared.topic,
+            name: &topic_log.topic,
         }
         .remove()
         .await?;
 
         // Calls in progress cannot succeed any more.
-        shared.stop(Instant::now());
+        topic_log.stop(Instant::now());
         Ok(())
     }
 }
@@ -234,43 +236,36 @@ impl SagaLog for KafkaLog {
         };
 
         match self.topic_log().send("append", command).await? {
-            Response::Appended(is_cancelled) => is_cancelled.ok_or_else(|| taken(BACKEND, saga)),
+            Response::Appended(is_cancelled) => is_cancelled.ok_or_else(|| taken_over_error(BACKEND, saga)),
             _ => Err(Error::unexpected_reply(BACKEND, "append")),
         }
     }
 
     async fn claim(&self, head: &Head, lease: &Lease) -> Result<Option<Stored>> {
-        let Head {
-            saga,
-            epoch,
-            lease: Lease { until, .. },
-            ..
-        } = head;
-
         let command = Command::Claim {
-            saga: saga.clone(),
-            epoch: *epoch,
-            until: *until,
+            saga: head.saga.clone(),
+            epoch: head.epoch,
+            until: head.lease.until,
             lease: lease.clone(),
         };
 
         match self.topic_log().send("claim", command).await? {
-            Response::Claimed(stored) => Ok(stored.map(|stored| stored.stored())),
+            Response::Claimed(stored) => Ok(stored.map(|stored| stored.to_stored())),
             _ => Err(Error::unexpected_reply(BACKEND, "claim")),
         }
     }
 
     async fn load(&self, saga: &SagaId) -> Result<Option<Stored>> {
-        let shared = self.topic_log();
-        shared.catch_up("load").await?;
-        let stored = shared.state.lock().sagas().get(saga).cloned();
-        Ok(stored.map(|stored| stored.stored()))
+        let topic_log = self.topic_log();
+        topic_log.catch_up("load").await?;
+        let stored = topic_log.state.lock().sagas().get(saga).cloned();
+        Ok(stored.map(|stored| stored.to_stored()))
     }
 
     async fn list(&self, filter: ListFilter, after: Option<&SagaId>, limit: usize) -> Result<Vec<Head>> {
-        let shared = self.topic_log();
-        shared.catch_up("list").await?;
-        Ok(shared.state.lock().sagas().list(filter, after, limit))
+        let topic_log = self.topic_log();
+        topic_log.catch_up("list").await?;
+        Ok(topic_log.state.lock().sagas().list(filter, after, limit))
     }
 
     async fn cancel(&self, saga: &SagaId) -> Result<bool> {
@@ -281,30 +276,30 @@ impl SagaLog for KafkaLog {
     /// If forgotten sagas take most of the topic, this also [compacts](Self::compact) it. Such a call takes
     /// longer, and needs the right to delete records. The sagas are forgotten even if the compaction fails.
     async fn forget(&self, before: u64, limit: usize) -> Result<usize> {
-        let shared = self.topic_log();
-        shared.catch_up("forget").await?;
+        let topic_log = self.topic_log();
+        topic_log.catch_up("forget").await?;
 
         let mut forgotten = 0;
         while forgotten < limit {
-            let sagas = shared
-                .state
-                .lock()
-                .sagas()
-                .oldest(before, (limit - forgotten).min(FORGET_BATCH));
+            let batch_size = (limit - forgotten).min(FORGET_BATCH);
+            let sagas = topic_log.state.lock().sagas().ended_before(before, batch_size);
 
             if sagas.is_empty() {
                 break;
             }
 
-            match shared.send("forget", Command::Forget { before, sagas }).await? {
-                Response::Forgotten(sagas) => forgotten += sagas,
+            match topic_log
+                .send("forget", Command::Forget { before, sagas })
+                .await?
+            {
+                Response::Forgotten(count) => forgotten += count,
                 _ => return Err(Error::unexpected_reply(BACKEND, "forget")),
             }
         }
 
-        let is_wasteful = shared.state.lock().is_wasteful();
-        if is_wasteful {
-            shared.compact("forget").await?;
+        let should_compact = topic_log.state.lock().should_compact();
+        if should_compact {
+            topic_log.compact("forget").await?;
         }
         Ok(forgotten)
     }
@@ -316,16 +311,16 @@ impl SagaLog for KafkaLog {
     /// Waits for calls in progress, at most for the request timeout. The connection stays open for its other
     /// users.
     async fn close(&self) -> Result<()> {
-        let shared = self.topic_log();
-        shared
-            .close(Instant::now() + shared.kafka.request_timeout())
+        let topic_log = self.topic_log();
+        topic_log
+            .close(Instant::now() + topic_log.kafka.request_timeout())
             .await
     }
 }
 
 impl KafkaLog {
     fn topic_log(&self) -> &Arc<TopicLog> {
-        &self.0.0
+        &self.0.topic_log
     }
 
     /// Sends a command whose response is yes or no.
@@ -349,8 +344,8 @@ fn check_length(op: &'static str, record: &[u8]) -> Result<()> {
 }
 
 backends::impl_debug!(KafkaLog {
-    name: 0.0.name,
-    kafka: 0.0.kafka
+    name: 0.topic_log.name,
+    kafka: 0.topic_log.kafka
 });
 
 #[cfg(test)]

@@ -51,6 +51,7 @@ mod saga;
 #[cfg(feature = "scylla")]
 mod scylla;
 mod step;
+mod step_set;
 mod store;
 mod telemetry;
 

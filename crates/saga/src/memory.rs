@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 
 use crate::{
     Append, Capability, Head, Lease, ListFilter, Phase, SagaId, SagaLog, Stored,
-    store::{closed, taken},
+    store::{closed_error, taken_over_error},
 };
 
 mod stored_saga;
@@ -69,26 +69,28 @@ impl Memory {
         }))
     }
 
-    /// Runs `f` on the shard of a saga, under its lock. `f` also gets the hash of the id.
+    /// Runs `operation` on the shard of a saga, under its lock. `operation` also gets the hash of the id.
     fn with_shard<R>(
         &self,
         op: &'static str,
         saga: &SagaId,
-        f: impl FnOnce(&mut Shard, u64) -> R,
+        operation: impl FnOnce(&mut Shard, u64) -> R,
     ) -> Result<R> {
-        self.check(op)?;
+        self.check_open(op)?;
         let hash = self.hash(saga);
         // The hash table uses the lowest and the highest bits, so the shard is chosen by others.
-        Ok(f(&mut self.0.shards[(hash >> 32) as usize % SHARDS].lock(), hash))
+        let shard_index = (hash >> 32) as usize % SHARDS;
+        let mut shard = self.0.shards[shard_index].lock();
+        Ok(operation(&mut shard, hash))
     }
 
     fn hash(&self, saga: &SagaId) -> u64 {
         self.0.hasher.hash_one(saga)
     }
 
-    fn check(&self, op: &'static str) -> Result<()> {
+    fn check_open(&self, op: &'static str) -> Result<()> {
         if self.0.is_closed.load(Ordering::Relaxed) {
-            Err(closed(BACKEND, op))
+            Err(closed_error(BACKEND, op))
         } else {
             Ok(())
         }
@@ -115,10 +117,9 @@ impl SagaLog for Memory {
     async fn begin(&self, saga: &SagaId, lease: &Lease, record: &[u8], at: u64) -> Result<bool> {
         self.with_shard("begin", saga, |shard, hash| {
             let is_match = |stored: &StoredSaga| stored.head().saga == *saga;
-            match shard
-                .sagas
-                .entry(hash, is_match, |stored| self.hash(&stored.head().saga))
-            {
+            let rehash = |stored: &StoredSaga| self.hash(&stored.head().saga);
+
+            match shard.sagas.entry(hash, is_match, rehash) {
                 Slot::Occupied(slot) => slot.get().began_with(record),
                 Slot::Vacant(slot) => {
                     slot.insert(StoredSaga::begin(saga, lease, record, at));
@@ -130,9 +131,13 @@ impl SagaLog for Memory {
 
     async fn append(&self, saga: &SagaId, append: Append<'_>) -> Result<bool> {
         self.with_shard("append", saga, |shard, hash| {
-            let stored = shard.find(hash, saga).ok_or_else(|| taken(BACKEND, saga))?;
+            let stored = shard
+                .find(hash, saga)
+                .ok_or_else(|| taken_over_error(BACKEND, saga))?;
             let had_ended = stored.head().phase == Phase::Ended;
-            let is_cancelled = stored.append(append).ok_or_else(|| taken(BACKEND, saga))?;
+            let is_cancelled = stored
+                .append(append)
+                .ok_or_else(|| taken_over_error(BACKEND, saga))?;
 
             if stored.head().phase == Phase::Ended && !had_ended {
                 shard.ended.push_back(saga.clone());
@@ -152,52 +157,35 @@ impl SagaLog for Memory {
             let stored = shard.find(hash, &head.saga)?;
             stored
                 .claim(head.epoch, head.lease.until, lease)
-                .then(|| stored.stored())
+                .then(|| stored.to_stored())
         })
     }
 
     async fn load(&self, saga: &SagaId) -> Result<Option<Stored>> {
         self.with_shard("load", saga, |shard, hash| {
-            shard.find(hash, saga).map(|stored| stored.stored())
+            shard.find(hash, saga).map(|stored| stored.to_stored())
         })
     }
 
     async fn list(&self, filter: ListFilter, after: Option<&SagaId>, limit: usize) -> Result<Vec<Head>> {
-        self.check("list")?;
+        self.check_open("list")?;
         let mut heads: Vec<Head> = Vec::new();
 
-        // The greatest id that can still be in the result.
-        let mut last: Option<SagaId> = None;
+        // Ids from this one on can no longer be in the result.
+        let mut cutoff: Option<SagaId> = None;
         for shard in &self.0.shards {
-            let is_listed = |head: &Head| {
+            for stored in &shard.lock().sagas {
+                let head = stored.head();
                 // The ids are compared last, because each is a separate allocation.
-                let is_wanted = match filter {
-                    ListFilter::Due(at) => head.phase == Phase::Running && head.lease.until <= at,
-                    ListFilter::Parked => head.phase == Phase::Parked,
-                    ListFilter::All => true,
-                };
-
-                is_wanted
-                    && after.is_none_or(|after| head.saga > *after)
-                    && last.as_ref().is_none_or(|last| head.saga < *last)
-            };
-
-            let shard = shard.lock();
-            heads.extend(
-                shard
-                    .sagas
-                    .iter()
-                    .map(StoredSaga::head)
-                    .filter(|head| is_listed(head))
-                    .cloned(),
-            );
-
-            drop(shard);
+                if filter.matches(head) && is_between(&head.saga, after, cutoff.as_ref()) {
+                    heads.push(head.clone());
+                }
+            }
 
             // Keeps only the smallest ids, so that a page takes little memory however many sagas there are.
             if limit > 0 && heads.len() >= limit.saturating_mul(2) {
                 let (_, greatest, _) = heads.select_nth_unstable_by(limit - 1, |a, b| a.saga.cmp(&b.saga));
-                last = Some(greatest.saga.clone());
+                cutoff = Some(greatest.saga.clone());
                 heads.truncate(limit);
             }
         }
@@ -214,18 +202,21 @@ impl SagaLog for Memory {
     }
 
     async fn forget(&self, before: u64, limit: usize) -> Result<usize> {
-        self.check("forget")?;
+        self.check_open("forget")?;
         let mut forgotten = 0;
         for shard in &self.0.shards {
             let shard = &mut *shard.lock();
             // The queue is in the order in which the sagas ended.
             while forgotten < limit
                 && let Some(oldest) = shard.ended.front().cloned()
-                && let hash = self.hash(&oldest)
-                && shard
-                    .find(hash, &oldest)
-                    .is_none_or(|stored| stored.head().changed < before)
             {
+                let hash = self.hash(&oldest);
+                if let Some(stored) = shard.find(hash, &oldest)
+                    && stored.head().changed >= before
+                {
+                    break;
+                }
+
                 shard.ended.pop_front();
                 shard.remove(hash, &oldest);
                 forgotten += 1;
@@ -236,13 +227,18 @@ impl SagaLog for Memory {
     }
 
     async fn health(&self) -> Result<()> {
-        self.check("health")
+        self.check_open("health")
     }
 
     async fn close(&self) -> Result<()> {
         self.0.is_closed.store(true, Ordering::Relaxed);
         Ok(())
     }
+}
+
+/// Whether `id` lies strictly between the bounds. `None` is no bound.
+fn is_between(id: &SagaId, lower: Option<&SagaId>, upper: Option<&SagaId>) -> bool {
+    lower.is_none_or(|lower| id > lower) && upper.is_none_or(|upper| id < upper)
 }
 
 impl Default for Memory {

@@ -64,15 +64,20 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSag
         &["memory", "disk", "redis", "kafka", "scylla", "postgres"],
     )?;
 
-    let name = match (Name::new(name), storage) {
-        // Earlier releases accepted any name in a directory.
-        #[cfg(feature = "disk")]
-        (Err(_), Storage::Disk(disk)) if DiskLog::names(disk).await?.iter().any(|log| log == name) => {
+    let checked_name = Name::new(name);
+
+    // Earlier releases accepted any name in a directory, so an existing log opens under an invalid one, too.
+    #[cfg(feature = "disk")]
+    if checked_name.is_err()
+        && let Storage::Disk(disk) = storage
+    {
+        let existing_names = DiskLog::names(disk).await?;
+        if existing_names.iter().any(|existing| existing == name) {
             return Ok(Arc::new(DiskLog::open(disk.clone(), name).await?));
         }
-        (name, _) => name?,
-    };
+    }
 
+    let name = checked_name?;
     Ok(match storage {
         Storage::Memory => {
             let health = async |log: Arc<dyn DynSagaLog>| log.as_ref().health().await;

@@ -7,8 +7,10 @@
 //! The step that has failed is *stuck*. The *pivot* is the first step that cannot be undone. A saga is *due*
 //! for recovery once its lease has ended.
 
-// `async fn` does not work with an `Arc<dyn DynSagaLog>`, as in `engine.rs`.
-#![expect(clippy::manual_async_fn, reason = "see above")]
+#![expect(
+    clippy::manual_async_fn,
+    reason = "an `async fn` is not provably `Send` with a `dyn` log"
+)]
 
 use std::sync::Arc;
 
@@ -16,12 +18,12 @@ use backends::{Error, ErrorKind, Result};
 use clock::{Clock, WallClock};
 
 use crate::{
-    Append, Head, History, Lease, ListFilter, Phase, SagaId, SagaLog, plan::one, record::Event,
-    replay::Replay,
+    Append, Head, History, Lease, ListFilter, Phase, SagaId, SagaLog, record::Event, replay::Replay,
+    step_set::StepSet,
 };
 
 /// How long a decision may take to write, in microseconds, before engines may claim the saga.
-const LEASE: u64 = 10_000_000;
+const LEASE_MICROS: u64 = 10_000_000;
 
 /// Lists and shows the sagas of a log, and decides about parked ones. It needs no code of the steps.
 ///
@@ -105,21 +107,14 @@ impl<L: SagaLog> Operator<L> {
     /// [`retry`](Self::retry).
     pub fn resolve(&self, saga: &SagaId, step: &str, why: &str) -> impl Future<Output = Result<()>> + Send {
         async move {
-            self.decide("resolve", saga, |replay| {
-                let Some(index) = find_stuck(replay, step) else {
-                    let stuck: Vec<_> = replay
-                        .stuck
-                        .iter()
-                        .map(|(index, _)| replay.plan.name(*index))
-                        .collect();
-                    return Err(format!(
-                        "saga {saga} is parked at {}, not at {step}",
-                        stuck.join(", ")
-                    ));
-                };
-                Ok(vec![Event::Settled { step: index, why }])
-            })
-            .await
+            let decision = |replay: &Replay| match find_stuck(replay, step) {
+                Some(index) => Ok(vec![Event::Settled { step: index, why }]),
+                None => Err(format!(
+                    "saga {saga} is parked at {}, not at {step}",
+                    stuck_names(replay)
+                )),
+            };
+            self.decide("resolve", saga, decision).await
         }
     }
 
@@ -136,7 +131,7 @@ impl<L: SagaLog> Operator<L> {
     pub fn refuse(&self, saga: &SagaId, step: &str, why: &str) -> impl Future<Output = Result<()>> + Send {
         async move {
             self.decide("refuse", saga, |replay| match find_stuck(replay, step) {
-                Some(index) if one(index) == replay.plan.pivot() && !replay.state.is_undoing => {
+                Some(index) if replay.plan.pivot() == Some(index) && !replay.state.is_undoing => {
                     // Only a step in progress can refuse, so the stuck one is resumed first.
                     Ok(vec![Event::Retried, Event::Refused { step: index, why }])
                 }
@@ -155,58 +150,41 @@ impl<L: SagaLog> Operator<L> {
         decision: impl FnOnce(&Replay) -> Result<Vec<Event<'a>>, String>,
     ) -> Result<()> {
         let backend = self.log.capability().backend;
-        let refuse = |kind, why| Error::new(kind, backend, op, why);
-        let stored = self.log.load(saga).await?;
-
-        let stored = stored.ok_or_else(|| refuse(ErrorKind::Invalid, format!("there is no saga {saga}")))?;
-        if stored.head.phase != Phase::Parked {
-            return Err(refuse(ErrorKind::Invalid, format!("saga {saga} is not parked")));
-        }
-
-        let mut replay = Replay::of(&stored, backend, |_, _, _| {})?;
-        let events = decision(&replay).map_err(|why| refuse(ErrorKind::Invalid, why))?;
-
-        let lost = || {
-            refuse(
-                ErrorKind::Conflict,
-                format!("saga {saga} was changed meanwhile by another operator or owner"),
-            )
+        let invalid = |why: String| Error::new(ErrorKind::Invalid, backend, op, why);
+        let conflict = || {
+            let why = format!("saga {saga} was changed meanwhile by another operator or owner");
+            Error::new(ErrorKind::Conflict, backend, op, why)
         };
 
-        let at = self.clock.now().as_micros();
-        // Checks and encodes all events before the claim. Each gets the phase that follows it while no step
-        // is in progress.
-        let mut writes = Vec::with_capacity(events.len());
-        for event in events {
-            if event
-                .change()
-                .is_none_or(|change| replay.state.apply(&replay.plan, change).is_err())
-            {
-                return Err(lost());
-            }
-
-            let mut record = Vec::new();
-            event.write(at, &mut record);
-            writes.push((record, replay.state.next(&replay.plan, 0).phase()));
+        let Some(stored) = self.log.load(saga).await? else {
+            return Err(invalid(format!("there is no saga {saga}")));
+        };
+        if stored.head.phase != Phase::Parked {
+            return Err(invalid(format!("saga {saga} is not parked")));
         }
+
+        // All events are checked and encoded before the claim.
+        let replay = Replay::of(&stored, backend)?;
+        let events = decision(&replay).map_err(invalid)?;
+        let now = self.clock.now().as_micros();
+        let records = encode_events(&replay, &events, now).ok_or_else(conflict)?;
 
         let lease = Lease {
             owner: "operator".into(),
-            until: at + LEASE,
+            until: now + LEASE_MICROS,
         };
-        let claimed = self.log.claim(&stored.head, &lease).await?.ok_or_else(lost)?;
-        let epoch = claimed.head.epoch;
-        let last = writes.len() - 1;
+        let claimed = self.log.claim(&stored.head, &lease).await?.ok_or_else(conflict)?;
 
-        for (index, (record, phase)) in writes.iter().enumerate() {
+        for (index, (record, phase)) in records.iter().enumerate() {
+            let is_last = index + 1 == records.len();
             let append = Append {
-                epoch,
+                epoch: claimed.head.epoch,
                 place: claimed.head.length + index as u64,
                 record: Some(record),
                 phase: *phase,
-                // The last record makes the saga due at once.
-                until: (index == last).then_some(at),
-                at,
+                // The last record ends the lease, which makes the saga due at once.
+                until: is_last.then_some(now),
+                at: now,
             };
             self.log.append(saga, append).await?;
         }
@@ -215,8 +193,37 @@ impl<L: SagaLog> Operator<L> {
     }
 }
 
+/// Encodes each event as a record, with the phase of the saga after it. Returns `None` if an event
+/// contradicts the records before it.
+fn encode_events(replay: &Replay, events: &[Event<'_>], now: u64) -> Option<Vec<(Vec<u8>, Phase)>> {
+    let steps_in_progress = StepSet::EMPTY;
+    let mut state = replay.state;
+    let mut records = Vec::with_capacity(events.len());
+
+    for event in events {
+        state.apply(&replay.plan, event.change()?).ok()?;
+        let phase = state.next(&replay.plan, steps_in_progress).phase();
+
+        let mut record = Vec::new();
+        event.write(now, &mut record);
+        records.push((record, phase));
+    }
+
+    Some(records)
+}
+
+/// The names of the stuck steps, separated by commas.
+fn stuck_names(replay: &Replay) -> String {
+    let names: Vec<_> = replay
+        .stuck
+        .iter()
+        .map(|stuck| replay.plan.name(stuck.step))
+        .collect();
+    names.join(", ")
+}
+
 /// The index of the step `name`, if the saga is parked at it.
 fn find_stuck(replay: &Replay, name: &str) -> Option<usize> {
-    let mut stuck = replay.stuck.iter().map(|(index, _)| *index);
+    let mut stuck = replay.stuck.iter().map(|stuck| stuck.step);
     stuck.find(|index| replay.plan.name(*index) == name)
 }

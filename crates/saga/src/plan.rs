@@ -7,46 +7,24 @@
 //! The stored form is the number of steps, and for each a byte of flags, the set of its predecessors, and
 //! its name.
 
-use std::iter;
+use crate::{
+    codec::{Reader, put_bytes, put_number},
+    step_set::{MAX_STEPS, StepSet},
+};
 
-use crate::codec::{Reader, put, put_bytes};
-
-/// A set of steps: one bit for each, by its index.
-pub(crate) type StepSet = u64;
-
-/// The number of steps that fit into a [`StepSet`].
-pub(crate) const MAX_STEPS: usize = 64;
 /// The longest name of a step in bytes.
 const MAX_NAME_LEN: usize = 64;
 
+// The flags of a step in the stored form.
 const HAS_UNDO: u8 = 1;
 const IS_FORWARD: u8 = 2;
 
-/// The set that contains one step; empty if the index does not fit.
-pub(crate) const fn one(step: usize) -> StepSet {
-    shift(1, step)
-}
-
-/// Increases the indices of all steps in `set` by `by`.
-pub(crate) const fn shift(set: StepSet, by: usize) -> StepSet {
-    if by < MAX_STEPS { set << by } else { 0 }
-}
-
-/// The indices of the steps in `set`, in ascending order.
-pub(crate) fn each(mut set: StepSet) -> impl Iterator<Item = usize> {
-    iter::from_fn(move || {
-        let step = (set != 0).then(|| set.trailing_zeros() as usize);
-        // Clears the lowest bit.
-        set &= set.wrapping_sub(1);
-        step
-    })
-}
-
+/// A step without its code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PlannedStep {
     pub(crate) name: Box<str>,
     /// The steps that directly precede this one.
-    pub(crate) after: StepSet,
+    pub(crate) predecessors: StepSet,
     pub(crate) has_undo: bool,
     /// Whether it is the pivot or a step behind it.
     pub(crate) is_forward: bool,
@@ -74,43 +52,20 @@ impl Plan {
             return Err(format!("a saga of {count} steps: use 1 to {MAX_STEPS}"));
         }
 
-        let mut undoable = 0;
-        let mut forward = 0;
+        let mut undoable = StepSet::EMPTY;
+        let mut forward = StepSet::EMPTY;
         for (index, step) in steps.iter().enumerate() {
-            let name = &step.name;
-            if !(1..=MAX_NAME_LEN).contains(&name.len())
-                || name.contains(|c: char| c == '/' || c.is_control())
-            {
-                return Err(format!(
-                    "{name:?} is not a valid name of a step: use 1 to {MAX_NAME_LEN} bytes without / and control characters"
-                ));
+            check_step(step, &steps[..index])?;
+
+            if step.has_undo {
+                undoable.insert(index);
             }
-
-            if steps[..index].iter().any(|other| other.name == *name) {
-                return Err(format!("two steps are named {name}"));
-            }
-
-            // True if the set has the bit of this step, or a higher one.
-            if step.after >= one(index) {
-                return Err(format!("{name} comes before a step that it waits for"));
-            }
-
-            if forward != 0 && !step.is_forward {
-                return Err(format!("{name} can be undone, but comes after the pivot"));
-            }
-
-            undoable |= if step.has_undo { one(index) } else { 0 };
-            forward |= if step.is_forward { one(index) } else { 0 };
-        }
-
-        // From the last step backwards, so that the successors of each are complete when they are passed on.
-        let mut successors = vec![0; count].into_boxed_slice();
-        for index in (0..count).rev() {
-            for before in each(steps[index].after) {
-                successors[before] |= one(index) | successors[index];
+            if step.is_forward {
+                forward.insert(index);
             }
         }
 
+        let successors = find_successors(&steps);
         let bytes = encode(&steps);
 
         Ok(Self {
@@ -124,14 +79,14 @@ impl Plan {
 
     /// Decodes the stored form. Returns `None` if it is damaged.
     pub(crate) fn read(bytes: &[u8]) -> Option<Self> {
-        let mut reader = Reader(bytes);
-        let count = reader.step().filter(|count| *count <= MAX_STEPS)?;
+        let mut reader = Reader::new(bytes);
+        let count = reader.index().filter(|count| *count <= MAX_STEPS)?;
 
         let mut steps = Vec::with_capacity(count);
         for _ in 0..count {
             let flags = reader.byte()?;
             steps.push(PlannedStep {
-                after: reader.number()?,
+                predecessors: StepSet::from_bits(reader.number()?),
                 name: reader.text()?.into(),
                 has_undo: flags & HAS_UNDO != 0,
                 is_forward: flags & IS_FORWARD != 0,
@@ -151,41 +106,81 @@ impl Plan {
 
     /// All direct and indirect successors of `step`.
     pub(crate) fn successors(&self, step: usize) -> StepSet {
-        self.successors.get(step).copied().unwrap_or(0)
+        self.successors.get(step).copied().unwrap_or(StepSet::EMPTY)
     }
 
-    /// The pivot, as a set; empty if there is none.
-    pub(crate) const fn pivot(&self) -> StepSet {
-        // The lowest bit of the set.
-        self.forward & self.forward.wrapping_neg()
+    /// The first step that cannot be undone, if there is one.
+    pub(crate) const fn pivot(&self) -> Option<usize> {
+        self.forward.first()
     }
 
     /// The steps whose predecessors are all in `done`.
     pub(crate) fn ready(&self, done: StepSet) -> StepSet {
-        let is_ready = |(_, step): &(usize, &PlannedStep)| step.after & !done == 0;
-        self.steps
-            .iter()
-            .enumerate()
-            .filter(is_ready)
-            .fold(0, |set, (index, _)| set | one(index))
+        let mut ready = StepSet::EMPTY;
+        for (index, step) in self.steps.iter().enumerate() {
+            if step.predecessors.is_subset_of(done) {
+                ready.insert(index);
+            }
+        }
+        ready
     }
 
     /// The set of all steps.
     pub(crate) fn all(&self) -> StepSet {
-        StepSet::MAX >> (MAX_STEPS - self.steps.len())
+        StepSet::below(self.steps.len())
     }
+}
+
+/// Checks that `step` may follow the `earlier` steps.
+fn check_step(step: &PlannedStep, earlier: &[PlannedStep]) -> Result<(), String> {
+    let name = &step.name;
+    let has_valid_length = (1..=MAX_NAME_LEN).contains(&name.len());
+    if !has_valid_length || name.contains(|c: char| c == '/' || c.is_control()) {
+        return Err(format!(
+            "{name:?} is not a valid name of a step: use 1 to {MAX_NAME_LEN} bytes without / and control characters"
+        ));
+    }
+
+    if earlier.iter().any(|other| other.name == *name) {
+        return Err(format!("two steps are named {name}"));
+    }
+
+    if !step.predecessors.is_subset_of(StepSet::below(earlier.len())) {
+        return Err(format!("{name} comes before a step that it waits for"));
+    }
+
+    let follows_pivot = earlier.iter().any(|other| other.is_forward);
+    if follows_pivot && !step.is_forward {
+        return Err(format!("{name} can be undone, but comes after the pivot"));
+    }
+    Ok(())
+}
+
+/// For each step, all direct and indirect successors.
+fn find_successors(steps: &[PlannedStep]) -> Box<[StepSet]> {
+    let mut successors = vec![StepSet::EMPTY; steps.len()].into_boxed_slice();
+
+    // From the last step backwards, so that the successors of each are complete when they are passed on.
+    for (index, step) in steps.iter().enumerate().rev() {
+        let step_and_successors = StepSet::only(index) | successors[index];
+        for predecessor in step.predecessors.iter() {
+            successors[predecessor] |= step_and_successors;
+        }
+    }
+
+    successors
 }
 
 /// The stored form of a plan.
 fn encode(steps: &[PlannedStep]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    put(&mut bytes, steps.len() as u64);
+    put_number(&mut bytes, steps.len() as u64);
 
     for step in steps {
         let undo_flag = if step.has_undo { HAS_UNDO } else { 0 };
         let forward_flag = if step.is_forward { IS_FORWARD } else { 0 };
         bytes.push(undo_flag | forward_flag);
-        put(&mut bytes, step.after);
+        put_number(&mut bytes, step.predecessors.bits());
         put_bytes(&mut bytes, step.name.as_bytes());
     }
 

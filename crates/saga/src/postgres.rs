@@ -24,7 +24,7 @@ use backends::{
 
 use crate::{
     Append, Capability, Head, Lease, ListFilter, Phase, SagaId, SagaLog, Stored,
-    store::{closed, int, taken},
+    store::{closed_error, sql_int, taken_over_error},
 };
 
 #[cfg_attr(
@@ -100,14 +100,15 @@ impl PostgresLog {
     pub async fn remove(&self) -> Result<()> {
         let delete = "WITH heads AS (DELETE FROM patterns.saga_heads1 WHERE log = $1)
              DELETE FROM patterns.saga_records1 WHERE log = $1";
-        self.query("remove", delete, &[(&&*self.name, Type::TEXT)])
+        self.query("remove", delete, &[(&self.name(), Type::TEXT)])
             .await
             .map(drop)
     }
 
+    /// Runs a statement. The first one creates the tables if they do not exist.
     async fn query(&self, op: &'static str, sql: &str, values: &[Value<'_>]) -> Result<Vec<Row>> {
         if self.is_closed.load(Ordering::Relaxed) {
-            return Err(closed(BACKEND, op));
+            return Err(closed_error(BACKEND, op));
         }
         self.postgres.migrate("saga", MIGRATIONS).await?;
         self.postgres.query(op, sql, values).await
@@ -121,12 +122,12 @@ impl SagaLog for PostgresLog {
 
     async fn begin(&self, saga: &SagaId, lease: &Lease, record: &[u8], at: u64) -> Result<bool> {
         let values: [Value<'_>; 6] = [
-            (&&*self.name, Type::TEXT),
+            (&self.name(), Type::TEXT),
             (&saga.as_str(), Type::TEXT),
             (&&*lease.owner, Type::TEXT),
-            (&int(lease.until), Type::INT8),
+            (&sql_int(lease.until), Type::INT8),
             (&record, Type::BYTEA),
-            (&int(at), Type::INT8),
+            (&sql_int(at), Type::INT8),
         ];
 
         let rows = self
@@ -141,46 +142,46 @@ impl SagaLog for PostgresLog {
 
     async fn append(&self, saga: &SagaId, append: Append<'_>) -> Result<bool> {
         let values: [Value<'_>; 8] = [
-            (&&*self.name, Type::TEXT),
+            (&self.name(), Type::TEXT),
             (&saga.as_str(), Type::TEXT),
-            (&int(append.epoch), Type::INT8),
-            (&int(append.place), Type::INT8),
+            (&sql_int(append.epoch), Type::INT8),
+            (&sql_int(append.place), Type::INT8),
             (&append.record, Type::BYTEA),
             (&i16::from(append.phase.number()), Type::INT2),
-            (&append.until.map(int), Type::INT8),
-            (&int(append.at), Type::INT8),
+            (&append.until.map(sql_int), Type::INT8),
+            (&sql_int(append.at), Type::INT8),
         ];
 
         let sql = "SELECT patterns.saga_append1($1, $2, $3, $4, $5, $6, $7, $8)";
         let rows = self.query("append", sql, &values).await?;
         // Null means that the append was rejected.
         let is_cancelled: Option<bool> = column("append", first_row("append", &rows)?, 0)?;
-        is_cancelled.ok_or_else(|| taken(BACKEND, saga))
+        is_cancelled.ok_or_else(|| taken_over_error(BACKEND, saga))
     }
 
     async fn claim(&self, head: &Head, lease: &Lease) -> Result<Option<Stored>> {
         let values: [Value<'_>; 6] = [
-            (&&*self.name, Type::TEXT),
+            (&self.name(), Type::TEXT),
             (&head.saga.as_str(), Type::TEXT),
-            (&int(head.epoch), Type::INT8),
-            (&int(head.lease.until), Type::INT8),
+            (&sql_int(head.epoch), Type::INT8),
+            (&sql_int(head.lease.until), Type::INT8),
             (&&*lease.owner, Type::TEXT),
-            (&int(lease.until), Type::INT8),
+            (&sql_int(lease.until), Type::INT8),
         ];
 
         let sql = "SELECT * FROM patterns.saga_claim1($1, $2, $3, $4, $5, $6)";
         let rows = self.query("claim", sql, &values).await?;
-        rows.first().map(|row| stored("claim", row)).transpose()
+        rows.first().map(|row| parse_stored("claim", row)).transpose()
     }
 
     async fn load(&self, saga: &SagaId) -> Result<Option<Stored>> {
-        let values: [Value<'_>; 2] = [(&&*self.name, Type::TEXT), (&saga.as_str(), Type::TEXT)];
+        let values: [Value<'_>; 2] = [(&self.name(), Type::TEXT), (&saga.as_str(), Type::TEXT)];
         let rows = self
             .query("load", "SELECT * FROM patterns.saga_load1($1, $2)", &values)
             .await;
         rows.map_err(Error::mark_idempotent)?
             .first()
-            .map(|row| stored("load", row))
+            .map(|row| parse_stored("load", row))
             .transpose()
     }
 
@@ -189,7 +190,7 @@ impl SagaLog for PostgresLog {
         let after = after.map_or("", SagaId::as_str);
         // Every condition mentions $3, so that all statements take the same arguments.
         let (condition, until) = match filter {
-            ListFilter::Due(at) => ("phase = 0 AND until <= $3", int(at)),
+            ListFilter::Due(at) => ("phase = 0 AND until <= $3", sql_int(at)),
             ListFilter::Parked => ("phase = 1 AND $3 = 0", 0),
             ListFilter::All => ("$3 = 0", 0),
         };
@@ -200,7 +201,7 @@ impl SagaLog for PostgresLog {
         );
 
         let values: [Value<'_>; 4] = [
-            (&&*self.name, Type::TEXT),
+            (&self.name(), Type::TEXT),
             (&after, Type::TEXT),
             (&until, Type::INT8),
             (&i64::try_from(limit).unwrap_or(i64::MAX), Type::INT8),
@@ -210,16 +211,18 @@ impl SagaLog for PostgresLog {
             .query("list", &sql, &values)
             .await
             .map_err(Error::mark_idempotent)?;
-        rows.iter().map(|row| head("list", row)).collect()
+        rows.iter().map(|row| parse_head("list", row)).collect()
     }
 
     async fn cancel(&self, saga: &SagaId) -> Result<bool> {
-        let values: [Value<'_>; 2] = [(&&*self.name, Type::TEXT), (&saga.as_str(), Type::TEXT)];
+        let values: [Value<'_>; 2] = [(&self.name(), Type::TEXT), (&saga.as_str(), Type::TEXT)];
         let update = "UPDATE patterns.saga_heads1 SET cancelled = true WHERE log = $1 AND id = $2 AND phase = 0 RETURNING 1";
-        Ok(!self.query("cancel", update, &values).await?.is_empty())
+        let updated = self.query("cancel", update, &values).await?;
+        Ok(!updated.is_empty())
     }
 
     async fn forget(&self, before: u64, limit: usize) -> Result<usize> {
+        // Deletes the oldest heads that no other call has locked, and their records.
         let delete = "WITH old AS (
                 DELETE FROM patterns.saga_heads1 WHERE log = $1 AND id = ANY (ARRAY(
                     SELECT id FROM patterns.saga_heads1 WHERE log = $1 AND ended < $2 ORDER BY ended LIMIT $3 FOR UPDATE SKIP LOCKED
@@ -228,13 +231,14 @@ impl SagaLog for PostgresLog {
             SELECT count(*) FROM old";
 
         let values: [Value<'_>; 3] = [
-            (&&*self.name, Type::TEXT),
-            (&int(before), Type::INT8),
+            (&self.name(), Type::TEXT),
+            (&sql_int(before), Type::INT8),
             (&i64::try_from(limit).unwrap_or(i64::MAX), Type::INT8),
         ];
 
         let rows = self.query("forget", delete, &values).await?;
-        Ok(usize::try_from(column::<i64>("forget", first_row("forget", &rows)?, 0)?).unwrap_or(0))
+        let forgotten: i64 = column("forget", first_row("forget", &rows)?, 0)?;
+        Ok(usize::try_from(forgotten).unwrap_or(0))
     }
 
     async fn health(&self) -> Result<()> {
@@ -256,15 +260,15 @@ fn first_row<'a>(op: &'static str, rows: &'a [Row]) -> Result<&'a Row> {
 }
 
 /// Reads a head, and the array of records that follows it.
-fn stored(op: &'static str, row: &Row) -> Result<Stored> {
+fn parse_stored(op: &'static str, row: &Row) -> Result<Stored> {
     Ok(Stored {
-        head: head(op, row)?,
+        head: parse_head(op, row)?,
         records: column(op, row, 8)?,
     })
 }
 
 /// Reads the columns `id`, `phase`, `epoch`, `length`, `owner`, `until`, `cancelled` and `changed`.
-fn head(op: &'static str, row: &Row) -> Result<Head> {
+fn parse_head(op: &'static str, row: &Row) -> Result<Head> {
     let number = |index| column::<i64>(op, row, index).map(i64::cast_unsigned);
     Ok(Head {
         saga: column::<&str>(op, row, 0)?.into(),

@@ -15,9 +15,9 @@
 //! *value* is the user's data that they work on.
 
 use crate::{
-    codec::{Reader, put, put_bytes},
-    plan::StepSet,
+    codec::{Reader, put_bytes, put_number},
     rule::Change,
+    step_set::StepSet,
 };
 
 /// The version of the format. A release that finds a later version leaves the saga alone.
@@ -83,7 +83,44 @@ impl<'a> Event<'a> {
         out.clear();
         out.push(VERSION);
 
-        let kind = match self {
+        out.push(self.kind());
+        put_number(out, at);
+
+        match *self {
+            Self::Begun {
+                run,
+                deadline,
+                plan,
+                value,
+            } => {
+                put_number(out, run);
+                // Zero stands for no deadline.
+                put_number(out, deadline.unwrap_or(0));
+                put_bytes(out, plan);
+                put_bytes(out, value);
+            }
+            Self::Done { step, value } | Self::Undone { step, value } => {
+                put_number(out, step as u64);
+                // An empty value stands for `None`: JSON has at least one byte.
+                put_bytes(out, value.unwrap_or_default());
+            }
+            Self::Refused { step, why }
+            | Self::Unknown { step, why }
+            | Self::Stuck { step, why }
+            | Self::Settled { step, why } => {
+                put_number(out, step as u64);
+                put_bytes(out, truncate_reason(why).as_bytes());
+            }
+            Self::Turned { is_overdue, called } => {
+                out.push(u8::from(is_overdue));
+                put_number(out, called.bits());
+            }
+            Self::Retried => {}
+        }
+    }
+
+    const fn kind(&self) -> u8 {
+        match self {
             Self::Begun { .. } => kind::BEGUN,
             Self::Done { .. } => kind::DONE,
             Self::Refused { .. } => kind::REFUSED,
@@ -93,101 +130,67 @@ impl<'a> Event<'a> {
             Self::Stuck { .. } => kind::STUCK,
             Self::Retried => kind::RETRIED,
             Self::Settled { .. } => kind::SETTLED,
-        };
-
-        out.push(kind);
-        put(out, at);
-
-        match *self {
-            Self::Begun {
-                run,
-                deadline,
-                plan,
-                value,
-            } => {
-                put(out, run);
-                // Zero stands for no deadline.
-                put(out, deadline.unwrap_or(0));
-                put_bytes(out, plan);
-                put_bytes(out, value);
-            }
-            Self::Done { step, value } | Self::Undone { step, value } => {
-                put(out, step as u64);
-                // An empty value stands for `None`: JSON has at least one byte.
-                put_bytes(out, value.unwrap_or_default());
-            }
-            Self::Refused { step, why }
-            | Self::Unknown { step, why }
-            | Self::Stuck { step, why }
-            | Self::Settled { step, why } => {
-                put(out, step as u64);
-                put_bytes(out, truncate_reason(why).as_bytes());
-            }
-            Self::Turned { is_overdue, called } => {
-                out.push(u8::from(is_overdue));
-                put(out, called);
-            }
-            Self::Retried => {}
         }
     }
 
     /// Returns the time and the event.
     pub(crate) fn read(record: &'a [u8]) -> Result<(u64, Self), Unreadable> {
         match record.first() {
-            Some(&VERSION) => Self::parse(Reader(&record[1..])).ok_or(Unreadable::Damaged),
+            Some(&VERSION) => Self::parse(Reader::new(&record[1..])).ok_or(Unreadable::Damaged),
             Some(&version) if version > VERSION => Err(Unreadable::Newer(version)),
             _ => Err(Unreadable::Damaged),
         }
     }
 
-    fn parse(mut rest: Reader<'a>) -> Option<(u64, Self)> {
-        let kind = rest.byte()?;
-        let at = rest.number()?;
+    fn parse(mut reader: Reader<'a>) -> Option<(u64, Self)> {
+        let kind = reader.byte()?;
+        let at = reader.number()?;
         let non_empty = |value: &'a [u8]| (!value.is_empty()).then_some(value);
 
         let event = match kind {
             kind::BEGUN => Self::Begun {
-                run: rest.number()?,
-                deadline: Some(rest.number()?).filter(|deadline| *deadline > 0),
-                plan: rest.bytes()?,
-                value: rest.bytes()?,
+                run: reader.number()?,
+                deadline: Some(reader.number()?).filter(|deadline| *deadline > 0),
+                plan: reader.bytes()?,
+                value: reader.bytes()?,
             },
             kind::DONE => Self::Done {
-                step: rest.step()?,
-                value: non_empty(rest.bytes()?),
+                step: reader.index()?,
+                value: non_empty(reader.bytes()?),
             },
             kind::REFUSED => Self::Refused {
-                step: rest.step()?,
-                why: rest.text()?,
+                step: reader.index()?,
+                why: reader.text()?,
             },
             kind::UNKNOWN => Self::Unknown {
-                step: rest.step()?,
-                why: rest.text()?,
+                step: reader.index()?,
+                why: reader.text()?,
             },
             kind::UNDONE => Self::Undone {
-                step: rest.step()?,
-                value: non_empty(rest.bytes()?),
+                step: reader.index()?,
+                value: non_empty(reader.bytes()?),
             },
             kind::TURNED => Self::Turned {
-                is_overdue: rest.byte()? != 0,
-                called: rest.number()?,
+                is_overdue: reader.byte()? != 0,
+                called: StepSet::from_bits(reader.number()?),
             },
             kind::STUCK => Self::Stuck {
-                step: rest.step()?,
-                why: rest.text()?,
+                step: reader.index()?,
+                why: reader.text()?,
             },
             kind::RETRIED => Self::Retried,
             kind::SETTLED => Self::Settled {
-                step: rest.step()?,
-                why: rest.text()?,
+                step: reader.index()?,
+                why: reader.text()?,
             },
             _ => return None,
         };
 
-        rest.0.is_empty().then_some((at, event))
+        reader.is_empty().then_some((at, event))
     }
 
-    /// The change for `rule.rs`; `None` for the first record.
+    /// How the event changes the progress of the saga, without its reason and value; `None` for the first
+    /// record.
     pub(crate) const fn change(&self) -> Option<Change> {
         Some(match *self {
             Self::Begun { .. } => return None,
@@ -251,7 +254,7 @@ fn records_come_back_and_damaged_ones_are_found() {
         Event::Unknown { step: 2, why: "" },
         Event::Turned {
             is_overdue: true,
-            called: u64::MAX,
+            called: StepSet::from_bits(u64::MAX),
         },
         Event::Stuck {
             step: 3,

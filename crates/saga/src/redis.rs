@@ -30,7 +30,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     Append, Capability, Head, Lease, ListFilter, SagaId, SagaLog, Stored,
-    store::{closed, taken},
+    store::{closed_error, taken_over_error},
 };
 
 mod keys;
@@ -127,11 +127,11 @@ impl RedisLog {
     ///
     /// If the future is dropped, part of the log may be left.
     pub async fn remove(&self) -> Result<()> {
-        let shared = &*self.0;
-        shared.check("remove")?;
+        let inner = &*self.0;
+        inner.check_open("remove")?;
         // Every saga has the score 0 in the set of all, so it is below 1.
-        shared
-            .remove_sagas("remove", usize::MAX, "1", |keys| keys.everywhere().to_vec())
+        inner
+            .remove_sagas("remove", usize::MAX, "1", |keys| keys.all_sets().to_vec())
             .await
             .map(drop)
     }
@@ -142,9 +142,9 @@ impl Inner {
         self.redis.backend()
     }
 
-    fn check(&self, op: &'static str) -> Result<()> {
+    fn check_open(&self, op: &'static str) -> Result<()> {
         if self.is_closed.load(Ordering::Relaxed) {
-            Err(closed(self.backend(), op))
+            Err(closed_error(self.backend(), op))
         } else {
             Ok(())
         }
@@ -152,7 +152,9 @@ impl Inner {
 
     /// The keys of the partition of a saga.
     fn keys(&self, saga: &SagaId) -> &Keys {
-        &self.partitions[(xxh3_64(saga.as_str().as_bytes()) % PARTITIONS as u64) as usize]
+        let hash = xxh3_64(saga.as_str().as_bytes());
+        let partition = (hash % PARTITIONS as u64) as usize;
+        &self.partitions[partition]
     }
 
     /// The error for a reply of an unknown form.
@@ -162,17 +164,18 @@ impl Inner {
     }
 
     /// Parses the reply of a script that returns a saga with its records.
-    fn stored(&self, op: &'static str, saga: &SagaId, reply: Value) -> Result<Option<Stored>> {
+    fn parse_saga(&self, op: &'static str, saga: &SagaId, reply: Value) -> Result<Option<Stored>> {
         if reply == Value::Nil {
             return Ok(None);
         }
 
-        let stored = reply::stored(saga, reply).ok_or_else(|| self.unexpected_reply(op))?;
-        let has = stored.records.len();
+        let stored = reply::parse_stored(saga, reply).ok_or_else(|| self.unexpected_reply(op))?;
+        let found = stored.records.len();
 
         let length = stored.head.length;
-        if has as u64 != length {
-            let text = format!("saga {saga} has {has} of its {length} records: does the server evict keys?");
+        if found as u64 != length {
+            let text =
+                format!("saga {saga} has {found} of its {length} records: does the server evict keys?");
             return Err(Error::new(ErrorKind::Corrupt, self.backend(), op, text));
         }
 
@@ -181,12 +184,12 @@ impl Inner {
 
     /// Removes at most `limit` sagas, each completely, and returns their number. `sets` returns the sorted
     /// sets of a partition from which the ids are removed. The sagas are chosen from the first of these, by a
-    /// score below `below`.
+    /// score below `score_below`.
     async fn remove_sagas<'a>(
         &'a self,
         op: &'static str,
         limit: usize,
-        below: &str,
+        score_below: &str,
         sets: impl Fn(&'a Keys) -> Vec<&'a str>,
     ) -> Result<usize> {
         let mut total = 0;
@@ -200,9 +203,9 @@ impl Inner {
             for (&keys, &quota) in partitions.iter().zip(&quotas) {
                 if quota > 0 {
                     let arguments = vec![
-                        keys.heads.clone(),
-                        keys.records.clone(),
-                        below.to_owned(),
+                        keys.head_prefix.clone(),
+                        keys.records_prefix.clone(),
+                        score_below.to_owned(),
                         quota.to_string(),
                     ];
                     calls.push((sets(keys), arguments));
@@ -238,9 +241,12 @@ impl Inner {
 
 /// Divides `sagas` among the partitions, with at most [`FORGET_BATCH`] for each.
 fn split_evenly(sagas: usize, partitions: usize) -> Vec<usize> {
+    let share = sagas / partitions;
     let remainder = sagas % partitions;
+
+    // The first `remainder` partitions get one more.
     (0..partitions)
-        .map(|index| (sagas / partitions + usize::from(index < remainder)).min(FORGET_BATCH))
+        .map(|index| (share + usize::from(index < remainder)).min(FORGET_BATCH))
         .collect()
 }
 
@@ -250,10 +256,10 @@ impl SagaLog for RedisLog {
     }
 
     async fn begin(&self, saga: &SagaId, lease: &Lease, record: &[u8], at: u64) -> Result<bool> {
-        let shared = &*self.0;
-        shared.check("begin")?;
-        let keys = shared.keys(saga);
-        let (head, records) = keys.of(saga);
+        let inner = &*self.0;
+        inner.check_open("begin")?;
+        let partition = inner.keys(saga);
+        let (head_key, records_key) = partition.of_saga(saga);
         let until = lease.until.to_string();
         let at = at.to_string();
 
@@ -265,107 +271,109 @@ impl SagaLog for RedisLog {
             at.as_bytes(),
         ];
 
-        let keys = [&head, &records, &keys.all, &keys.running, &keys.leases];
-        match shared
+        let keys = [
+            &head_key,
+            &records_key,
+            &partition.all,
+            &partition.running,
+            &partition.leases,
+        ];
+        let reply = inner
             .scripts
             .begin
-            .run(&shared.redis, &keys, &&arguments[..])
-            .await?
-        {
+            .run(&inner.redis, &keys, &&arguments[..])
+            .await?;
+        match reply {
             Value::Int(begun @ 0..=1) => Ok(begun == 1),
-            _ => Err(shared.unexpected_reply("begin")),
+            _ => Err(inner.unexpected_reply("begin")),
         }
     }
 
     async fn append(&self, saga: &SagaId, append: Append<'_>) -> Result<bool> {
-        let shared = &*self.0;
-        shared.check("append")?;
-        let keys = shared.keys(saga);
-        let (head, records) = keys.of(saga);
+        let inner = &*self.0;
+        inner.check_open("append")?;
+        let partition = inner.keys(saga);
+        let (head_key, records_key) = partition.of_saga(saga);
         let [epoch, index, at] = [append.epoch, append.place, append.at].map(|number| number.to_string());
         // An empty string leaves the lease as it is.
         let until = append.until.map_or_else(String::new, |until| until.to_string());
         let phase = append.phase.number().to_string();
-        let words = [saga.as_str(), &epoch, &index, &phase, &until, &at].map(str::as_bytes);
-        let arguments: Vec<&[u8]> = words.into_iter().chain(append.record).collect();
+        let fixed_arguments = [saga.as_str(), &epoch, &index, &phase, &until, &at].map(str::as_bytes);
+        let arguments: Vec<&[u8]> = fixed_arguments.into_iter().chain(append.record).collect();
 
         let keys = [
-            &head,
-            &records,
-            &keys.running,
-            &keys.leases,
-            &keys.parked,
-            &keys.ended,
+            &head_key,
+            &records_key,
+            &partition.running,
+            &partition.leases,
+            &partition.parked,
+            &partition.ended,
         ];
 
-        match shared
-            .scripts
-            .append
-            .run(&shared.redis, &keys, &arguments)
-            .await?
-        {
+        let reply = inner.scripts.append.run(&inner.redis, &keys, &arguments).await?;
+        match reply {
             Value::Int(cancelled @ 0..=1) => Ok(cancelled == 1),
-            Value::Int(APPEND_REJECTED) => Err(taken(shared.backend(), saga)),
-            _ => Err(shared.unexpected_reply("append")),
+            Value::Int(APPEND_REJECTED) => Err(taken_over_error(inner.backend(), saga)),
+            _ => Err(inner.unexpected_reply("append")),
         }
     }
 
     async fn claim(&self, head: &Head, lease: &Lease) -> Result<Option<Stored>> {
-        let shared = &*self.0;
-        shared.check("claim")?;
-        let keys = shared.keys(&head.saga);
+        let inner = &*self.0;
+        inner.check_open("claim")?;
+        let partition = inner.keys(&head.saga);
         let [epoch, expected_until, until] =
             [head.epoch, head.lease.until, lease.until].map(|number| number.to_string());
         let arguments = [head.saga.as_str(), &epoch, &expected_until, &lease.owner, &until];
-        let (key, records) = keys.of(&head.saga);
-        let keys = [&key, &records, &keys.leases];
+        let (head_key, records_key) = partition.of_saga(&head.saga);
+        let keys = [&head_key, &records_key, &partition.leases];
 
-        let claimed = shared
+        let claimed = inner
             .scripts
             .claim
-            .run(&shared.redis, &keys, &&arguments[..])
+            .run(&inner.redis, &keys, &&arguments[..])
             .await?;
-        shared.stored("claim", &head.saga, claimed)
+        inner.parse_saga("claim", &head.saga, claimed)
     }
 
     async fn load(&self, saga: &SagaId) -> Result<Option<Stored>> {
-        let shared = &*self.0;
-        shared.check("load")?;
-        let (head, records) = shared.keys(saga).of(saga);
+        let inner = &*self.0;
+        inner.check_open("load")?;
+        let (head_key, records_key) = inner.keys(saga).of_saga(saga);
 
-        let loaded = shared
+        let loaded = inner
             .scripts
             .load
-            .run(&shared.redis, &[&head, &records], &NO_ARGUMENTS)
+            .run(&inner.redis, &[&head_key, &records_key], &NO_ARGUMENTS)
             .await;
-        shared.stored("load", saga, loaded.map_err(Error::mark_idempotent)?)
+        inner.parse_saga("load", saga, loaded.map_err(Error::mark_idempotent)?)
     }
 
     async fn list(&self, filter: ListFilter, after: Option<&SagaId>, limit: usize) -> Result<Vec<Head>> {
-        self.0.check("list")?;
+        self.0.check_open("list")?;
         pages::list(&self.0, filter, after, limit)
             .await
             .map_err(Error::mark_idempotent)
     }
 
     async fn cancel(&self, saga: &SagaId) -> Result<bool> {
-        let shared = &*self.0;
-        shared.check("cancel")?;
+        let inner = &*self.0;
+        inner.check_open("cancel")?;
 
-        let (head, _) = shared.keys(saga).of(saga);
-        match shared
+        let (head_key, _) = inner.keys(saga).of_saga(saga);
+        let reply = inner
             .scripts
             .cancel
-            .run(&shared.redis, &[&head], &NO_ARGUMENTS)
-            .await?
-        {
+            .run(&inner.redis, &[&head_key], &NO_ARGUMENTS)
+            .await?;
+        match reply {
             Value::Int(requested @ 0..=1) => Ok(requested == 1),
-            _ => Err(shared.unexpected_reply("cancel")),
+            _ => Err(inner.unexpected_reply("cancel")),
         }
     }
 
     async fn forget(&self, before: u64, limit: usize) -> Result<usize> {
-        self.0.check("forget")?;
+        self.0.check_open("forget")?;
         self.0
             .remove_sagas("forget", limit, &before.to_string(), |keys| {
                 vec![&keys.ended, &keys.all]
@@ -374,7 +382,7 @@ impl SagaLog for RedisLog {
     }
 
     async fn health(&self) -> Result<()> {
-        self.0.check("health")?;
+        self.0.check_open("health")?;
         self.0.redis.health().await
     }
 

@@ -23,12 +23,25 @@ pub(crate) struct Replay {
     /// Why the saga was turned back.
     pub(crate) cause: Option<Cause>,
     /// Steps that wait for an operator, with their errors.
-    pub(crate) stuck: Vec<(usize, String)>,
+    pub(crate) stuck: Vec<StuckStep>,
+}
+
+/// A step or compensation that has failed for good, and waits for an operator.
+#[derive(Clone, Debug)]
+pub(crate) struct StuckStep {
+    pub(crate) step: usize,
+    /// Its last error.
+    pub(crate) why: String,
 }
 
 impl Replay {
+    /// Applies the records of `stored` in order.
+    pub(crate) fn of(stored: &Stored, backend: &'static str) -> Result<Self> {
+        Self::with_visitor(stored, backend, |_, _, _| {})
+    }
+
     /// Applies the records of `stored` in order, and passes each to `visit`, with its time.
-    pub(crate) fn of(
+    pub(crate) fn with_visitor(
         stored: &Stored,
         backend: &'static str,
         mut visit: impl FnMut(u64, &Event<'_>, &Plan),
@@ -46,7 +59,7 @@ impl Replay {
         for (index, record) in stored.records.iter().enumerate().skip(1) {
             let (at, event) = Event::read(record).map_err(|why| error(index, why))?;
             replay
-                .add(&event)
+                .apply(&event)
                 .ok_or_else(|| error(index, Unreadable::Damaged))?;
             visit(at, &event, &replay.plan);
         }
@@ -78,8 +91,10 @@ impl Replay {
     }
 
     /// Returns `None` if the event contradicts the records before it.
-    fn add(&mut self, event: &Event<'_>) -> Option<()> {
-        self.state.apply(&self.plan, event.change()?).ok()?;
+    fn apply(&mut self, event: &Event<'_>) -> Option<()> {
+        let change = event.change()?;
+        self.state.apply(&self.plan, change).ok()?;
+
         if let Some(value) = event.value() {
             self.value.clear();
             self.value.extend_from_slice(value);
@@ -90,9 +105,12 @@ impl Replay {
         }
 
         match *event {
-            Event::Stuck { step, why } => self.stuck.push((step, why.to_owned())),
+            Event::Stuck { step, why } => self.stuck.push(StuckStep {
+                step,
+                why: why.to_owned(),
+            }),
             Event::Retried => self.stuck.clear(),
-            Event::Settled { step, .. } => self.stuck.retain(|(stuck, _)| *stuck != step),
+            Event::Settled { step, .. } => self.stuck.retain(|stuck| stuck.step != step),
             _ => {}
         }
 

@@ -6,14 +6,9 @@
 //! steps. A step is *stuck* if it has failed for good and cannot be given up; the saga is then *parked*
 //! for an operator.
 //!
-//! All sets of steps are bit masks ([`StepSet`]): `a & !b` is the steps of `a` that are not in `b`.
-//!
-//! `one(step)` is the set of a single step, and 0 is the empty set. The `Plan` has the order of the steps.
+//! A step is identified by its index in the `Plan`, which has the order of the steps.
 
-use crate::{
-    Phase,
-    plan::{Plan, StepSet, each, one},
-};
+use crate::{Phase, plan::Plan, step_set::StepSet};
 
 /// The progress of a saga.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -102,11 +97,11 @@ impl Kind {
     /// refusal promises only that the refused call had no effect. An earlier call without a response may have
     /// had one, which may even be the reason for the refusal.
     pub(crate) const fn refusal(self, is_repeated: bool) -> Refusal {
-        match (self, is_repeated) {
-            (Self::Step | Self::Pivot, false) => Refusal::Refused,
-            (Self::Step, true) => Refusal::Unknown,
-            // The pivot cannot be undone.
-            (Self::Pivot, true) | (Self::Forward | Self::Undo, _) => Refusal::Failure,
+        match self {
+            Self::Step | Self::Pivot if !is_repeated => Refusal::Refused,
+            Self::Step => Refusal::Unknown,
+            // These cannot be undone, so they are retried.
+            Self::Pivot | Self::Forward | Self::Undo => Refusal::Failure,
         }
     }
 }
@@ -119,7 +114,7 @@ impl State {
     /// The first record also starts the first steps.
     pub(crate) fn new(plan: &Plan) -> Self {
         Self {
-            started: plan.ready(0),
+            started: plan.ready(StepSet::EMPTY),
             ..Self::default()
         }
     }
@@ -134,11 +129,11 @@ impl State {
     }
 
     fn next_forward(&self, plan: &Plan, busy: StepSet) -> Next {
-        let todo = self.started & !self.done & !self.stuck & !busy;
+        let ready = self.started.without(self.done | self.stuck | busy);
 
-        if todo != 0 {
-            Next::Do(todo)
-        } else if busy != 0 {
+        if !ready.is_empty() {
+            Next::Do(ready)
+        } else if !busy.is_empty() {
             Next::Wait
         } else if self.done == plan.all() {
             Next::Completed
@@ -151,18 +146,19 @@ impl State {
         let left_to_undo = self.left_to_undo(plan);
 
         // Reverse order: a step is undone only after all its successors.
-        let mut todo = 0;
-        for step in each(left_to_undo & !busy & !self.stuck) {
-            if plan.successors(step) & (left_to_undo | busy) == 0 {
-                todo |= one(step);
+        let unfinished = left_to_undo | busy;
+        let mut ready = StepSet::EMPTY;
+        for step in left_to_undo.without(busy | self.stuck).iter() {
+            if !plan.successors(step).intersects(unfinished) {
+                ready.insert(step);
             }
         }
 
-        if todo != 0 {
-            Next::Undo(todo)
-        } else if busy != 0 {
+        if !ready.is_empty() {
+            Next::Undo(ready)
+        } else if !busy.is_empty() {
             Next::Wait
-        } else if left_to_undo == 0 {
+        } else if left_to_undo.is_empty() {
             Next::Undone
         } else {
             Next::Parked
@@ -171,19 +167,23 @@ impl State {
 
     /// Whether a cancel or the deadline can still turn the saga back, if only the steps in `called` were ever
     /// called.
-    pub(crate) const fn can_turn_back(&self, plan: &Plan, called: StepSet) -> bool {
-        // No forward step may have been called, or be done.
-        !self.is_undoing && (self.started & called | self.done) & plan.forward == 0
+    pub(crate) fn can_turn_back(&self, plan: &Plan, called: StepSet) -> bool {
+        !self.is_undoing && !self.called_or_done(called).intersects(plan.forward)
+    }
+
+    /// The steps that are done, or that are started and in `called`.
+    fn called_or_done(&self, called: StepSet) -> StepSet {
+        self.done | (self.started & called)
     }
 
     /// Steps that an earlier owner may have called without recording the response.
-    pub(crate) const fn in_doubt(&self) -> StepSet {
-        self.started & !(self.done | self.refused | self.undone)
+    pub(crate) fn in_doubt(&self) -> StepSet {
+        self.started.without(self.done | self.refused | self.undone)
     }
 
     /// Steps that may have had an effect that can be undone.
-    const fn left_to_undo(&self, plan: &Plan) -> StepSet {
-        self.started & plan.undoable & !self.refused & !self.undone
+    fn left_to_undo(&self, plan: &Plan) -> StepSet {
+        (self.started & plan.undoable).without(self.refused | self.undone)
     }
 
     /// Applies the change of the next record. Changes nothing if it is illegal.
@@ -193,26 +193,26 @@ impl State {
         }
 
         match change {
-            Change::Done(step) => self.finish(plan, step),
+            Change::Done(step) => self.mark_done(plan, step),
             Change::Refused(step) => {
-                self.refused |= one(step);
+                self.refused.insert(step);
                 self.is_undoing = true;
             }
             Change::Unknown(_) => self.is_undoing = true,
-            Change::Undone(step) => self.undone |= one(step),
+            Change::Undone(step) => self.undone.insert(step),
             Change::Turned(called) => {
                 // Steps that were never called need no compensation.
-                self.started = self.done | self.started & called;
+                self.started = self.called_or_done(called);
                 self.is_undoing = true;
             }
-            Change::Stuck(step) => self.stuck |= one(step),
-            Change::Retried => self.stuck = 0,
+            Change::Stuck(step) => self.stuck.insert(step),
+            Change::Retried => self.stuck = StepSet::EMPTY,
             Change::Settled(step) => {
-                self.stuck &= !one(step);
+                self.stuck.remove(step);
                 if self.is_undoing {
-                    self.undone |= one(step);
+                    self.undone.insert(step);
                 } else {
-                    self.finish(plan, step);
+                    self.mark_done(plan, step);
                 }
             }
         }
@@ -223,25 +223,34 @@ impl State {
     /// Whether `change` can follow the records so far.
     fn allows(&self, plan: &Plan, change: Change) -> bool {
         let running = self.in_doubt();
-        let after_pivot = plan.forward ^ plan.pivot();
 
         match change {
-            Change::Done(step) => running & one(step) != 0,
-            // A forward step cannot be given up. Of those, only the pivot can refuse.
-            Change::Refused(step) => running & one(step) & !after_pivot != 0,
-            Change::Unknown(step) => running & one(step) & !plan.forward != 0,
-            Change::Undone(step) => self.is_undoing && self.left_to_undo(plan) & one(step) != 0,
+            Change::Done(step) => running.contains(step),
+            Change::Refused(step) => {
+                let can_refuse = !plan.forward.contains(step) || plan.pivot() == Some(step);
+                running.contains(step) && can_refuse
+            }
+            // A forward step cannot be given up.
+            Change::Unknown(step) => running.contains(step) && !plan.forward.contains(step),
+            Change::Undone(step) => self.is_undoing && self.left_to_undo(plan).contains(step),
             Change::Turned(called) => self.can_turn_back(plan, called),
-            Change::Stuck(step) if self.is_undoing => self.left_to_undo(plan) & !self.stuck & one(step) != 0,
-            Change::Stuck(step) => running & plan.forward & !self.stuck & one(step) != 0,
-            Change::Retried => self.stuck != 0,
-            Change::Settled(step) => self.stuck & one(step) != 0,
+            Change::Stuck(step) => {
+                // Only compensations and forward steps cannot be given up.
+                let can_get_stuck = if self.is_undoing {
+                    self.left_to_undo(plan)
+                } else {
+                    running & plan.forward
+                };
+                can_get_stuck.contains(step) && !self.stuck.contains(step)
+            }
+            Change::Retried => !self.stuck.is_empty(),
+            Change::Settled(step) => self.stuck.contains(step),
         }
     }
 
     /// Marks a step as done, and starts the steps that waited for it.
-    fn finish(&mut self, plan: &Plan, step: usize) {
-        self.done |= one(step);
+    fn mark_done(&mut self, plan: &Plan, step: usize) {
+        self.done.insert(step);
         if !self.is_undoing {
             self.started |= plan.ready(self.done);
         }

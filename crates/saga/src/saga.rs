@@ -8,7 +8,7 @@ use backends::{Error, ErrorKind, Result};
 
 use crate::{
     Engine, Forward, Memory, SagaOutcome, Step, Value,
-    plan::{Plan, one},
+    plan::Plan,
     step::{StepDefinition, Steps},
 };
 
@@ -36,9 +36,9 @@ pub struct Saga<T, S = ()> {
 impl<T, S> Saga<T, S> {
     /// Runs the steps one after the other.
     pub fn new(steps: impl IntoIterator<Item = Step<T, S>>) -> Self {
-        let mut all = Steps::none();
+        let mut all = Steps::empty();
         for Step(step) in steps {
-            all.then(step);
+            all.add_in_sequence(step);
         }
 
         Self {
@@ -54,10 +54,7 @@ impl<T, S> Saga<T, S> {
     #[must_use]
     pub fn pivot(mut self, steps: impl IntoIterator<Item = Forward<T, S>>) -> Self {
         for Forward(step) in steps {
-            self.steps.then(Steps {
-                all: vec![step],
-                last: one(0),
-            });
+            self.steps.add_in_sequence(Steps::single(step));
         }
 
         self
@@ -71,8 +68,9 @@ impl<T, S> Saga<T, S> {
         self
     }
 
+    /// Validates the steps, and returns their names and order.
     pub(crate) fn plan(&self, backend: &'static str) -> Result<Plan> {
-        let steps = self.steps.all.iter().map(StepDefinition::planned).collect();
+        let steps = self.steps.all.iter().map(StepDefinition::to_planned).collect();
         Plan::new(steps).map_err(|why| Error::new(ErrorKind::Config, backend, "build", why))
     }
 
@@ -81,11 +79,12 @@ impl<T, S> Saga<T, S> {
         let count = self.steps.all.len();
         let mut pairs = Vec::new();
 
-        for a in 0..count {
-            for b in a + 1..count {
-                // A step only waits for lower indices, so the two are unordered unless `b` follows `a`.
-                if plan.successors(a) & one(b) == 0 {
-                    pairs.push((a, b));
+        for earlier in 0..count {
+            for later in earlier + 1..count {
+                // A step only waits for lower indices, so the two are unordered unless `later` follows
+                // `earlier`.
+                if !plan.successors(earlier).contains(later) {
+                    pairs.push((earlier, later));
                 }
             }
         }

@@ -55,7 +55,7 @@ use tokio::sync::{Mutex, OnceCell};
 
 use crate::{
     Append, Capability, Head, Lease, ListFilter, Phase, SagaId, SagaLog, Stored,
-    store::{closed, taken},
+    store::{closed_error, taken_over_error},
 };
 
 mod forget;
@@ -64,7 +64,7 @@ mod pages;
 mod rows;
 mod statements;
 
-use index::OpenPart;
+use index::ActiveParts;
 use statements::Statements;
 
 const BACKEND: &str = "scylla";
@@ -87,10 +87,10 @@ struct Inner {
     cql: Cql,
     name: Box<str>,
     statements: OnceCell<Statements>,
-    /// The part of the index to which this process adds entries.
-    open_part: Mutex<OpenPart>,
+    /// The parts of the index to which this process adds entries.
+    parts: Mutex<ActiveParts>,
     /// How often a new part could not be written.
-    failures: AtomicU64,
+    part_failures: AtomicU64,
     is_closed: AtomicBool,
 }
 
@@ -117,8 +117,8 @@ impl CqlLog {
             cql,
             name: name.into(),
             statements: OnceCell::new(),
-            open_part: Mutex::default(),
-            failures: AtomicU64::new(0),
+            parts: Mutex::default(),
+            part_failures: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
         })))
     }
@@ -148,7 +148,7 @@ impl Inner {
     /// Checks that the log is open, and prepares the statements at the first call.
     async fn context(&self, op: &'static str) -> Result<CallContext<'_>> {
         if self.is_closed.load(Ordering::Relaxed) {
-            return Err(closed(BACKEND, op));
+            return Err(closed_error(BACKEND, op));
         }
 
         let statements = self
@@ -163,20 +163,20 @@ impl Inner {
         })
     }
 
-    /// Tries a claim once. It succeeds only if the table still has `seen`. `claim` identifies this call.
+    /// Tries a claim once. It succeeds only if the table still has `seen`. `claim_id` identifies this call.
     async fn try_claim(
         &self,
         context: &CallContext<'_>,
         seen: &Head,
         lease: &Lease,
-        claim: i64,
+        claim_id: i64,
     ) -> Result<bool> {
         let values = (
             // The new values.
             (seen.epoch + 1).cast_signed(),
             &*lease.owner,
             lease.until.cast_signed(),
-            claim,
+            claim_id,
             // The key.
             &*self.name,
             seen.saga.as_str(),
@@ -204,14 +204,7 @@ impl Inner {
     ) -> Result<bool> {
         let log = &*self.name;
         let saga = saga.as_str();
-        // After a cancel request, a record cannot end the saga: its owner may have to undo it.
-        let is_end_deferred = is_cancelled && append.record.is_some() && append.phase == Phase::Ended;
-        let phase = if is_end_deferred {
-            Phase::Running
-        } else {
-            append.phase
-        };
-        let phase = phase.number().cast_signed();
+        let phase = append.resulting_phase(is_cancelled).number().cast_signed();
         let until = append
             .until
             .map_or(MaybeUnset::Unset, |until| MaybeUnset::Set(until.cast_signed()));
@@ -242,7 +235,7 @@ impl Inner {
             let values = (phase, at, until, log, saga, epoch, index, is_cancelled);
             context
                 .session
-                .execute_unpaged(&context.statements.change, values)
+                .execute_unpaged(&context.statements.update_head, values)
                 .await
         };
 
@@ -256,19 +249,28 @@ impl SagaLog for CqlLog {
     }
 
     async fn begin(&self, saga: &SagaId, lease: &Lease, record: &[u8], at: u64) -> Result<bool> {
-        let shared = &*self.0;
-        let context = shared.context("begin").await?;
+        let inner = &*self.0;
+        let context = inner.context("begin").await?;
 
         // The new entry keeps its part open until the result is known.
-        let new_entry = shared.add_entry(&context, saga, at).await?;
+        let new_entry = inner.add_entry(&context, saga, at).await?;
         let entry = &new_entry.entry;
         let [until, at] = [lease.until, at].map(u64::cast_signed);
 
         for _ in 0..MAX_ATTEMPTS {
-            let log = &*shared.name;
+            let log_name = &*inner.name;
             let saga_id = saga.as_str();
             let owner = &*lease.owner;
-            let values = (record, owner, until, at, &*entry.part, entry.number, log, saga_id);
+            let values = (
+                record,
+                owner,
+                until,
+                at,
+                &*entry.part,
+                entry.number,
+                log_name,
+                saga_id,
+            );
 
             let response = context
                 .session
@@ -280,98 +282,89 @@ impl SagaLog for CqlLog {
 
             // The id is taken. If the saga is no longer found, it was forgotten meanwhile, and the id is free
             // again.
-            let Some((first, existing_entry)) = shared.first(&context, saga).await? else {
+            let Some((first_record, existing_entry)) = inner.read_first_record(&context, saga).await? else {
                 continue;
             };
 
             if existing_entry != *entry {
                 // The saga belongs to another call, so the new entry is not needed. If this fails, a list
                 // removes the entry later.
-                let _ = shared.remove_entry(&context, saga.as_str(), entry).await;
+                let _ = inner.remove_entry(&context, saga.as_str(), entry).await;
             }
             // The same first record means that this call is a repetition.
-            return Ok(first == record);
+            return Ok(first_record == record);
         }
 
-        Err(contended(context.op))
+        Err(contention_error(context.op))
     }
 
     async fn append(&self, saga: &SagaId, append: Append<'_>) -> Result<bool> {
-        let shared = &*self.0;
-        let context = shared.context("append").await?;
+        let inner = &*self.0;
+        let context = inner.context("append").await?;
 
         // The transaction has to name the cancel flag. It assumes the usual value, and reads the head if
         // that fails.
         let mut is_cancelled = false;
         for _ in 0..MAX_ATTEMPTS {
-            if shared.try_append(&context, saga, &append, is_cancelled).await? {
-                if append.phase == Phase::Ended && !(is_cancelled && append.record.is_some()) {
-                    // The append has really ended the saga, so its entry in the index is marked.
-                    shared.mark_ended(&context, saga).await;
+            if inner.try_append(&context, saga, &append, is_cancelled).await? {
+                if append.resulting_phase(is_cancelled) == Phase::Ended {
+                    inner.mark_ended(&context, saga).await;
                 }
                 return Ok(is_cancelled);
             }
 
-            let found = shared
-                .find(&context, &context.statements.head_serial, saga)
+            let found = inner
+                .read_head(&context, &context.statements.head_serial, saga)
                 .await?;
-            let head = found
-                .map(|found| found.head)
-                .filter(|head| head.epoch == append.epoch);
-            let head = head.ok_or_else(|| taken(BACKEND, saga))?;
-            let is_ended = head.phase == Phase::Ended;
-            let is_end = append.phase == Phase::Ended;
-
-            // A repeated append, whose response was lost.
-            let is_repeated = match append.record {
-                Some(_) => head.length == append.place + 1,
-                None => head.length == append.place && is_ended && is_end,
+            let head = match found {
+                Some(found) if found.head.epoch == append.epoch => found.head,
+                _ => return Err(taken_over_error(BACKEND, saga)),
             };
 
-            if is_repeated {
+            let is_ended = head.phase == Phase::Ended;
+            if is_already_applied(&append, &head) {
                 if is_ended {
-                    shared.mark_ended(&context, saga).await;
+                    inner.mark_ended(&context, saga).await;
                 }
                 return Ok(head.is_cancelled);
             }
 
             if head.length != append.place || is_ended {
-                return Err(taken(BACKEND, saga));
+                return Err(taken_over_error(BACKEND, saga));
             }
             is_cancelled = head.is_cancelled;
         }
 
-        Err(contended(context.op))
+        Err(contention_error(context.op))
     }
 
     async fn claim(&self, head: &Head, lease: &Lease) -> Result<Option<Stored>> {
-        let shared = &*self.0;
-        let context = shared.context("claim").await?;
+        let inner = &*self.0;
+        let context = inner.context("claim").await?;
         let saga = &head.saga;
 
         // A random number: each `RandomState` has different keys.
-        let claim = RandomState::new().hash_one(head.epoch).cast_signed();
-        let is_unchanged = |current: &Head| {
-            (current.epoch, current.lease.until) == (head.epoch, head.lease.until)
-                && current.phase != Phase::Ended
-        };
+        let claim_id = RandomState::new().hash_one(head.epoch).cast_signed();
 
         let mut attempt = 0;
         loop {
             attempt += 1;
             // Reads before the transaction. If another claim has succeeded, this one ends here without a
             // transaction.
-            let stored = shared.read(&context, &context.statements.load, saga).await?;
-            let Some(mut stored) = stored.filter(|stored| is_unchanged(&stored.head)) else {
+            let stored = inner.read_saga(&context, &context.statements.load, saga).await?;
+            let Some(mut stored) = stored.filter(|stored| is_claimable(&stored.head, head)) else {
                 return Ok(None);
             };
 
-            let is_claimed = match shared.try_claim(&context, &stored.head, lease, claim).await {
+            let is_claimed = match inner.try_claim(&context, &stored.head, lease, claim_id).await {
                 // Concurrent transactions can end without a definite response. The random number shows
                 // whether this claim succeeded.
                 Err(error) if error.retry() == Retry::Ambiguous => {
-                    match shared.find(&context, &context.statements.head_serial, saga).await {
-                        Ok(Some(current)) if current.claim == Some(claim) => true,
+                    match inner
+                        .read_head(&context, &context.statements.head_serial, saga)
+                        .await
+                    {
+                        Ok(Some(current)) if current.claim == Some(claim_id) => true,
                         Ok(_) if attempt < MAX_ATTEMPTS => false,
                         _ => return Err(error),
                     }
@@ -386,14 +379,16 @@ impl SagaLog for CqlLog {
             }
 
             if attempt == MAX_ATTEMPTS {
-                return Err(contended(context.op));
+                return Err(contention_error(context.op));
             }
         }
     }
 
     async fn load(&self, saga: &SagaId) -> Result<Option<Stored>> {
         let context = self.0.context("load").await?;
-        self.0.read(&context, &context.statements.load_serial, saga).await
+        self.0
+            .read_saga(&context, &context.statements.load_serial, saga)
+            .await
     }
 
     async fn list(&self, filter: ListFilter, after: Option<&SagaId>, limit: usize) -> Result<Vec<Head>> {
@@ -426,15 +421,31 @@ impl SagaLog for CqlLog {
     /// The connection stays open for its other users.
     async fn close(&self) -> Result<()> {
         if !self.0.is_closed.swap(true, Ordering::Relaxed) {
-            self.0.finish_part().await;
+            self.0.finish_current_part().await;
         }
         Ok(())
     }
 }
 
+/// Whether `head` already shows the effect of `append`: then this is a repetition whose response was lost.
+fn is_already_applied(append: &Append<'_>, head: &Head) -> bool {
+    if append.record.is_some() {
+        return head.length == append.place + 1;
+    }
+
+    let repeats_end = append.phase == Phase::Ended && head.phase == Phase::Ended;
+    repeats_end && head.length == append.place
+}
+
+/// Whether the saga has not ended, and has the same epoch and end of the lease as in `seen`.
+fn is_claimable(current: &Head, seen: &Head) -> bool {
+    let has_same_lease = current.epoch == seen.epoch && current.lease.until == seen.lease.until;
+    has_same_lease && current.phase != Phase::Ended
+}
+
 /// The error after other changes came first each time.
 #[cold]
-fn contended(op: &'static str) -> Error {
+fn contention_error(op: &'static str) -> Error {
     let message = format!("{MAX_ATTEMPTS} other changes of the saga came first");
     Error::new(ErrorKind::Overloaded, BACKEND, op, message)
 }

@@ -1,8 +1,9 @@
 //! Defines steps, and combines them in sequence or in parallel.
 //!
-//! The order is a graph: each step has the set of steps that it waits for, as bits by their indices
-//! ([`StepSet`]). A *forward* step has no compensation, and is retried instead; the first one is the
-//! *pivot*.
+//! The order is a graph: each step has the set of its predecessors, which it waits for. A *forward* step has
+//! no compensation, and is retried instead; the first one is the *pivot*.
+//!
+//! `T` is the value that is passed from step to step, and `S` the services that the steps use.
 
 use std::{
     any::TypeId,
@@ -16,7 +17,8 @@ use crate::{
     Action, Backoff, Call, StepResult,
     action::{DynAction, Function},
     group::MergeChanges,
-    plan::{PlannedStep, StepSet, one, shift},
+    plan::PlannedStep,
+    step_set::StepSet,
 };
 
 /// One step of a [`Saga`](crate::Saga), or a group of steps. See [`step`], [`parallel`](crate::parallel),
@@ -26,7 +28,7 @@ pub struct Step<T, S = ()>(pub(crate) Steps<T, S>);
 /// The pivot of a saga, or a step behind it. See [`forward`].
 pub struct Forward<T, S = ()>(pub(crate) StepDefinition<T, S>);
 
-/// Steps and their order, in the form of [`PlannedStep`].
+/// Steps and their order. A [`StepSet`] in here has indices into `all`.
 pub(crate) struct Steps<T, S> {
     pub(crate) all: Vec<StepDefinition<T, S>>,
     /// The last steps: the next one waits for them.
@@ -37,14 +39,15 @@ pub(crate) struct Steps<T, S> {
 pub(crate) struct StepDefinition<T, S> {
     pub(crate) name: String,
     /// The steps that directly precede this one.
-    pub(crate) after: StepSet,
+    pub(crate) predecessors: StepSet,
     pub(crate) action: Arc<dyn DynAction<T, S>>,
     pub(crate) undo: Option<Arc<dyn DynAction<T, S>>>,
     pub(crate) is_forward: bool,
     pub(crate) timeout: Option<Duration>,
     pub(crate) backoff: Backoff,
     pub(crate) undo_backoff: Backoff,
-    /// The part of the value that the step may change; `None` for all of it.
+    /// For a step of a parallel branch: moves its part of the value back from the copy that it worked on.
+    /// `None` if the step may change the whole value.
     pub(crate) merger: Option<Arc<dyn MergeChanges<T>>>,
 }
 
@@ -75,12 +78,12 @@ where
 {
     // Each function has a type of its own, by which `no_undo` is recognised.
     let has_undo = type_of(&undo) != type_of(&no_undo::<T, S>);
-    let mut defined = StepDefinition::new(name, action);
-    defined.undo = has_undo.then(|| Arc::new(Function(undo)) as Arc<dyn DynAction<T, S>>);
-    Step(Steps {
-        all: vec![defined],
-        last: one(0),
-    })
+
+    let mut definition = StepDefinition::new(name, action);
+    if has_undo {
+        definition.undo = Some(Arc::new(Function(undo)));
+    }
+    Step(Steps::single(definition))
 }
 
 /// Stands in for a compensation if the step has no effect to undo.
@@ -122,13 +125,13 @@ impl<T, S> Step<T, S> {
     /// In a group, the limit applies to each step. It applies to compensations, too.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
-        self.each(|step| step.timeout = Some(timeout))
+        self.configure_each(|step| step.timeout = Some(timeout))
     }
 
     /// Retries the step after any error but a refusal. The default is [one attempt](Backoff::ONCE).
     #[must_use]
     pub fn retry(self, backoff: Backoff) -> Self {
-        self.each(|step| step.backoff = backoff)
+        self.configure_each(|step| step.backoff = backoff)
     }
 
     /// Sets how often the compensation is tried before the saga is parked. The default is
@@ -136,12 +139,12 @@ impl<T, S> Step<T, S> {
     /// undone, such as refunds.
     #[must_use]
     pub fn retry_undo(self, backoff: Backoff) -> Self {
-        self.each(|step| step.undo_backoff = backoff)
+        self.configure_each(|step| step.undo_backoff = backoff)
     }
 
-    fn each(mut self, mut set: impl FnMut(&mut StepDefinition<T, S>)) -> Self {
+    fn configure_each(mut self, mut configure: impl FnMut(&mut StepDefinition<T, S>)) -> Self {
         for step in &mut self.0.all {
-            set(step);
+            configure(step);
         }
         self
     }
@@ -168,7 +171,7 @@ impl<T: 'static, S: 'static> StepDefinition<T, S> {
     fn new(name: &str, action: impl for<'a> Action<'a, T, S>) -> Self {
         Self {
             name: name.to_owned(),
-            after: 0,
+            predecessors: StepSet::EMPTY,
             action: Arc::new(Function(action)),
             undo: None,
             is_forward: false,
@@ -181,10 +184,10 @@ impl<T: 'static, S: 'static> StepDefinition<T, S> {
 }
 
 impl<T, S> StepDefinition<T, S> {
-    pub(crate) fn planned(&self) -> PlannedStep {
+    pub(crate) fn to_planned(&self) -> PlannedStep {
         PlannedStep {
             name: self.name.as_str().into(),
-            after: self.after,
+            predecessors: self.predecessors,
             has_undo: self.undo.is_some(),
             is_forward: self.is_forward,
         }
@@ -192,41 +195,49 @@ impl<T, S> StepDefinition<T, S> {
 }
 
 impl<T, S> Steps<T, S> {
-    pub(crate) const fn none() -> Self {
+    pub(crate) const fn empty() -> Self {
         Self {
             all: Vec::new(),
-            last: 0,
+            last: StepSet::EMPTY,
+        }
+    }
+
+    pub(crate) fn single(step: StepDefinition<T, S>) -> Self {
+        Self {
+            all: vec![step],
+            last: StepSet::only(0),
         }
     }
 
     /// Adds `next` after all of these steps.
-    pub(crate) fn then(&mut self, next: Self) {
-        let last = self.last;
-        if !next.all.is_empty() {
-            self.last = 0;
-            self.add(next, last);
+    pub(crate) fn add_in_sequence(&mut self, next: Self) {
+        if next.all.is_empty() {
+            return;
         }
+
+        let predecessors = std::mem::take(&mut self.last);
+        self.add(next, predecessors);
     }
 
     /// Adds `next` in parallel to these steps.
-    pub(crate) fn beside(&mut self, next: Self) {
-        self.add(next, 0);
+    pub(crate) fn add_in_parallel(&mut self, next: Self) {
+        self.add(next, StepSet::EMPTY);
     }
 
-    /// Adds `next`; the steps in it that have no predecessors wait for `before`.
-    fn add(&mut self, next: Self, before: StepSet) {
-        // The steps of `next` get higher indices, so their sets are shifted by this many bits.
-        let by = self.all.len();
-        self.last |= shift(next.last, by);
+    /// Adds `next`. Its first steps, which have no predecessors so far, get `predecessors`.
+    fn add(&mut self, next: Self, predecessors: StepSet) {
+        // The steps of `next` go to the end of the list, so their indices grow by its length.
+        let offset = self.all.len();
+        self.last |= next.last.shifted_by(offset);
 
-        self.all.extend(next.all.into_iter().map(|step| {
-            let after = if step.after == 0 {
-                before
+        for mut step in next.all {
+            step.predecessors = if step.predecessors.is_empty() {
+                predecessors
             } else {
-                shift(step.after, by)
+                step.predecessors.shifted_by(offset)
             };
-            StepDefinition { after, ..step }
-        }));
+            self.all.push(step);
+        }
     }
 }
 

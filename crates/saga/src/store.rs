@@ -179,6 +179,20 @@ pub struct Append<'a> {
     pub at: u64,
 }
 
+impl Append<'_> {
+    /// The phase of the saga after this append. After a cancel request, a record cannot end the saga: its
+    /// owner may have to undo it.
+    #[inline]
+    pub(crate) fn resulting_phase(&self, is_cancelled: bool) -> Phase {
+        let ends_with_record = self.record.is_some() && self.phase == Phase::Ended;
+        if is_cancelled && ends_with_record {
+            Phase::Running
+        } else {
+            self.phase
+        }
+    }
+}
+
 /// The phase of a saga.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Phase {
@@ -229,6 +243,18 @@ pub enum ListFilter {
     All,
 }
 
+impl ListFilter {
+    /// Whether the saga of this head is listed.
+    #[inline]
+    pub(crate) fn matches(self, head: &Head) -> bool {
+        match self {
+            Self::Due(at) => head.phase == Phase::Running && head.lease.until <= at,
+            Self::Parked => head.phase == Phase::Parked,
+            Self::All => true,
+        }
+    }
+}
+
 backends::capability! {
     /// The differences between backends, as data.
     pub struct Capability {
@@ -269,21 +295,21 @@ impl Phase {
     }
 }
 
-/// A number for a table. All numbers are below 2^53.
+/// Converts a number for a signed SQL column. It fits: the numbers of a log are below 2^53.
 #[cfg(any(feature = "disk", feature = "postgres"))]
-pub(crate) fn int(number: u64) -> i64 {
+pub(crate) fn sql_int(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
 /// The error of all calls after [`close`](SagaLog::close).
 #[cold]
-pub(crate) fn closed(backend: &'static str, op: &'static str) -> Error {
+pub(crate) fn closed_error(backend: &'static str, op: &'static str) -> Error {
     Error::new(ErrorKind::Closed, backend, op, "the log was closed")
 }
 
 /// The error for an append by an engine that no longer owns the saga.
 #[cold]
-pub(crate) fn taken(backend: &'static str, saga: &SagaId) -> Error {
+pub(crate) fn taken_over_error(backend: &'static str, saga: &SagaId) -> Error {
     let message = format!("saga {saga} has been taken over by another owner, which finishes it");
     Error::new(ErrorKind::Conflict, backend, "append", message).with_retry(Retry::Never)
 }

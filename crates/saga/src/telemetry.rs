@@ -1,5 +1,5 @@
 //! Metrics and traces of an engine, behind the features `metrics` and `tracing`. Without them, this compiles
-//! to nothing.
+//! to nothing. The `let _ = ..` at the end of a function keeps its arguments used in that case.
 //!
 //! The counter `patterns.saga.ended` counts sagas by their outcome: `completed`, `undone`, `parked`, or the
 //! kind of the error that left them to recovery. The span `patterns.saga.execute` covers a call of that name.
@@ -13,11 +13,11 @@ use backends::{Error, ErrorKind, Result};
 use crate::{Call, SagaId, SagaOutcome};
 
 /// Makes the counters of an engine visible before the first saga ends.
-pub(crate) fn begin(backend: &'static str, name: &str) {
+pub(crate) fn register_counters(backend: &'static str, name: &str) {
     #[cfg(feature = "metrics")]
     for op in ["execute", "recover"] {
         for outcome in ["completed", "undone", "parked"] {
-            add(backend, name, op, outcome, 0);
+            add_to_counter(backend, name, op, outcome, 0);
         }
     }
 
@@ -36,19 +36,19 @@ pub(crate) async fn execute<T>(
         call.instrument(tracing::debug_span!("patterns.saga.execute", backend, name))
     };
 
-    let ended = call.await;
-    count(backend, name, "execute", ended.as_ref().map(Some));
-    ended
+    let result = call.await;
+    count_outcome(backend, name, "execute", result.as_ref().map(Some));
+    result
 }
 
 /// Counts a recovered saga. `Ok(None)` means that another engine had claimed it.
-pub(crate) fn recovered(backend: &'static str, name: &str, ended: &Result<Option<SagaOutcome<()>>>) {
-    count(backend, name, "recover", ended.as_ref().map(Option::as_ref));
+pub(crate) fn recovered(backend: &'static str, name: &str, result: &Result<Option<SagaOutcome<()>>>) {
+    count_outcome(backend, name, "recover", result.as_ref().map(Option::as_ref));
 }
 
 /// Reports a failed attempt at a step or compensation.
 #[cold]
-pub(crate) fn failed<S>(call: &Call<S>, why: &str) {
+pub(crate) fn attempt_failed<S>(call: &Call<S>, why: &str) {
     #[cfg(feature = "tracing")]
     {
         let saga = call.saga();
@@ -63,20 +63,20 @@ pub(crate) fn failed<S>(call: &Call<S>, why: &str) {
 
 /// Reports a step or compensation that is given up. Then either the step is undone, or the saga is parked.
 #[cold]
-pub(crate) fn given_up(saga: &SagaId, step: &str, undo: bool, attempt: u32, parks: bool, why: &str) {
+pub(crate) fn given_up(saga: &SagaId, step: &str, undo: bool, attempt: u32, is_parked: bool, why: &str) {
     #[cfg(feature = "tracing")]
-    if parks {
+    if is_parked {
         tracing::error!(%saga, step, undo, attempt, why, "a saga was parked, and waits for an operator");
     } else {
         tracing::error!(%saga, step, undo, attempt, why, "a step was given up, and is undone");
     }
 
-    let _ = (saga, step, undo, attempt, parks, why);
+    let _ = (saga, step, undo, attempt, is_parked, why);
 }
 
 /// Reports a saga that this process cannot continue.
 #[cold]
-pub(crate) fn left(saga: &SagaId, error: &Error) {
+pub(crate) fn left_to_recovery(saga: &SagaId, error: &Error) {
     #[cfg(feature = "tracing")]
     if error.kind() == ErrorKind::Conflict {
         tracing::warn!(%saga, %error, "a saga was taken over by another process");
@@ -87,9 +87,9 @@ pub(crate) fn left(saga: &SagaId, error: &Error) {
     let _ = (saga, error, ErrorKind::Conflict);
 }
 
-/// Reports a saga that is due, and that this process cannot take over.
+/// Reports a saga whose lease has ended, and that this process cannot take over.
 #[cold]
-pub(crate) fn not_recovered(saga: &SagaId, error: &Error) {
+pub(crate) fn recovery_failed(saga: &SagaId, error: &Error) {
     #[cfg(feature = "tracing")]
     if error.kind() != ErrorKind::Conflict {
         tracing::warn!(%saga, %error, "a saga cannot be recovered here, and stays due");
@@ -99,7 +99,7 @@ pub(crate) fn not_recovered(saga: &SagaId, error: &Error) {
 
 /// Reports that the log cannot be searched for sagas that are due.
 #[cold]
-pub(crate) fn not_searched(name: &str, error: &Error) {
+pub(crate) fn listing_failed(name: &str, error: &Error) {
     #[cfg(feature = "tracing")]
     tracing::warn!(name, %error, "the log of sagas cannot be searched: none are recovered until the next interval");
     let _ = (name, error);
@@ -107,21 +107,21 @@ pub(crate) fn not_searched(name: &str, error: &Error) {
 
 /// Reports that a record cannot be stored, and is tried again.
 #[cold]
-pub(crate) fn not_stored(saga: &SagaId, error: &Error) {
+pub(crate) fn append_failed(saga: &SagaId, error: &Error) {
     #[cfg(feature = "tracing")]
     tracing::warn!(%saga, %error, "the log of sagas does not answer: the saga waits for it");
     let _ = (saga, error);
 }
 
-fn count<T>(
+fn count_outcome<T>(
     backend: &'static str,
     name: &str,
     op: &'static str,
-    ended: Result<Option<&SagaOutcome<T>>, &Error>,
+    result: Result<Option<&SagaOutcome<T>>, &Error>,
 ) {
     #[cfg(feature = "metrics")]
     {
-        let outcome = match ended {
+        let outcome = match result {
             Ok(Some(SagaOutcome::Completed(_))) => "completed",
             Ok(Some(SagaOutcome::Undone { .. })) => "undone",
             Ok(Some(SagaOutcome::Parked { .. })) => "parked",
@@ -129,14 +129,14 @@ fn count<T>(
             Err(error) => error.kind().as_str(),
         };
 
-        add(backend, name, op, outcome, 1);
+        add_to_counter(backend, name, op, outcome, 1);
     }
 
-    let _ = (backend, name, op, ended);
+    let _ = (backend, name, op, result);
 }
 
 #[cfg(feature = "metrics")]
-fn add(backend: &str, name: &str, op: &str, outcome: &str, sagas: u64) {
+fn add_to_counter(backend: &str, name: &str, op: &str, outcome: &str, sagas: u64) {
     use backends::telemetry::{BACKEND, NAME, OP, OUTCOME, kit::count};
     let labels = [(BACKEND, backend), (OP, op), (OUTCOME, outcome), (NAME, name)];
     count("patterns.saga.ended", &labels, sagas);

@@ -1,13 +1,16 @@
 //! Lists contain exactly the sagas that they should, and old sagas can be forgotten.
 //!
-//! These are conformance cases. `f.log` and `f.other` are two handles on one log, and `f.apart` is
-//! another log. `f.begin` starts a saga whose lease ends at the time 100.
+//! These are conformance cases. `fixture.log` and `fixture.second_handle` are two handles on one log, and
+//! `fixture.separate_log` is another log. `fixture.begin` starts a saga whose lease ends at the time 100.
 //!
-//! A running saga is *due* once its lease has ended. `record(n, ..)` is an append of the record `n`, counted
-//! from 0. `forget(before, limit)` deletes sagas that ended before a time, and returns their number.
+//! A running saga is *due* once its lease has ended. `append_at(n, ..)` is an append of the record `n`,
+//! counted from 0. `forget(before, limit)` deletes sagas that ended before a time, and returns their number.
 
-use super::{Case, Fixture, ids, lease, record};
+use super::{Case, Fixture, append_at, lease, list_ids};
 use crate::{Append, ListFilter, Phase};
+
+/// Later than any lease ends.
+const FAR_FUTURE: u64 = 1 << 53;
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![
@@ -18,10 +21,11 @@ pub(super) fn cases() -> Vec<Case> {
     ]
 }
 
-async fn what_is_due_is_listed(f: Fixture) {
+async fn what_is_due_is_listed(fixture: Fixture) {
     for (id, until) in [("late", 99), ("now", 100), ("later", 101)] {
         assert!(
-            f.log
+            fixture
+                .log
                 .begin(&id.into(), &lease("one", until), b"first", 1)
                 .await
                 .unwrap()
@@ -29,69 +33,108 @@ async fn what_is_due_is_listed(f: Fixture) {
     }
 
     for (id, phase) in [("ended", Phase::Ended), ("parked", Phase::Parked)] {
-        let saga = f.begin(id).await;
+        let saga = fixture.begin(id).await;
         let append = Append {
             phase,
-            ..record(1, b"second")
+            ..append_at(1, b"second")
         };
-        f.log.append(&saga, append).await.unwrap();
+        fixture.log.append(&saga, append).await.unwrap();
     }
 
-    assert_eq!(ids(&f.other, ListFilter::Due(100), 10).await, ["late", "now"]);
     assert_eq!(
-        ids(&f.other, ListFilter::Due(1 << 53), 10).await,
+        list_ids(&fixture.second_handle, ListFilter::Due(100), 10).await,
+        ["late", "now"]
+    );
+    assert_eq!(
+        list_ids(&fixture.second_handle, ListFilter::Due(FAR_FUTURE), 10).await,
         ["late", "later", "now"]
     );
 
     let renewal = Append {
         record: None,
         until: Some(500),
-        ..record(1, b"")
+        ..append_at(1, b"")
     };
 
-    f.log.append(&"late".into(), renewal).await.unwrap();
-    assert_eq!(ids(&f.other, ListFilter::Due(100), 10).await, ["now"]);
-    assert_eq!(ids(&f.apart, ListFilter::All, 10).await, [""; 0]);
+    fixture.log.append(&"late".into(), renewal).await.unwrap();
+    assert_eq!(
+        list_ids(&fixture.second_handle, ListFilter::Due(100), 10).await,
+        ["now"]
+    );
+    assert!(
+        list_ids(&fixture.separate_log, ListFilter::All, 10)
+            .await
+            .is_empty()
+    );
 }
 
-async fn parked_sagas_are_listed_apart(f: Fixture) {
+async fn parked_sagas_are_listed_apart(fixture: Fixture) {
     for id in ["a", "b", "c"] {
-        f.begin(id).await;
+        fixture.begin(id).await;
     }
 
     let append = Append {
         phase: Phase::Parked,
-        ..record(1, b"parked")
+        ..append_at(1, b"parked")
     };
-    f.log.append(&"b".into(), append).await.unwrap();
+    fixture.log.append(&"b".into(), append).await.unwrap();
 
-    assert_eq!(ids(&f.other, ListFilter::Parked, 10).await, ["b"]);
-    f.log.append(&"b".into(), record(2, b"retried")).await.unwrap();
-    assert_eq!(ids(&f.other, ListFilter::Parked, 10).await, [""; 0]);
-    assert_eq!(ids(&f.other, ListFilter::All, 10).await, ["a", "b", "c"]);
+    assert_eq!(
+        list_ids(&fixture.second_handle, ListFilter::Parked, 10).await,
+        ["b"]
+    );
+    fixture
+        .log
+        .append(&"b".into(), append_at(2, b"retried"))
+        .await
+        .unwrap();
+    assert!(
+        list_ids(&fixture.second_handle, ListFilter::Parked, 10)
+            .await
+            .is_empty()
+    );
+    assert_eq!(
+        list_ids(&fixture.second_handle, ListFilter::All, 10).await,
+        ["a", "b", "c"]
+    );
 }
 
-async fn pages_have_each_saga_once(f: Fixture) {
+async fn pages_have_each_saga_once(fixture: Fixture) {
     let name = |n: u32| format!("saga-{n:03}");
     for n in (0..150).rev() {
-        f.begin(&name(n)).await;
+        fixture.begin(&name(n)).await;
     }
 
     let all: Vec<String> = (0..150).map(name).collect();
     for page in [1, 7, 50, 150, 1_000] {
-        assert_eq!(ids(&f.other, ListFilter::All, page).await, all, "pages of {page}");
+        assert_eq!(
+            list_ids(&fixture.second_handle, ListFilter::All, page).await,
+            all,
+            "pages of {page}"
+        );
     }
 
     // Recovery claims the sagas of a page before it requests the next one.
     let mut claimed = Vec::new();
     let mut after = None;
     loop {
-        let heads = f.log.list(ListFilter::Due(100), after.as_ref(), 7).await.unwrap();
+        let heads = fixture
+            .log
+            .list(ListFilter::Due(100), after.as_ref(), 7)
+            .await
+            .unwrap();
         let Some(last) = heads.last() else { break };
         after = Some(last.saga.clone());
 
         for head in heads {
-            assert!(f.log.claim(&head, &lease("two", 900)).await.unwrap().is_some());
+            assert!(
+                fixture
+                    .log
+                    .claim(&head, &lease("two", 900))
+                    .await
+                    .unwrap()
+                    .is_some()
+            );
             claimed.push(head.saga.to_string());
         }
     }
@@ -99,7 +142,7 @@ async fn pages_have_each_saga_once(f: Fixture) {
     assert_eq!(claimed, all);
 }
 
-async fn old_sagas_are_forgotten_once_they_ended(f: Fixture) {
+async fn old_sagas_are_forgotten_once_they_ended(fixture: Fixture) {
     for (id, at, phase) in [
         ("old", 10, Phase::Ended),
         ("older", 9, Phase::Ended),
@@ -107,24 +150,24 @@ async fn old_sagas_are_forgotten_once_they_ended(f: Fixture) {
         ("parked", 5, Phase::Parked),
         ("running", 5, Phase::Running),
     ] {
-        let saga = f.begin(id).await;
+        let saga = fixture.begin(id).await;
         let append = Append {
             phase,
             at,
-            ..record(1, b"second")
+            ..append_at(1, b"second")
         };
-        f.log.append(&saga, append).await.unwrap();
+        fixture.log.append(&saga, append).await.unwrap();
     }
 
-    assert_eq!(f.other.forget(20, 1).await.unwrap(), 1);
-    assert_eq!(f.other.forget(20, 10).await.unwrap(), 1);
-    assert_eq!(f.other.forget(20, 10).await.unwrap(), 0);
+    assert_eq!(fixture.second_handle.forget(20, 1).await.unwrap(), 1);
+    assert_eq!(fixture.second_handle.forget(20, 10).await.unwrap(), 1);
+    assert_eq!(fixture.second_handle.forget(20, 10).await.unwrap(), 0);
     assert_eq!(
-        ids(&f.log, ListFilter::All, 10).await,
+        list_ids(&fixture.log, ListFilter::All, 10).await,
         ["new", "parked", "running"]
     );
 
     // The id is free again, and the new saga has none of the old records.
-    let saga = f.begin("old").await;
-    assert_eq!(f.records(&saga).await, [b"first"]);
+    let saga = fixture.begin("old").await;
+    assert_eq!(fixture.records(&saga).await, [b"first"]);
 }

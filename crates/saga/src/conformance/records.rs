@@ -1,13 +1,13 @@
 //! A log returns the appended records once, and in order.
 //!
-//! These are conformance cases. `f.log` and `f.other` are two handles on one log, and `f.apart` is
-//! another log. `f.begin` starts a saga with the record `first`, and `record(n, ..)` is an append of the
-//! record `n`.
+//! These are conformance cases. `fixture.log` and `fixture.second_handle` are two handles on one log, and
+//! `fixture.separate_log` is another log. `fixture.begin` starts a saga with the record `first`, and
+//! `append_at(n, ..)` is an append of the record `n`.
 //!
 //! `begin` takes the id, the lease, the first record and the time. It returns `false` if the id belongs to a
 //! saga with another first record. `append` returns whether a cancel was requested.
 
-use super::{Case, Fixture, lease, record};
+use super::{Case, Fixture, append_at, lease};
 use crate::{Append, ErrorKind, Phase, Retry, SagaId};
 
 pub(super) fn cases() -> Vec<Case> {
@@ -25,24 +25,26 @@ pub(super) fn cases() -> Vec<Case> {
     ]
 }
 
-async fn a_saga_begins_once(f: Fixture) {
-    let saga = f.begin("a").await;
+async fn a_saga_begins_once(fixture: Fixture) {
+    let saga = fixture.begin("a").await;
     // A repeated call, whose response was lost.
     assert!(
-        f.other
+        fixture
+            .second_handle
             .begin(&saga, &lease("one", 100), b"first", 1)
             .await
             .unwrap()
     );
 
     assert!(
-        !f.other
+        !fixture
+            .second_handle
             .begin(&saga, &lease("two", 100), b"another", 1)
             .await
             .unwrap()
     );
 
-    let stored = f.log.load(&saga).await.unwrap().unwrap();
+    let stored = fixture.log.load(&saga).await.unwrap().unwrap();
     assert_eq!(stored.records, [b"first"]);
     assert_eq!(
         (stored.head.epoch, stored.head.length, &*stored.head.lease.owner),
@@ -50,42 +52,46 @@ async fn a_saga_begins_once(f: Fixture) {
     );
 }
 
-async fn records_keep_their_order_and_their_bytes(f: Fixture) {
-    let saga = f.begin("a").await;
+async fn records_keep_their_order_and_their_bytes(fixture: Fixture) {
+    let saga = fixture.begin("a").await;
     let long = vec![0xff; 300_000];
 
     let records: [&[u8]; 5] = [b"\0", b"{\"a\": 'b'}", &long, b"", b"last"];
     for (index, bytes) in (1..).zip(records) {
-        assert!(!f.log.append(&saga, record(index, bytes)).await.unwrap());
+        assert!(!fixture.log.append(&saga, append_at(index, bytes)).await.unwrap());
     }
 
-    let stored = f.other.load(&saga).await.unwrap().unwrap();
+    let stored = fixture.second_handle.load(&saga).await.unwrap().unwrap();
     assert_eq!(stored.records[0], b"first");
     assert!(stored.records[1..].iter().eq(records));
     assert_eq!((stored.head.length, stored.head.changed), (6, 2));
 }
 
-async fn a_repeated_record_is_kept_once(f: Fixture) {
-    let saga = f.begin("a").await;
+async fn a_repeated_record_is_kept_once(fixture: Fixture) {
+    let saga = fixture.begin("a").await;
     for _ in 0..3 {
-        f.log.append(&saga, record(1, b"second")).await.unwrap();
+        fixture.log.append(&saga, append_at(1, b"second")).await.unwrap();
     }
 
     let end = Append {
         phase: Phase::Ended,
-        ..record(2, b"third")
+        ..append_at(2, b"third")
     };
 
     for _ in 0..3 {
-        f.log.append(&saga, end).await.unwrap();
+        fixture.log.append(&saga, end).await.unwrap();
     }
-    assert_eq!(f.records(&saga).await, [&b"first"[..], b"second", b"third"]);
+    assert_eq!(fixture.records(&saga).await, [&b"first"[..], b"second", b"third"]);
 }
 
-async fn a_record_that_leaves_a_gap_is_refused(f: Fixture) {
-    let saga = f.begin("a").await;
+async fn a_record_that_leaves_a_gap_is_refused(fixture: Fixture) {
+    let saga = fixture.begin("a").await;
     for index in [2, 3, 100] {
-        let error = f.log.append(&saga, record(index, b"late")).await.unwrap_err();
+        let error = fixture
+            .log
+            .append(&saga, append_at(index, b"late"))
+            .await
+            .unwrap_err();
         assert_eq!(
             (error.kind(), error.retry()),
             (ErrorKind::Conflict, Retry::Never),
@@ -93,52 +99,68 @@ async fn a_record_that_leaves_a_gap_is_refused(f: Fixture) {
         );
     }
 
-    assert_eq!(f.records(&saga).await, [b"first"]);
+    assert_eq!(fixture.records(&saga).await, [b"first"]);
 }
 
-async fn nothing_follows_the_end(f: Fixture) {
-    let saga = f.begin("a").await;
+async fn nothing_follows_the_end(fixture: Fixture) {
+    let saga = fixture.begin("a").await;
     let append = Append {
         phase: Phase::Ended,
-        ..record(1, b"end")
+        ..append_at(1, b"end")
     };
-    f.log.append(&saga, append).await.unwrap();
+    fixture.log.append(&saga, append).await.unwrap();
 
-    let error = f.log.append(&saga, record(2, b"more")).await.unwrap_err();
+    let error = fixture
+        .log
+        .append(&saga, append_at(2, b"more"))
+        .await
+        .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Conflict);
 
     let renewal = Append {
         record: None,
         until: Some(500),
-        ..record(2, b"")
+        ..append_at(2, b"")
     };
 
     assert_eq!(
-        f.log.append(&saga, renewal).await.unwrap_err().kind(),
+        fixture.log.append(&saga, renewal).await.unwrap_err().kind(),
         ErrorKind::Conflict
     );
 
-    let head = f.head(&saga).await;
+    let head = fixture.head(&saga).await;
     assert_eq!((head.phase, head.length), (Phase::Ended, 2));
-    assert_eq!(f.other.claim(&head, &lease("two", 200)).await.unwrap(), None);
+    assert_eq!(
+        fixture
+            .second_handle
+            .claim(&head, &lease("two", 200))
+            .await
+            .unwrap(),
+        None
+    );
 }
 
-async fn a_log_of_another_name_has_sagas_of_its_own(f: Fixture) {
-    let saga = f.begin("a").await;
-    assert_eq!(f.apart.load(&saga).await.unwrap(), None);
+async fn a_log_of_another_name_has_sagas_of_its_own(fixture: Fixture) {
+    let saga = fixture.begin("a").await;
+    assert_eq!(fixture.separate_log.load(&saga).await.unwrap(), None);
 
     assert!(
-        f.apart
+        fixture
+            .separate_log
             .begin(&saga, &lease("two", 5), b"another", 1)
             .await
             .unwrap()
     );
 
-    f.apart.append(&saga, record(1, b"second")).await.unwrap();
-    assert_eq!(f.records(&saga).await, [b"first"]);
+    fixture
+        .separate_log
+        .append(&saga, append_at(1, b"second"))
+        .await
+        .unwrap();
+    assert_eq!(fixture.records(&saga).await, [b"first"]);
 }
 
-async fn ids_are_any_text(f: Fixture) {
+async fn ids_are_any_text(fixture: Fixture) {
     let long = "x".repeat(200);
     for id in [
         "1",
@@ -151,23 +173,28 @@ async fn ids_are_any_text(f: Fixture) {
         "*",
         &long,
     ] {
-        let saga = f.begin(id).await;
-        f.log.append(&saga, record(1, id.as_bytes())).await.unwrap();
+        let saga = fixture.begin(id).await;
+        fixture
+            .log
+            .append(&saga, append_at(1, id.as_bytes()))
+            .await
+            .unwrap();
     }
 
-    assert_eq!(f.records(&"01".into()).await[1], b"01");
-    assert_eq!(f.records(&"1".into()).await[1], b"1");
-    assert_eq!(f.records(&long.as_str().into()).await[1], long.as_bytes());
+    assert_eq!(fixture.records(&"01".into()).await[1], b"01");
+    assert_eq!(fixture.records(&"1".into()).await[1], b"1");
+    assert_eq!(fixture.records(&long.as_str().into()).await[1], long.as_bytes());
 }
 
-async fn many_sagas_grow_at_once(f: Fixture) {
+async fn many_sagas_grow_at_once(fixture: Fixture) {
     let grow = |n: u64| {
-        let f = f.clone();
+        let fixture = fixture.clone();
         tokio::spawn(async move {
-            let saga = f.begin(&n.to_string()).await;
+            let saga = fixture.begin(&n.to_string()).await;
             for index in 1..6 {
-                f.log
-                    .append(&saga, record(index, &(n * index).to_le_bytes()))
+                fixture
+                    .log
+                    .append(&saga, append_at(index, &(n * index).to_le_bytes()))
                     .await
                     .unwrap();
             }
@@ -180,7 +207,7 @@ async fn many_sagas_grow_at_once(f: Fixture) {
     }
 
     for n in 0..64_u64 {
-        let records = f.records(&SagaId::from(n)).await;
+        let records = fixture.records(&SagaId::from(n)).await;
         assert!(
             records[1..]
                 .iter()
@@ -192,29 +219,38 @@ async fn many_sagas_grow_at_once(f: Fixture) {
     }
 }
 
-async fn what_is_not_there_is_not_made_up(f: Fixture) {
+async fn what_is_not_there_is_not_made_up(fixture: Fixture) {
     let saga = SagaId::from("a");
-    assert_eq!(f.log.load(&saga).await.unwrap(), None);
-    assert!(!f.log.cancel(&saga).await.unwrap());
+    assert_eq!(fixture.log.load(&saga).await.unwrap(), None);
+    assert!(!fixture.log.cancel(&saga).await.unwrap());
     assert_eq!(
-        f.log.append(&saga, record(0, b"x")).await.unwrap_err().kind(),
+        fixture
+            .log
+            .append(&saga, append_at(0, b"x"))
+            .await
+            .unwrap_err()
+            .kind(),
         ErrorKind::Conflict
     );
-    assert_eq!(f.log.load(&saga).await.unwrap(), None);
+    assert_eq!(fixture.log.load(&saga).await.unwrap(), None);
 }
 
-async fn a_closed_log_says_so(f: Fixture) {
-    let saga = f.begin("a").await;
-    f.log.health().await.unwrap();
-    f.log.close().await.unwrap();
-    f.log.close().await.unwrap();
+async fn a_closed_log_says_so(fixture: Fixture) {
+    let saga = fixture.begin("a").await;
+    fixture.log.health().await.unwrap();
+    fixture.log.close().await.unwrap();
+    fixture.log.close().await.unwrap();
 
     let errors = [
-        f.log.health().await.unwrap_err(),
-        f.log.load(&saga).await.unwrap_err(),
-        f.log.append(&saga, record(1, b"x")).await.unwrap_err(),
-        f.log.begin(&saga, &lease("one", 1), b"x", 1).await.unwrap_err(),
-        f.log.cancel(&saga).await.unwrap_err(),
+        fixture.log.health().await.unwrap_err(),
+        fixture.log.load(&saga).await.unwrap_err(),
+        fixture.log.append(&saga, append_at(1, b"x")).await.unwrap_err(),
+        fixture
+            .log
+            .begin(&saga, &lease("one", 1), b"x", 1)
+            .await
+            .unwrap_err(),
+        fixture.log.cancel(&saga).await.unwrap_err(),
     ];
 
     assert!(

@@ -2,6 +2,8 @@
 //!
 //! The table has a row for each step that has arrived: its response, or null once it is undone. The row
 //! is written in the transaction of the effect, and [`admit`] decides by it what to do with a call.
+//!
+//! Results in a transaction are nested: the outer one is that of SQLite, and the inner one that of the step.
 
 use std::sync::Arc;
 
@@ -65,26 +67,33 @@ impl DiskBarrier {
         key: Key<'_>,
         effect: impl FnOnce(&Connection) -> rusqlite::Result<Result<R, StepError>> + Send + 'static,
     ) -> Result<R, StepError> {
-        let name = StepKey::new(&self.name, key);
-        let acted = self.disk.write("act", move |connection| {
-            let stored = name.read(connection)?;
-            // `false`: the call is the step, not its compensation.
-            match (admit(stored.as_ref().map(StepState::mark), false), stored) {
+        let step = StepKey::new(&self.name, key);
+        let written = self.disk.write("act", move |connection| {
+            let stored = step.read(connection)?;
+            let is_undo = false;
+            let admission = admit(stored.as_ref().map(StepState::mark), is_undo);
+
+            match (admission, stored) {
                 (Admission::Repeat, Some(StepState::Acted(response))) => return Ok(Ok(response)),
                 (Admission::Late, _) => return Ok(Err(StepError::refused(LATE_STEP))),
                 _ => {}
             }
 
             in_savepoint(connection, |connection| {
-                let response = effect(connection)?.and_then(|response| Ok(serde_json::to_string(&response)?));
-                if let Ok(response) = &response {
-                    name.write(connection, Some(response))?;
+                let json = match effect(connection)? {
+                    Ok(response) => serde_json::to_string(&response).map_err(StepError::from),
+                    Err(error) => Err(error),
+                };
+
+                if let Ok(json) = &json {
+                    step.mark_acted(connection, json)?;
                 }
-                Ok(response)
+                Ok(json)
             })
         });
 
-        Ok(serde_json::from_str(&acted.await??)?)
+        let step_result = written.await?;
+        Ok(serde_json::from_str(&step_result?)?)
     }
 
     /// Undoes the effect of a step if it was applied and has not been undone. `effect` gets the response of
@@ -100,10 +109,13 @@ impl DiskBarrier {
         key: Key<'_>,
         effect: impl FnOnce(&Connection, R) -> rusqlite::Result<StepResult> + Send + 'static,
     ) -> StepResult {
-        let name = StepKey::new(&self.name, key);
+        let step = StepKey::new(&self.name, key);
         let undone = self.disk.write("undo", move |connection| {
-            let stored = name.read(connection)?;
-            match (admit(stored.as_ref().map(StepState::mark), true), stored) {
+            let stored = step.read(connection)?;
+            let is_undo = true;
+            let admission = admit(stored.as_ref().map(StepState::mark), is_undo);
+
+            match (admission, stored) {
                 (Admission::Repeat, _) => Ok(Ok(())),
                 (Admission::Run, Some(StepState::Acted(response))) => {
                     in_savepoint(connection, |connection| {
@@ -113,13 +125,13 @@ impl DiskBarrier {
                         };
 
                         if undone.is_ok() {
-                            name.write(connection, None)?;
+                            step.mark_undone(connection)?;
                         }
                         Ok(undone)
                     })
                 }
                 // The step has not arrived. It is marked as undone, so that it is refused if it comes later.
-                _ => name.write(connection, None).map(Ok),
+                _ => step.mark_undone(connection).map(Ok),
             }
         });
 
@@ -171,6 +183,14 @@ impl StepKey {
             .prepare_cached(sql)?
             .query_row(values, |row| row.get(0).map(stored))
             .optional()
+    }
+
+    fn mark_acted(&self, connection: &Connection, response: &str) -> rusqlite::Result<()> {
+        self.write(connection, Some(response))
+    }
+
+    fn mark_undone(&self, connection: &Connection) -> rusqlite::Result<()> {
+        self.write(connection, None)
     }
 
     fn write(&self, connection: &Connection, response: Option<&str>) -> rusqlite::Result<()> {

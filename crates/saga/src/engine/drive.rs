@@ -5,15 +5,10 @@
 //! merged when they are done. The value is also kept as JSON, as the log has it: a record contains the
 //! value only if that has changed, and a failed attempt is rolled back from it.
 //!
-//! Terms:
-//!
-//! - The *value* is the user's data that is passed from step to step.
-//! - The *plan* is the names and the order of the steps, as stored in the first record. A step is its index
-//!   in the plan, and a `StepSet` has one bit for each: `one(step)` is that bit, and 0 the empty set.
-//! - The *pivot* is the first step that cannot be undone. It and the later steps are *forward* steps.
-//! - A saga *turns back* when it begins to undo its steps. It is *parked* when a step is *stuck*: that step
-//!   has failed for good, and an operator has to decide.
-//! - The *owner* is the engine that holds the lease of the saga. `busy` is the steps in progress.
+//! The *value* is the user's data, of type `T`; `S` is the services of the steps, and `L` the log. A step is
+//! identified by its index in the *plan*, the order of the steps in the first record. A saga *turns back*
+//! when it begins to undo its steps, which is possible until the *pivot*, the first step that cannot be
+//! undone.
 
 use std::{future::poll_fn, mem, pin::pin, sync::Arc, task::Poll};
 
@@ -28,11 +23,12 @@ use super::{
 use crate::{
     BoxFuture, Call, Cause, Lease, Phase, SagaId, SagaLog, SagaOutcome, Stored,
     call::SagaContext,
-    plan::{Plan, StepSet, each, one},
+    plan::Plan,
     record::Event,
-    replay::Replay,
+    replay::{Replay, StuckStep},
     rule::{Kind, Next, State},
     step::StepDefinition,
+    step_set::StepSet,
     telemetry,
 };
 
@@ -47,7 +43,7 @@ pub(super) struct SagaRun<'e, T, S, L> {
     call: Call<S>,
     /// For each step of the plan, the index of its code in this release; `None` if this release has the same
     /// plan.
-    definitions: Option<Vec<usize>>,
+    definition_indices: Option<Vec<usize>>,
     state: State,
     /// Steps that were called, or that an earlier owner may have called.
     called: StepSet,
@@ -60,7 +56,7 @@ pub(super) struct SagaRun<'e, T, S, L> {
     /// Why the saga has turned back, if it has.
     cause: Option<Cause>,
     /// The first step that waits for an operator, and its error.
-    stuck: Option<(usize, String)>,
+    stuck: Option<StuckStep>,
     value: T,
     /// The value in the log, as JSON.
     stored_json: Vec<u8>,
@@ -73,7 +69,7 @@ pub(super) struct SagaRun<'e, T, S, L> {
 /// Steps that run in parallel, each on a copy of the value.
 struct ParallelSteps<'e, T> {
     steps: StepSet,
-    work: Vec<BoxFuture<'e, FinishedStep<T>>>,
+    futures: Vec<BoxFuture<'e, FinishedStep<T>>>,
 }
 
 /// A step or compensation after its last attempt.
@@ -90,32 +86,30 @@ struct FinishedStep<T> {
 pub(super) struct UnfinishedSaga<T, S> {
     state: State,
     context: Arc<SagaContext<S>>,
-    definitions: Option<Vec<usize>>,
+    definition_indices: Option<Vec<usize>>,
     value: T,
     json: Vec<u8>,
     deadline: Option<u64>,
     cause: Option<Cause>,
-    stuck: Option<(usize, String)>,
+    stuck: Option<StuckStep>,
 }
 
 impl<T: Value, S> UnfinishedSaga<T, S> {
     /// Returns `Unsupported` if this release cannot read the saga, or lacks one of its steps.
     pub(super) fn read<L: SagaLog>(engine: &Inner<T, S, L>, stored: &Stored) -> Result<Self> {
         let backend = engine.log.capability().backend;
-        let replay = Replay::of(stored, backend, |_, _, _| {})?;
+        let replay = Replay::of(stored, backend)?;
         let mut context = Arc::clone(&engine.context);
 
         // The saga follows the plan that it began with, which another release may have written.
-        let mut definitions = None;
+        let mut definition_indices = None;
         if replay.plan != engine.context.plan {
-            let find = |name: &str| engine.saga.steps.all.iter().position(|step| step.name == name);
-            definitions = replay.plan.steps().iter().map(|step| find(&step.name)).collect();
-
-            if definitions.is_none() {
+            let Some(indices) = find_definitions(&replay.plan, &engine.saga.steps.all) else {
                 let why = format!("this release lacks a step of saga {}", stored.head.saga);
                 return Err(Error::new(ErrorKind::Unsupported, backend, "recover", why));
-            }
+            };
 
+            definition_indices = Some(indices);
             context = Arc::new(SagaContext {
                 plan: replay.plan,
                 services: Arc::clone(&engine.context.services),
@@ -125,7 +119,7 @@ impl<T: Value, S> UnfinishedSaga<T, S> {
         Ok(Self {
             state: replay.state,
             context,
-            definitions,
+            definition_indices,
             value: decode_value(&replay.value, backend)?,
             json: replay.value,
             deadline: replay.deadline,
@@ -133,6 +127,15 @@ impl<T: Value, S> UnfinishedSaga<T, S> {
             stuck: replay.stuck.into_iter().next(),
         })
     }
+}
+
+/// For each step of `plan`, the index of the step of that name in `steps`. Returns `None` if one is missing.
+fn find_definitions<T, S>(plan: &Plan, steps: &[StepDefinition<T, S>]) -> Option<Vec<usize>> {
+    let mut indices = Vec::with_capacity(plan.steps().len());
+    for planned in plan.steps() {
+        indices.push(steps.iter().position(|step| step.name == *planned.name)?);
+    }
+    Some(indices)
 }
 
 /// Begins a saga and runs it to its end.
@@ -145,21 +148,11 @@ pub(super) async fn execute<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     let error = |kind, why: String| Error::new(kind, backend, "execute", why);
     saga.check(backend)?;
 
-    let Some(entered) = engine.count.enter() else {
+    let Some(running_guard) = engine.running.enter() else {
         return Err(error(ErrorKind::Closed, "the engine was closed".to_owned()));
     };
 
-    if engine.count.running() > engine.max_running {
-        return Err(error(
-            ErrorKind::Overloaded,
-            format!("{} sagas are running", engine.max_running),
-        ));
-    }
-
-    if let Some((a, b)) = find_overlap(&engine, &mut value) {
-        let why = format!("{a} and {b} run at the same time and change the same part of the value");
-        return Err(error(ErrorKind::Invalid, why));
-    }
+    check_can_begin(&engine, &mut value)?;
 
     let mut stored_json = Vec::with_capacity(128);
     let mut record = Vec::with_capacity(256);
@@ -172,7 +165,7 @@ pub(super) async fn execute<T: Value, S: Send + Sync + 'static, L: SagaLog>(
         .map(|deadline| at.saturating_add(micros(deadline)));
 
     let begun = Event::Begun {
-        run: entered.number,
+        run: running_guard.number,
         deadline,
         plan: &engine.context.plan.bytes,
         value: &stored_json,
@@ -182,24 +175,24 @@ pub(super) async fn execute<T: Value, S: Send + Sync + 'static, L: SagaLog>(
 
     let lease = Lease {
         owner: Arc::clone(&engine.owner),
-        until: at + engine.lease,
+        until: at + engine.lease_micros,
     };
 
     // Safe to repeat: for the same first record, `begin` returns `true` again.
-    if !with_retries(|| engine.log.begin(&saga, &lease, &record, at)).await? {
+    let has_begun = with_retries(|| engine.log.begin(&saga, &lease, &record, at)).await?;
+    if !has_begun {
         return existing_outcome(&engine, &saga).await;
     }
 
-    // A new saga is in epoch 1, and has one record.
-    let owned = OwnedSaga::new(saga, 1, 1, lease.until);
+    let owned = OwnedSaga::begun(saga, lease.until);
     let run = SagaRun {
         engine: &engine,
         owned: &owned,
         call: Call::new(&owned.saga, &engine.context),
-        definitions: None,
+        definition_indices: None,
         state: State::new(&engine.context.plan),
-        called: 0,
-        inherited: 0,
+        called: StepSet::EMPTY,
+        inherited: StepSet::EMPTY,
         phase: Phase::Running,
         deadline,
         cause: None,
@@ -211,6 +204,23 @@ pub(super) async fn execute<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     };
 
     run.finish().await
+}
+
+/// Fails if too many sagas are running, or if parallel steps would change the same part of `value`.
+fn check_can_begin<T, S, L: SagaLog>(engine: &Inner<T, S, L>, value: &mut T) -> Result<()> {
+    let error = |kind, why: String| Error::new(kind, engine.log.capability().backend, "execute", why);
+
+    // The count already includes the new saga.
+    if engine.running.count() > engine.max_running {
+        let why = format!("{} sagas are running", engine.max_running);
+        return Err(error(ErrorKind::Overloaded, why));
+    }
+
+    if let Some((first, second)) = find_overlap(engine, value) {
+        let why = format!("{first} and {second} run at the same time and change the same part of the value");
+        return Err(error(ErrorKind::Invalid, why));
+    }
+    Ok(())
 }
 
 /// The outcome of the saga that already has this id.
@@ -233,21 +243,21 @@ async fn existing_outcome<T: Value, S, L: SagaLog>(
     ))
 }
 
-/// The outcome of a saga that has stopped. `name` returns the name of a step.
+/// The outcome of a saga that has ended or is parked.
 pub(super) fn outcome_of<T>(
     value: T,
     cause: Option<Cause>,
-    stuck: Option<&(usize, String)>,
-    name: impl Fn(usize) -> String,
+    stuck: Option<StuckStep>,
+    plan: &Plan,
 ) -> SagaOutcome<T> {
-    match (stuck, cause) {
-        (Some((step, why)), _) => SagaOutcome::Parked {
-            value,
-            step: name(*step),
-            why: why.clone(),
-        },
-        (None, Some(cause)) => SagaOutcome::Undone { value, cause },
-        (None, None) => SagaOutcome::Completed(value),
+    if let Some(StuckStep { step, why }) = stuck {
+        let step = plan.name(step).to_owned();
+        return SagaOutcome::Parked { value, step, why };
+    }
+
+    match cause {
+        Some(cause) => SagaOutcome::Undone { value, cause },
+        None => SagaOutcome::Completed(value),
     }
 }
 
@@ -261,7 +271,7 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
         let UnfinishedSaga {
             state,
             context,
-            definitions,
+            definition_indices,
             value,
             json,
             deadline,
@@ -273,7 +283,7 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
             engine,
             owned,
             call: Call::new(&owned.saga, &context),
-            definitions,
+            definition_indices,
             called: state.started,
             inherited: state.in_doubt(),
             state,
@@ -295,30 +305,32 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
 
         let result = self.drive().await;
         if let Err(error) = &result {
-            telemetry::left(&owned.saga, error);
+            telemetry::left_to_recovery(&owned.saga, error);
         }
 
-        owned.leave(engine);
+        owned.remove_cancel_signal(engine);
         engine.waiters.notify(&owned.saga);
         result
     }
 
     /// Calls steps until the saga has ended or is parked.
     async fn drive(mut self) -> Result<SagaOutcome<T>> {
-        let mut busy = ParallelSteps {
-            steps: 0,
-            work: Vec::new(),
+        let mut in_progress = ParallelSteps {
+            steps: StepSet::EMPTY,
+            futures: Vec::new(),
         };
 
         let final_phase = loop {
-            self.turn_back_if_due(busy.steps).await?;
+            self.turn_back_if_needed(in_progress.steps).await?;
 
-            match self.state.next(self.plan(), busy.steps) {
-                // `call` tells the two apart by the state.
-                Next::Do(todo) | Next::Undo(todo) => self.call(todo, &mut busy).await?,
+            match self.state.next(self.plan(), in_progress.steps) {
+                // `kind_of` tells steps from compensations by the state.
+                Next::Do(steps) | Next::Undo(steps) => self.call_steps(steps, &mut in_progress).await?,
                 Next::Wait => {
-                    let finished = run_with_lease(self.owned.renew(self.engine), busy.next()).await?;
-                    self.record_outcome(finished, busy.steps).await?;
+                    let finished =
+                        run_with_lease(self.owned.keep_lease(self.engine), in_progress.next_finished())
+                            .await?;
+                    self.record_outcome(finished, in_progress.steps).await?;
                 }
                 end @ (Next::Parked | Next::Completed | Next::Undone) => break end.phase(),
             }
@@ -331,14 +343,12 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
         }
 
         let plan = &self.call.context.plan;
-        Ok(outcome_of(self.value, self.cause, self.stuck.as_ref(), |step| {
-            plan.name(step).to_owned()
-        }))
+        Ok(outcome_of(self.value, self.cause, self.stuck, plan))
     }
 
     /// Turns the saga back if a cancel was requested or the deadline has passed, and if that is still
     /// possible.
-    async fn turn_back_if_due(&mut self, busy: StepSet) -> Result<()> {
+    async fn turn_back_if_needed(&mut self, in_progress: StepSet) -> Result<()> {
         if self.state.is_undoing {
             return Ok(());
         }
@@ -347,7 +357,8 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
             .deadline
             .is_some_and(|deadline| self.engine.now() >= deadline);
 
-        if !(is_overdue || self.owned.is_cancelled()) || !self.state.can_turn_back(self.plan(), self.called) {
+        let should_turn_back = is_overdue || self.owned.is_cancelled();
+        if !should_turn_back || !self.state.can_turn_back(self.plan(), self.called) {
             return Ok(());
         }
 
@@ -356,17 +367,17 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
             is_overdue: is_overdue && !self.owned.is_cancelled(),
             called: self.called,
         };
-        self.log(&event, busy).await
+        self.append_event(&event, in_progress).await
     }
 
-    /// Calls the steps in `todo`. A step that runs alone works on the value itself, and its result is
-    /// recorded before this returns. Other steps are only added to `busy`, each with a copy.
-    async fn call(&mut self, todo: StepSet, busy: &mut ParallelSteps<'e, T>) -> Result<()> {
-        let is_alone = todo.count_ones() == 1 && busy.steps == 0;
+    /// Calls these steps. A step that runs alone works on the value itself, and its result is
+    /// recorded before this returns. Other steps are only added to `in_progress`, each with a copy.
+    async fn call_steps(&mut self, steps: StepSet, in_progress: &mut ParallelSteps<'e, T>) -> Result<()> {
+        let is_alone = steps.len() == 1 && in_progress.steps.is_empty();
 
-        for step in each(todo) {
-            self.called |= one(step);
-            let work = StepCall {
+        for step in steps.iter() {
+            self.called.insert(step);
+            let step_call = StepCall {
                 engine: self.engine,
                 owned: self.owned,
                 step: self.definition(step),
@@ -375,15 +386,15 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
             };
 
             // A step of a branch may change only its part of the value, so it always gets a copy.
-            if !is_alone || work.step.merger.is_some() {
-                self.start_on_copy(step, work, busy)?;
+            if !is_alone || step_call.step.merger.is_some() {
+                self.start_on_copy(step, step_call, in_progress)?;
                 continue;
             }
 
-            let kind = work.kind;
+            let kind = step_call.kind;
             self.call.begin(step, kind == Kind::Undo, self.is_inherited(step));
-            let work = work.run(&mut self.call, &mut self.value, &self.stored_json);
-            let outcome = run_with_lease(self.owned.renew(self.engine), work).await?;
+            let work = step_call.run(&mut self.call, &mut self.value, &self.stored_json);
+            let outcome = run_with_lease(self.owned.keep_lease(self.engine), work).await?;
 
             let finished = FinishedStep {
                 step,
@@ -392,7 +403,7 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
                 outcome,
                 copy: None,
             };
-            return self.record_outcome(finished, busy.steps).await;
+            return self.record_outcome(finished, in_progress.steps).await;
         }
 
         Ok(())
@@ -402,19 +413,19 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
     fn start_on_copy(
         &self,
         step: usize,
-        work: StepCall<'e, T, S, L>,
-        busy: &mut ParallelSteps<'e, T>,
+        step_call: StepCall<'e, T, S, L>,
+        in_progress: &mut ParallelSteps<'e, T>,
     ) -> Result<()> {
-        let kind = work.kind;
+        let kind = step_call.kind;
         let mut call = Call::new(&self.owned.saga, &self.call.context);
         call.begin(step, kind == Kind::Undo, self.is_inherited(step));
 
         let mut copy = decode_value(&self.stored_json, self.engine.log.capability().backend)?;
         let stored_json = self.stored_json.clone();
 
-        busy.steps |= one(step);
-        busy.work.push(Box::pin(async move {
-            let outcome = work.run(&mut call, &mut copy, &stored_json).await;
+        in_progress.steps.insert(step);
+        in_progress.futures.push(Box::pin(async move {
+            let outcome = step_call.run(&mut call, &mut copy, &stored_json).await;
             FinishedStep {
                 step,
                 kind,
@@ -430,9 +441,9 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
     fn kind_of(&self, step: usize) -> Kind {
         if self.state.is_undoing {
             Kind::Undo
-        } else if one(step) == self.plan().pivot() {
+        } else if self.plan().pivot() == Some(step) {
             Kind::Pivot
-        } else if one(step) & self.plan().forward != 0 {
+        } else if self.plan().forward.contains(step) {
             Kind::Forward
         } else {
             Kind::Step
@@ -441,7 +452,7 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
 
     /// Whether an earlier owner may have called `step`.
     fn is_inherited(&self, step: usize) -> bool {
-        self.inherited & one(step) != 0
+        self.inherited.contains(step)
     }
 
     fn plan(&self) -> &Plan {
@@ -450,12 +461,15 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
 
     /// The code of a step of the plan.
     fn definition(&self, step: usize) -> &'e StepDefinition<T, S> {
-        let index = self.definitions.as_ref().map_or(step, |indices| indices[step]);
+        let index = self
+            .definition_indices
+            .as_ref()
+            .map_or(step, |indices| indices[step]);
         &self.engine.saga.steps.all[index]
     }
 
     /// Appends the result of a step, with the value if it has changed.
-    async fn record_outcome(&mut self, finished: FinishedStep<T>, busy: StepSet) -> Result<()> {
+    async fn record_outcome(&mut self, finished: FinishedStep<T>, in_progress: StepSet) -> Result<()> {
         let FinishedStep {
             step,
             kind,
@@ -465,10 +479,8 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
         } = finished;
 
         if matches!(outcome, StepOutcome::Done) {
-            match (copy, &self.definition(step).merger) {
-                (Some(mut copy), Some(merger)) => merger.merge(&mut self.value, &mut copy),
-                (Some(copy), None) => self.value = copy,
-                (None, _) => {}
+            if let Some(copy) = copy {
+                self.merge_copy(step, copy);
             }
 
             // The step had its effect, but counts as failed if its value cannot be stored.
@@ -494,7 +506,7 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
             StepOutcome::Stuck(why) => Event::Stuck { step, why },
         };
 
-        self.log(&event, busy).await?;
+        self.append_event(&event, in_progress).await?;
 
         // The two buffers are reused. They swap roles if the log now has the new value.
         if let StepOutcome::Done = outcome {
@@ -505,31 +517,47 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
 
         if let StepOutcome::Unknown(why) | StepOutcome::Stuck(why) = &outcome {
             let name = self.plan().name(step);
-            let parks = matches!(outcome, StepOutcome::Stuck(_));
-            telemetry::given_up(&self.owned.saga, name, kind == Kind::Undo, attempt, parks, why);
+            let is_parked = matches!(outcome, StepOutcome::Stuck(_));
+            telemetry::given_up(
+                &self.owned.saga,
+                name,
+                kind == Kind::Undo,
+                attempt,
+                is_parked,
+                why,
+            );
         }
 
         if let StepOutcome::Stuck(why) = outcome {
-            self.stuck.get_or_insert((step, why));
+            self.stuck.get_or_insert(StuckStep { step, why });
         }
         Ok(())
     }
 
+    /// Takes over the changes that `step` has made to its copy of the value.
+    fn merge_copy(&mut self, step: usize, mut copy: T) {
+        match &self.definition(step).merger {
+            Some(merger) => merger.merge(&mut self.value, &mut copy),
+            None => self.value = copy,
+        }
+    }
+
     /// Appends a record with the phase that results from it. The state in memory changes only after the
     /// append has succeeded.
-    async fn log(&mut self, event: &Event<'_>, busy: StepSet) -> Result<()> {
+    async fn append_event(&mut self, event: &Event<'_>, in_progress: StepSet) -> Result<()> {
         let plan = &self.call.context.plan;
         let mut state = self.state;
-        if event
-            .change()
-            .is_none_or(|change| state.apply(plan, change).is_err())
-        {
+        let is_legal = match event.change() {
+            Some(change) => state.apply(plan, change).is_ok(),
+            None => false,
+        };
+        if !is_legal {
             let backend = self.engine.log.capability().backend;
             let why = format!("{event:?} does not fit saga {}", self.owned.saga);
             return Err(Error::new(ErrorKind::Corrupt, backend, "append", why));
         }
 
-        let phase = state.next(plan, busy).phase();
+        let phase = state.next(plan, in_progress).phase();
         let at = self.engine.now();
         event.write(at, &mut self.record);
 
@@ -550,11 +578,11 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
 
 impl<T> ParallelSteps<'_, T> {
     /// Waits until one of the steps has ended.
-    async fn next(&mut self) -> FinishedStep<T> {
+    async fn next_finished(&mut self) -> FinishedStep<T> {
         let finished = poll_fn(|cx| {
-            for index in 0..self.work.len() {
-                if let Poll::Ready(finished) = self.work[index].as_mut().poll(cx) {
-                    drop(self.work.swap_remove(index));
+            for index in 0..self.futures.len() {
+                if let Poll::Ready(finished) = self.futures[index].as_mut().poll(cx) {
+                    drop(self.futures.swap_remove(index));
                     return Poll::Ready(finished);
                 }
             }
@@ -563,7 +591,7 @@ impl<T> ParallelSteps<'_, T> {
         })
         .await;
 
-        self.steps &= !one(finished.step);
+        self.steps.remove(finished.step);
         finished
     }
 }
@@ -584,21 +612,22 @@ async fn run_with_lease<R>(lease: impl Future<Output = Error>, work: impl Future
 /// parts.
 fn find_overlap<'e, T, S, L>(engine: &'e Inner<T, S, L>, value: &mut T) -> Option<(&'e str, &'e str)> {
     let steps = &engine.saga.steps.all;
-    let mut range_of = |step: usize| {
-        steps[step]
-            .merger
-            .as_ref()
-            .map(|merger| merger.address_range(value))
-    };
-    let (a, b) = engine
-        .parallel
-        .iter()
-        .find(|(a, b)| match (range_of(*a), range_of(*b)) {
-            (Some(a), Some(b)) => a.start < b.end && b.start < a.end,
-            _ => false,
-        })?;
 
-    Some((&steps[*a].name, &steps[*b].name))
+    for &(first, second) in &engine.parallel_pairs {
+        let first = &steps[first];
+        let second = &steps[second];
+        let (Some(first_part), Some(second_part)) = (&first.merger, &second.merger) else {
+            continue;
+        };
+
+        let first_range = first_part.address_range(value);
+        let second_range = second_part.address_range(value);
+        if first_range.start < second_range.end && second_range.start < first_range.end {
+            return Some((&first.name, &second.name));
+        }
+    }
+
+    None
 }
 
 /// Replaces the content of `out` by the value as JSON.

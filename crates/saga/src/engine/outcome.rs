@@ -1,4 +1,6 @@
 //! Waits for the end of a saga that another task or process runs.
+//!
+//! A *parked* saga waits for an operator. That counts as an outcome, too.
 #![expect(
     clippy::manual_async_fn,
     reason = "an `async fn` is not provably `Send` with a `dyn` log"
@@ -74,7 +76,9 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
             let saga = id.into();
             match self.execute(saga.clone(), value).await {
                 // Also if this call began the saga, and another process has taken it over.
-                Err(error) if error.kind() == ErrorKind::Conflict => wait(&self.0, &saga).await?.ok_or(error),
+                Err(error) if error.kind() == ErrorKind::Conflict => {
+                    wait_for_outcome(&self.0, &saga).await?.ok_or(error)
+                }
                 result => result,
             }
         }
@@ -100,7 +104,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         async move {
             let engine = &*self.0;
             let saga = id.into();
-            if let Ok(outcome) = timeout(within, wait(engine, &saga)).await {
+            if let Ok(outcome) = timeout(within, wait_for_outcome(engine, &saga)).await {
                 return outcome;
             }
 
@@ -118,7 +122,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
 
 /// Polls the log until the saga has ended or is parked. A saga that ends in this engine cuts the pause short.
 /// Returns `None` if there is no such saga.
-async fn wait<T: Value, S, L: SagaLog>(
+async fn wait_for_outcome<T: Value, S, L: SagaLog>(
     engine: &Inner<T, S, L>,
     saga: &SagaId,
 ) -> Result<Option<SagaOutcome<T>>> {
@@ -155,15 +159,10 @@ pub(super) fn stored_outcome<T: Value>(
         cause,
         stuck,
         ..
-    } = Replay::of(stored, backend, |_, _, _| {})?;
+    } = Replay::of(stored, backend)?;
 
-    let name = |step| plan.name(step).to_owned();
-    Ok(Some(outcome_of(
-        decode_value(&value, backend)?,
-        cause,
-        stuck.first(),
-        name,
-    )))
+    let value = decode_value(&value, backend)?;
+    Ok(Some(outcome_of(value, cause, stuck.into_iter().next(), &plan)))
 }
 
 impl Waiters {

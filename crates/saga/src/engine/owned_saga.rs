@@ -21,15 +21,15 @@ use tokio::{
 };
 
 use super::Inner;
-use crate::{Append, Phase, SagaId, SagaLog, telemetry};
+use crate::{Append, Head, Phase, SagaId, SagaLog, telemetry};
 
 /// Attempts at a write while the log fails: about 10 s in total.
 const MAX_ATTEMPTS: u32 = 16;
 /// An attempt at a step of a recovered saga that takes longer returns its permits.
 const SLOW_ATTEMPT: Duration = Duration::from_millis(100);
 
-/// What the owner knows of the head of its saga. The fields are atomic, because parallel steps share
-/// them.
+/// The owner's copy of the *head* of its saga: the state that the log keeps beside the records. The fields
+/// are atomic, because parallel steps share them.
 #[derive(Debug)]
 pub(super) struct OwnedSaga {
     pub(super) saga: SagaId,
@@ -38,40 +38,45 @@ pub(super) struct OwnedSaga {
     /// The number of records.
     length: AtomicU64,
     /// The end of the lease, in microseconds since the Unix epoch.
-    until: AtomicU64,
+    lease_end: AtomicU64,
     /// Whether a cancel was requested.
     is_cancelled: AtomicBool,
     /// Ends a pause between two attempts after a cancel. Created at the first pause.
-    pausing: OnceLock<Arc<Notify>>,
+    cancel_signal: OnceLock<Arc<Notify>>,
     is_recovered: bool,
     /// The permit of a recovered saga: only so many are recovered at a time.
     recovery_permit: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
 impl OwnedSaga {
-    pub(super) fn new(saga: SagaId, epoch: u64, length: u64, until: u64) -> Self {
+    /// A saga that this engine has just begun.
+    pub(super) fn begun(saga: SagaId, until: u64) -> Self {
+        let first_epoch = 1;
+        let record_count = 1;
+        Self::new(saga, first_epoch, record_count, until)
+    }
+
+    fn new(saga: SagaId, epoch: u64, length: u64, until: u64) -> Self {
         Self {
             saga,
             epoch,
             length: AtomicU64::new(length),
-            until: AtomicU64::new(until),
+            lease_end: AtomicU64::new(until),
             is_cancelled: AtomicBool::new(false),
-            pausing: OnceLock::new(),
+            cancel_signal: OnceLock::new(),
             is_recovered: false,
             recovery_permit: Mutex::new(None),
         }
     }
 
-    /// Marks the saga as recovered.
-    pub(super) fn recovered(
-        mut self,
-        is_cancelled: bool,
-        recovery_permit: Option<OwnedSemaphorePermit>,
-    ) -> Self {
-        self.is_cancelled = AtomicBool::new(is_cancelled);
-        self.is_recovered = true;
-        self.recovery_permit = Mutex::new(recovery_permit);
-        self
+    /// A saga that this engine has claimed from another one. `head` is its state after the claim.
+    pub(super) fn recovered(head: Head, until: u64, recovery_permit: Option<OwnedSemaphorePermit>) -> Self {
+        Self {
+            is_cancelled: AtomicBool::new(head.is_cancelled),
+            is_recovered: true,
+            recovery_permit: Mutex::new(recovery_permit),
+            ..Self::new(head.saga, head.epoch, head.length, until)
+        }
     }
 
     pub(super) fn is_cancelled(&self) -> bool {
@@ -91,9 +96,9 @@ impl OwnedSaga {
         let mut attempt = 0;
         loop {
             attempt += 1;
-            let needs_renewal = self.until.load(Ordering::Relaxed) < at + engine.lease / 2;
+            let needs_renewal = self.lease_end.load(Ordering::Relaxed) < at + engine.lease_micros / 2;
             // An append without a record always renews the lease.
-            let until = (needs_renewal || record.is_none()).then_some(at + engine.lease);
+            let until = (needs_renewal || record.is_none()).then_some(at + engine.lease_micros);
 
             let append = Append {
                 epoch: self.epoch,
@@ -105,28 +110,13 @@ impl OwnedSaga {
             };
 
             match engine.log.append(&self.saga, append).await {
-                Ok(is_cancelled) => {
-                    self.length
-                        .store(length + u64::from(record.is_some()), Ordering::Relaxed);
-
-                    if let Some(until) = until {
-                        self.until.store(until, Ordering::Relaxed);
-                    }
-
-                    if is_cancelled {
-                        self.is_cancelled.store(true, Ordering::Relaxed);
-                    }
-
-                    // After a cancel request, the log does not let a record end the saga.
-                    let is_end_deferred = is_cancelled && record.is_some() && phase == Phase::Ended;
-                    return Ok(if is_end_deferred { Phase::Running } else { phase });
-                }
-                Err(error) if error.retry() == Retry::Never || gives_up(attempt) => return Err(error),
+                Ok(is_cancelled) => return Ok(self.update_head(&append, is_cancelled)),
+                Err(error) if !should_retry(&error, attempt) => return Err(error),
                 Err(error) => {
                     if attempt == 1 {
-                        telemetry::not_stored(&self.saga, &error);
+                        telemetry::append_failed(&self.saga, &error);
                     }
-                    sleep(pause(attempt)).await;
+                    sleep(backoff_delay(attempt)).await;
                 }
             }
 
@@ -134,11 +124,26 @@ impl OwnedSaga {
         }
     }
 
+    /// Applies an append that the log has accepted to the local state. Returns the phase of the saga.
+    fn update_head(&self, append: &Append<'_>, is_cancelled: bool) -> Phase {
+        let new_length = append.place + u64::from(append.record.is_some());
+        self.length.store(new_length, Ordering::Relaxed);
+
+        if let Some(until) = append.until {
+            self.lease_end.store(until, Ordering::Relaxed);
+        }
+        if is_cancelled {
+            self.is_cancelled.store(true, Ordering::Relaxed);
+        }
+
+        append.resulting_phase(is_cancelled)
+    }
+
     /// Renews the lease while a step runs. Returns only when another owner has claimed the saga.
-    pub(super) async fn renew<T, S, L: SagaLog>(&self, engine: &Inner<T, S, L>) -> Error {
+    pub(super) async fn keep_lease<T, S, L: SagaLog>(&self, engine: &Inner<T, S, L>) -> Error {
         loop {
             // Renews three times per lease, so that one failure does not lose it.
-            sleep(Duration::from_micros(engine.lease / 3)).await;
+            sleep(Duration::from_micros(engine.lease_micros / 3)).await;
             match self.append(engine, None, Phase::Running, engine.now()).await {
                 Err(error) if error.kind() == ErrorKind::Conflict => return error,
                 // If the log is still failing, the next append reports it.
@@ -172,35 +177,36 @@ impl OwnedSaga {
 
     /// Allows another saga to be recovered while this one waits, unless too many sagas are in progress.
     pub(super) fn release_recovery_permit<T, S, L>(&self, engine: &Inner<T, S, L>) {
-        if engine.count.running() < engine.max_running {
+        if engine.running.count() < engine.max_running {
             drop(self.recovery_permit.lock().take());
         }
     }
 
     /// Returns the `Notify` by which a cancel in this engine ends a pause. The first call registers it in the
-    /// engine, and `leave` removes it.
-    pub(super) fn pausing<T, S, L>(&self, engine: &Inner<T, S, L>) -> &Arc<Notify> {
-        self.pausing.get_or_init(|| {
-            let pausing = Arc::default();
+    /// engine, and `remove_cancel_signal` removes it.
+    pub(super) fn cancel_signal<T, S, L>(&self, engine: &Inner<T, S, L>) -> &Arc<Notify> {
+        self.cancel_signal.get_or_init(|| {
+            let signal = Arc::default();
             engine
-                .pausing
+                .cancel_signals
                 .lock()
-                .insert(self.saga.clone(), Arc::clone(&pausing));
-            pausing
+                .insert(self.saga.clone(), Arc::clone(&signal));
+            signal
         })
     }
 
     /// Called when the saga has ended, or has another owner.
-    pub(super) fn leave<T, S, L>(&self, engine: &Inner<T, S, L>) {
-        if let Some(own) = self.pausing.get() {
-            let mut pausing = engine.pausing.lock();
-            // A later owner in the same process has an entry of its own.
-            if pausing
-                .get(&self.saga)
-                .is_some_and(|pausing| Arc::ptr_eq(pausing, own))
-            {
-                pausing.remove(&self.saga);
-            }
+    pub(super) fn remove_cancel_signal<T, S, L>(&self, engine: &Inner<T, S, L>) {
+        let Some(signal) = self.cancel_signal.get() else {
+            return;
+        };
+        let mut signals = engine.cancel_signals.lock();
+
+        // A later owner in the same process has registered a signal of its own, which stays.
+        if let Some(registered) = signals.get(&self.saga)
+            && Arc::ptr_eq(registered, signal)
+        {
+            signals.remove(&self.saga);
         }
     }
 }
@@ -213,18 +219,18 @@ pub(super) async fn with_retries<R, F: Future<Output = Result<R>>>(
     loop {
         attempt += 1;
         match request().await {
-            Err(error) if error.retry() != Retry::Never && !gives_up(attempt) => sleep(pause(attempt)).await,
+            Err(error) if should_retry(&error, attempt) => sleep(backoff_delay(attempt)).await,
             result => return result,
         }
     }
 }
 
 /// The pause after this many failed calls to the log: 20 ms after the first, doubling up to 1.28 s.
-fn pause(attempt: u32) -> Duration {
+fn backoff_delay(attempt: u32) -> Duration {
     Duration::from_millis(10 << attempt.min(7))
 }
 
-/// Whether this was the last attempt at a call to the log.
-const fn gives_up(attempt: u32) -> bool {
-    attempt >= MAX_ATTEMPTS
+/// Whether a call to the log is repeated after this attempt has failed.
+fn should_retry(error: &Error, attempt: u32) -> bool {
+    error.retry() != Retry::Never && attempt < MAX_ATTEMPTS
 }

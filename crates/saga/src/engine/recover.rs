@@ -84,7 +84,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// each process.
     ///
     /// Cancel safe.
-    pub fn watch(&self, every: Duration) -> impl Future<Output = ()> + Send {
+    pub fn watch(&self, interval: Duration) -> impl Future<Output = ()> + Send {
         async move {
             let engine = &self.0;
             let mut skewed_leases = SkewedLeases::default();
@@ -93,20 +93,18 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
                 // A saga that fails now is due again at the next interval. The loop does not wait for the
                 // sagas, which may take long.
                 if let Err(error) = self.sweep(Sweep::InBackground).await {
-                    telemetry::not_searched(&engine.name, &error);
+                    telemetry::listing_failed(&engine.name, &error);
                 }
 
                 // Also recovers abandoned sagas whose leases are too long, because a clock was set back.
-                match skewed_leases.due(engine).await {
+                match skewed_leases.find_abandoned(engine).await {
                     Ok(heads) => recover_in_background(engine, heads).await,
-                    Err(error) => telemetry::not_searched(&engine.name, &error),
+                    Err(error) => telemetry::listing_failed(&engine.name, &error),
                 }
 
-                // A full batch means that there may be more to forget.
-                let before = engine.now().saturating_sub(micros(engine.retention));
-                while let Ok(FORGET_BATCH..) = engine.log.forget(before, FORGET_BATCH).await {}
+                forget_old_sagas(engine).await;
 
-                if engine.count.closed_within(every).await {
+                if engine.running.closed_within(interval).await {
                     return;
                 }
             }
@@ -118,13 +116,13 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         let ignore_leases = mode == Sweep::TakeOver;
         let engine = &self.0;
         let permits = Arc::new(Semaphore::new(MAX_RECOVERIES));
-        let mut tasks = Tasks(JoinSet::new());
+        let mut tasks = RecoveryTasks::default();
         let mut total = Recovered::default();
 
         let mut after: Option<SagaId> = None;
         loop {
-            let due = ListFilter::Due(if ignore_leases { FAR_FUTURE } else { engine.now() });
-            let heads = with_retries(|| engine.log.list(due, after.as_ref(), PAGE_SIZE)).await?;
+            let filter = ListFilter::Due(if ignore_leases { FAR_FUTURE } else { engine.now() });
+            let heads = with_retries(|| engine.log.list(filter, after.as_ref(), PAGE_SIZE)).await?;
             let Some(last) = heads.last() else { break };
             after = Some(last.saga.clone());
 
@@ -137,16 +135,16 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
                 let permit = Arc::clone(&permits).acquire_owned().await.ok();
                 tasks.spawn(recover_one(Arc::clone(engine), head, permit));
 
-                while let Some(done) = tasks.0.try_join_next() {
-                    total += done.unwrap_or_default();
+                while let Some(joined) = tasks.running.try_join_next() {
+                    total += joined.unwrap_or_default();
                 }
             }
         }
 
-        while mode != Sweep::InBackground
-            && let Some(done) = tasks.0.join_next().await
-        {
-            total += done.unwrap_or_default();
+        if mode != Sweep::InBackground {
+            while let Some(joined) = tasks.running.join_next().await {
+                total += joined.unwrap_or_default();
+            }
         }
         Ok(total)
     }
@@ -163,13 +161,23 @@ enum Sweep {
     TakeOver,
 }
 
+/// Deletes the sagas whose retention has passed. After an error, the rest is left to the next call.
+async fn forget_old_sagas<T, S, L: SagaLog>(engine: &Inner<T, S, L>) {
+    let ended_before = engine.now().saturating_sub(micros(engine.retention));
+    while let Ok(forgotten) = engine.log.forget(ended_before, FORGET_BATCH).await {
+        if forgotten < FORGET_BATCH {
+            break;
+        }
+    }
+}
+
 /// Starts the recovery of these sagas, and does not wait for their ends.
 async fn recover_in_background<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     engine: &Arc<Inner<T, S, L>>,
     heads: Vec<Head>,
 ) {
     let permits = Arc::new(Semaphore::new(MAX_RECOVERIES));
-    let mut tasks = Tasks(JoinSet::new());
+    let mut tasks = RecoveryTasks::default();
 
     for head in heads {
         let permit = Arc::clone(&permits).acquire_owned().await.ok();
@@ -181,17 +189,21 @@ async fn recover_in_background<T: Value, S: Send + Sync + 'static, L: SagaLog>(
 pub(super) const FAR_FUTURE: u64 = 1 << 53;
 
 /// Recovered sagas, which continue when this is dropped.
-struct Tasks(JoinSet<Recovered>);
+#[derive(Default)]
+struct RecoveryTasks {
+    running: JoinSet<Recovered>,
+}
 
-impl Tasks {
+impl RecoveryTasks {
     fn spawn(&mut self, saga: impl Future<Output = Recovered> + Send + 'static) {
-        self.0.spawn(Box::pin(saga) as BoxFuture<'static, Recovered>);
+        self.running
+            .spawn(Box::pin(saga) as BoxFuture<'static, Recovered>);
     }
 }
 
-impl Drop for Tasks {
+impl Drop for RecoveryTasks {
     fn drop(&mut self) {
-        self.0.detach_all();
+        self.running.detach_all();
     }
 }
 
@@ -201,36 +213,33 @@ async fn recover_one<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     head: Head,
     permit: Option<OwnedSemaphorePermit>,
 ) -> Recovered {
-    let mut result = Recovered::default();
-    let ended = resume(&engine, head, permit).await;
-    telemetry::recovered(engine.log.capability().backend, &engine.name, &ended);
+    let result = claim_and_finish(&engine, head, permit).await;
+    telemetry::recovered(engine.log.capability().backend, &engine.name, &result);
 
-    let count = match ended {
-        Ok(Some(SagaOutcome::Completed(()))) => &mut result.completed,
-        Ok(Some(SagaOutcome::Undone { .. })) => &mut result.undone,
-        Ok(Some(SagaOutcome::Parked { .. })) => &mut result.parked,
-        Ok(None) => &mut result.taken,
+    let mut counts = Recovered::default();
+    match result {
+        Ok(Some(SagaOutcome::Completed(()))) => counts.completed = 1,
+        Ok(Some(SagaOutcome::Undone { .. })) => counts.undone = 1,
+        Ok(Some(SagaOutcome::Parked { .. })) => counts.parked = 1,
+        Ok(None) => counts.taken = 1,
         Err(error) => match error.kind() {
-            ErrorKind::Conflict => &mut result.taken,
-            ErrorKind::Unsupported | ErrorKind::Corrupt => &mut result.foreign,
-            _ => &mut result.failed,
+            ErrorKind::Conflict => counts.taken = 1,
+            ErrorKind::Unsupported | ErrorKind::Corrupt => counts.foreign = 1,
+            _ => counts.failed = 1,
         },
-    };
-
-    // The result counts this one saga. The sweep adds the results up.
-    *count = 1;
-    result
+    }
+    counts
 }
 
 /// Claims a saga and runs it to its end. Returns the outcome without the value, or `None` if another
 /// engine has the saga.
-async fn resume<T: Value, S: Send + Sync + 'static, L: SagaLog>(
+async fn claim_and_finish<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     engine: &Inner<T, S, L>,
     head: Head,
     permit: Option<OwnedSemaphorePermit>,
 ) -> Result<Option<SagaOutcome<()>>> {
     let backend = engine.log.capability().backend;
-    let Some(_entered) = engine.count.enter() else {
+    let Some(_running_guard) = engine.running.enter() else {
         return Err(Error::new(
             ErrorKind::Closed,
             backend,
@@ -241,18 +250,16 @@ async fn resume<T: Value, S: Send + Sync + 'static, L: SagaLog>(
 
     let lease = Lease {
         owner: Arc::clone(&engine.owner),
-        until: engine.now() + engine.lease,
+        until: engine.now() + engine.lease_micros,
     };
     let claimed = claim(engine, &head, &lease).await;
 
-    let claimed = claimed.inspect_err(|error| telemetry::not_recovered(&head.saga, error));
+    let claimed = claimed.inspect_err(|error| telemetry::recovery_failed(&head.saga, error));
     let Some((head, unfinished)) = claimed? else {
         return Ok(None);
     };
 
-    let owned =
-        OwnedSaga::new(head.saga, head.epoch, head.length, lease.until).recovered(head.is_cancelled, permit);
-
+    let owned = OwnedSaga::recovered(head, lease.until, permit);
     let outcome = SagaRun::resume(engine, &owned, unfinished).finish().await?;
 
     Ok(Some(match outcome {
@@ -269,17 +276,17 @@ async fn claim<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     lease: &Lease,
 ) -> Result<Option<(Head, UnfinishedSaga<T, S>)>> {
     // A saga that this release cannot finish is not claimed, so that another release can claim it.
-    let Some(seen) = with_retries(|| engine.log.load(&head.saga)).await? else {
+    let Some(before_claim) = with_retries(|| engine.log.load(&head.saga)).await? else {
         return Ok(None);
     };
 
-    let mut unfinished = UnfinishedSaga::read(engine, &seen)?;
+    let mut unfinished = UnfinishedSaga::read(engine, &before_claim)?;
     let Some(stored) = engine.log.claim(head, lease).await? else {
         return Ok(None);
     };
 
     // The earlier owner may have appended between the read and the claim.
-    if stored.head.length != seen.head.length {
+    if stored.head.length != before_claim.head.length {
         unfinished = UnfinishedSaga::read(engine, &stored)?;
     }
     Ok(Some((stored.head, unfinished)))

@@ -1,6 +1,6 @@
 //! Finds sagas whose leases end too late, because the clock was set back after they were written.
 //!
-//! Such a saga would not become due until the clock has caught up. A *suspect* is a running saga whose
+//! Such a saga would not be recovered until the clock has caught up. A *suspect* is a running saga whose
 //! last change seems to be in the future. If it does not change for a whole lease, by the monotonic
 //! clock, its owner is gone.
 
@@ -22,51 +22,55 @@ const MAX_SUSPECTS: usize = 10 * PAGE_SIZE;
 /// Unfinished sagas whose last owner seems to have had a clock that was ahead.
 #[derive(Debug, Default)]
 pub(super) struct SkewedLeases {
-    /// The clock of the engine at the last call of `due`, in microseconds; `None` makes the next call search.
-    last: Option<u64>,
+    /// The clock of the engine at the last call of `find_abandoned`, in microseconds; `None` makes the next
+    /// call search.
+    last_check: Option<u64>,
     suspects: Vec<Head>,
     /// When the suspects were found.
-    since: Option<Instant>,
+    found_at: Option<Instant>,
 }
 
 impl SkewedLeases {
     /// Returns the suspects that no owner has renewed for a whole lease. Searches all running sagas for
     /// suspects at the first call, and whenever the clock was set back since the last one.
-    pub(super) async fn due<T, S, L: SagaLog>(&mut self, engine: &Inner<T, S, L>) -> Result<Vec<Head>> {
+    pub(super) async fn find_abandoned<T, S, L: SagaLog>(
+        &mut self,
+        engine: &Inner<T, S, L>,
+    ) -> Result<Vec<Head>> {
         let now = engine.now();
-        if self.last.is_none_or(|last| now < last) {
-            self.suspects = suspects(engine, now).await?;
-            self.since = Some(Instant::now());
+        let needs_search = self.last_check.is_none_or(|last_check| now < last_check);
+        if needs_search {
+            self.suspects = find_suspects(engine, now).await?;
+            self.found_at = Some(Instant::now());
+        }
+        self.last_check = Some(now);
+
+        let has_lease_passed = self
+            .found_at
+            .is_some_and(|found_at| micros(found_at.elapsed()) > engine.lease_micros);
+        if self.suspects.is_empty() || !has_lease_passed {
+            return Ok(Vec::new());
         }
 
-        self.last = Some(now);
-        let mut due = Vec::new();
-        if !self.suspects.is_empty()
-            && self
-                .since
-                .is_some_and(|since| micros(since.elapsed()) > engine.lease)
-        {
-            for head in mem::take(&mut self.suspects) {
-                // A live owner has renewed its lease by now, which changed the head.
-                let stored = engine.log.load(&head.saga).await?;
-                due.extend(
-                    stored
-                        .map(|stored| stored.head)
-                        .filter(|current| *current == head),
-                );
+        let mut abandoned = Vec::new();
+        for suspect in mem::take(&mut self.suspects) {
+            // A live owner has renewed its lease by now, which changed the head.
+            if let Some(stored) = engine.log.load(&suspect.saga).await?
+                && stored.head == suspect
+            {
+                abandoned.push(suspect);
             }
-
-            // The search may have stopped at `MAX_SUSPECTS`, so the next call searches again.
-            self.last = None;
         }
 
-        Ok(due)
+        // The search may have stopped at `MAX_SUSPECTS`, so the next call searches again.
+        self.last_check = None;
+        Ok(abandoned)
     }
 }
 
 /// Running sagas whose last change lies more than a lease in the future. The clocks of different machines
 /// differ by less.
-async fn suspects<T, S, L: SagaLog>(engine: &Inner<T, S, L>, now: u64) -> Result<Vec<Head>> {
+async fn find_suspects<T, S, L: SagaLog>(engine: &Inner<T, S, L>, now: u64) -> Result<Vec<Head>> {
     let mut suspects = Vec::new();
     let mut after = None;
     loop {
@@ -82,7 +86,7 @@ async fn suspects<T, S, L: SagaLog>(engine: &Inner<T, S, L>, now: u64) -> Result
         };
 
         after = Some(last.saga.clone());
-        heads.retain(|head| head.changed > now.saturating_add(engine.lease));
+        heads.retain(|head| head.changed > now.saturating_add(engine.lease_micros));
         suspects.append(&mut heads);
 
         if suspects.len() >= MAX_SUSPECTS {

@@ -41,6 +41,7 @@ pub(super) enum StepOutcome {
 /// A step or compensation that is about to be called, with what its retries depend on.
 pub(super) struct StepCall<'e, T, S, L> {
     pub(super) engine: &'e Inner<T, S, L>,
+    /// The saga of the step, with its lease.
     pub(super) owned: &'e OwnedSaga,
     pub(super) step: &'e StepDefinition<T, S>,
     pub(super) kind: Kind,
@@ -62,14 +63,14 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
         loop {
             // In a recovered saga, an attempt first waits for a permit. The time limit is computed after that
             // wait.
-            let attempt = async { attempt(&**action, value, call, self.time_limit()).await };
+            let attempt = async { call_once(&**action, value, call, self.time_limit()).await };
             let why = match self.owned.with_attempt_permit(self.engine, attempt).await {
                 Ok(()) => return StepOutcome::Done,
                 Err(StepError::Refused(why)) => match self.kind.refusal(!call.is_first()) {
                     Refusal::Refused => return StepOutcome::Refused(why),
                     Refusal::Unknown => {
                         let why = format!("refused, but an earlier call may have had an effect: {why}");
-                        telemetry::failed(call, &why);
+                        telemetry::attempt_failed(call, &why);
                         return StepOutcome::Unknown(why);
                     }
                     // This call may not refuse, so the refusal is retried like any other failure.
@@ -78,16 +79,22 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
                 Err(StepError::Unknown(why)) => why,
             };
 
-            telemetry::failed(call, &why);
-            if let Ok(stored_json) = serde_json::from_slice(stored_json) {
-                *value = stored_json;
+            telemetry::attempt_failed(call, &why);
+            if let Ok(stored_value) = serde_json::from_slice(stored_json) {
+                *value = stored_value;
             }
 
-            // Only an ordinary step can be given up and undone. Any other call parks the saga.
-            match backoff.pause(call.attempt) {
-                Some(pause) if self.pause(pause).await => {}
-                _ if self.kind == Kind::Step => return StepOutcome::Unknown(why),
-                _ => return StepOutcome::Stuck(why),
+            let is_retried = match backoff.pause(call.attempt) {
+                Some(pause) => self.wait_for_retry(pause).await,
+                None => false,
+            };
+            if !is_retried {
+                // Only an ordinary step can be given up and undone. Any other call parks the saga.
+                return if self.kind == Kind::Step {
+                    StepOutcome::Unknown(why)
+                } else {
+                    StepOutcome::Stuck(why)
+                };
             }
 
             call.attempt = call.attempt.saturating_add(1);
@@ -96,29 +103,35 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
 
     /// The time limit of the next attempt.
     fn time_limit(&self) -> Option<Duration> {
-        let left = self.deadline.filter(|_| self.kind == Kind::Step).map(|deadline| {
-            // The attempt is cut off at the deadline.
-            Duration::from_micros(deadline.saturating_sub(self.engine.now()))
-        });
-        self.step.timeout.into_iter().chain(left).min()
+        // The deadline of the saga cuts off only ordinary steps.
+        let (Some(deadline), Kind::Step) = (self.deadline, self.kind) else {
+            return self.step.timeout;
+        };
+
+        let until_deadline = Duration::from_micros(deadline.saturating_sub(self.engine.now()));
+        match self.step.timeout {
+            Some(timeout) => Some(timeout.min(until_deadline)),
+            None => Some(until_deadline),
+        }
     }
 
     /// Waits for the next attempt. Returns `false` if there is none, because the saga has to turn back.
-    async fn pause(&self, pause: Duration) -> bool {
+    async fn wait_for_retry(&self, pause: Duration) -> bool {
+        // Another saga may be recovered while this one waits.
         self.owned.release_recovery_permit(self.engine);
+
         if self.kind != Kind::Step {
             sleep(pause).await;
             return true;
         }
 
-        if self
-            .deadline
-            .is_some_and(|deadline| self.engine.now() + micros(pause) >= deadline)
+        if let Some(deadline) = self.deadline
+            && self.engine.now() + micros(pause) >= deadline
         {
             return false;
         }
 
-        let mut cancelled = pin!(self.owned.pausing(self.engine).notified());
+        let mut cancelled = pin!(self.owned.cancel_signal(self.engine).notified());
         cancelled.as_mut().enable();
 
         // An append without a record renews the lease, and updates `is_cancelled` from the log. So it finds a
@@ -127,35 +140,39 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
             .owned
             .append(self.engine, None, Phase::Running, self.engine.now())
             .await;
-        // The timeout means that the pause has passed without a cancel.
-        !self.owned.is_cancelled() && timeout(pause, cancelled).await.is_err()
+        if self.owned.is_cancelled() {
+            return false;
+        }
+
+        let is_cancelled_in_pause = timeout(pause, cancelled).await.is_ok();
+        !is_cancelled_in_pause
     }
 }
 
 /// Calls the action once, and turns a panic or a timeout into an error.
-async fn attempt<T, S>(
+async fn call_once<T, S>(
     action: &dyn DynAction<T, S>,
     value: &mut T,
     call: &Call<S>,
     time_limit: Option<Duration>,
 ) -> StepResult {
-    let begun = catch_unwind(AssertUnwindSafe(move || {
+    let created = catch_unwind(AssertUnwindSafe(move || {
         // Moves the reference into the body, so that the returned future may borrow from it.
         let value = value;
         action.run(value, call)
     }));
 
-    let mut work = match begun {
-        Ok(work) => work,
-        Err(panic) => return Err(panicked(&*panic)),
+    let mut future = match created {
+        Ok(future) => future,
+        Err(panic) => return Err(panic_error(&*panic)),
     };
 
     let mut timer = None;
     poll_fn(move |cx| {
-        match catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(cx))) {
+        match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx))) {
             Ok(Poll::Pending) => {}
             Ok(ready) => return ready,
-            Err(panic) => return Poll::Ready(Err(panicked(&*panic))),
+            Err(panic) => return Poll::Ready(Err(panic_error(&*panic))),
         }
 
         // Most steps in memory are ready at once, and need no timer.
@@ -172,7 +189,7 @@ async fn attempt<T, S>(
 }
 
 #[cold]
-fn panicked(panic: &(dyn Any + Send)) -> StepError {
+fn panic_error(panic: &(dyn Any + Send)) -> StepError {
     let text = panic.downcast_ref::<&str>().copied();
     let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
     StepError::Unknown(format!("panicked: {}", text.unwrap_or("no reason given")))

@@ -1,12 +1,12 @@
 //! Encodes and decodes the records of the topic. Each is a [`Command`] that all processes apply in order.
 //!
 //! A record has the version of the format, the [`Ticket`] of its writer, a byte for the kind, and the
-//! fields of that kind; `kafka.rs` has the table. `Mark`, `Part` and `Whole` are for compaction: they are
-//! the start, the pieces and the end of a snapshot of all sagas, called a *copy*.
+//! fields of that kind; `kafka.rs` has the table. `Mark`, `Part` and `Complete` are for compaction: they are
+//! the start, the pieces and the end of a snapshot of all sagas.
 
 use crate::{
     Append, Lease, Phase, SagaId,
-    codec::{Reader, put, put_bytes},
+    codec::{Reader, put_bytes, put_number},
     record::Unreadable,
 };
 
@@ -23,10 +23,14 @@ mod kind {
     pub(super) const FORGET: u8 = 5;
     pub(super) const MARK: u8 = 6;
     pub(super) const PART: u8 = 7;
-    pub(super) const WHOLE: u8 = 8;
+    pub(super) const COMPLETE: u8 = 8;
 }
 
-/// A command about sagas, or a part of a copy for readers that start there.
+// The byte of an append that says whether it changes the lease.
+const LEASE_UNCHANGED: u8 = 0;
+const LEASE_END_FOLLOWS: u8 = 1;
+
+/// A command about sagas, or a part of a snapshot for readers that start there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Command<'a> {
     Begin {
@@ -54,17 +58,17 @@ pub(super) enum Command<'a> {
         before: u64,
         sagas: Vec<SagaId>,
     },
-    /// A copy of all sagas at this offset follows.
+    /// A snapshot of all sagas at this offset follows.
     Mark,
-    /// Sagas in their state at the mark: see [`copy`](super::copy).
+    /// Sagas in their state at the mark: see [`snapshot`](super::snapshot).
     Part {
         mark: u64,
         sagas: &'a [u8],
     },
-    /// The copy for this mark is complete, and contains this number of sagas.
-    Whole {
+    /// The snapshot for this mark is complete, and contains this number of sagas.
+    Complete {
         mark: u64,
-        sagas: u64,
+        saga_count: u64,
     },
 }
 
@@ -77,10 +81,10 @@ pub(super) struct Ticket {
 
 impl<'a> Command<'a> {
     pub(super) fn write(&self, ticket: Ticket) -> Vec<u8> {
-        let mut record = vec![VERSION];
-        let out = &mut record;
+        let mut encoded = vec![VERSION];
+        let out = &mut encoded;
         out.extend_from_slice(&ticket.writer.to_le_bytes());
-        put(out, ticket.number);
+        put_number(out, ticket.number);
 
         match self {
             Self::Begin {
@@ -92,7 +96,7 @@ impl<'a> Command<'a> {
                 out.push(kind::BEGIN);
                 put_id(out, saga);
                 put_lease(out, lease);
-                put(out, *at);
+                put_number(out, *at);
                 out.extend_from_slice(record);
             }
             Self::Append { saga, append } => {
@@ -102,20 +106,7 @@ impl<'a> Command<'a> {
                     kind::APPEND_WITHOUT_RECORD
                 });
                 put_id(out, saga);
-                put(out, append.epoch);
-                put(out, append.place);
-                out.push(append.phase.number());
-                put(out, append.at);
-
-                match append.until {
-                    None => out.push(0),
-                    Some(until) => {
-                        out.push(1);
-                        put(out, until);
-                    }
-                }
-
-                out.extend_from_slice(append.record.unwrap_or_default());
+                put_append(out, append);
             }
             Self::Claim {
                 saga,
@@ -125,8 +116,8 @@ impl<'a> Command<'a> {
             } => {
                 out.push(kind::CLAIM);
                 put_id(out, saga);
-                put(out, *epoch);
-                put(out, *until);
+                put_number(out, *epoch);
+                put_number(out, *until);
                 put_lease(out, lease);
             }
             Self::Cancel { saga } => {
@@ -135,7 +126,7 @@ impl<'a> Command<'a> {
             }
             Self::Forget { before, sagas } => {
                 out.push(kind::FORGET);
-                put(out, *before);
+                put_number(out, *before);
                 for saga in sagas {
                     put_id(out, saga);
                 }
@@ -143,22 +134,22 @@ impl<'a> Command<'a> {
             Self::Mark => out.push(kind::MARK),
             Self::Part { mark, sagas } => {
                 out.push(kind::PART);
-                put(out, *mark);
+                put_number(out, *mark);
                 out.extend_from_slice(sagas);
             }
-            Self::Whole { mark, sagas } => {
-                out.push(kind::WHOLE);
-                put(out, *mark);
-                put(out, *sagas);
+            Self::Complete { mark, saga_count } => {
+                out.push(kind::COMPLETE);
+                put_number(out, *mark);
+                put_number(out, *saga_count);
             }
         }
 
-        record
+        encoded
     }
 
     pub(super) fn read(record: &'a [u8]) -> Result<(Ticket, Self), Unreadable> {
         match record.split_first() {
-            Some((&VERSION, rest)) => Self::parse(rest).ok_or(Unreadable::Damaged),
+            Some((&VERSION, body)) => Self::parse(body).ok_or(Unreadable::Damaged),
             // A record that begins with a printable character is not from this crate.
             Some((&version, _)) if version > VERSION && version < b' ' => Err(Unreadable::Newer(version)),
             _ => Err(Unreadable::Damaged),
@@ -166,95 +157,112 @@ impl<'a> Command<'a> {
     }
 
     fn parse(record: &'a [u8]) -> Option<(Ticket, Self)> {
-        let (writer, rest) = record.split_first_chunk()?;
-        let mut rest = Reader(rest);
+        let (writer, fields) = record.split_first_chunk()?;
+        let mut reader = Reader::new(fields);
         let ticket = Ticket {
             writer: u64::from_le_bytes(*writer),
-            number: rest.number()?,
+            number: reader.number()?,
         };
 
-        let kind = rest.byte()?;
+        let kind = reader.byte()?;
         let command = match kind {
             kind::BEGIN => {
-                let saga = read_id(&mut rest)?;
-                let lease = read_lease(&mut rest)?;
-                let at = rest.number()?;
+                let saga = read_id(&mut reader)?;
+                let lease = read_lease(&mut reader)?;
+                let at = reader.number()?;
 
                 Self::Begin {
                     saga,
                     lease,
                     at,
-                    record: take(&mut rest),
+                    record: reader.take_remaining(),
                 }
             }
-            kind::APPEND | kind::APPEND_WITHOUT_RECORD => {
-                let saga = read_id(&mut rest)?;
-                let epoch = rest.number()?;
-                let index = rest.number()?;
-                let phase = read_phase(&mut rest)?;
-                let at = rest.number()?;
-
-                let until = match rest.byte()? {
-                    0 => None,
-                    1 => Some(rest.number()?),
-                    _ => return None,
-                };
-
-                let record = (kind == kind::APPEND).then(|| take(&mut rest));
-                Self::Append {
-                    saga,
-                    append: Append {
-                        epoch,
-                        place: index,
-                        record,
-                        phase,
-                        until,
-                        at,
-                    },
-                }
-            }
+            kind::APPEND | kind::APPEND_WITHOUT_RECORD => Self::Append {
+                saga: read_id(&mut reader)?,
+                append: read_append(&mut reader, kind)?,
+            },
             kind::CLAIM => {
-                let saga = read_id(&mut rest)?;
-                let epoch = rest.number()?;
-                let until = rest.number()?;
+                let saga = read_id(&mut reader)?;
+                let epoch = reader.number()?;
+                let until = reader.number()?;
 
                 Self::Claim {
                     saga,
                     epoch,
                     until,
-                    lease: read_lease(&mut rest)?,
+                    lease: read_lease(&mut reader)?,
                 }
             }
             kind::CANCEL => Self::Cancel {
-                saga: read_id(&mut rest)?,
+                saga: read_id(&mut reader)?,
             },
             kind::FORGET => {
-                let before = rest.number()?;
+                let before = reader.number()?;
                 let mut sagas = Vec::new();
-                while !rest.0.is_empty() {
-                    sagas.push(read_id(&mut rest)?);
+                while !reader.is_empty() {
+                    sagas.push(read_id(&mut reader)?);
                 }
                 Self::Forget { before, sagas }
             }
             kind::MARK => Self::Mark,
             kind::PART => Self::Part {
-                mark: rest.number()?,
-                sagas: take(&mut rest),
+                mark: reader.number()?,
+                sagas: reader.take_remaining(),
             },
-            kind::WHOLE => Self::Whole {
-                mark: rest.number()?,
-                sagas: rest.number()?,
+            kind::COMPLETE => Self::Complete {
+                mark: reader.number()?,
+                saga_count: reader.number()?,
             },
             _ => return None,
         };
 
-        rest.0.is_empty().then_some((ticket, command))
+        reader.is_empty().then_some((ticket, command))
     }
 }
 
-/// The rest of the record.
-fn take<'a>(rest: &mut Reader<'a>) -> &'a [u8] {
-    std::mem::take(&mut rest.0)
+fn put_append(out: &mut Vec<u8>, append: &Append<'_>) {
+    put_number(out, append.epoch);
+    put_number(out, append.place);
+    out.push(append.phase.number());
+    put_number(out, append.at);
+
+    match append.until {
+        None => out.push(LEASE_UNCHANGED),
+        Some(until) => {
+            out.push(LEASE_END_FOLLOWS);
+            put_number(out, until);
+        }
+    }
+
+    out.extend_from_slice(append.record.unwrap_or_default());
+}
+
+fn read_append<'a>(reader: &mut Reader<'a>, kind: u8) -> Option<Append<'a>> {
+    let epoch = reader.number()?;
+    let place = reader.number()?;
+    let phase = read_phase(reader)?;
+    let at = reader.number()?;
+
+    let until = match reader.byte()? {
+        LEASE_UNCHANGED => None,
+        LEASE_END_FOLLOWS => Some(reader.number()?),
+        _ => return None,
+    };
+    let record = if kind == kind::APPEND {
+        Some(reader.take_remaining())
+    } else {
+        None
+    };
+
+    Some(Append {
+        epoch,
+        place,
+        record,
+        phase,
+        until,
+        at,
+    })
 }
 
 fn put_id(out: &mut Vec<u8>, saga: &SagaId) {
@@ -263,22 +271,22 @@ fn put_id(out: &mut Vec<u8>, saga: &SagaId) {
 
 pub(super) fn put_lease(out: &mut Vec<u8>, lease: &Lease) {
     put_bytes(out, lease.owner.as_bytes());
-    put(out, lease.until);
+    put_number(out, lease.until);
 }
 
-pub(super) fn read_lease(rest: &mut Reader<'_>) -> Option<Lease> {
+pub(super) fn read_lease(reader: &mut Reader<'_>) -> Option<Lease> {
     Some(Lease {
-        owner: rest.text()?.into(),
-        until: rest.number()?,
+        owner: reader.text()?.into(),
+        until: reader.number()?,
     })
 }
 
-pub(super) fn read_id(rest: &mut Reader<'_>) -> Option<SagaId> {
-    rest.text().map(SagaId::from)
+pub(super) fn read_id(reader: &mut Reader<'_>) -> Option<SagaId> {
+    reader.text().map(SagaId::from)
 }
 
-pub(super) fn read_phase(rest: &mut Reader<'_>) -> Option<Phase> {
-    Phase::from_number(rest.byte()?)
+pub(super) fn read_phase(reader: &mut Reader<'_>) -> Option<Phase> {
+    Phase::from_number(reader.byte()?)
 }
 
 #[cfg(test)]
@@ -351,7 +359,10 @@ mod tests {
                 mark: 9,
                 sagas: b"all",
             },
-            Command::Whole { mark: 9, sagas: 2 },
+            Command::Complete {
+                mark: 9,
+                saga_count: 2,
+            },
         ]
     }
 

@@ -3,7 +3,7 @@
 //! Each record is a command. The thread applies it to the shared state, sends the response to the caller
 //! if that is in this process, and publishes how far it has read.
 
-use std::{sync::Arc, thread, time::Duration};
+use std::{ops::ControlFlow, sync::Arc, thread, time::Duration};
 
 use backends::{
     ErrorKind, Result,
@@ -17,7 +17,7 @@ use super::{
     state::{Fault, Progress, Responses},
     topic_log::TopicLog,
 };
-use crate::{record::Unreadable, store::closed};
+use crate::{record::Unreadable, store::closed_error};
 
 /// How long the thread sleeps if no record wakes it.
 const IDLE_SLEEP: Duration = Duration::from_millis(100);
@@ -25,98 +25,97 @@ const IDLE_SLEEP: Duration = Duration::from_millis(100);
 const MAX_BATCH: usize = 1_000;
 
 pub(super) struct Follower {
-    fetched: RecordQueue<DefaultConsumerContext>,
-    shared: Arc<TopicLog>,
+    queue: RecordQueue<DefaultConsumerContext>,
+    log: Arc<TopicLog>,
     /// Dropped last: when the channel closes, everything else is gone.
     progress: watch::Sender<Progress>,
 }
 
 impl Follower {
     /// Starts the thread at this offset. The thread ends when it is stopped, or when it cannot continue.
-    pub(super) fn start(shared: Arc<TopicLog>, begin: u64, progress: watch::Sender<Progress>) -> Result<()> {
-        let woken = Arc::downgrade(&shared);
+    pub(super) fn start(
+        log: Arc<TopicLog>,
+        first_offset: u64,
+        progress: watch::Sender<Progress>,
+    ) -> Result<()> {
+        let weak_log = Arc::downgrade(&log);
+        // The driver calls this when records arrive.
         let wake = move || {
-            if let Some(thread) = woken.upgrade().and_then(|shared| shared.thread.lock().clone()) {
+            if let Some(thread) = weak_log.upgrade().and_then(|log| log.thread.lock().clone()) {
                 thread.unpark();
             }
         };
 
         let topic = Topic {
-            kafka: &shared.kafka,
+            kafka: &log.kafka,
             op: "open",
-            name: &shared.topic,
+            name: &log.topic,
         };
 
-        let fetched = topic.read_from(Offset::Offset(begin.cast_signed()), &[], wake)?;
+        let queue = topic.read_from(Offset::Offset(first_offset.cast_signed()), &[], wake)?;
         let follow = move || {
-            *shared.thread.lock() = Some(thread::current());
+            *log.thread.lock() = Some(thread::current());
 
-            Self {
-                fetched,
-                shared,
-                progress,
-            }
-            .run();
+            Self { queue, log, progress }.run();
         };
 
         let spawned = thread::Builder::new().name("saga-kafka".to_owned()).spawn(follow);
         spawned
             .map(drop)
-            .map_err(|error| closed(BACKEND, "open").with_source(error))
+            .map_err(|error| closed_error(BACKEND, "open").with_source(error))
     }
 
     fn run(&self) {
-        while !self.shared.is_over() {
-            let taken = self.fetched.take(MAX_BATCH);
-            if taken.iter().len() == 0 {
+        while !self.log.should_stop() {
+            let batch = self.queue.take(MAX_BATCH);
+            if batch.iter().len() == 0 {
                 thread::park_timeout(IDLE_SLEEP);
                 continue;
             }
 
-            *self.shared.last_error.lock() = None;
+            *self.log.last_error.lock() = None;
             let mut responses = Responses::new();
-            let followed = taken
+            let applied = batch
                 .iter()
-                .try_for_each(|record| self.take(record, &mut responses));
+                .try_for_each(|record| self.apply(record, &mut responses));
 
             for (number, response) in responses {
                 // Wakes the caller that sent this command.
-                self.shared.waiting.response(number, response);
+                self.log.pending.respond(number, response);
             }
 
-            self.progress.send_replace(self.shared.state.lock().progress());
-            if followed.is_none() {
+            self.progress.send_replace(self.log.state.lock().progress());
+            if applied.is_break() {
                 return;
             }
         }
     }
 
-    /// Applies one record, and adds the response to `responses` if this process sent the command. Returns
-    /// `None` after a fatal error, which is stored in `shared`.
-    fn take(&self, record: &Record, responses: &mut Responses) -> Option<()> {
-        let shared = &self.shared;
+    /// Applies one record, and adds the response to `responses` if this process sent the command. Breaks
+    /// after a fatal error, which is stored in `log`.
+    fn apply(&self, record: &Record, responses: &mut Responses) -> ControlFlow<()> {
+        let log = &self.log;
         if let Some(code) = record.error() {
             if code == Code::BadMessage {
-                shared.fail(
-                    ErrorKind::Corrupt,
-                    format!("the topic {} is damaged", shared.topic),
-                );
-                return None;
+                log.fail(ErrorKind::Corrupt, format!("the topic {} is damaged", log.topic));
+                return ControlFlow::Break(());
             }
 
             // The consumer does not join a group, so it does not need the right to one.
             if code != Code::GroupAuthorizationFailed {
-                *shared.last_error.lock() = Some(code);
+                *log.last_error.lock() = Some(code);
             }
-            return Some(());
+            return ControlFlow::Continue(());
         }
 
-        let taken = shared
+        let consumed = log
             .state
             .lock()
-            .take(record.offset() as u64, record.payload(), responses);
-        let Err(fault) = taken else { return Some(()) };
-        let location = format!("record {} of the topic {}", record.offset(), shared.topic);
+            .consume(record.offset() as u64, record.payload(), responses);
+        let Err(fault) = consumed else {
+            return ControlFlow::Continue(());
+        };
+        let location = format!("record {} of the topic {}", record.offset(), log.topic);
 
         let (kind, text) = match fault {
             Fault::Unreadable(Unreadable::Newer(version)) => (
@@ -133,25 +132,28 @@ impl Follower {
             ),
         };
 
-        shared.fail(kind, text);
-        None
+        log.fail(kind, text);
+        ControlFlow::Break(())
     }
 }
 
 impl Drop for Follower {
     fn drop(&mut self) {
-        self.shared.end();
+        self.log.release_clients();
     }
 }
 
 impl TopicLog {
     /// Returns whether the thread has to end now. Calls in progress may delay that until the time in
-    /// `stopping`.
-    fn is_over(&self) -> bool {
-        self.has_failed()
-            || self
-                .stopping
-                .lock()
-                .is_some_and(|until| self.waiting.is_empty() || until <= Instant::now())
+    /// `stop_deadline`.
+    fn should_stop(&self) -> bool {
+        if self.has_failed() {
+            return true;
+        }
+
+        match *self.stop_deadline.lock() {
+            Some(deadline) => self.pending.is_empty() || deadline <= Instant::now(),
+            None => false,
+        }
     }
 }

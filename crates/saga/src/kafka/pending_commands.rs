@@ -16,35 +16,35 @@ use super::sagas::Response;
 #[derive(Default)]
 pub(super) struct PendingCommands {
     /// The number for the next command.
-    last: AtomicU64,
+    next_number: AtomicU64,
     /// By the number of the command.
     callers: Mutex<HashMap<u64, oneshot::Sender<Response>>>,
     had_waiters_at_end: AtomicBool,
 }
 
-/// A caller that waits until it is dropped.
+/// The registration of a caller. Dropping it removes the registration.
 pub(super) struct PendingCommand<'a> {
-    waiting: &'a PendingCommands,
+    pending: &'a PendingCommands,
     pub(super) number: u64,
     pub(super) response: oneshot::Receiver<Response>,
 }
 
 impl PendingCommands {
     /// Registers a caller, and gives it the number for its command.
-    pub(super) fn enter(&self) -> PendingCommand<'_> {
+    pub(super) fn register(&self) -> PendingCommand<'_> {
         let (sender, response) = oneshot::channel();
-        let number = self.last.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         self.callers.lock().insert(number, sender);
 
         PendingCommand {
-            waiting: self,
+            pending: self,
             number,
             response,
         }
     }
 
     /// Sends the response to the caller of this command, if it still waits.
-    pub(super) fn response(&self, number: u64, response: Response) {
+    pub(super) fn respond(&self, number: u64, response: Response) {
         if let Some(caller) = self.callers.lock().remove(&number) {
             // The caller may have been dropped.
             let _ = caller.send(response);
@@ -71,6 +71,6 @@ impl PendingCommands {
 
 impl Drop for PendingCommand<'_> {
     fn drop(&mut self) {
-        self.waiting.callers.lock().remove(&self.number);
+        self.pending.callers.lock().remove(&self.number);
     }
 }

@@ -1,7 +1,7 @@
 //! The sagas of a log, and how a command changes them: the same in every process.
 //!
 //! This is the replicated state machine of `KafkaLog`. Besides all sagas by id, it keeps a list for each
-//! phase, so that listing and forgetting need no scan. A *copy* is the snapshot that compaction writes.
+//! phase, so that listing and forgetting need no scan.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,7 +12,7 @@ use std::{
 use super::command::Command;
 use crate::{Head, ListFilter, Phase, SagaId, memory::StoredSaga};
 
-/// The approximate size of a saga in a copy, without its id and its records.
+/// The approximate size of a saga in a snapshot, without its id and its records.
 const HEAD_BYTES: u64 = 40;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,8 +23,8 @@ pub(super) struct Sagas {
     parked: BTreeSet<SagaId>,
     /// Ended sagas, with the time of their last change.
     ended: BTreeSet<(u64, SagaId)>,
-    /// The approximate size of a copy of all sagas.
-    bytes: u64,
+    /// The approximate size of a snapshot of all sagas.
+    snapshot_bytes: u64,
 }
 
 /// The response to a command.
@@ -53,30 +53,42 @@ impl Sagas {
                 lease,
                 at,
                 record,
-            } => Response::Flag(match self.all.get(saga) {
-                Some(stored) => stored.began_with(record),
-                None => {
-                    self.insert(Arc::new(StoredSaga::begin(saga, lease, record, *at)));
-                    true
+            } => {
+                if let Some(existing) = self.all.get(saga) {
+                    return Response::Flag(existing.began_with(record));
                 }
-            }),
+
+                self.insert(Arc::new(StoredSaga::begin(saga, lease, record, *at)));
+                Response::Flag(true)
+            }
             Command::Append { saga, append } => {
-                Response::Appended(self.change(saga, |stored| stored.append(*append)).flatten())
+                // A missing saga rejects the append, too.
+                let is_cancelled = self.update(saga, |stored| stored.append(*append)).flatten();
+                Response::Appended(is_cancelled)
             }
             Command::Claim {
                 saga,
                 epoch,
                 until,
                 lease,
-            } => {
-                let claimed = self.change(saga, |stored| stored.claim(*epoch, *until, lease)) == Some(true);
-                Response::Claimed(self.all.get(saga).filter(|_| claimed).cloned())
+            } => match self.update(saga, |stored| stored.claim(*epoch, *until, lease)) {
+                Some(true) => Response::Claimed(self.all.get(saga).cloned()),
+                Some(false) | None => Response::Claimed(None),
+            },
+            Command::Cancel { saga } => {
+                let is_running = self.update(saga, StoredSaga::cancel).unwrap_or(false);
+                Response::Flag(is_running)
             }
-            Command::Cancel { saga } => Response::Flag(self.change(saga, StoredSaga::cancel) == Some(true)),
             Command::Forget { before, sagas } => {
-                Response::Forgotten(sagas.iter().filter(|saga| self.forget(saga, *before)).count())
+                let mut forgotten = 0;
+                for saga in sagas {
+                    if self.forget(saga, *before) {
+                        forgotten += 1;
+                    }
+                }
+                Response::Forgotten(forgotten)
             }
-            Command::Mark | Command::Part { .. } | Command::Whole { .. } => Response::Ack,
+            Command::Mark | Command::Part { .. } | Command::Complete { .. } => Response::Ack,
         }
     }
 
@@ -84,7 +96,7 @@ impl Sagas {
     pub(super) fn insert(&mut self, stored: Arc<StoredSaga>) {
         let saga = stored.head().saga.clone();
         self.add_to_list(saga.clone(), SagaList::of(&stored));
-        self.bytes += size(&stored);
+        self.snapshot_bytes += size_in_snapshot(&stored);
         self.all.insert(saga, stored);
     }
 
@@ -96,8 +108,8 @@ impl Sagas {
         self.all.values()
     }
 
-    pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+    pub(super) fn snapshot_bytes(&self) -> u64 {
+        self.snapshot_bytes
     }
 
     /// Lists sagas in the order of their ids.
@@ -121,21 +133,22 @@ impl Sagas {
     }
 
     /// Returns at most `limit` sagas that ended before `before`, the oldest first.
-    pub(super) fn oldest(&self, before: u64, limit: usize) -> Vec<SagaId> {
+    pub(super) fn ended_before(&self, before: u64, limit: usize) -> Vec<SagaId> {
         let old = self.ended.iter().take_while(|(changed, _)| *changed < before);
         old.take(limit).map(|(_, saga)| saga.clone()).collect()
     }
 
-    /// Applies `f` to a saga, and updates the lists and the size. Returns `None` if there is no such saga.
-    fn change<R>(&mut self, saga: &SagaId, f: impl FnOnce(&mut StoredSaga) -> R) -> Option<R> {
+    /// Applies `change` to a saga, and updates the lists and the size. Returns `None` if there is no such
+    /// saga.
+    fn update<R>(&mut self, saga: &SagaId, change: impl FnOnce(&mut StoredSaga) -> R) -> Option<R> {
         let stored = self.all.get_mut(saga)?;
         let old_list = SagaList::of(stored);
-        let before = size(stored);
-        let response = f(Arc::make_mut(stored));
+        let old_size = size_in_snapshot(stored);
+        let response = change(Arc::make_mut(stored));
         let new_list = SagaList::of(stored);
         let saga = stored.head().saga.clone();
 
-        self.bytes += size(stored) - before;
+        self.snapshot_bytes += size_in_snapshot(stored) - old_size;
         if old_list != new_list {
             self.remove_from_list(&saga, old_list);
             self.add_to_list(saga, new_list);
@@ -155,7 +168,7 @@ impl Sagas {
             return false;
         }
 
-        self.bytes -= size(stored);
+        self.snapshot_bytes -= size_in_snapshot(stored);
         self.remove_from_list(saga, list);
         self.all.remove(saga);
         true
@@ -198,6 +211,6 @@ impl SagaList {
     }
 }
 
-fn size(stored: &StoredSaga) -> u64 {
-    HEAD_BYTES + stored.head().saga.as_str().len() as u64 + stored.bytes()
+fn size_in_snapshot(stored: &StoredSaga) -> u64 {
+    HEAD_BYTES + stored.head().saga.as_str().len() as u64 + stored.size_in_bytes()
 }

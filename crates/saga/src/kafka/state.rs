@@ -1,18 +1,18 @@
 //! Rebuilds the sagas by applying the records of the topic in order.
 //!
-//! Compaction writes a *mark*, and then a *copy*: a snapshot of all sagas at that mark. A *gap* is a range of
+//! Compaction writes a *mark*, and then a snapshot of all sagas at that mark. A *gap* is a range of
 //! records that were deleted before this process read them.
 //!
-//! A copy consists of `Part` records and a final `Whole` record, and other commands may lie between them.
-//! Without a gap, copies are ignored. After a gap, records are buffered until a copy is complete. The copy
-//! then replaces the sagas, and the buffered records after its mark are applied.
+//! A snapshot consists of `Part` records and a final `Complete` record, and other commands may lie between
+//! them. Without a gap, snapshots are ignored. After a gap, records are buffered until a snapshot is
+//! complete. The snapshot then replaces the sagas, and the buffered records after its mark are applied.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
     command::{Command, Ticket},
-    copy,
     sagas::{Response, Sagas},
+    snapshot,
 };
 use crate::{SagaId, memory::StoredSaga, record::Unreadable};
 
@@ -27,31 +27,38 @@ pub(super) struct State {
     /// The id of the writer of this process. Only its commands get responses.
     writer: u64,
     /// The offset of the next record.
-    next: u64,
+    next_offset: u64,
     sagas: Sagas,
     catch_up: Option<CatchUp>,
-    /// The size of all records since the beginning, or since the last mark with a complete copy.
-    bytes: u64,
-    /// The offset of the last mark whose copy is not complete, and the value of `bytes` at that mark.
-    marked: Option<(u64, u64)>,
+    /// The size of all records since the beginning, or since the last mark with a complete snapshot.
+    topic_bytes: u64,
+    /// The last mark whose snapshot is not complete.
+    open_mark: Option<OpenMark>,
 }
 
-/// The records after a gap, until they contain a complete copy to continue from.
+#[derive(Clone, Copy, Debug)]
+struct OpenMark {
+    offset: u64,
+    /// The value of `State::topic_bytes` at the mark.
+    bytes_before: u64,
+}
+
+/// The records after a gap, until they contain a complete snapshot to continue from.
 #[derive(Debug)]
 struct CatchUp {
     /// The offset of the first record after the gap.
-    first: u64,
+    first_offset: u64,
     /// All records before this offset have been applied.
     applied: u64,
-    /// The copies by the offset of their mark.
-    copies: BTreeMap<u64, PartialCopy>,
+    /// The snapshots by the offset of their mark.
+    snapshots: BTreeMap<u64, PartialSnapshot>,
     /// The records since the first mark, with their offsets.
-    later: Vec<(u64, Box<[u8]>)>,
+    buffered: Vec<(u64, Box<[u8]>)>,
 }
 
-/// The parts of a copy that have been read.
+/// The parts of a snapshot that have been read.
 #[derive(Debug, Default)]
-struct PartialCopy {
+struct PartialSnapshot {
     sagas: BTreeMap<SagaId, StoredSaga>,
     /// The size of their records in the topic.
     bytes: u64,
@@ -64,7 +71,7 @@ pub(super) struct Progress {
     pub(super) read: u64,
     /// All records before this offset have been applied.
     pub(super) applied: u64,
-    /// The first offset after a gap, if no complete copy has followed yet.
+    /// The first offset after a gap, if no complete snapshot has followed yet.
     pub(super) gap: Option<u64>,
 }
 
@@ -86,11 +93,11 @@ impl State {
     pub(super) fn new(writer: u64) -> Self {
         Self {
             writer,
-            next: 0,
+            next_offset: 0,
             sagas: Sagas::default(),
             catch_up: None,
-            bytes: 0,
-            marked: None,
+            topic_bytes: 0,
+            open_mark: None,
         }
     }
 
@@ -100,7 +107,7 @@ impl State {
     }
 
     pub(super) fn progress(&self) -> Progress {
-        let read = self.next;
+        let read = self.next_offset;
         match &self.catch_up {
             None => Progress {
                 read,
@@ -110,21 +117,24 @@ impl State {
             Some(catch_up) => Progress {
                 read,
                 applied: catch_up.applied,
-                gap: Some(catch_up.first),
+                gap: Some(catch_up.first_offset),
             },
         }
     }
 
-    /// Returns whether a compaction would free more space than its copy takes.
-    pub(super) fn is_wasteful(&self) -> bool {
-        let since = self.bytes - self.marked.map_or(0, |(_, before)| before);
-        // The live sagas take `sagas.bytes()`. Beyond twice that, the obsolete bytes exceed the size of a
-        // copy.
-        self.catch_up.is_none() && since > 2 * self.sagas.bytes() + MIN_OBSOLETE_BYTES
+    /// Returns whether a compaction would free more space than its snapshot takes.
+    pub(super) fn should_compact(&self) -> bool {
+        // A compaction in progress will delete the records before its mark.
+        let bytes_being_deleted = self.open_mark.map_or(0, |mark| mark.bytes_before);
+        let remaining_bytes = self.topic_bytes - bytes_being_deleted;
+
+        // Beyond twice the size of a snapshot, the obsolete bytes exceed the live ones.
+        let threshold = 2 * self.sagas.snapshot_bytes() + MIN_OBSOLETE_BYTES;
+        self.catch_up.is_none() && remaining_bytes > threshold
     }
 
-    /// Applies the record at `offset`. After a gap, buffers it until a copy is complete.
-    pub(super) fn take(
+    /// Applies the record at `offset`. After a gap, buffers it until a snapshot is complete.
+    pub(super) fn consume(
         &mut self,
         offset: u64,
         record: &[u8],
@@ -136,46 +146,47 @@ impl State {
         }
 
         let (ticket, command) = Command::read(record).map_err(Fault::Unreadable)?;
-        // A gap: the state cannot be continued, and has to be replaced by a copy.
+        // A gap: the state cannot be continued, and has to be replaced by a snapshot.
         if offset > read {
-            let copies = BTreeMap::new();
-            let later = Vec::new();
-
             self.catch_up = Some(CatchUp {
-                first: offset,
+                first_offset: offset,
                 applied,
-                copies,
-                later,
+                snapshots: BTreeMap::new(),
+                buffered: Vec::new(),
             });
         }
 
-        self.next = offset + 1;
+        self.next_offset = offset + 1;
         let Some(catch_up) = &mut self.catch_up else {
             self.apply(offset, ticket, &command, record.len(), responses);
             return Ok(());
         };
 
-        match catch_up.take(offset, &command, record)? {
-            Some((mark, copied)) => self.join(mark, copied, responses),
+        match catch_up.buffer(offset, &command, record)? {
+            Some((mark, snapshot)) => self.restore_snapshot(mark, snapshot, responses),
             None => Ok(()),
         }
     }
 
-    /// Replaces the sagas by a complete copy, and applies the buffered records after its mark, which is at
-    /// the offset `from`.
-    fn join(&mut self, from: u64, copied: PartialCopy, responses: &mut Responses) -> Result<(), Fault> {
-        let later = self
+    /// Replaces the sagas by a complete snapshot, and applies the buffered records after the offset `mark`.
+    fn restore_snapshot(
+        &mut self,
+        mark: u64,
+        snapshot: PartialSnapshot,
+        responses: &mut Responses,
+    ) -> Result<(), Fault> {
+        let buffered = self
             .catch_up
             .take()
-            .map_or_else(Vec::new, |catch_up| catch_up.later);
+            .map_or_else(Vec::new, |catch_up| catch_up.buffered);
         self.sagas = Sagas::default();
-        self.bytes = copied.bytes;
-        self.marked = None;
-        for stored in copied.sagas.into_values() {
+        self.topic_bytes = snapshot.bytes;
+        self.open_mark = None;
+        for stored in snapshot.sagas.into_values() {
             self.sagas.insert(Arc::new(stored));
         }
 
-        for (offset, record) in later.into_iter().filter(|(offset, _)| *offset > from) {
+        for (offset, record) in buffered.into_iter().filter(|(offset, _)| *offset > mark) {
             let (ticket, command) = Command::read(&record).map_err(Fault::Unreadable)?;
             self.apply(offset, ticket, &command, record.len(), responses);
         }
@@ -190,14 +201,17 @@ impl State {
         length: usize,
         responses: &mut Responses,
     ) {
-        self.bytes += length as u64 + RECORD_OVERHEAD;
+        self.topic_bytes += length as u64 + RECORD_OVERHEAD;
         let is_ours = ticket.writer == self.writer;
 
         let response = match *command {
             Command::Mark => {
-                self.marked = Some((offset, self.bytes));
+                self.open_mark = Some(OpenMark {
+                    offset,
+                    bytes_before: self.topic_bytes,
+                });
 
-                // Only the writer of the mark needs the sagas, to write their copy.
+                // Only the writer of the mark needs the sagas, to write their snapshot.
                 let stored = if is_ours {
                     self.sagas.iter().cloned().collect()
                 } else {
@@ -206,10 +220,10 @@ impl State {
 
                 Response::Marked(offset, stored)
             }
-            Command::Whole { mark, .. } => {
+            Command::Complete { mark, .. } => {
                 // The records before the mark are about to be deleted, so they no longer count.
-                if let Some((_, before)) = self.marked.take_if(|(last, _)| *last == mark) {
-                    self.bytes -= before;
+                if let Some(completed) = self.open_mark.take_if(|open| open.offset == mark) {
+                    self.topic_bytes -= completed.bytes_before;
                 }
                 Response::Ack
             }
@@ -223,38 +237,36 @@ impl State {
 }
 
 impl CatchUp {
-    /// Returns a copy that this record completes, with the offset of its mark.
-    fn take(
+    /// Keeps a record for later. Returns a snapshot that this record completes, with the offset of its mark.
+    fn buffer(
         &mut self,
         offset: u64,
         command: &Command<'_>,
         record: &[u8],
-    ) -> Result<Option<(u64, PartialCopy)>, Fault> {
+    ) -> Result<Option<(u64, PartialSnapshot)>, Fault> {
         match *command {
-            Command::Mark => _ = self.copies.insert(offset, PartialCopy::default()),
+            Command::Mark => _ = self.snapshots.insert(offset, PartialSnapshot::default()),
             Command::Part { mark, sagas } => {
-                if let Some(copied) = self.copies.get_mut(&mark) {
-                    copied.bytes += record.len() as u64 + RECORD_OVERHEAD;
-                    copy::read(sagas, &mut copied.sagas).ok_or(DAMAGED)?;
+                if let Some(snapshot) = self.snapshots.get_mut(&mark) {
+                    snapshot.bytes += record.len() as u64 + RECORD_OVERHEAD;
+                    snapshot::read(sagas, &mut snapshot.sagas).ok_or(DAMAGED)?;
                     return Ok(None);
                 }
             }
-            Command::Whole { mark, sagas } => {
-                if let Some(copied) = self.copies.remove(&mark) {
-                    let is_whole = copied.sagas.len() as u64 == sagas;
-                    return if is_whole {
-                        Ok(Some((mark, copied)))
-                    } else {
-                        Err(DAMAGED)
-                    };
+            Command::Complete { mark, saga_count } => {
+                if let Some(snapshot) = self.snapshots.remove(&mark) {
+                    if snapshot.sagas.len() as u64 != saga_count {
+                        return Err(DAMAGED);
+                    }
+                    return Ok(Some((mark, snapshot)));
                 }
             }
             _ => {}
         }
 
         // Records before the first mark are not needed.
-        if !self.copies.is_empty() {
-            self.later.push((offset, record.into()));
+        if !self.snapshots.is_empty() {
+            self.buffered.push((offset, record.into()));
         }
         Ok(None)
     }

@@ -15,8 +15,8 @@ async fn open(brokers: &str) -> KafkaLog {
     let config = Config::parse(&format!("kafka://{brokers}?timeout=4s")).unwrap();
     let kafka = Arc::new(Kafka::connect_later(&config).unwrap());
     let (shared, progress) = TopicLog::new(kafka, "orders", "saga.orders".to_owned()).unwrap();
-    let log = KafkaLog(Arc::new(Handle(shared)));
-    log.0.0.read_all(progress).await.unwrap();
+    let log = KafkaLog(Arc::new(Handle { topic_log: shared }));
+    log.topic_log().read_all(progress).await.unwrap();
     log
 }
 
@@ -69,9 +69,9 @@ async fn nothing_is_left_of_a_log_that_is_closed_or_dropped() {
     let dropped = open(&brokers.bootstrap_servers()).await;
     begin(&closed, 1).await.unwrap();
     closed.close().await.unwrap();
-    assert_eq!(Arc::strong_count(&closed.0.0), 1, "the thread has it, too");
+    assert_eq!(Arc::strong_count(closed.topic_log()), 1, "the thread has it, too");
 
-    let left: Weak<TopicLog> = Arc::downgrade(&dropped.0.0);
+    let left: Weak<TopicLog> = Arc::downgrade(dropped.topic_log());
     let clone = dropped.clone();
     drop(dropped);
     assert!(begin(&clone, 1).await.unwrap(), "a clone goes on");

@@ -4,7 +4,7 @@
 //! A write ([`TopicLog::send`]) produces a command, and waits until the follower has applied it. A read
 //! ([`TopicLog::catch_up`]) waits until the follower has reached the current end of the topic. A *gap* is
 //! a range of records that compaction has deleted before they were read; the follower then continues from
-//! a snapshot, called a *copy*.
+//! a snapshot.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -32,14 +32,14 @@ use tokio::{
 use super::{
     BACKEND, PARTITION,
     command::{Command, Ticket},
-    ends::{self, Ends},
     follower::Follower,
+    offsets::{self, EndOffset},
     pending_commands::PendingCommands,
     producer::producer,
     sagas::Response,
     state::{Progress, State},
 };
-use crate::store::closed;
+use crate::store::closed_error;
 
 pub(super) struct TopicLog {
     pub(super) kafka: Arc<Kafka>,
@@ -51,15 +51,15 @@ pub(super) struct TopicLog {
     /// Fetches the end offset of the topic. The consumer that reads the topic would first wait for records.
     /// `None` once the thread has ended.
     offsets_consumer: Mutex<Option<Arc<BaseConsumer>>>,
-    ends: Ends,
+    end_offset: EndOffset,
     pub(super) state: Mutex<State>,
-    pub(super) waiting: PendingCommands,
+    pub(super) pending: PendingCommands,
     /// The progress of the thread. The channel is closed when the thread has ended.
     progress: watch::Receiver<Progress>,
     /// The thread that reads the topic.
     pub(super) thread: Mutex<Option<Thread>>,
     /// Set when the thread is to stop: the time until which it waits for calls in progress.
-    pub(super) stopping: Mutex<Option<Instant>>,
+    pub(super) stop_deadline: Mutex<Option<Instant>>,
     /// Why the thread could not continue.
     failure: OnceLock<(ErrorKind, String)>,
     /// The last error of the driver, which retries by itself.
@@ -89,12 +89,12 @@ impl TopicLog {
             offsets_consumer: Mutex::new(Some(Arc::new(
                 offsets_consumer.map_err(|error| kafka_error("open", error))?,
             ))),
-            ends: Ends::default(),
+            end_offset: EndOffset::default(),
             state: Mutex::new(State::new(writer)),
-            waiting: PendingCommands::default(),
+            pending: PendingCommands::default(),
             progress,
             thread: Mutex::default(),
-            stopping: Mutex::default(),
+            stop_deadline: Mutex::default(),
             failure: OnceLock::new(),
             last_error: Mutex::default(),
             is_closed: AtomicBool::new(false),
@@ -106,16 +106,19 @@ impl TopicLog {
 
     pub(super) fn check_open(&self, op: &'static str) -> Result<()> {
         if self.is_closed.load(Ordering::Relaxed) {
-            Err(closed(BACKEND, op))
+            Err(closed_error(BACKEND, op))
         } else {
             Ok(())
         }
     }
 
     /// Fails if the log is closed, or if the thread could not continue.
-    fn check(&self, op: &'static str) -> Result<()> {
+    fn check_usable(&self, op: &'static str) -> Result<()> {
         self.check_open(op)?;
-        self.failure(op).map_or(Ok(()), Err)
+        match self.failure(op) {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn has_failed(&self) -> bool {
@@ -129,29 +132,20 @@ impl TopicLog {
 
     /// Sends a command, and waits for its response.
     pub(super) async fn send(&self, op: &'static str, command: Command<'_>) -> Result<Response> {
-        self.check(op)?;
-        let until = Instant::now() + self.kafka.request_timeout();
-        let mut caller = self.waiting.enter();
+        self.check_usable(op)?;
+        let deadline = Instant::now() + self.kafka.request_timeout();
+        let mut caller = self.pending.register();
         let record = command.write(Ticket {
             writer: self.writer,
             number: caller.number,
         });
 
-        let reply = timeout_at(until, async {
-            let record = FutureRecord::<[u8], [u8]>::to(&self.topic)
-                .partition(PARTITION)
-                .payload(&record);
-
-            let delivery = self.producer.send(op, record).await?;
-            match delivery.await {
-                Ok(Ok(stored)) => confirmed_offset(stored.offset).map_err(|error| kafka_error(op, error))?,
-                Ok(Err((error, _))) => return Err(kafka_error(op, error)),
-                Err(_) => return Err(closed(BACKEND, op).with_retry(Retry::Ambiguous)),
-            };
+        let reply = timeout_at(deadline, async {
+            self.produce(op, &record).await?;
 
             // The command is stored and takes effect, so an error from here on is ambiguous.
-            let ended = |_| self.ended(op).with_retry(Retry::Ambiguous);
-            (&mut caller.response).await.map_err(ended)
+            let response = (&mut caller.response).await;
+            response.map_err(|_| self.stopped_error(op).with_retry(Retry::Ambiguous))
         });
 
         reply
@@ -159,10 +153,25 @@ impl TopicLog {
             .unwrap_or_else(|_| Err(self.timeout_error(op).with_retry(Retry::Ambiguous)))
     }
 
+    /// Writes a record to the topic, and waits until the broker has stored it.
+    async fn produce(&self, op: &'static str, payload: &[u8]) -> Result<()> {
+        let record = FutureRecord::<[u8], [u8]>::to(&self.topic)
+            .partition(PARTITION)
+            .payload(payload);
+        let delivery = self.producer.send(op, record).await?;
+
+        let Ok(report) = delivery.await else {
+            return Err(closed_error(BACKEND, op).with_retry(Retry::Ambiguous));
+        };
+        let delivered = report.map_err(|(error, _record)| kafka_error(op, error))?;
+        confirmed_offset(delivered.offset).map_err(|error| kafka_error(op, error))?;
+        Ok(())
+    }
+
     /// Waits until all records are applied that were acknowledged before this call.
     pub(super) async fn catch_up(&self, op: &'static str) -> Result<()> {
-        self.check(op)?;
-        let caught_up = timeout(self.kafka.request_timeout(), self.follow(op)).await;
+        self.check_usable(op)?;
+        let caught_up = timeout(self.kafka.request_timeout(), self.wait_until_applied(op)).await;
         caught_up
             .unwrap_or_else(|_| Err(self.timeout_error(op)))
             .map_err(Error::mark_idempotent)
@@ -172,33 +181,36 @@ impl TopicLog {
     /// out only if no more arrive.
     pub(super) async fn read_all(self: &Arc<Self>, sender: watch::Sender<Progress>) -> Result<()> {
         let op = "open";
-        let until = Instant::now() + self.kafka.request_timeout();
-        let offsets_consumer = self
-            .offsets_consumer
-            .lock()
-            .clone()
-            .ok_or_else(|| self.ended(op))?;
-        let failed = |error| kafka_error(op, error).mark_idempotent();
-        ends::find_leader(&offsets_consumer, &self.topic, until)
+        let deadline = Instant::now() + self.kafka.request_timeout();
+        let offsets_consumer = self.offsets_consumer(op)?;
+        let open_error = |error| kafka_error(op, error).mark_idempotent();
+        offsets::find_leader(&offsets_consumer, &self.topic, deadline)
             .await
-            .map_err(failed)?;
+            .map_err(open_error)?;
 
-        // `true`: the topic may be new, so that a broker does not know it yet.
-        let begin = ends::offset(&offsets_consumer, &self.topic, Offset::Beginning, true, until)
-            .await
-            .map_err(failed)?;
+        // A broker may not yet know a topic that was just created.
+        let may_be_new = true;
+        let first_offset = offsets::fetch_offset(
+            &offsets_consumer,
+            &self.topic,
+            Offset::Beginning,
+            may_be_new,
+            deadline,
+        )
+        .await
+        .map_err(open_error)?;
 
-        if begin > 0 && begin == self.fetch_end(op).await? {
+        if first_offset > 0 && first_offset == self.fetch_end(op).await? {
             let text = format!("all records of the topic {} have been deleted", self.topic);
             return Err(Error::new(ErrorKind::Corrupt, BACKEND, op, text));
         }
 
-        Follower::start(Arc::clone(self), begin, sender)?;
-        self.follow(op).await.map_err(Error::mark_idempotent)
+        Follower::start(Arc::clone(self), first_offset, sender)?;
+        self.wait_until_applied(op).await.map_err(Error::mark_idempotent)
     }
 
     /// Waits until all records are applied that are stored now. Times out only if no more arrive.
-    async fn follow(&self, op: &'static str) -> Result<()> {
+    async fn wait_until_applied(&self, op: &'static str) -> Result<()> {
         let mut progress = self.progress.clone();
         let request_timeout = self.kafka.request_timeout();
 
@@ -213,51 +225,57 @@ impl TopicLog {
                 return Err(Error::new(ErrorKind::Corrupt, BACKEND, op, text));
             }
 
-            let now = loop {
-                let now = *progress.borrow_and_update();
-                if now.read >= end {
-                    break now;
+            let current = loop {
+                let current = *progress.borrow_and_update();
+                if current.read >= end {
+                    break current;
                 }
-                let more = timeout(request_timeout, progress.changed()).await;
-                more.map_err(|_| self.timeout_error(op))?
-                    .map_err(|_| self.ended(op))?;
+
+                match timeout(request_timeout, progress.changed()).await {
+                    Ok(Ok(())) => {}
+                    Ok(Err(_channel_closed)) => return Err(self.stopped_error(op)),
+                    Err(_elapsed) => return Err(self.timeout_error(op)),
+                }
             };
 
-            if now.applied >= end {
+            if current.applied >= end {
                 return Ok(());
             }
 
             // The follower has read to the end, but is still in a gap. Compaction deletes records only after
-            // a complete copy. So if the gap was known before the end was fetched, the copy should have been
-            // found, and something else has deleted the records. For a newer gap, the loop fetches the end
-            // again.
-            if let Some(first) = now.gap.filter(|_| now.gap == before.gap) {
+            // a complete snapshot. So if the gap was known before the end was fetched, the snapshot should
+            // have been found, and something else has deleted the records. For a newer gap, the loop fetches
+            // the end again.
+            if current.gap == before.gap
+                && let Some(gap_end) = current.gap
+            {
                 let text = format!(
-                    "the records before {first} of the topic {} have been deleted",
+                    "the records before {gap_end} of the topic {} have been deleted",
                     self.topic
                 );
                 self.fail(ErrorKind::Corrupt, text);
-                return Err(self.ended(op));
+                return Err(self.stopped_error(op));
             }
         }
     }
 
     /// Stops the thread as soon as no call is in progress, or at this time.
-    pub(super) fn stop(&self, until: Instant) {
+    pub(super) fn stop(&self, deadline: Instant) {
         self.is_closed.store(true, Ordering::Relaxed);
-        self.stopping.lock().get_or_insert(until);
+        self.stop_deadline.lock().get_or_insert(deadline);
         if let Some(thread) = &*self.thread.lock() {
             thread.unpark();
         }
     }
 
     /// Stops the thread, and waits for its end. Returns an error if a call was still in progress.
-    pub(super) async fn close(&self, until: Instant) -> Result<()> {
-        self.stop(until);
+    pub(super) async fn close(&self, deadline: Instant) -> Result<()> {
+        self.stop(deadline);
         let mut progress = self.progress.clone();
+        // The channel closes when the thread has ended.
         while progress.changed().await.is_ok() {}
 
-        if self.waiting.had_waiters_at_end() {
+        if self.pending.had_waiters_at_end() {
             return Err(Error::new(
                 ErrorKind::Timeout,
                 BACKEND,
@@ -271,32 +289,38 @@ impl TopicLog {
 
     /// Drops the Kafka clients, and wakes the waiting callers. The thread does this when it ends, because
     /// dropping a client can block.
-    pub(super) fn end(&self) {
+    pub(super) fn release_clients(&self) {
         drop(self.producer.close());
         let offsets_consumer = self.offsets_consumer.lock().take();
         drop(offsets_consumer);
-        self.waiting.end();
+        self.pending.end();
     }
 
     async fn fetch_end(&self, op: &'static str) -> Result<u64> {
-        let until = Instant::now() + self.kafka.request_timeout();
-        let offsets_consumer = self
-            .offsets_consumer
-            .lock()
-            .clone()
-            .ok_or_else(|| self.ended(op))?;
-        let end = self.ends.fetch(&offsets_consumer, &self.topic, until).await;
+        let deadline = Instant::now() + self.kafka.request_timeout();
+        let offsets_consumer = self.offsets_consumer(op)?;
+        let end = self
+            .end_offset
+            .fetch(&offsets_consumer, &self.topic, deadline)
+            .await;
         end.map_err(|error| kafka_error(op, error).mark_idempotent())
     }
 
+    fn offsets_consumer(&self, op: &'static str) -> Result<Arc<BaseConsumer>> {
+        let consumer = self.offsets_consumer.lock().clone();
+        consumer.ok_or_else(|| self.stopped_error(op))
+    }
+
+    /// The error that has stopped the thread, if any.
     fn failure(&self, op: &'static str) -> Option<Error> {
         self.failure
             .get()
             .map(|(kind, text)| Error::new(*kind, BACKEND, op, &**text))
     }
 
-    fn ended(&self, op: &'static str) -> Error {
-        self.failure(op).unwrap_or_else(|| closed(BACKEND, op))
+    /// The error of a call after the thread has ended.
+    fn stopped_error(&self, op: &'static str) -> Error {
+        self.failure(op).unwrap_or_else(|| closed_error(BACKEND, op))
     }
 
     /// The error for a missing response: the last error of the driver, if there is one.

@@ -32,7 +32,7 @@ impl StoredSaga {
             head,
             records: Vec::with_capacity(2 * record.len() + 64),
         };
-        stored.add(record);
+        stored.push_record(record);
         stored
     }
 
@@ -47,16 +47,17 @@ impl StoredSaga {
             epoch,
             place: index,
             record,
-            phase,
             until,
             at,
+            ..
         } = append;
 
         if self.head.epoch != epoch {
             return None;
         }
 
-        if record.is_some() && self.head.length.checked_sub(1) == Some(index) {
+        let last_index = self.head.length.checked_sub(1);
+        if record.is_some() && last_index == Some(index) {
             // A repeated append, whose response was lost.
             return Some(self.head.is_cancelled);
         }
@@ -66,12 +67,10 @@ impl StoredSaga {
         }
 
         if let Some(record) = record {
-            self.add(record);
+            self.push_record(record);
         }
 
-        // After a cancel request, a record cannot end the saga: its owner may have to undo it.
-        let is_end_deferred = self.head.is_cancelled && record.is_some() && phase == Phase::Ended;
-        self.head.phase = if is_end_deferred { Phase::Running } else { phase };
+        self.head.phase = append.resulting_phase(self.head.is_cancelled);
         self.head.changed = at;
 
         if let Some(until) = until {
@@ -94,9 +93,9 @@ impl StoredSaga {
 
     /// Requests a cancel if the saga is running. Returns whether it is.
     pub(crate) fn cancel(&mut self) -> bool {
-        let runs = self.head.phase == Phase::Running;
-        self.head.is_cancelled |= runs;
-        runs
+        let is_running = self.head.phase == Phase::Running;
+        self.head.is_cancelled |= is_running;
+        is_running
     }
 
     pub(crate) fn head(&self) -> &Head {
@@ -104,23 +103,24 @@ impl StoredSaga {
     }
 
     pub(crate) fn records(&self) -> impl Iterator<Item = &[u8]> {
-        let mut rest = self.records.as_slice();
+        let mut unread = self.records.as_slice();
         std::iter::from_fn(move || {
-            let (length, more) = rest.split_first_chunk()?;
-            let (record, more) = more.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-            rest = more;
+            let (length, after_length) = unread.split_first_chunk()?;
+            let length = u32::from_le_bytes(*length) as usize;
+            let (record, after_record) = after_length.split_at_checked(length)?;
+            unread = after_record;
             Some(record)
         })
     }
 
-    pub(crate) fn stored(&self) -> Stored {
+    pub(crate) fn to_stored(&self) -> Stored {
         Stored {
             head: self.head.clone(),
             records: self.records().map(<[u8]>::to_vec).collect(),
         }
     }
 
-    fn add(&mut self, record: &[u8]) {
+    fn push_record(&mut self, record: &[u8]) {
         // The length fits: records are far smaller than 4 GiB.
         self.records
             .extend_from_slice(&(record.len() as u32).to_le_bytes());
@@ -133,7 +133,7 @@ impl StoredSaga {
 #[cfg(feature = "kafka")]
 impl StoredSaga {
     /// A saga without records, for [`restore`](Self::restore).
-    pub(crate) fn of(head: Head) -> Self {
+    pub(crate) fn without_records(head: Head) -> Self {
         Self {
             head: Head { length: 0, ..head },
             records: Vec::new(),
@@ -142,11 +142,11 @@ impl StoredSaga {
 
     /// Adds the next record, and changes nothing else.
     pub(crate) fn restore(&mut self, record: &[u8]) {
-        self.add(record);
+        self.push_record(record);
     }
 
     /// The size of the records in bytes.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub(crate) fn size_in_bytes(&self) -> u64 {
         self.records.len() as u64
     }
 }

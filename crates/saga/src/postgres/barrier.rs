@@ -112,11 +112,12 @@ impl PostgresBarrier {
         effect: impl Future<Output = Result<R, StepError>>,
     ) -> Result<R, StepError> {
         let rows = self
-            .call(tx, "act", "SELECT patterns.saga_act1($1, $2, $3)", key, &[])
+            .query_step(tx, "act", "SELECT patterns.saga_act1($1, $2, $3)", key, &[])
             .await?;
 
         // Null for the first call, an empty string if the step was undone, or else the earlier response.
-        match column::<Option<&str>>("act", first_row("act", &rows)?, 0)? {
+        let stored_response: Option<&str> = column("act", first_row("act", &rows)?, 0)?;
+        match stored_response {
             Some("") => return Err(StepError::refused(LATE_STEP)),
             Some(response) => return Ok(serde_json::from_str(response)?),
             None => {}
@@ -129,7 +130,8 @@ impl PostgresBarrier {
         // `()`.
         if json != "null" {
             let sql = "SELECT patterns.saga_acted1($1, $2, $3, $4)";
-            self.call(tx, "act", sql, key, &[(&json, Type::TEXT)]).await?;
+            self.query_step(tx, "act", sql, key, &[(&json, Type::TEXT)])
+                .await?;
         }
         Ok(response)
     }
@@ -151,12 +153,13 @@ impl PostgresBarrier {
         effect: impl FnOnce(R) -> F,
     ) -> StepResult {
         let rows = self
-            .call(tx, "undo", "SELECT patterns.saga_undo1($1, $2, $3)", key, &[])
+            .query_step(tx, "undo", "SELECT patterns.saga_undo1($1, $2, $3)", key, &[])
             .await?;
 
         // The function marks the step as undone. It returns the response of the step, or null if there is
         // nothing to undo.
-        match column::<Option<&str>>("undo", first_row("undo", &rows)?, 0)? {
+        let stored_response: Option<&str> = column("undo", first_row("undo", &rows)?, 0)?;
+        match stored_response {
             Some(response) => effect(serde_json::from_str(response)?).await,
             None => Ok(()),
         }
@@ -182,23 +185,25 @@ impl PostgresBarrier {
         ];
         let rows = self.postgres.query("forget", sql, &values).await?;
 
-        Ok(usize::try_from(column::<i64>("forget", first_row("forget", &rows)?, 0)?).unwrap_or(0))
+        let forgotten: i64 = column("forget", first_row("forget", &rows)?, 0)?;
+        Ok(usize::try_from(forgotten).unwrap_or(0))
     }
 
-    /// Runs `sql` in `tx`. Its arguments are the barrier, the saga, the step, and then `more`.
-    async fn call(
+    /// Runs `sql` in `tx`. Its arguments are the barrier, the saga, the step, and then `extra_values`.
+    async fn query_step(
         &self,
         tx: &(impl GenericClient + Sync),
         op: &'static str,
         sql: &str,
         key: Key<'_>,
-        more: &[Value<'_>],
+        extra_values: &[Value<'_>],
     ) -> Result<Vec<Row>> {
-        let key: [Value<'_>; 3] = [
+        let key_values: [Value<'_>; 3] = [
             (&&*self.name, Type::TEXT),
             (&key.saga, Type::TEXT),
             (&key.step, Type::TEXT),
         ];
-        self.postgres.query_in(tx, op, sql, &[&key, more].concat()).await
+        let values = [&key_values, extra_values].concat();
+        self.postgres.query_in(tx, op, sql, &values).await
     }
 }

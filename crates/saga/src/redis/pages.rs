@@ -18,9 +18,16 @@ struct PartitionCursor<'a> {
     after: Option<SagaId>,
 }
 
+impl PartitionCursor<'_> {
+    /// Whether `id` comes after the last id that was examined.
+    fn is_before(&self, id: &SagaId) -> bool {
+        self.after.as_ref().is_none_or(|after| after < id)
+    }
+}
+
 /// Returns the first `limit` sagas after the id `after` that match `filter`.
 pub(super) async fn list(
-    shared: &Inner,
+    log: &Inner,
     filter: ListFilter,
     after: Option<&SagaId>,
     limit: usize,
@@ -30,7 +37,7 @@ pub(super) async fn list(
         return Ok(heads);
     }
 
-    let mut cursors: Vec<_> = shared
+    let mut cursors: Vec<_> = log
         .partitions
         .iter()
         .map(|keys| PartitionCursor {
@@ -39,32 +46,24 @@ pub(super) async fn list(
         })
         .collect();
 
-    // The share of a partition in a page is about Poisson distributed, with a standard deviation of the root
-    // of its mean. The quota adds three of those, and 8 for small pages, so one round is nearly always
-    // enough.
-    let mean = limit / cursors.len();
-    let quota = (mean + 3 * mean.isqrt() + 8).min(MAX_SCANNED);
-
+    let quota = partition_quota(limit, cursors.len());
     while !cursors.is_empty() {
         let calls: Vec<_> = cursors
             .iter()
             .map(|cursor| script_call(cursor, filter, quota))
             .collect();
-        let replies = run_each(&shared.redis, "list", &shared.scripts.list, &calls).await?;
+        let replies = run_each(&log.redis, "list", &log.scripts.list, &calls).await?;
 
         let mut unfinished = Vec::with_capacity(cursors.len());
         for (cursor, reply) in cursors.into_iter().zip(replies) {
-            let page = reply::page(reply).ok_or_else(|| shared.unexpected_reply("list"))?;
+            let page = reply::parse_page(reply).ok_or_else(|| log.unexpected_reply("list"))?;
             // If few leases have ended, the script returns all of them, even those before the cursor.
-            heads.extend(
-                page.heads
-                    .into_iter()
-                    .filter(|head| Some(&head.saga) > cursor.after.as_ref()),
-            );
+            heads.extend(page.heads.into_iter().filter(|head| cursor.is_before(&head.saga)));
 
             if let Some(last) = page.last {
-                if Some(&last) <= cursor.after.as_ref() {
-                    return Err(shared.unexpected_reply("list"));
+                // A cursor that does not advance would never end.
+                if !cursor.is_before(&last) {
+                    return Err(log.unexpected_reply("list"));
                 }
 
                 unfinished.push(PartitionCursor {
@@ -77,10 +76,11 @@ pub(super) async fn list(
         heads.sort_unstable_by(|a, b| a.saga.cmp(&b.saga));
         heads.truncate(limit);
 
-        if heads.len() == limit {
+        if heads.len() == limit
+            && let Some(last_head) = heads.last()
+        {
             // A partition that is already past the end of this page has nothing to add.
-            let end = heads.last().map(|head| &head.saga);
-            unfinished.retain(|cursor| cursor.after.as_ref() < end);
+            unfinished.retain(|cursor| cursor.is_before(&last_head.saga));
         }
 
         cursors = unfinished;
@@ -89,16 +89,27 @@ pub(super) async fn list(
     Ok(heads)
 }
 
+/// How many sagas are requested from each partition for a page of `limit`.
+///
+/// The share of a partition is about Poisson distributed. Three standard deviations above the mean, and 8
+/// more for small pages, make one round nearly always enough.
+fn partition_quota(limit: usize, partitions: usize) -> usize {
+    let mean = limit / partitions;
+    let standard_deviation = mean.isqrt();
+    (mean + 3 * standard_deviation + 8).min(MAX_SCANNED)
+}
+
 /// The keys and arguments of `list.lua`. It examines at most `max_scanned` ids, and returns at most `quota`
-/// heads. With a time `at`, it returns only sagas whose lease has ended by then; an empty `at` returns all.
+/// heads. With a time `expired_by`, it returns only sagas whose lease has ended by then; an empty
+/// `expired_by` returns all.
 fn script_call<'a>(
     cursor: &PartitionCursor<'a>,
     filter: ListFilter,
     quota: usize,
 ) -> (Vec<&'a str>, Vec<String>) {
     let keys = cursor.keys;
-    let (ids, max_scanned, at) = match filter {
-        ListFilter::Due(at) => (&keys.running, MAX_SCANNED, at.to_string()),
+    let (ids, max_scanned, expired_by) = match filter {
+        ListFilter::Due(expired_by) => (&keys.running, MAX_SCANNED, expired_by.to_string()),
         ListFilter::Parked => (&keys.parked, quota, String::new()),
         ListFilter::All => (&keys.all, quota, String::new()),
     };
@@ -110,11 +121,11 @@ fn script_call<'a>(
         .map_or_else(|| "-".to_owned(), |after| format!("({after}"));
 
     let arguments = vec![
-        keys.heads.clone(),
+        keys.head_prefix.clone(),
         from,
         quota.to_string(),
         max_scanned.to_string(),
-        at,
+        expired_by,
     ];
     (vec![ids, &keys.leases], arguments)
 }

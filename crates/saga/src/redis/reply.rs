@@ -13,41 +13,28 @@ pub(super) struct Page {
 }
 
 /// Parses a saga: an array of the fields of its head, and an array of its records.
-pub(super) fn stored(saga: &SagaId, reply: Value) -> Option<Stored> {
+pub(super) fn parse_stored(saga: &SagaId, reply: Value) -> Option<Stored> {
     let Value::Array(parts) = reply else { return None };
     let [fields, Value::Array(records)] = <[Value; 2]>::try_from(parts).ok()? else {
         return None;
     };
 
-    let bytes = |record| {
-        if let Value::BulkString(record) = record {
-            Some(record)
-        } else {
-            None
-        }
-    };
-
-    let records: Vec<_> = records.into_iter().map(bytes).collect::<Option<_>>()?;
+    let records: Vec<_> = records.into_iter().map(into_bytes).collect::<Option<_>>()?;
     Some(Stored {
-        head: head(saga.clone(), &fields)?,
+        head: parse_head(saga.clone(), &fields)?,
         records,
     })
 }
 
 /// Parses the reply of `list.lua`: the last id that was examined, or an empty string at the end, and then a
 /// pair of id and fields for each saga.
-pub(super) fn page(reply: Value) -> Option<Page> {
+pub(super) fn parse_page(reply: Value) -> Option<Page> {
     let Value::Array(parts) = reply else { return None };
     let mut parts = parts.into_iter();
     let last = parts.next()?;
 
-    let entry = |entry: Value| {
-        let Value::Array(parts) = entry else { return None };
-        let [id, fields] = &parts[..] else { return None };
-        head(text(id)?.into(), fields)
-    };
+    let heads = parts.map(parse_listed_saga).collect::<Option<_>>()?;
 
-    let heads = parts.map(entry).collect::<Option<_>>()?;
     let last = text(&last)?;
     Some(Page {
         last: (!last.is_empty()).then(|| last.into()),
@@ -55,8 +42,22 @@ pub(super) fn page(reply: Value) -> Option<Page> {
     })
 }
 
+/// Parses a pair of an id and the fields of its head.
+fn parse_listed_saga(pair: Value) -> Option<Head> {
+    let Value::Array(pair) = pair else { return None };
+    let [id, fields] = &pair[..] else { return None };
+    parse_head(text(id)?.into(), fields)
+}
+
+fn into_bytes(value: Value) -> Option<Vec<u8>> {
+    match value {
+        Value::BulkString(bytes) => Some(bytes),
+        _ => None,
+    }
+}
+
 /// The fields are in the order in which all scripts return them.
-fn head(saga: SagaId, fields: &Value) -> Option<Head> {
+fn parse_head(saga: SagaId, fields: &Value) -> Option<Head> {
     let Value::Array(fields) = fields else { return None };
     let [phase, epoch, length, owner, until, cancelled, changed] = &fields[..] else {
         return None;
@@ -91,9 +92,10 @@ mod tests {
     }
 
     #[test]
-    fn a_head_is_read_and_what_is_unlike_it_is_told() {
+    fn a_head_is_parsed_and_other_replies_are_rejected() {
         let saga = SagaId::from("a");
-        let stored = |fields, record| stored(&saga, Value::Array(vec![fields, Value::Array(vec![record])]));
+        let stored =
+            |fields, record| parse_stored(&saga, Value::Array(vec![fields, Value::Array(vec![record])]));
         let read = stored(fields("7"), bytes("first")).unwrap();
         assert_eq!(
             (read.head.phase, read.head.epoch, read.head.changed),
@@ -116,7 +118,7 @@ mod tests {
             Value::Array(vec![]),
             Value::Array(vec![bytes(""), Value::Array(vec![])]),
         ] {
-            assert!(page(reply).is_none());
+            assert!(parse_page(reply).is_none());
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Deletes sagas from a CQL log, with their entries in the index.
 //!
-//! The index lists the ids of sagas in *parts* of up to 1,000 entries. The lists [`ALL`] and [`OPEN`]
-//! name the parts. A saga is deleted before its entry, so a crash in between leaves nothing that the next
-//! call cannot find.
+//! The index lists the ids of sagas in *parts* of up to 1,000 entries. The lists [`ALL_PARTS`] and
+//! [`OPEN_PARTS`] name the parts. A saga is deleted before its entry, so a crash in between leaves nothing
+//! that the next call cannot find.
 //!
-//! `ALL` names every part, and `OPEN` those that may have unfinished sagas. Both kinds of rows are an
-//! `IndexEntry`: its `name` is that of a part in a list, and the id of a saga in a part. A part is *finished*
+//! `ALL_PARTS` names every part, and `OPEN_PARTS` those that may have unfinished sagas. Both kinds of rows
+//! are an `IndexRow`: its `name` is that of a part in a list, and the id of a saga in a part. A part is *finished*
 //! when it gets no more entries.
 
 use std::sync::Arc;
@@ -14,43 +14,38 @@ use backends::{Result, scylla_1::was_applied};
 
 use super::{
     Inner,
-    index::{ALL, OPEN, map_concurrently},
-    rows::{Entry, IndexEntry, START},
+    index::{ALL_PARTS, NOT_ENDED, OPEN_PARTS, map_concurrently},
+    rows::{BEFORE_FIRST_ENTRY, EntryId, IndexRow},
 };
 
 /// The number of parts that are read at a time.
-const PARTS: usize = 16;
+const PARTS_PER_BATCH: usize = 16;
 
 /// Removes at most `limit` sagas that ended before `before`.
-pub(super) async fn forget(shared: &Arc<Inner>, before: u64, limit: usize) -> Result<usize> {
-    let context = shared.context("forget").await?;
+pub(super) async fn forget(inner: &Arc<Inner>, before: u64, limit: usize) -> Result<usize> {
+    let context = inner.context("forget").await?;
     let mut forgotten = 0;
-    let mut parts = shared.entries(&context, ALL, START, usize::MAX).await?;
+    let mut parts = inner
+        .read_entries(&context, ALL_PARTS, BEFORE_FIRST_ENTRY, usize::MAX)
+        .await?;
 
     // The name of a part begins with the time of its first saga, in 14 hexadecimal digits. Parts from
     // `before` on cannot have sagas that ended earlier.
-    let begins = format!("{before:014x}");
-    parts.retain(|part| part.name < begins);
+    let first_later_name = format!("{before:014x}");
+    parts.retain(|part| part.name < first_later_name);
 
-    for parts in parts.chunks(PARTS) {
-        for (part, entries) in map_concurrently(parts.to_vec(), |part| read(Arc::clone(shared), part)).await?
-        {
-            let total = entries.len();
-            // `ended` is 0 for a saga that has not ended.
-            let is_due = |listed: &IndexEntry| (1..before).contains(&listed.ended);
+    for batch in parts.chunks(PARTS_PER_BATCH) {
+        let read_parts = map_concurrently(batch.to_vec(), |part| read_part(Arc::clone(inner), part)).await?;
 
-            let due: Vec<_> = entries
-                .into_iter()
-                .filter(is_due)
-                .take(limit - forgotten)
-                .collect();
+        for (part, mut entries) in read_parts {
+            let entry_count = entries.len();
+            entries.retain(|entry| entry.ended != NOT_ENDED && entry.ended < before);
+            entries.truncate(limit - forgotten);
+            let empties_part = entries.len() == entry_count;
 
-            let is_all = due.len() == total;
-            let removed = remove_sagas(shared, &part.name, due).await?;
-            forgotten += removed.sagas;
-
-            if is_all && part.is_finished() {
-                shared.drop_part(&context, ALL, &part.name).await?;
+            forgotten += remove_sagas(inner, &part.name, entries).await?.sagas;
+            if empties_part && part.is_finished() {
+                inner.remove_from_list(&context, ALL_PARTS, &part.name).await?;
             }
         }
 
@@ -63,17 +58,20 @@ pub(super) async fn forget(shared: &Arc<Inner>, before: u64, limit: usize) -> Re
 }
 
 /// Removes every saga.
-pub(super) async fn remove(shared: &Arc<Inner>) -> Result<()> {
-    let context = shared.context("remove").await?;
-    shared.finish_part().await;
+pub(super) async fn remove(inner: &Arc<Inner>) -> Result<()> {
+    let context = inner.context("remove").await?;
+    inner.finish_current_part().await;
 
-    for list in [OPEN, ALL] {
-        for part in shared.entries(&context, list, START, usize::MAX).await? {
-            let (part, entries) = read(Arc::clone(shared), part).await?;
-            let removed = remove_sagas(shared, &part.name, entries).await?;
+    for list in [OPEN_PARTS, ALL_PARTS] {
+        for part in inner
+            .read_entries(&context, list, BEFORE_FIRST_ENTRY, usize::MAX)
+            .await?
+        {
+            let (part, entries) = read_part(Arc::clone(inner), part).await?;
+            let removed = remove_sagas(inner, &part.name, entries).await?;
             // Other processes may still add entries to their parts.
             if removed.is_complete && part.is_finished() {
-                shared.drop_part(&context, list, &part.name).await?;
+                inner.remove_from_list(&context, list, &part.name).await?;
             }
         }
     }
@@ -82,12 +80,15 @@ pub(super) async fn remove(shared: &Arc<Inner>) -> Result<()> {
 }
 
 /// Reads all entries of a part.
-async fn read(shared: Arc<Inner>, part: IndexEntry) -> Result<(IndexEntry, Vec<IndexEntry>)> {
-    let context = shared.context("forget").await?;
-    let entries = shared.entries(&context, &part.name, START, usize::MAX).await?;
+async fn read_part(inner: Arc<Inner>, part: IndexRow) -> Result<(IndexRow, Vec<IndexRow>)> {
+    let context = inner.context("forget").await?;
+    let entries = inner
+        .read_entries(&context, &part.name, BEFORE_FIRST_ENTRY, usize::MAX)
+        .await?;
     Ok((part, entries))
 }
 
+/// What was removed for a list of entries.
 struct Removed {
     sagas: usize,
     /// Whether all entries were removed.
@@ -95,41 +96,48 @@ struct Removed {
 }
 
 /// Removes the sagas of these entries, and the entries.
-async fn remove_sagas(shared: &Arc<Inner>, part: &str, entries: Vec<IndexEntry>) -> Result<Removed> {
+async fn remove_sagas(inner: &Arc<Inner>, part: &str, entries: Vec<IndexRow>) -> Result<Removed> {
     let part: Arc<str> = part.into();
-    let removed = map_concurrently(entries, |listed| {
-        let shared = Arc::clone(shared);
-        let entry = Entry {
-            part: Arc::clone(&part),
-            number: listed.number,
-        };
+    let results = map_concurrently(entries, |row| {
+        remove_saga(Arc::clone(inner), Arc::clone(&part), row)
+    })
+    .await?;
 
-        async move {
-            let context = shared.context("forget").await?;
-            let log = &*shared.name;
-            let saga = &*listed.name;
-
-            // The batch deletes the saga only if it still belongs to this entry.
-            let values = ((log, saga, &*entry.part, entry.number), (log, saga));
-            let was_there = was_applied(
-                context.op,
-                context.session.batch(&context.statements.remove, values).await,
-            )?;
-
-            // An entry without a saga may belong to a `begin` in progress. It stays, unless it is marked as
-            // ended or is a day old.
-            let is_entry_removed = was_there || listed.ended > 0 || listed.is_old;
-            if is_entry_removed {
-                shared.remove_entry(&context, &listed.name, &entry).await?;
-            }
-            Ok((was_there, is_entry_removed))
-        }
-    });
-
-    let removed = removed.await?;
-    let sagas = removed.iter().filter(|(was_there, _)| *was_there).count();
     Ok(Removed {
-        sagas,
-        is_complete: removed.iter().all(|(_, is_entry_removed)| *is_entry_removed),
+        sagas: results.iter().map(|removed| removed.sagas).sum(),
+        is_complete: results.iter().all(|removed| removed.is_complete),
+    })
+}
+
+/// Removes the saga of one entry, and then the entry.
+async fn remove_saga(inner: Arc<Inner>, part: Arc<str>, row: IndexRow) -> Result<Removed> {
+    let context = inner.context("forget").await?;
+    let entry = EntryId {
+        part,
+        number: row.number,
+    };
+    let log = &*inner.name;
+    let saga = &*row.name;
+
+    // The batch has two statements: the condition that the saga still belongs to this entry, and the
+    // deletion.
+    let condition_values = (log, saga, &*entry.part, entry.number);
+    let delete_values = (log, saga);
+    let response = context
+        .session
+        .batch(&context.statements.remove, (condition_values, delete_values))
+        .await;
+    let is_saga_removed = was_applied(context.op, response)?;
+
+    // An entry without a saga may belong to a `begin` in progress. It stays, unless it is marked as ended or
+    // is a day old.
+    let is_entry_obsolete = is_saga_removed || row.ended != NOT_ENDED || row.is_old;
+    if is_entry_obsolete {
+        inner.remove_entry(&context, saga, &entry).await?;
+    }
+
+    Ok(Removed {
+        sagas: usize::from(is_saga_removed),
+        is_complete: is_entry_obsolete,
     })
 }

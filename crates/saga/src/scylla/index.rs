@@ -1,8 +1,8 @@
 //! Writes the index by which the sagas of a CQL log are listed.
 //!
 //! Each saga has an *entry* in a *part*: a partition that one process fills with up to 1,000 entries. Two
-//! lists in the same table, [`ALL`] and [`OPEN`], name the parts. A part is *finished* when it gets no
-//! more entries. `scylla.rs` shows why the index finds every saga.
+//! lists in the same table, [`ALL_PARTS`] and [`OPEN_PARTS`], name the parts. A part is *finished* when it
+//! gets no more entries. `scylla.rs` shows why the index finds every saga.
 //!
 //! ```text
 //! row               part           name          number             ended
@@ -19,9 +19,9 @@ use std::{
 };
 
 use backends::{Error, ErrorKind, Result, scylla_1::cql_error};
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 
-use super::{BACKEND, CallContext, Inner, rows::Entry};
+use super::{BACKEND, CallContext, Inner, rows::EntryId};
 use crate::{Phase, SagaId};
 
 /// The maximum number of entries of a part. One read may return them all, and skip those that were deleted.
@@ -32,29 +32,66 @@ const PART_LIFETIME: u64 = 3_600_000_000;
 const MAX_CONCURRENCY: usize = 64;
 
 /// The list of all parts.
-pub(super) const ALL: &str = "all";
+pub(super) const ALL_PARTS: &str = "all";
 /// The list of parts that may have unfinished sagas.
-pub(super) const OPEN: &str = "open";
+pub(super) const OPEN_PARTS: &str = "open";
 
-/// The part that gets the entries of new sagas.
+/// The `ended` of a saga that has not ended, and of a part that still gets entries.
+pub(super) const NOT_ENDED: u64 = 0;
+/// The `ended` of a finished part.
+const PART_FINISHED: u64 = 1;
+/// The `number` of each part in a list.
+const NUMBER_IN_LIST: i32 = 0;
+
+/// The parts of this process that are not finished.
 #[derive(Default)]
-pub(super) struct OpenPart {
-    part: Option<Arc<Part>>,
+pub(super) struct ActiveParts {
+    /// The part that gets the entries of new sagas.
+    current: Option<Arc<Part>>,
     /// Earlier parts that are not yet declared finished.
-    before: Vec<Arc<Part>>,
+    retired: Vec<Arc<Part>>,
+}
+
+impl ActiveParts {
+    /// Takes the next number of the current part. Returns `None` if there is no part, or if it is too old or
+    /// full.
+    fn reserve_number(&self, now: u64) -> Option<(Arc<Part>, i32)> {
+        let part = self.current.as_ref()?;
+        if now.abs_diff(part.created_at) >= PART_LIFETIME {
+            return None;
+        }
+
+        let number = part.next_number.fetch_add(1, Ordering::Relaxed);
+        if number >= MAX_PART_ENTRIES {
+            return None;
+        }
+        Some((Arc::clone(part), number))
+    }
+
+    /// Retires the current part, and makes `next` the current one.
+    fn replace_current(&mut self, next: Option<Arc<Part>>) {
+        let previous = std::mem::replace(&mut self.current, next);
+        self.retired.extend(previous);
+    }
+
+    /// The index of a retired part in which no `begin` is in progress.
+    fn find_idle(&self) -> Option<usize> {
+        // Each `begin` in progress holds a reference to its part, in its `NewEntry`.
+        self.retired.iter().position(|part| Arc::strong_count(part) == 1)
+    }
 }
 
 struct Part {
     name: Arc<str>,
     /// When the first saga of the part began.
-    since: u64,
+    created_at: u64,
     /// The number for the next entry. It may grow beyond `MAX_PART_ENTRIES`.
-    entries: AtomicI32,
+    next_number: AtomicI32,
 }
 
 /// The entry of a saga that is about to begin.
 pub(super) struct NewEntry {
-    pub(super) entry: Entry,
+    pub(super) entry: EntryId,
     /// Keeps the part from being declared finished.
     _part: Arc<Part>,
 }
@@ -67,87 +104,83 @@ impl Inner {
         saga: &SagaId,
         at: u64,
     ) -> Result<NewEntry> {
-        let failures = self.failures.load(Ordering::Relaxed);
-        let mut open_part = self.open_part.lock().await;
-        let usable = open_part
-            .part
-            .as_ref()
-            .filter(|part| at.abs_diff(part.since) < PART_LIFETIME);
-
-        let entered = usable.map(|part| (Arc::clone(part), part.entries.fetch_add(1, Ordering::Relaxed)));
-        let (part, number) = match entered.filter(|(_, number)| *number < MAX_PART_ENTRIES) {
-            Some(entered) => entered,
-            // Callers that waited during a failed attempt fail as well, instead of trying one after the
-            // other.
-            None if self.failures.load(Ordering::Relaxed) != failures => {
-                let message = "the index cannot be written to";
-                return Err(Error::new(ErrorKind::Unavailable, BACKEND, context.op, message));
-            }
-            None => {
-                let part = self.open_part(context, at).await;
-                let part = part.inspect_err(|_| _ = self.failures.fetch_add(1, Ordering::Relaxed))?;
-                let last = open_part.part.replace(Arc::clone(&part));
-                open_part.before.extend(last);
-                self.finish_idle(context, &mut open_part).await;
-                (part, 0)
-            }
-        };
-
-        drop(open_part);
-        let entry = Entry {
+        let (part, number) = self.reserve_entry(context, at).await?;
+        let entry = EntryId {
             part: Arc::clone(&part.name),
             number,
         };
 
-        self.write(context, &entry.part, saga.as_str(), number, 0).await?;
+        self.write_row(context, &entry.part, saga.as_str(), number, NOT_ENDED)
+            .await?;
         Ok(NewEntry { entry, _part: part })
     }
 
+    /// Returns a part and an unused number in it. Creates a new part if the current one takes no more
+    /// entries.
+    async fn reserve_entry(&self, context: &CallContext<'_>, at: u64) -> Result<(Arc<Part>, i32)> {
+        let failures_before_lock = self.part_failures.load(Ordering::Relaxed);
+        let mut parts = self.parts.lock().await;
+        if let Some(reserved) = parts.reserve_number(at) {
+            return Ok(reserved);
+        }
+
+        // Callers that waited during a failed attempt fail as well, instead of trying one after the other.
+        if self.part_failures.load(Ordering::Relaxed) != failures_before_lock {
+            let message = "the index cannot be written to";
+            return Err(Error::new(ErrorKind::Unavailable, BACKEND, context.op, message));
+        }
+
+        let created = self.create_part(context, at).await;
+        if created.is_err() {
+            self.part_failures.fetch_add(1, Ordering::Relaxed);
+        }
+        let part = created?;
+
+        parts.replace_current(Some(Arc::clone(&part)));
+        self.finish_idle_parts(context, &mut parts).await;
+        Ok((part, 0))
+    }
+
     /// Creates a part for sagas from the time `at` on, and adds it to both lists.
-    async fn open_part(&self, context: &CallContext<'_>, at: u64) -> Result<Arc<Part>> {
-        // Names sort by time. Each `RandomState` has different keys.
+    async fn create_part(&self, context: &CallContext<'_>, at: u64) -> Result<Arc<Part>> {
+        // Names sort by time. The suffix is random: each `RandomState` has different keys.
         let name = format!("{at:014x}-{:016x}", RandomState::new().hash_one(at));
-        for list in [ALL, OPEN] {
-            self.write(context, list, &name, 0, 0).await?;
+        for list in [ALL_PARTS, OPEN_PARTS] {
+            self.write_row(context, list, &name, NUMBER_IN_LIST, NOT_ENDED)
+                .await?;
         }
 
         Ok(Arc::new(Part {
             name: name.into(),
-            since: at,
+            created_at: at,
             // The caller takes the number 0.
-            entries: AtomicI32::new(1),
+            next_number: AtomicI32::new(1),
         }))
     }
 
     /// Declares earlier parts finished if no `begin` in them is in progress. If that fails, the next call
     /// tries again.
-    async fn finish_idle(&self, context: &CallContext<'_>, open_part: &mut OpenPart) {
-        // Each `begin` in progress holds a reference to its part, in its `NewEntry`.
-        while let Some(idle) = open_part
-            .before
-            .iter()
-            .position(|part| Arc::strong_count(part) == 1)
-        {
-            for list in [ALL, OPEN] {
-                if self
-                    .write(context, list, &open_part.before[idle].name, 0, 1)
-                    .await
-                    .is_err()
-                {
+    async fn finish_idle_parts(&self, context: &CallContext<'_>, parts: &mut ActiveParts) {
+        while let Some(index) = parts.find_idle() {
+            let name = &parts.retired[index].name;
+            for list in [ALL_PARTS, OPEN_PARTS] {
+                let written = self
+                    .write_row(context, list, name, NUMBER_IN_LIST, PART_FINISHED)
+                    .await;
+                if written.is_err() {
                     return;
                 }
             }
 
-            open_part.before.swap_remove(idle);
+            parts.retired.swap_remove(index);
         }
     }
 
     /// Declares the current part finished if no `begin` in it is in progress. Otherwise, the part counts as
     /// finished only when it is a day old.
-    pub(super) async fn finish_part(&self) {
-        let mut open_part = self.open_part.lock().await;
-        let last = open_part.part.take();
-        open_part.before.extend(last);
+    pub(super) async fn finish_current_part(&self) {
+        let mut parts = self.parts.lock().await;
+        parts.replace_current(None);
 
         let Some(statements) = self.statements.get() else {
             return;
@@ -159,36 +192,36 @@ impl Inner {
             statements,
             op: "close",
         };
-        self.finish_idle(&context, &mut open_part).await;
+        self.finish_idle_parts(&context, &mut parts).await;
     }
 
     /// Marks the entry of a saga that has ended. If that fails, the next list does it.
     pub(super) async fn mark_ended(&self, context: &CallContext<'_>, saga: &SagaId) {
         // By now, the id may belong to a new saga.
-        if let Ok(Some(found)) = self.find(context, &context.statements.head, saga).await
+        if let Ok(Some(found)) = self.read_head(context, &context.statements.head, saga).await
             && found.head.phase == Phase::Ended
         {
             let _ = self
-                .mark(context, saga.as_str(), &found.entry, found.head.changed)
+                .write_end_time(context, saga.as_str(), &found.entry, found.head.changed)
                 .await;
         }
     }
 
     /// Stores in its entry when a saga has ended.
-    pub(super) async fn mark(
+    pub(super) async fn write_end_time(
         &self,
         context: &CallContext<'_>,
         name: &str,
-        entry: &Entry,
+        entry: &EntryId,
         ended: u64,
     ) -> Result<()> {
-        // Zero stands for a saga that has not ended.
-        self.write(context, &entry.part, name, entry.number, ended.max(1))
+        // At least 1, since 0 is `NOT_ENDED`.
+        self.write_row(context, &entry.part, name, entry.number, ended.max(1))
             .await
     }
 
     /// Writes a row of the index: an entry of a part, or the name of a part in a list.
-    async fn write(
+    async fn write_row(
         &self,
         context: &CallContext<'_>,
         part: &str,
@@ -212,7 +245,7 @@ impl Inner {
         &self,
         context: &CallContext<'_>,
         name: &str,
-        entry: &Entry,
+        entry: &EntryId,
     ) -> Result<()> {
         let values = (&*self.name, &*entry.part, name, entry.number);
         let removed = context
@@ -225,16 +258,17 @@ impl Inner {
     }
 
     /// Removes a part from a list.
-    pub(super) async fn drop_part(&self, context: &CallContext<'_>, list: &str, part: &str) -> Result<()> {
-        self.remove_entry(
-            context,
-            part,
-            &Entry {
-                part: list.into(),
-                number: 0,
-            },
-        )
-        .await
+    pub(super) async fn remove_from_list(
+        &self,
+        context: &CallContext<'_>,
+        list: &str,
+        part: &str,
+    ) -> Result<()> {
+        let row = EntryId {
+            part: list.into(),
+            number: NUMBER_IN_LIST,
+        };
+        self.remove_entry(context, part, &row).await
     }
 }
 
@@ -250,28 +284,28 @@ where
 {
     let mut tasks = JoinSet::new();
     let mut results = Vec::new();
-    let mut done = |joined: Result<(usize, Result<R>), tokio::task::JoinError>| {
-        // Tasks are only aborted when the set is dropped, so the error is a panic.
-        let (index, result) = joined.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
-        results.push((index, result?));
-        Ok(())
-    };
 
     for (index, item) in items.into_iter().enumerate() {
         if tasks.len() == MAX_CONCURRENCY
             && let Some(joined) = tasks.join_next().await
         {
-            done(joined)?;
+            results.push(task_result(joined)?);
         }
 
-        let work = work(item);
-        tasks.spawn(async move { (index, work.await) });
+        let future = work(item);
+        tasks.spawn(async move { Ok((index, future.await?)) });
     }
 
     while let Some(joined) = tasks.join_next().await {
-        done(joined)?;
+        results.push(task_result(joined)?);
     }
 
     results.sort_unstable_by_key(|(index, _)| *index);
     Ok(results.into_iter().map(|(_, result)| result).collect())
+}
+
+/// The result of a task. Tasks are only aborted when their set is dropped, so a `JoinError` is a panic, which
+/// is passed on.
+fn task_result<R>(joined: Result<Result<R>, JoinError>) -> Result<R> {
+    joined.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }

@@ -4,8 +4,8 @@
 //! parts, and reads the head of each candidate, because an entry is only a hint. On the way, it repairs
 //! what killed processes have left.
 //!
-//! The parts are named in two lists: `ALL` has every part, and `OPEN` those that may have unfinished sagas.
-//! The `ended` of an entry is 0 until its saga has ended.
+//! The parts are named in two lists: `ALL_PARTS` has every part, and `OPEN_PARTS` those that may have
+//! unfinished sagas.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -13,8 +13,8 @@ use backends::Result;
 
 use super::{
     CallContext, Inner,
-    index::{ALL, MAX_PART_ENTRIES, OPEN, map_concurrently},
-    rows::{Entry, IndexEntry, START},
+    index::{ALL_PARTS, MAX_PART_ENTRIES, NOT_ENDED, OPEN_PARTS, map_concurrently},
+    rows::{BEFORE_FIRST_ENTRY, EntryId, IndexRow},
 };
 use crate::{Head, ListFilter, Phase, SagaId};
 
@@ -23,66 +23,78 @@ struct PartCursor {
     part: Arc<str>,
     /// Whether the part gets no more entries.
     is_finished: bool,
-    /// The id and the number of the last entry that was read.
-    after: (String, i32),
+    /// The saga of the last entry that was read.
+    last_id: String,
+    /// The number of that entry.
+    last_number: i32,
     has_more: bool,
 }
 
-/// An entry by the id of its saga, the index of the cursor that found it, and its number in the part.
-type Candidates = BTreeMap<(String, usize, i32), IndexEntry>;
+/// Orders the entries of all parts by the ids of their sagas.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct CandidateKey {
+    id: String,
+    /// The index of the cursor that found the entry.
+    cursor: usize,
+    /// The number of the entry in its part.
+    number: i32,
+}
 
 /// A listing in progress: a merge of the parts of the index.
 struct Merge<'a> {
-    shared: &'a Arc<Inner>,
+    inner: &'a Arc<Inner>,
     filter: ListFilter,
     cursors: Vec<PartCursor>,
     /// Entries whose sagas have not been read yet, in the order of their ids.
-    candidates: Candidates,
+    candidates: BTreeMap<CandidateKey, IndexRow>,
     /// How many entries are read from a part at a time.
-    quota: usize,
+    entries_per_read: usize,
 }
 
 /// Returns the first `limit` sagas after the id `after` that match `filter`.
 pub(super) async fn list(
-    shared: &Arc<Inner>,
+    inner: &Arc<Inner>,
     filter: ListFilter,
     after: Option<&SagaId>,
     limit: usize,
 ) -> Result<Vec<Head>> {
-    let context = shared.context("list").await?;
+    let context = inner.context("list").await?;
     let mut heads = Vec::new();
     if limit == 0 {
         return Ok(heads);
     }
 
-    let is_all = filter == ListFilter::All;
-    let list = if is_all { ALL } else { OPEN };
-    let parts = shared.entries(&context, list, START, usize::MAX).await?;
+    let lists_all = filter == ListFilter::All;
+    let list = if lists_all { ALL_PARTS } else { OPEN_PARTS };
+    let parts = inner
+        .read_entries(&context, list, BEFORE_FIRST_ENTRY, usize::MAX)
+        .await?;
     let after = after.map_or("", SagaId::as_str);
     let cursors: Vec<_> = parts
         .into_iter()
         .map(|part| PartCursor {
             is_finished: part.is_finished(),
             part: part.name.into(),
-            // The highest number skips all entries of the id `after`.
-            after: (after.to_owned(), i32::MAX),
+            last_id: after.to_owned(),
+            // The highest number skips all entries of that id.
+            last_number: i32::MAX,
             has_more: true,
         })
         .collect();
 
     // All parts contribute about equally to a page of all sagas; 16 more allow for uneven parts. The other
     // filters match few entries, so they read whole parts.
-    let quota = if is_all {
+    let entries_per_read = if lists_all {
         (limit / cursors.len().max(1)).saturating_add(16)
     } else {
         usize::MAX
     };
     let mut merge = Merge {
-        shared,
+        inner,
         filter,
         cursors,
-        candidates: Candidates::new(),
-        quota,
+        candidates: BTreeMap::new(),
+        entries_per_read,
     };
 
     while heads.len() < limit {
@@ -105,11 +117,11 @@ pub(super) async fn list(
 impl Merge<'_> {
     /// The indices of the cursors whose parts may have entries among the next `needed` ones.
     fn lagging_cursors(&self, needed: usize) -> Vec<usize> {
-        let last_needed = self.candidates.keys().nth(needed - 1).map(|(id, ..)| id);
+        let last_needed = self.candidates.keys().nth(needed - 1).map(|key| &key.id);
 
         let mut lagging = Vec::new();
         for (index, cursor) in self.cursors.iter().enumerate() {
-            if cursor.has_more && last_needed.is_none_or(|last| cursor.after.0 <= *last) {
+            if cursor.has_more && last_needed.is_none_or(|last| cursor.last_id <= *last) {
                 lagging.push(index);
             }
         }
@@ -118,47 +130,65 @@ impl Merge<'_> {
 
     /// Reads the next entries of these cursors, and adds them to the candidates.
     async fn advance(&mut self, context: &CallContext<'_>, cursors: Vec<usize>) -> Result<()> {
-        let is_all = self.filter == ListFilter::All;
-        let quota = self.quota;
+        let entries_per_read = self.entries_per_read;
 
         let pages = map_concurrently(cursors, |index| {
-            let shared = Arc::clone(self.shared);
+            let inner = Arc::clone(self.inner);
             let part = Arc::clone(&self.cursors[index].part);
-            let (id, number) = self.cursors[index].after.clone();
+            let id = self.cursors[index].last_id.clone();
+            let number = self.cursors[index].last_number;
 
             async move {
-                let context = shared.context("list").await?;
-                let page = shared.entries(&context, &part, (&id, number), quota).await?;
+                let context = inner.context("list").await?;
+                let page = inner
+                    .read_entries(&context, &part, (&id, number), entries_per_read)
+                    .await?;
                 Ok((index, page))
             }
         })
         .await?;
 
         for (index, page) in pages {
-            let cursor = &mut self.cursors[index];
-            cursor.has_more = page.len() >= quota;
-            // This one read has covered the part from its first entry to its last.
-            let is_whole_part = !cursor.has_more && cursor.after.0.is_empty();
-            if let Some(last) = page.last() {
-                cursor.after = (last.name.clone(), last.number);
-            }
-
-            let known = self.candidates.len();
-            for entry in page {
-                if is_all || entry.ended == 0 {
-                    self.candidates
-                        .insert((entry.name.clone(), index, entry.number), entry);
-                }
-            }
-
-            // All sagas of this part have ended, so later searches need not read it.
-            if !is_all && is_whole_part && cursor.is_finished && self.candidates.len() == known {
-                self.shared.drop_part(context, OPEN, &cursor.part).await?;
-            }
+            self.add_page(context, index, page).await?;
         }
 
         // After the first reads, a part that is needed again is read to its end.
-        self.quota = quota.max(MAX_PART_ENTRIES as usize);
+        self.entries_per_read = entries_per_read.max(MAX_PART_ENTRIES as usize);
+        Ok(())
+    }
+
+    /// Adds the entries that the cursor `index` has read to the candidates, and moves it behind them.
+    async fn add_page(&mut self, context: &CallContext<'_>, index: usize, page: Vec<IndexRow>) -> Result<()> {
+        let lists_all = self.filter == ListFilter::All;
+        let cursor = &mut self.cursors[index];
+        let began_at_start = cursor.last_id.is_empty();
+
+        cursor.has_more = page.len() >= self.entries_per_read;
+        if let Some(last) = page.last() {
+            cursor.last_id = last.name.clone();
+            cursor.last_number = last.number;
+        }
+
+        let candidates_before = self.candidates.len();
+        for entry in page {
+            if lists_all || entry.ended == NOT_ENDED {
+                let key = CandidateKey {
+                    id: entry.name.clone(),
+                    cursor: index,
+                    number: entry.number,
+                };
+                self.candidates.insert(key, entry);
+            }
+        }
+
+        // If all sagas of a finished part have ended, later searches need not read it.
+        let is_whole_part = began_at_start && !cursor.has_more;
+        let have_all_ended = is_whole_part && self.candidates.len() == candidates_before;
+        if !lists_all && cursor.is_finished && have_all_ended {
+            self.inner
+                .remove_from_list(context, OPEN_PARTS, &cursor.part)
+                .await?;
+        }
         Ok(())
     }
 
@@ -166,13 +196,13 @@ impl Merge<'_> {
     async fn take_heads(&mut self, count: usize) -> Result<Vec<Head>> {
         let mut entries = Vec::new();
         while entries.len() < count
-            && let Some(((_, cursor, _), entry)) = self.candidates.pop_first()
+            && let Some((key, entry)) = self.candidates.pop_first()
         {
-            entries.push((Arc::clone(&self.cursors[cursor].part), entry));
+            entries.push((Arc::clone(&self.cursors[key.cursor].part), entry));
         }
 
         let heads = map_concurrently(entries, |(part, entry)| {
-            check_entry(Arc::clone(self.shared), self.filter, part, entry)
+            check_entry(Arc::clone(self.inner), self.filter, part, entry)
         })
         .await?;
         Ok(heads.into_iter().flatten().collect())
@@ -182,38 +212,33 @@ impl Merge<'_> {
 /// Reads the head of a listed saga, and returns it if it matches `filter`. Repairs the entry if a process was
 /// killed before it could.
 async fn check_entry(
-    shared: Arc<Inner>,
+    inner: Arc<Inner>,
     filter: ListFilter,
     part: Arc<str>,
-    listed: IndexEntry,
+    row: IndexRow,
 ) -> Result<Option<Head>> {
-    let context = shared.context("list").await?;
-    let saga = SagaId::from(listed.name);
-    let entry = Entry {
+    let context = inner.context("list").await?;
+    let saga = SagaId::from(row.name);
+    let entry = EntryId {
         part,
-        number: listed.number,
+        number: row.number,
     };
 
-    let found = shared.find(&context, &context.statements.head, &saga).await?;
+    let found = inner.read_head(&context, &context.statements.head, &saga).await?;
     let Some(found) = found.filter(|found| found.entry == entry) else {
         // The saga was forgotten, never began, or is about to begin.
-        if listed.is_old {
-            shared.remove_entry(&context, saga.as_str(), &entry).await?;
+        if row.is_old {
+            inner.remove_entry(&context, saga.as_str(), &entry).await?;
         }
         return Ok(None);
     };
 
-    if found.head.phase == Phase::Ended && listed.ended == 0 {
-        shared
-            .mark(&context, saga.as_str(), &entry, found.head.changed)
+    if found.head.phase == Phase::Ended && row.ended == NOT_ENDED {
+        inner
+            .write_end_time(&context, saga.as_str(), &entry, found.head.changed)
             .await?;
     }
 
-    let is_wanted = match filter {
-        ListFilter::Due(at) => found.head.phase == Phase::Running && found.head.lease.until <= at,
-        ListFilter::Parked => found.head.phase == Phase::Parked,
-        ListFilter::All => true,
-    };
-
+    let is_wanted = filter.matches(&found.head);
     Ok(is_wanted.then_some(found.head))
 }

@@ -15,7 +15,7 @@ use crate::{Head, Lease, Phase, SagaId, Stored};
 
 /// Identifies the entry of a saga in the index.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Entry {
+pub(super) struct EntryId {
     pub(super) part: Arc<str>,
     pub(super) number: i32,
 }
@@ -24,12 +24,12 @@ pub(super) struct StoredHead {
     pub(super) head: Head,
     /// The random number of the last claim.
     pub(super) claim: Option<i64>,
-    pub(super) entry: Entry,
+    pub(super) entry: EntryId,
 }
 
-/// An entry that was read from the index.
+/// A row of the index: the entry of a saga in a part, or the name of a part in a list of parts.
 #[derive(Clone, Debug)]
-pub(super) struct IndexEntry {
+pub(super) struct IndexRow {
     /// The id of a saga, or the name of a part.
     pub(super) name: String,
     pub(super) number: i32,
@@ -40,7 +40,7 @@ pub(super) struct IndexEntry {
     pub(super) is_old: bool,
 }
 
-impl IndexEntry {
+impl IndexRow {
     /// For a row that names a part: returns whether that part gets no more entries.
     pub(super) const fn is_finished(&self) -> bool {
         self.ended > 0 || self.is_old
@@ -67,18 +67,20 @@ macro_rules! columns {
     };
 }
 
-type Columns<'a> = columns!('a);
+type HeadColumns<'a> = columns!('a);
 /// The head, the index of a record (`place`), and the record.
-type Row<'a> = columns!('a, Option<i64>, Option<&'a [u8]>);
+type RecordColumns<'a> = columns!('a, Option<i64>, Option<&'a [u8]>);
+/// The name, the number, `ended`, the write time of the row, and the time of the server.
+type IndexColumns = (String, i32, Option<i64>, Option<i64>, CqlTimestamp);
 
 /// The name and number before the first entry: no name is empty.
-pub(super) const START: (&str, i32) = ("", i32::MAX);
+pub(super) const BEFORE_FIRST_ENTRY: (&str, i32) = ("", i32::MAX);
 /// A day in microseconds: longer than any call takes, even if its process was suspended.
 const MAX_CALL_AGE: i64 = 86_400_000_000;
 
 impl Inner {
     /// The head of a saga.
-    pub(super) async fn find(
+    pub(super) async fn read_head(
         &self,
         context: &CallContext<'_>,
         statement: &PreparedStatement,
@@ -86,7 +88,7 @@ impl Inner {
     ) -> Result<Option<StoredHead>> {
         let rows = context.read(statement, (&*self.name, saga.as_str())).await?;
         let columns = rows
-            .maybe_first_row::<Columns<'_>>()
+            .maybe_first_row::<HeadColumns<'_>>()
             .map_err(|_| context.unexpected_reply())?;
         columns
             .map(|columns| parse_head(saga, columns).ok_or_else(|| context.unexpected_reply()))
@@ -94,7 +96,7 @@ impl Inner {
     }
 
     /// A saga with its records.
-    pub(super) async fn read(
+    pub(super) async fn read_saga(
         &self,
         context: &CallContext<'_>,
         statement: &PreparedStatement,
@@ -104,7 +106,10 @@ impl Inner {
         let mut head = None;
 
         let mut records = Vec::with_capacity(rows.rows_num());
-        for row in rows.rows::<Row<'_>>().map_err(|_| context.unexpected_reply())? {
+        for row in rows
+            .rows::<RecordColumns<'_>>()
+            .map_err(|_| context.unexpected_reply())?
+        {
             let (phase, epoch, length, owner, until, cancelled, changed, claim, part, entry, index, record) =
                 row.map_err(|_| context.unexpected_reply())?;
 
@@ -112,16 +117,14 @@ impl Inner {
                 let columns = (
                     phase, epoch, length, owner, until, cancelled, changed, claim, part, entry,
                 );
-                head = Some(
-                    parse_head(saga, columns)
-                        .ok_or_else(|| context.unexpected_reply())?
-                        .head,
-                );
+                let parsed = parse_head(saga, columns).ok_or_else(|| context.unexpected_reply())?;
+                head = Some(parsed.head);
             }
 
             // Takes only consecutive records. A gap makes the check of the length below fail.
-            if index == i64::try_from(records.len()).ok() {
-                records.extend(record.map(<[u8]>::to_vec));
+            let is_next = index == i64::try_from(records.len()).ok();
+            if is_next && let Some(record) = record {
+                records.push(record.to_vec());
             }
         }
 
@@ -135,13 +138,16 @@ impl Inner {
     }
 
     /// The first record of a saga, and its entry.
-    pub(super) async fn first(
+    pub(super) async fn read_first_record(
         &self,
         context: &CallContext<'_>,
         saga: &SagaId,
-    ) -> Result<Option<(Vec<u8>, Entry)>> {
+    ) -> Result<Option<(Vec<u8>, EntryId)>> {
         let rows = context
-            .read(&context.statements.first_serial, (&*self.name, saga.as_str()))
+            .read(
+                &context.statements.first_record_serial,
+                (&*self.name, saga.as_str()),
+            )
             .await?;
 
         let row = rows.maybe_first_row::<(Option<&str>, Option<i32>, Option<Vec<u8>>)>();
@@ -149,7 +155,7 @@ impl Inner {
             None => Ok(None),
             Some((Some(part), Some(number), Some(record))) => Ok(Some((
                 record,
-                Entry {
+                EntryId {
                     part: part.into(),
                     number,
                 },
@@ -159,15 +165,13 @@ impl Inner {
     }
 
     /// Returns at most `limit` entries of a part after the given name and number, in order.
-    pub(super) async fn entries(
+    pub(super) async fn read_entries(
         &self,
         context: &CallContext<'_>,
         part: &str,
         (name, number): (&str, i32),
         limit: usize,
-    ) -> Result<Vec<IndexEntry>> {
-        type Row = (String, i32, Option<i64>, Option<i64>, CqlTimestamp);
-
+    ) -> Result<Vec<IndexRow>> {
         let limit = i32::try_from(limit).unwrap_or(i32::MAX);
         let rows = context
             .read(
@@ -175,22 +179,16 @@ impl Inner {
                 (&*self.name, part, name, number, limit),
             )
             .await?;
-        let rows = rows.rows::<Row>().map_err(|_| context.unexpected_reply())?;
+        let rows = rows
+            .rows::<IndexColumns>()
+            .map_err(|_| context.unexpected_reply())?;
 
-        // `written` is the write time of the row in microseconds, and `now` the time of the server in
-        // milliseconds.
-        let listed = |(name, number, ended, written, now): Row| IndexEntry {
-            name,
-            number,
-            ended: ended
-                .and_then(|ended| u64::try_from(ended).ok())
-                .unwrap_or_default(),
-            is_old: written
-                .is_none_or(|written| now.0.saturating_mul(1_000).saturating_sub(written) > MAX_CALL_AGE),
-        };
-
-        rows.map(|row| row.map(listed).map_err(|_| context.unexpected_reply()))
-            .collect()
+        let mut entries = Vec::new();
+        for columns in rows {
+            let columns = columns.map_err(|_| context.unexpected_reply())?;
+            entries.push(parse_index_row(columns));
+        }
+        Ok(entries)
     }
 }
 
@@ -210,7 +208,23 @@ impl CallContext<'_> {
     }
 }
 
-fn parse_head(saga: &SagaId, columns: Columns<'_>) -> Option<StoredHead> {
+fn parse_index_row(columns: IndexColumns) -> IndexRow {
+    let (name, number, ended, written_micros, CqlTimestamp(now_millis)) = columns;
+    let now_micros = now_millis.saturating_mul(1_000);
+    let is_old = match written_micros {
+        Some(written_micros) => now_micros.saturating_sub(written_micros) > MAX_CALL_AGE,
+        None => true,
+    };
+
+    IndexRow {
+        name,
+        number,
+        ended: u64::try_from(ended.unwrap_or(0)).unwrap_or(0),
+        is_old,
+    }
+}
+
+fn parse_head(saga: &SagaId, columns: HeadColumns<'_>) -> Option<StoredHead> {
     let (phase, epoch, length, owner, until, cancelled, changed, claim, part, entry) = columns;
     let unsigned = |number: Option<i64>| u64::try_from(number?).ok();
 
@@ -230,7 +244,7 @@ fn parse_head(saga: &SagaId, columns: Columns<'_>) -> Option<StoredHead> {
     Some(StoredHead {
         head,
         claim,
-        entry: Entry {
+        entry: EntryId {
             part: part?.into(),
             number: entry?,
         },

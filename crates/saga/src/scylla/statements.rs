@@ -14,24 +14,27 @@ use ::scylla::statement::{
 };
 use backends::{Cql, Result, scylla_1::prepare};
 
-const SAGAS: &str = "(log text, saga text, place bigint, phase tinyint static, epoch bigint static, \
+const SAGAS_SCHEMA: &str = "(log text, saga text, place bigint, phase tinyint static, epoch bigint static, \
     length bigint static, owner text static, until bigint static, cancelled boolean static, changed bigint static, \
     claim bigint static, part text static, entry int static, record blob, PRIMARY KEY ((log, saga), place))";
 /// Tombstones are kept for only an hour, so a deleted entry may reappear after that. It is then handled like
 /// any other outdated entry.
-const INDEX: &str = "(log text, part text, name text, entry int, ended bigint, \
+const INDEX_SCHEMA: &str = "(log text, part text, name text, entry int, ended bigint, \
     PRIMARY KEY ((log, part), name, entry)) WITH gc_grace_seconds = 3600";
 
 /// In the order in which `rows.rs` reads the columns.
-const HEAD: &str = "phase, epoch, length, owner, until, cancelled, changed, claim, part, entry";
+const HEAD_COLUMNS: &str = "phase, epoch, length, owner, until, cancelled, changed, claim, part, entry";
 
 pub(super) struct Statements {
+    /// Creates a saga with its first record, if the id is free.
     pub(super) begin: PreparedStatement,
     /// Appends a record.
     pub(super) append: PreparedStatement,
     /// Changes only the head.
-    pub(super) change: PreparedStatement,
+    pub(super) update_head: PreparedStatement,
+    /// Changes the owner, and starts the next epoch.
     pub(super) claim: PreparedStatement,
+    /// Sets the cancel flag of a running saga.
     pub(super) cancel: PreparedStatement,
     /// Removes a saga.
     pub(super) remove: Batch,
@@ -39,7 +42,8 @@ pub(super) struct Statements {
     pub(super) head: PreparedStatement,
     /// Also waits for transactions in progress, as do the other statements whose names end in `_serial`.
     pub(super) head_serial: PreparedStatement,
-    pub(super) first_serial: PreparedStatement,
+    pub(super) first_record_serial: PreparedStatement,
+    /// Reads the head and all records.
     pub(super) load: PreparedStatement,
     pub(super) load_serial: PreparedStatement,
     /// Writes an entry of the index.
@@ -54,27 +58,31 @@ pub(super) struct Statements {
 impl Statements {
     /// Creates the tables if they do not exist, and prepares the statements.
     pub(super) async fn new(cql: &Cql, op: &'static str) -> Result<Self> {
-        let sagas = cql.table(op, "sagas1", SAGAS).await?;
-        let index_table = cql.table(op, "saga_index1", INDEX).await?;
+        let sagas = cql.table(op, "sagas1", SAGAS_SCHEMA).await?;
+        let index_table = cql.table(op, "saga_index1", INDEX_SCHEMA).await?;
         let session = cql.session()?;
         let by_saga = "log = ? AND saga = ?";
         let prepare = async |statement: String| prepare(&session, op, statement).await;
-        let head = prepare(format!("SELECT DISTINCT {HEAD} FROM {sagas} WHERE {by_saga}")).await?;
-        let load = prepare(format!(
-            "SELECT {HEAD}, place, record FROM {sagas} WHERE {by_saga}"
+        let head = prepare(format!(
+            "SELECT DISTINCT {HEAD_COLUMNS} FROM {sagas} WHERE {by_saga}"
         ))
         .await?;
-        let first = prepare(format!(
+        let load = prepare(format!(
+            "SELECT {HEAD_COLUMNS}, place, record FROM {sagas} WHERE {by_saga}"
+        ))
+        .await?;
+        let first_record = prepare(format!(
             "SELECT part, entry, record FROM {sagas} WHERE {by_saga} AND place = 0"
         ))
         .await?;
 
-        let as_seen = "epoch = ? AND length = ? AND cancelled = ? AND phase < 2";
+        let if_unchanged = "epoch = ? AND length = ? AND cancelled = ? AND phase < 2";
         // A conditional batch can delete a partition only together with a condition on a static column.
-        let of_entry = format!("DELETE phase FROM {sagas} WHERE {by_saga} IF part = ? AND entry = ?");
-        let of_entry = prepare(of_entry).await?;
-        let all = prepare(format!("DELETE FROM {sagas} WHERE {by_saga}")).await?;
-        let mut remove = Batch::new_with_statements(BatchType::Unlogged, vec![of_entry.into(), all.into()]);
+        let check_entry = format!("DELETE phase FROM {sagas} WHERE {by_saga} IF part = ? AND entry = ?");
+        let check_entry = prepare(check_entry).await?;
+        let delete_saga = prepare(format!("DELETE FROM {sagas} WHERE {by_saga}")).await?;
+        let mut remove =
+            Batch::new_with_statements(BatchType::Unlogged, vec![check_entry.into(), delete_saga.into()]);
         remove.set_consistency(Consistency::Quorum);
         remove.set_serial_consistency(Some(SerialConsistency::Serial));
 
@@ -86,11 +94,11 @@ impl Statements {
             .await?,
             append: prepare(format!(
                 "UPDATE {sagas} SET record = ?, length = ?, phase = ?, changed = ?, until = ? \
-                 WHERE {by_saga} AND place = ? IF {as_seen}"
+                 WHERE {by_saga} AND place = ? IF {if_unchanged}"
             ))
             .await?,
-            change: prepare(format!(
-                "UPDATE {sagas} SET phase = ?, changed = ?, until = ? WHERE {by_saga} IF {as_seen}"
+            update_head: prepare(format!(
+                "UPDATE {sagas} SET phase = ?, changed = ?, until = ? WHERE {by_saga} IF {if_unchanged}"
             ))
             .await?,
             claim: prepare(format!(
@@ -102,7 +110,7 @@ impl Statements {
             remove,
             head_serial: serial(&head),
             head,
-            first_serial: serial(&first),
+            first_record_serial: serial(&first_record),
             load_serial: serial(&load),
             load,
             add_entry: prepare(format!(

@@ -1,19 +1,19 @@
 //! Random histories of a log, read from every offset where a reader may start.
 //!
 //! Several simulated processes write commands to one topic, and compact it: a *mark* record is followed by a
-//! *copy*, a snapshot of all sagas, in `Part` records and a final `Whole`. A reader that misses deleted
-//! records (a *gap*) must reach the same sagas from such a copy.
+//! snapshot of all sagas, in `Part` records and a final `Complete`. A reader that misses deleted
+//! records (a *gap*) must reach the same sagas from such a snapshot.
 
 use testkit::SplitMix64;
 
 use super::*;
-use crate::{Append, Lease, Phase, kafka::copy::CopyParts};
+use crate::{Append, Lease, Phase, kafka::snapshot::SnapshotParts};
 
 /// The number of writers. Each also reads the topic.
 const WRITERS: u64 = 3;
 
-/// A copy that a writer has begun.
-struct Copying {
+/// A snapshot that a writer has begun.
+struct SnapshotInProgress {
     mark: u64,
     count: u64,
     parts: std::vec::IntoIter<Vec<u8>>,
@@ -27,16 +27,16 @@ struct History {
     readers: Vec<State>,
     /// The sagas before each record, and after the last one.
     known: Vec<Sagas>,
-    /// For each writer, the copy that it is writing.
-    copying: Vec<Option<Copying>>,
-    /// Marks with a complete copy.
+    /// For each writer, the snapshot that it is writing.
+    in_progress: Vec<Option<SnapshotInProgress>>,
+    /// Marks with a complete snapshot.
     whole: Vec<u64>,
 }
 
 impl History {
     fn new(seed: u64) -> Self {
         let readers = (0..WRITERS).map(State::new).collect();
-        let copying = (0..WRITERS).map(|_| None).collect();
+        let in_progress = (0..WRITERS).map(|_| None).collect();
         let random = SplitMix64(seed);
         let known = vec![Sagas::default()];
 
@@ -45,7 +45,7 @@ impl History {
             records: Vec::new(),
             readers,
             known,
-            copying,
+            in_progress,
             whole: Vec::new(),
         }
     }
@@ -60,7 +60,7 @@ impl History {
         let mut all = Responses::new();
         for (reader, number) in self.readers.iter_mut().zip(0..) {
             let mut responses = Responses::new();
-            reader.take(offset, &record, &mut responses).unwrap();
+            reader.consume(offset, &record, &mut responses).unwrap();
 
             assert_eq!(
                 responses.len(),
@@ -153,35 +153,35 @@ impl History {
                 let before = near(&mut self.random, at);
                 self.write(writer, &Command::Forget { before, sagas });
             }
-            _ => self.copy(writer),
+            _ => self.snapshot(writer),
         }
     }
 
-    /// Writes the next record of a copy. Some copies are never completed.
-    fn copy(&mut self, writer: u64) {
-        match self.copying[writer as usize].take() {
-            Some(mut copying) => match copying.parts.next() {
+    /// Writes the next record of a snapshot. Some snapshots are never completed.
+    fn snapshot(&mut self, writer: u64) {
+        match self.in_progress[writer as usize].take() {
+            Some(mut in_progress) => match in_progress.parts.next() {
                 Some(sagas) => {
                     self.write(
                         writer,
                         &Command::Part {
-                            mark: copying.mark,
+                            mark: in_progress.mark,
                             sagas: &sagas,
                         },
                     );
 
-                    self.copying[writer as usize] = Some(copying);
+                    self.in_progress[writer as usize] = Some(in_progress);
                 }
                 None => {
                     self.write(
                         writer,
-                        &Command::Whole {
-                            mark: copying.mark,
-                            sagas: copying.count,
+                        &Command::Complete {
+                            mark: in_progress.mark,
+                            saga_count: in_progress.count,
                         },
                     );
 
-                    self.whole.push(copying.mark);
+                    self.whole.push(in_progress.mark);
                 }
             },
             None => {
@@ -189,13 +189,13 @@ impl History {
                     panic!("no mark")
                 };
 
-                let parts: Vec<_> = CopyParts::of(&stored, 100).collect();
-                let copying = Copying {
+                let parts: Vec<_> = SnapshotParts::of(&stored, 100).collect();
+                let in_progress = SnapshotInProgress {
                     mark,
                     count: stored.len() as u64,
                     parts: parts.into_iter(),
                 };
-                self.copying[writer as usize] = Some(copying).filter(|_| self.random.below(5) > 0);
+                self.in_progress[writer as usize] = Some(in_progress).filter(|_| self.random.below(5) > 0);
             }
         }
     }
@@ -215,7 +215,7 @@ impl History {
 
             while next < until {
                 reader
-                    .take(next, &self.records[next as usize], &mut Responses::new())
+                    .consume(next, &self.records[next as usize], &mut Responses::new())
                     .unwrap();
                 next += 1;
 
@@ -261,7 +261,7 @@ fn a_reader_that_begins_after_a_deletion_has_the_same_state_as_others() {
             begins += 1;
         }
 
-        // Without a copy, the reader reports the gap.
+        // Without a snapshot, the reader reports the gap.
         let first = history.whole.last().map_or(1, |mark| mark + 1);
         let lost = Progress {
             read,
@@ -288,7 +288,7 @@ fn the_rule_is_the_one_of_the_first_release() {
 
         for sagas in history.known {
             let all: Vec<_> = sagas.iter().cloned().collect();
-            for byte in CopyParts::of(&all, usize::MAX).flatten() {
+            for byte in SnapshotParts::of(&all, usize::MAX).flatten() {
                 digest = (digest ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
             }
         }
@@ -301,7 +301,7 @@ fn the_rule_is_the_one_of_the_first_release() {
 fn what_comes_again_or_lacks_a_part_is_refused() {
     let mut reader = State::new(9);
     let mut take = |offset, command: &Command<'_>| {
-        reader.take(
+        reader.consume(
             offset,
             &command.write(Ticket { writer: 1, number: 1 }),
             &mut Responses::new(),
@@ -310,7 +310,16 @@ fn what_comes_again_or_lacks_a_part_is_refused() {
 
     take(5, &Command::Mark).unwrap();
     assert_eq!(take(5, &Command::Mark), Err(Fault::OffsetReused));
-    assert_eq!(take(6, &Command::Whole { mark: 5, sagas: 1 }), Err(DAMAGED));
+    assert_eq!(
+        take(
+            6,
+            &Command::Complete {
+                mark: 5,
+                saga_count: 1
+            }
+        ),
+        Err(DAMAGED)
+    );
 }
 
 /// Obsolete records never take much more space than the sagas.
@@ -323,7 +332,7 @@ fn room_is_made_when_it_is_worth_it() {
             writer: 1,
             number: offset,
         });
-        state.take(offset, &record, &mut Responses::new()).unwrap();
+        state.consume(offset, &record, &mut Responses::new()).unwrap();
         offset += 1;
         offset - 1
     };
@@ -345,7 +354,7 @@ fn room_is_made_when_it_is_worth_it() {
         take(&mut state, &begin(n));
     }
 
-    assert!(!state.is_wasteful(), "all is needed");
+    assert!(!state.should_compact(), "all is needed");
 
     for n in 0..50 {
         let end = Append {
@@ -374,15 +383,15 @@ fn room_is_made_when_it_is_worth_it() {
         },
     );
 
-    assert!(state.is_wasteful());
+    assert!(state.should_compact());
     let mark = take(&mut state, &Command::Mark);
-    assert!(!state.is_wasteful(), "another process makes room");
-    take(&mut state, &Command::Whole { mark, sagas: 1 });
-    assert!(!state.is_wasteful());
+    assert!(!state.should_compact(), "another process makes room");
+    take(&mut state, &Command::Complete { mark, saga_count: 1 });
+    assert!(!state.should_compact());
 
     for n in 50..70 {
         take(&mut state, &begin(n));
         take(&mut state, &Command::Mark);
     }
-    assert!(!state.is_wasteful());
+    assert!(!state.should_compact());
 }

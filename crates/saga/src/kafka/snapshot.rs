@@ -1,8 +1,8 @@
-//! Copies of sagas as of a mark, in parts that fit into records.
+//! Snapshots of sagas as of a mark, in parts that fit into records.
 //!
-//! Compaction writes a *mark* record to the topic, and then a *copy*: a snapshot of all sagas as they were at
-//! the mark. The topic before the mark can then be deleted. A copy is split into *parts*, each of which is
-//! one Kafka message. Below, a *record* is an entry in the history of a saga.
+//! Compaction writes a *mark* record to the topic, and then a snapshot of all sagas as they were at the mark.
+//! The topic before the mark can then be deleted. A snapshot is split into *parts*, each of which is one
+//! Kafka message. Below, a *record* is an entry in the history of a saga.
 //!
 //! ```text
 //! part: sagas, up to the end
@@ -18,7 +18,7 @@ use std::{collections::BTreeMap, slice, sync::Arc};
 use super::command::{put_lease, read_id, read_lease, read_phase};
 use crate::{
     Head, SagaId,
-    codec::{Reader, put, put_bytes},
+    codec::{Reader, put_bytes, put_number},
     memory::StoredSaga,
 };
 
@@ -29,51 +29,65 @@ const RECORD_FOLLOWS: u8 = 1;
 const END_OF_SAGA: u8 = 0;
 
 /// Encodes sagas, and yields one part after the other.
-pub(super) struct CopyParts<'a> {
+pub(super) struct SnapshotParts<'a> {
     /// The length limit. Only a part with a single record exceeds it.
     max_bytes: usize,
     sagas: slice::Iter<'a, Arc<StoredSaga>>,
-    /// The next saga, and the number of its records that were written.
-    next: Option<(&'a StoredSaga, usize)>,
+    /// A saga that did not fit into the last part, and the index of its first unwritten record.
+    postponed: Option<(&'a StoredSaga, usize)>,
 }
 
-impl<'a> CopyParts<'a> {
+impl<'a> SnapshotParts<'a> {
     pub(super) fn of(sagas: &'a [Arc<StoredSaga>], max_bytes: usize) -> Self {
         Self {
             max_bytes,
             sagas: sagas.iter(),
-            next: None,
+            postponed: None,
         }
+    }
+
+    /// The saga to write next, and the index of its first unwritten record.
+    fn next_saga(&mut self) -> Option<(&'a StoredSaga, usize)> {
+        if self.postponed.is_some() {
+            return self.postponed.take();
+        }
+        let stored = self.sagas.next()?;
+        Some((stored, 0))
+    }
+
+    fn fits(&self, part: &[u8], record: &[u8]) -> bool {
+        part.len() + record.len() < self.max_bytes
     }
 }
 
-impl Iterator for CopyParts<'_> {
+impl Iterator for SnapshotParts<'_> {
     type Item = Vec<u8>;
 
     fn next(&mut self) -> Option<Vec<u8>> {
         let mut part = Vec::new();
-        let max_bytes = self.max_bytes;
 
-        while let Some((stored, from)) = self.next.take().or_else(|| Some((&**self.sagas.next()?, 0))) {
-            let mut records = stored.records().skip(from).peekable();
-            let fits = |part: &Vec<u8>, record: &&[u8]| part.len() + record.len() < max_bytes;
-            if !part.is_empty() && !records.peek().is_some_and(|record| fits(&part, record)) {
-                self.next = Some((stored, from));
+        while let Some((stored, first_index)) = self.next_saga() {
+            let mut records = stored.records().skip(first_index).peekable();
+            let has_space = records.peek().is_some_and(|record| self.fits(&part, record));
+            if !part.is_empty() && !has_space {
+                self.postponed = Some((stored, first_index));
                 break;
             }
 
-            put_head(&mut part, stored.head(), from);
+            put_head(&mut part, stored.head(), first_index);
+            let mut next_index = first_index;
             // The first record is always written, however large, so that every part makes progress.
-            let mut written = from;
-            while let Some(record) = records.next_if(|record| written == from || fits(&part, record)) {
+            while let Some(record) =
+                records.next_if(|record| next_index == first_index || self.fits(&part, record))
+            {
                 part.push(RECORD_FOLLOWS);
                 put_bytes(&mut part, record);
-                written += 1;
+                next_index += 1;
             }
-
             part.push(END_OF_SAGA);
+
             if records.peek().is_some() {
-                self.next = Some((stored, written));
+                self.postponed = Some((stored, next_index));
                 break;
             }
         }
@@ -82,38 +96,38 @@ impl Iterator for CopyParts<'_> {
     }
 }
 
-fn put_head(out: &mut Vec<u8>, head: &Head, from: usize) {
+fn put_head(out: &mut Vec<u8>, head: &Head, first_index: usize) {
     put_bytes(out, head.saga.as_str().as_bytes());
     out.push(head.phase.number());
-    put(out, head.epoch);
+    put_number(out, head.epoch);
     put_lease(out, &head.lease);
     out.push(head.is_cancelled.into());
-    put(out, head.changed);
-    put(out, from as u64);
+    put_number(out, head.changed);
+    put_number(out, first_index as u64);
 }
 
 /// Adds the sagas of a part to those of earlier ones. Returns `None` if the part is damaged. Reading a part
 /// again changes nothing.
 pub(super) fn read(part: &[u8], sagas: &mut BTreeMap<SagaId, StoredSaga>) -> Option<()> {
-    let rest = &mut Reader(part);
-    while !rest.0.is_empty() {
+    let reader = &mut Reader::new(part);
+    while !reader.is_empty() {
         let head = Head {
-            saga: read_id(rest)?,
-            phase: read_phase(rest)?,
-            epoch: rest.number()?,
+            saga: read_id(reader)?,
+            phase: read_phase(reader)?,
+            epoch: reader.number()?,
             length: 0,
-            lease: read_lease(rest)?,
-            is_cancelled: rest.byte()? != 0,
-            changed: rest.number()?,
+            lease: read_lease(reader)?,
+            is_cancelled: reader.byte()? != 0,
+            changed: reader.number()?,
         };
 
-        let mut index = rest.number()?;
+        let mut index = reader.number()?;
         let stored = sagas
             .entry(head.saga.clone())
-            .or_insert_with(|| StoredSaga::of(head));
+            .or_insert_with(|| StoredSaga::without_records(head));
 
-        while rest.byte()? != END_OF_SAGA {
-            let record = rest.bytes()?;
+        while reader.byte()? != END_OF_SAGA {
+            let record = reader.bytes()?;
             let length = stored.head().length;
             // A higher index means that a part is missing. A lower one is a record that was read before.
             if index > length {
@@ -171,7 +185,7 @@ mod tests {
             saga("d", &[1, 2, 3]),
         ];
 
-        let parts: Vec<_> = CopyParts::of(&sagas, PART_BYTES).collect();
+        let parts: Vec<_> = SnapshotParts::of(&sagas, PART_BYTES).collect();
         assert!(
             parts.iter().all(|part| part.len() < max_bytes + 100) && parts.len() < 8,
             "{}",
@@ -197,6 +211,6 @@ mod tests {
             "the beginning is missing"
         );
 
-        assert_eq!(CopyParts::of(&[], PART_BYTES).next(), None);
+        assert_eq!(SnapshotParts::of(&[], PART_BYTES).next(), None);
     }
 }

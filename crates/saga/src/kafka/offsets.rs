@@ -23,37 +23,49 @@ use tokio::{
 use super::PARTITION;
 
 /// The pause before the brokers are queried again for the leader of the partition.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Fetches the end offset. Callers that arrive during a request share the next one.
 #[derive(Default)]
-pub(super) struct Ends {
+pub(super) struct EndOffset {
     /// The number of requests that have been started.
-    begun: AtomicU64,
-    /// The number of the last request, and its response.
-    last: Mutex<(u64, Option<KafkaResult<u64>>)>,
+    started_requests: AtomicU64,
+    /// Locked during a request.
+    last_response: Mutex<Option<Response>>,
 }
 
-impl Ends {
+struct Response {
+    /// The number of the request, from 1.
+    request: u64,
+    end: KafkaResult<u64>,
+}
+
+impl EndOffset {
     /// Returns an end that was current after this call began.
     pub(super) async fn fetch(
         &self,
         consumer: &Arc<BaseConsumer>,
         topic: &str,
-        until: Instant,
+        deadline: Instant,
     ) -> KafkaResult<u64> {
-        let before = self.begun.load(Ordering::SeqCst);
-        let mut last = self.last.lock().await;
+        let earlier_requests = self.started_requests.load(Ordering::SeqCst);
+        let mut last_response = self.last_response.lock().await;
+
         // A request that started after this call began is recent enough to be shared.
-        if let (number, Some(end)) = &*last
-            && *number > before
+        if let Some(response) = &*last_response
+            && response.request > earlier_requests
         {
-            return end.clone();
+            return response.end.clone();
         }
 
-        let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
-        let end = offset(consumer, topic, Offset::End, false, until).await;
-        *last = (number, Some(end.clone()));
+        let request = self.started_requests.fetch_add(1, Ordering::SeqCst) + 1;
+        let may_be_new = false;
+        let end = fetch_offset(consumer, topic, Offset::End, may_be_new, deadline).await;
+
+        *last_response = Some(Response {
+            request,
+            end: end.clone(),
+        });
         end
     }
 }
@@ -62,12 +74,12 @@ impl Ends {
 pub(super) async fn find_leader(
     consumer: &Arc<BaseConsumer>,
     topic: &str,
-    until: Instant,
+    deadline: Instant,
 ) -> KafkaResult<()> {
     let consumer = Arc::clone(consumer);
     let topic = topic.to_owned();
     let fetch =
-        move || consumer.fetch_metadata(Some(&topic), until.saturating_duration_since(Instant::now()));
+        move || consumer.fetch_metadata(Some(&topic), deadline.saturating_duration_since(Instant::now()));
     spawn_blocking(fetch)
         .await
         .map_err(|_| KafkaError::Canceled)?
@@ -75,30 +87,30 @@ pub(super) async fn find_leader(
 }
 
 /// Returns the first available offset for `Offset::Beginning`, or the one after the last record for
-/// `Offset::End`. Retries transient errors until `until`. With `may_be_new`, an unknown topic is one of them,
-/// because a broker may not yet know a topic that was just created.
-pub(super) async fn offset(
+/// `Offset::End`. Retries transient errors until `deadline`. With `may_be_new`, an unknown topic is one of
+/// them, because a broker may not yet know a topic that was just created.
+pub(super) async fn fetch_offset(
     consumer: &Arc<BaseConsumer>,
     topic: &str,
     boundary: Offset,
     may_be_new: bool,
-    until: Instant,
+    deadline: Instant,
 ) -> KafkaResult<u64> {
     loop {
         let mut list = TopicPartitionList::new();
         list.add_partition_offset(topic, PARTITION, boundary)?;
         let consumer = Arc::clone(consumer);
-        let left = until.saturating_duration_since(Instant::now());
+        let timeout = deadline.saturating_duration_since(Instant::now());
 
         let fetch = move || {
             // Drains the events of the driver: nothing else polls this consumer.
             while consumer.poll(Duration::ZERO).is_some() {}
-            parse_offset(&consumer.offsets_for_times(list, left)?)
+            parse_offset(&consumer.offsets_for_times(list, timeout)?)
         };
 
         match spawn_blocking(fetch).await.map_err(|_| KafkaError::Canceled)? {
-            Err(error) if is_transient(&error, may_be_new) && Instant::now() + PAUSE < until => {
-                sleep(PAUSE).await;
+            Err(error) if is_transient(&error, may_be_new) && Instant::now() + RETRY_DELAY < deadline => {
+                sleep(RETRY_DELAY).await;
             }
             reply => return reply,
         }
