@@ -42,7 +42,7 @@ pub(crate) struct FaultArgs {
 }
 
 /// Whether the binary was built with a feature.
-pub(crate) fn has(feature: &str) -> bool {
+pub(crate) fn has_feature(feature: &str) -> bool {
     match feature {
         "kafka" => cfg!(feature = "kafka"),
         "scylla" => cfg!(feature = "scylla"),
@@ -56,6 +56,7 @@ impl crate::Args {
     pub(crate) fn check(&self) -> Result<(), String> {
         /// With fewer writes, hardly any saga would reach its end.
         const MIN_WRITES: u64 = 100;
+        const MAX_PIECES: u64 = 1 << 40;
 
         self.run.check()?;
         self.run.require_real_time("attempts pause on a real clock")?;
@@ -64,12 +65,12 @@ impl crate::Args {
             return Err(format!("--crash-every: use at least {MIN_WRITES}"));
         }
 
-        self.backend.check(self.url.as_deref(), "saga", has)?;
+        self.backend.check(self.url.as_deref(), "saga", has_feature)?;
         if self.folder.is_some() && self.backend != Backend::Memory {
             return Err(format!("--folder does not go with --backend {}", self.backend));
         }
 
-        if self.shop.pieces > 1 << 40 {
+        if self.shop.pieces > MAX_PIECES {
             return Err("--pieces: the number is too large".to_owned());
         }
         Ok(())

@@ -5,8 +5,11 @@ use bench::Rng;
 use binkit::Part;
 use saga::{Append, Lease, Phase, SagaId, SagaLog};
 
-pub(crate) struct Writes<L>(pub(crate) L);
+pub(crate) struct Writes<L> {
+    pub(crate) log: L,
+}
 
+const STEPS: u64 = 3;
 /// About as long as the record of an order.
 const RECORD: [u8; 100] = [b'x'; 100];
 
@@ -25,22 +28,26 @@ impl<L: SagaLog> Part for Writes<L> {
             until: 1,
         };
 
-        let mut is_done = self.0.begin(&id, &lease, &RECORD, 1).await.unwrap_or_default();
-        // The first record has place 0, and each step appends one.
-        for place in 1..=3 {
-            let phase = if place == 3 { Phase::Ended } else { Phase::Running };
+        let mut succeeded = self.log.begin(&id, &lease, &RECORD, 1).await.unwrap_or_default();
+        // The first record has index 0, and each step appends one.
+        for index in 1..=STEPS {
+            let phase = if index == STEPS {
+                Phase::Ended
+            } else {
+                Phase::Running
+            };
             let append = Append {
                 epoch: 1,
-                place,
+                place: index,
                 record: Some(&RECORD),
                 phase,
                 until: None,
                 at: 1,
             };
 
-            is_done &= self.0.append(&id, append).await.is_ok();
+            succeeded &= self.log.append(&id, append).await.is_ok();
         }
 
-        is_done
+        succeeded
     }
 }

@@ -17,8 +17,8 @@ use crate::{
 const FAR_FUTURE: u64 = 1 << 53;
 
 /// Finishes the sagas that are left, and reads the totals.
-pub(crate) async fn end<L: SagaLog + Clone>(shared: &RunState<L>) -> Result<FinalState> {
-    let coordinator = &shared.coordinator;
+pub(crate) async fn finish_run<L: SagaLog + Clone>(state: &RunState<L>) -> Result<FinalState> {
+    let coordinator = &state.coordinator;
     let recovered = coordinator.finish().await?;
     let unfinished = coordinator
         .log()
@@ -33,14 +33,18 @@ pub(crate) async fn end<L: SagaLog + Clone>(shared: &RunState<L>) -> Result<Fina
     })
 }
 
-pub(crate) fn invariants<L>(shared: &RunState<L>, end: &FinalState, was_interrupted: bool) -> Vec<Invariant> {
+pub(crate) fn invariants<L>(
+    state: &RunState<L>,
+    final_state: &FinalState,
+    was_interrupted: bool,
+) -> Vec<Invariant> {
     let FinalState {
         totals,
         recovered,
         unfinished,
-    } = end;
+    } = final_state;
 
-    let initial_money = (shared.shop.customers * INITIAL_BALANCE).cast_signed();
+    let initial_money = (state.shop.customers * INITIAL_BALANCE).cast_signed();
     let mut invariants = vec![
         Invariant::new(
             "money adds up to the cent",
@@ -71,9 +75,9 @@ pub(crate) fn invariants<L>(shared: &RunState<L>, end: &FinalState, was_interrup
 
     // Sagas that were interrupted have taken effect, but were not counted.
     if !was_interrupted {
-        let completed = shared.completed.load(Ordering::Relaxed) + recovered.completed;
-        let parked = shared.parked.load(Ordering::Relaxed) + recovered.parked;
-        let sold = totals.sold - shared.before.sold;
+        let completed = state.completed.load(Ordering::Relaxed) + recovered.completed;
+        let parked = state.parked.load(Ordering::Relaxed) + recovered.parked;
+        let sold = totals.sold - state.initial_totals.sold;
 
         // A saga is parked here because its refund fails, so its piece is never released.
         invariants.push(Invariant::new(

@@ -39,13 +39,16 @@ pub(crate) struct Coordinator<L> {
 struct RunningCoordinator<L> {
     engine: ShopEngine<L>,
     /// The number of coordinators before this one.
-    number: u64,
+    generation: u64,
 }
 
 impl<L: SagaLog + Clone> Coordinator<L> {
     pub(crate) fn new(ledger: Arc<Ledger>, log: L, writes_until_crash: Option<u64>) -> Result<Self> {
         let engine = new_engine(&ledger, &log, writes_until_crash)?;
-        let current = Mutex::new(RunningCoordinator { engine, number: 0 });
+        let current = Mutex::new(RunningCoordinator {
+            engine,
+            generation: 0,
+        });
 
         Ok(Self {
             ledger,
@@ -58,30 +61,33 @@ impl<L: SagaLog + Clone> Coordinator<L> {
 
     /// Runs a saga. `None` if its coordinator has crashed, and the next one finishes it.
     pub(crate) async fn execute(&self, id: SagaId, order: Order) -> Result<Option<SagaOutcome<Order>>> {
-        let (engine, number) = {
+        let (engine, generation) = {
             let current = self.current.lock();
-            (current.engine.clone(), current.number)
+            (current.engine.clone(), current.generation)
         };
 
         match engine.execute(id, order).await {
             Err(error) if error.kind() == ErrorKind::Closed && engine.log().has_crashed() => {
-                self.replace(number)?;
+                self.replace(generation)?;
                 Ok(None)
             }
-            ended => ended.map(Some),
+            result => result.map(Some),
         }
     }
 
-    /// Replaces the crashed coordinator `number`. Many sagas notice one crash, and only the first call acts.
-    fn replace(&self, number: u64) -> Result<()> {
+    /// Replaces the crashed coordinator `generation`. Many sagas notice one crash, and only the first call
+    /// acts.
+    fn replace(&self, generation: u64) -> Result<()> {
         let mut current = self.current.lock();
-        if current.number == number {
+        if current.generation == generation {
             let engine = new_engine(&self.ledger, &self.log, self.writes_until_crash)?;
-            let next = engine.clone();
-            self.takeovers.lock().spawn(async move { next.take_over().await });
+            let successor = engine.clone();
+            self.takeovers
+                .lock()
+                .spawn(async move { successor.take_over().await });
             *current = RunningCoordinator {
                 engine,
-                number: number + 1,
+                generation: generation + 1,
             };
         }
 
@@ -90,7 +96,7 @@ impl<L: SagaLog + Clone> Coordinator<L> {
 
     /// The number of crashes.
     pub(crate) fn crashes(&self) -> u64 {
-        self.current.lock().number
+        self.current.lock().generation
     }
 
     pub(crate) const fn log(&self) -> &L {
@@ -105,9 +111,11 @@ impl<L: SagaLog + Clone> Coordinator<L> {
     pub(crate) async fn finish(&self) -> Result<Recovered> {
         let mut takeovers = std::mem::take(&mut *self.takeovers.lock());
         let mut total = Recovered::default();
-        while let Some(taken) = takeovers.join_next().await {
+        while let Some(joined) = takeovers.join_next().await {
             // A coordinator that crashed while it took over has no result.
-            total += taken.ok().and_then(Result::ok).unwrap_or_default();
+            if let Ok(Ok(recovered)) = joined {
+                total += recovered;
+            }
         }
 
         // A busy server responds to some requests too late. A coordinator does not take over its own sagas,
@@ -159,7 +167,7 @@ impl<L> LimitedLog<L> {
     }
 
     /// Counts a write, or refuses it if none is left.
-    fn write(&self) -> Result<()> {
+    fn count_write(&self) -> Result<()> {
         let Some(writes_left) = &self.writes_left else {
             return Ok(());
         };
@@ -178,17 +186,17 @@ impl<L: SagaLog> SagaLog for LimitedLog<L> {
     }
 
     async fn begin(&self, saga: &SagaId, lease: &Lease, record: &[u8], at: u64) -> Result<bool> {
-        self.write()?;
+        self.count_write()?;
         self.log.begin(saga, lease, record, at).await
     }
 
     async fn append(&self, saga: &SagaId, append: Append<'_>) -> Result<bool> {
-        self.write()?;
+        self.count_write()?;
         self.log.append(saga, append).await
     }
 
     async fn claim(&self, head: &Head, lease: &Lease) -> Result<Option<Stored>> {
-        self.write()?;
+        self.count_write()?;
         self.log.claim(head, lease).await
     }
 

@@ -1,12 +1,14 @@
 //! Chooses the saga log of a run: in memory, in a directory, or on a server.
+//!
+//! The *ledger* has the accounts and the stock that the orders change.
 
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
 use backends::Disk;
 use bench::ExitStatus;
 use binkit::{Backend, Runtime};
 use clock::{Clock, WallClock};
-use saga::Memory;
+use saga::{Memory, SagaLog};
 
 use crate::{
     Args,
@@ -17,31 +19,30 @@ use crate::{
 };
 
 pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
-    // The directory stays open for longer than the run.
+    // This runtime outlives the measurement, so the log can be used before and after it.
     let runtime = Runtime::with_threads(1)?;
     if args.backend != Backend::Memory {
         return server::drive(args, &runtime);
     }
 
-    let Some(folder) = &args.folder else {
-        let ledger = Arc::new(Ledger::Memory(InMemory::new(&args.shop)));
-        return measure(
-            args,
-            &runtime,
-            ledger,
-            // One log for the run, and one whose bare writes are measured for comparison.
-            [Memory::new(), Memory::new()],
-            String::from("order-"),
-            None,
-            Vec::new,
-        );
-    };
+    match &args.folder {
+        Some(directory) => drive_on_disk(args, &runtime, directory),
+        None => drive_in_memory(args, &runtime),
+    }
+}
 
+fn drive_in_memory(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus> {
+    let ledger = Arc::new(Ledger::Memory(InMemory::new(&args.shop)));
+    let logs = [Memory::new(), Memory::new()];
+    measure_locally(args, runtime, ledger, logs, String::from("order-"))
+}
+
+fn drive_on_disk(args: &Args, runtime: &Runtime, directory: &Path) -> anyhow::Result<ExitStatus> {
     let run = binkit::defaults::concurrency_on_disk("saga", &args.run);
     let args = &Args { run, ..args.clone() };
 
-    let _lock = binkit::folder::take(folder)?;
-    let disk = runtime.block_on(Disk::open(folder))?;
+    let _lock = binkit::folder::take(directory)?;
+    let disk = runtime.block_on(Disk::open(directory))?;
     let backend = backends::Backend::from(disk.clone());
     let open = |name| saga::open(&backend, name);
     let log = runtime.block_on(open(LOG))?;
@@ -49,8 +50,30 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let ledger = Arc::new(Ledger::Disk(runtime.block_on(OnDisk::open(&disk, &args.shop))?));
 
     // A directory keeps the sagas of earlier runs, and an id can be used only once. So ids include the time.
-    let prefix = format!("order-{}-", WallClock.now().as_micros() / 1_000);
-    let status = measure(args, &runtime, ledger, [log, ceiling_log], prefix, None, Vec::new);
+    let id_prefix = format!("order-{}-", WallClock.now().as_micros() / 1_000);
+    let status = measure_locally(args, runtime, ledger, [log, ceiling_log], id_prefix);
     runtime.block_on(disk.close());
     status
+}
+
+/// Runs the orders without a server. The first log is for the orders; on the second, bare writes are measured
+/// for comparison.
+fn measure_locally<L: SagaLog + Clone>(
+    args: &Args,
+    runtime: &Runtime,
+    ledger: Arc<Ledger>,
+    logs: [L; 2],
+    id_prefix: String,
+) -> anyhow::Result<ExitStatus> {
+    let operator_flags = None;
+    let no_server_facts = Vec::new;
+    measure(
+        args,
+        runtime,
+        ledger,
+        logs,
+        id_prefix,
+        operator_flags,
+        no_server_facts,
+    )
 }

@@ -10,28 +10,23 @@ use anyhow::Context;
 use bench::{ExitStatus, Fact, Report, format::grouped};
 use binkit::Runtime;
 use parking_lot::Mutex;
-use saga::{History, SagaLog, Stored};
+use saga::{History, Recovered, SagaLog, Stored};
 
 use crate::{
-    Args,
-    ceilings::Writes,
-    coordinator::Coordinator,
-    shop::Ledger,
-    state::{FinalState, RunState},
-    timeline,
+    Args, ceilings::Writes, coordinator::Coordinator, shop::Ledger, state::RunState, timeline,
     workload::OrderWorkload,
 };
 
 /// Runs the orders on `log`, and measures bare writes to `ceiling_log` for comparison.
 ///
-/// `ledger` has the accounts and the stock, and `prefix` begins the id of each saga. `operator_flags` are the
-/// flags with which an operator reaches `log` after the run. `server_facts` is called after the run.
+/// `ledger` has the accounts and the stock, and `id_prefix` begins the id of each saga. `operator_flags` are
+/// the flags with which an operator reaches `log` after the run. `server_facts` is called after the run.
 pub(crate) fn measure<L: SagaLog + Clone>(
     args: &Args,
     runtime: &Runtime,
     ledger: Arc<Ledger>,
     [log, ceiling_log]: [L; 2],
-    prefix: String,
+    id_prefix: String,
     operator_flags: Option<String>,
     server_facts: impl FnOnce() -> Vec<Fact>,
 ) -> anyhow::Result<ExitStatus> {
@@ -39,66 +34,46 @@ pub(crate) fn measure<L: SagaLog + Clone>(
     let ceiling = binkit::alone(
         &config,
         "the four writes of a saga, without a saga",
-        Writes(ceiling_log),
+        Writes { log: ceiling_log },
     )?;
 
     let coordinator = Coordinator::new(ledger, log, args.faults.crash_every)?;
     // These sagas are left from an earlier run that was killed.
     let left_over = runtime.block_on(coordinator.finish())?;
-    let before = runtime.block_on(coordinator.ledger().totals())?;
+    let initial_totals = runtime.block_on(coordinator.ledger().totals())?;
 
-    let shared = Arc::new(RunState {
+    let state = Arc::new(RunState {
         coordinator,
         shop: args.shop.clone(),
         faults: args.faults.clone(),
-        prefix,
-        before,
+        id_prefix,
+        initial_totals,
         completed: Default::default(),
         undone: Default::default(),
         parked: Default::default(),
-        sample: Mutex::default(),
-        end: Mutex::default(),
+        sample_saga: Mutex::default(),
+        final_state: Mutex::default(),
     });
 
-    let workload = OrderWorkload(Arc::clone(&shared));
-    let complete = |report: &mut Report| {
+    let workload = OrderWorkload {
+        state: Arc::clone(&state),
+    };
+    let complete_report = |report: &mut Report| {
         args.describe(report);
         report.ceilings.push(ceiling);
         report.facts.extend(server_facts());
 
-        let FinalState { recovered, .. } = *shared.end.lock();
-
-        let finished = left_over.completed + left_over.undone + left_over.parked;
-        if finished > 0 {
-            report.add_fact("finished first, for an earlier run", grouped(finished));
-        }
-
-        if args.faults.crash_every.is_some() {
-            report.add_fact("coordinators that died", grouped(shared.coordinator.crashes()));
-            let finished = recovered.completed + recovered.undone + recovered.parked;
-            report.add_fact("sagas that the next one finished", grouped(finished));
-        }
-
-        if let Some(operator_flags) =
-            operator_flags.filter(|_| shared.parked.load(Ordering::Relaxed) + recovered.parked > 0)
-        {
-            report.add_fact(
-                "parked sagas wait for an operator",
-                format!("saga list {operator_flags} --parked"),
-            );
-        }
+        add_recovery_facts(report, &state, left_over, operator_flags);
     };
 
-    let status = binkit::drive("saga", &args.run, &config, workload, complete)?;
-    if let Some(page) = &args.run.output.report {
-        let sample = shared.sample.lock().clone();
-        let log = shared.coordinator.log();
-        let stored = sample
-            .map(|id| runtime.block_on(log.load(&id)))
-            .transpose()?
-            .flatten();
+    let status = binkit::drive("saga", &args.run, &config, workload, complete_report)?;
 
-        if let Some(stored) = stored {
+    let sample_saga = state.sample_saga.lock().clone();
+    if let Some(page) = &args.run.output.report
+        && let Some(id) = sample_saga
+    {
+        let log = state.coordinator.log();
+        if let Some(stored) = runtime.block_on(log.load(&id))? {
             add_timeline(page, &stored, log.capability().backend)?;
         }
     }
@@ -106,11 +81,54 @@ pub(crate) fn measure<L: SagaLog + Clone>(
     Ok(status)
 }
 
+/// Reports the sagas that an earlier run has `left_over`, the crashes of this run, and how an operator finds
+/// the parked sagas.
+fn add_recovery_facts<L: SagaLog + Clone>(
+    report: &mut Report,
+    state: &RunState<L>,
+    left_over: Recovered,
+    operator_flags: Option<String>,
+) {
+    let recovered = state.final_state.lock().recovered;
+
+    if finished_count(left_over) > 0 {
+        report.add_fact(
+            "finished first, for an earlier run",
+            grouped(finished_count(left_over)),
+        );
+    }
+
+    if state.faults.crash_every.is_some() {
+        report.add_fact("coordinators that died", grouped(state.coordinator.crashes()));
+        report.add_fact(
+            "sagas that the next one finished",
+            grouped(finished_count(recovered)),
+        );
+    }
+
+    let parked = state.parked.load(Ordering::Relaxed) + recovered.parked;
+    if parked > 0
+        && let Some(operator_flags) = operator_flags
+    {
+        report.add_fact(
+            "parked sagas wait for an operator",
+            format!("saga list {operator_flags} --parked"),
+        );
+    }
+}
+
+const fn finished_count(recovered: Recovered) -> u64 {
+    recovered.completed + recovered.undone + recovered.parked
+}
+
 /// Adds the timeline of a saga to the report, before the glossary.
 fn add_timeline(page: &Path, stored: &Stored, backend: &'static str) -> anyhow::Result<()> {
-    const BEFORE: &str = "<section class=\"glossary\">";
+    const GLOSSARY_START: &str = "<section class=\"glossary\">";
     let section = timeline::html(&History::read(stored, backend)?);
-    let whole = fs::read_to_string(page).with_context(|| page.display().to_string())?;
-    fs::write(page, whole.replacen(BEFORE, &(section + BEFORE), 1))
-        .with_context(|| page.display().to_string())
+    let html = fs::read_to_string(page).with_context(|| page.display().to_string())?;
+    fs::write(
+        page,
+        html.replacen(GLOSSARY_START, &(section + GLOSSARY_START), 1),
+    )
+    .with_context(|| page.display().to_string())
 }

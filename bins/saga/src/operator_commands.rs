@@ -18,7 +18,7 @@ use clock::{Clock, WallClock};
 use saga::{DiskLog, ListFilter, Operator, Phase};
 
 use crate::{
-    args::has,
+    args::has_feature,
     server::{self, Log},
     timeline::{self, without_control_chars},
 };
@@ -105,22 +105,24 @@ pub(crate) struct LogArgs {
 impl LogArgs {
     async fn open(&self) -> anyhow::Result<Operator<Log>> {
         if let Some(backend) = self.backend {
-            backend.check(self.url.as_deref(), "saga", has).map_err(Usage)?;
+            backend
+                .check(self.url.as_deref(), "saga", has_feature)
+                .map_err(Usage)?;
             return Ok(Operator::new(
-                server::existing(backend, self.url.as_deref(), &self.log).await?,
+                server::open_existing(backend, self.url.as_deref(), &self.log).await?,
             ));
         }
 
         // Opening the directory would create it.
-        let folder = self.folder.as_deref().unwrap_or(Path::new(""));
-        if !folder.is_dir() {
+        let directory = self.folder.as_deref().unwrap_or(Path::new(""));
+        if !directory.is_dir() {
             bail!(Usage(format!(
                 "--folder: there is no folder {}",
-                folder.display()
+                directory.display()
             )));
         }
 
-        let disk = Disk::open(folder).await?;
+        let disk = Disk::open(directory).await?;
         let names = DiskLog::names(&disk).await?;
         if !names.contains(&self.log) {
             let known = if names.is_empty() {
@@ -167,15 +169,15 @@ async fn execute(command: &Command) -> anyhow::Result<String> {
     }
 }
 
-async fn list(operator: &Operator<Log>, parked: bool, limit: u64) -> anyhow::Result<String> {
-    let which = if parked {
+async fn list(operator: &Operator<Log>, only_parked: bool, limit: u64) -> anyhow::Result<String> {
+    let filter = if only_parked {
         ListFilter::Parked
     } else {
         ListFilter::All
     };
     let now = WallClock.now().as_micros();
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    let heads = operator.list(which, None, limit).await?;
+    let heads = operator.list(filter, None, limit).await?;
 
     let mut text = format!("{:<40} {:<9} {:>7}  last record\n", "saga", "", "records");
     for head in &heads {
@@ -192,11 +194,11 @@ async fn list(operator: &Operator<Log>, parked: bool, limit: u64) -> anyhow::Res
         text += &format!("{id:<40} {phase:<9} {:>7}  {age} ago\n", head.length);
     }
 
-    let more = if heads.len() == limit {
+    let hint = if heads.len() == limit {
         ", and perhaps more: see --most"
     } else {
         ""
     };
 
-    Ok(text + &format!("{} sagas{more}\n", grouped(heads.len() as u64)))
+    Ok(text + &format!("{} sagas{hint}\n", grouped(heads.len() as u64)))
 }

@@ -42,6 +42,30 @@ enum Scenario {
     Stuck,
 }
 
+impl Scenario {
+    /// Draws a scenario at random, with the shares that the flags set.
+    fn draw(rng: &mut Rng, faults: &FaultArgs) -> Self {
+        let shares = [
+            (Self::Refused, faults.refused),
+            (Self::LostStock, faults.lost / 2.0),
+            (Self::LostMoney, faults.lost / 2.0),
+            (Self::Cancelled, faults.cancelled),
+            (Self::Stuck, faults.stuck),
+        ];
+
+        // Each scenario takes its share of the range from 0 to 1.
+        let mut point = rng.unit();
+        for (scenario, share) in shares {
+            point -= share;
+            if point < 0.0 {
+                return scenario;
+            }
+        }
+
+        Self::Nothing
+    }
+}
+
 /// The price of an item in cents: an arbitrary function of its number.
 pub(crate) const fn price(item: u64) -> u64 {
     199 + item * 37 % 5_000
@@ -50,22 +74,7 @@ pub(crate) const fn price(item: u64) -> u64 {
 impl Order {
     pub(crate) fn draw(rng: &mut Rng, shop: &ShopArgs, faults: &FaultArgs) -> Self {
         let item = rng.below(shop.items);
-        let mut draw = rng.unit();
-
-        let scenarios = [
-            (Scenario::Refused, faults.refused),
-            (Scenario::LostStock, faults.lost / 2.0),
-            (Scenario::LostMoney, faults.lost / 2.0),
-            (Scenario::Cancelled, faults.cancelled),
-            (Scenario::Stuck, faults.stuck),
-        ];
-
-        // Each scenario takes its share of the range from 0 to 1.
-        let scenario = scenarios.into_iter().find(|(_, share)| {
-            draw -= share;
-            draw < 0.0
-        });
-        let scenario = scenario.map_or(Scenario::Nothing, |(scenario, _)| scenario);
+        let scenario = Scenario::draw(rng, faults);
 
         Self {
             customer: rng.below(shop.customers),
@@ -127,6 +136,7 @@ async fn refund(order: &mut Order, shop: &Call<Shop>) -> StepResult {
 }
 
 async fn confirm(order: &mut Order, _: &Call<Shop>) -> StepResult {
+    // A step is an async function, though this one has nothing to wait for.
     let is_refused = async { matches!(order.scenario, Scenario::Refused | Scenario::Stuck) };
     if is_refused.await {
         Err(StepError::refused("no courier"))

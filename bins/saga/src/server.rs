@@ -51,7 +51,7 @@ enum Server {
 }
 
 /// An open log.
-struct Opened {
+struct OpenLog {
     log: Log,
     /// Deletes the log, once this is awaited.
     remove: BoxFuture<'static, saga::Result<()>>,
@@ -62,36 +62,39 @@ pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus
     let run = defaults::concurrency("saga", args.backend, &args.run);
     let args = Args { run, ..args.clone() };
 
-    let server = runtime.block_on(Server::connect(args.backend, args.url.as_deref(), true))?;
+    let is_for_run = true;
+    let server = runtime.block_on(Server::connect(args.backend, args.url.as_deref(), is_for_run))?;
 
-    let name = server.new_name();
-    let log = runtime.block_on(server.open(&name))?;
-    let ceiling_log = runtime.block_on(server.open(&format!("{name}.floor")))?;
+    let name = server.new_log_name();
+    let orders = runtime.block_on(server.open(&name))?;
+    let ceiling = runtime.block_on(server.open(&format!("{name}.floor")))?;
     let ledger = Arc::new(Ledger::Memory(InMemory::new(&args.shop)));
-    let flags = format!("--backend {}{} --log {name}", args.backend, server.url(&args));
+    let operator_flags = format!(
+        "--backend {}{} --log {name}",
+        args.backend,
+        server.url_flag(&args)
+    );
 
-    let logs = [Arc::clone(&log.log), ceiling_log.log];
-    let forgetting = runtime.spawn(forget(Arc::clone(&log.log)));
+    let logs = [Arc::clone(&orders.log), ceiling.log];
+    let forget_task = runtime.spawn(forget_ended_sagas(Arc::clone(&orders.log)));
     let status = measure(
         &args,
         runtime,
         ledger,
         logs,
         String::from("order-"),
-        Some(flags),
+        Some(operator_flags),
         || runtime.block_on(redis_memory(&args)),
     );
-    forgetting.abort();
+    forget_task.abort();
 
     let cleaned_up = runtime.block_on(async {
         // The log stays if parked sagas wait for an operator.
-        if SagaLog::list(&log.log, ListFilter::Parked, None, 1)
-            .await?
-            .is_empty()
-        {
-            server.clean_up([log.remove, ceiling_log.remove]).await
+        let parked = SagaLog::list(&orders.log, ListFilter::Parked, None, 1).await?;
+        if parked.is_empty() {
+            server.clean_up([orders.remove, ceiling.remove]).await
         } else {
-            Ok(ceiling_log.remove.await?)
+            Ok(ceiling.remove.await?)
         }
     });
 
@@ -132,14 +135,15 @@ impl Server {
         }
     }
 
-    async fn open(&self, name: &str) -> anyhow::Result<Opened> {
+    async fn open(&self, name: &str) -> anyhow::Result<OpenLog> {
+        // A macro, because `remove` is a method of each type of log, and not of a trait.
         macro_rules! opened {
             ($log:expr) => {{
                 let log = $log;
-                let all = log.clone();
-                Opened {
+                let log_to_remove = log.clone();
+                OpenLog {
                     log: Arc::new(log),
-                    remove: Box::pin(async move { all.remove().await }),
+                    remove: Box::pin(async move { log_to_remove.remove().await }),
                 }
             }};
         }
@@ -156,7 +160,7 @@ impl Server {
     }
 
     /// A name that no log has had.
-    fn new_name(&self) -> String {
+    fn new_log_name(&self) -> String {
         let name = servers::run_name("saga");
         match self {
             #[cfg(feature = "kafka")]
@@ -167,7 +171,7 @@ impl Server {
 
     /// Whether there can be a log of this name. An operator only reads, but opening a log may create it.
     #[cfg_attr(not(feature = "kafka"), allow(unused_variables, reason = "for topics"))]
-    async fn may_have(&self, name: &str) -> anyhow::Result<bool> {
+    async fn may_have_log(&self, name: &str) -> anyhow::Result<bool> {
         match self {
             #[cfg(feature = "kafka")]
             Self::Kafka(kafka) => kafka::has_log(kafka, name).await,
@@ -188,10 +192,10 @@ impl Server {
     }
 
     /// The flag with which an operator reaches the server.
-    fn url(&self, args: &Args) -> String {
+    fn url_flag(&self, args: &Args) -> String {
         #[cfg(feature = "scylla")]
         if let Self::Cql(keyspace) = self {
-            return keyspace.url(args.backend, args.url.is_some());
+            return keyspace.url_flag(args.backend, args.url.is_some());
         }
 
         // The URL may have a password, so only a placeholder is shown.
@@ -221,26 +225,27 @@ impl Server {
 
 /// Removes sagas that have ended, as services do by `Engine::watch`. Millions of them would fill the memory
 /// of the server.
-async fn forget(log: Log) {
-    const PAGE: usize = 1_000;
+async fn forget_ended_sagas(log: Log) {
+    const BATCH: usize = 1_000;
 
-    let mut every = interval(Duration::from_secs(1));
+    let mut ticks = interval(Duration::from_secs(1));
     loop {
-        every.tick().await;
+        ticks.tick().await;
         let before = WallClock
             .now()
             .as_micros()
             .saturating_sub(RETENTION.as_micros() as u64);
 
-        // A full page means that there may be more. After an error, the next tick tries again.
-        while let Ok(PAGE) = SagaLog::forget(&log, before, PAGE).await {}
+        // A full batch means that there may be more. After an error, the next tick tries again.
+        while let Ok(BATCH) = SagaLog::forget(&log, before, BATCH).await {}
     }
 }
 
 /// Opens a log, which must have a saga.
-pub(crate) async fn existing(backend: Backend, url: Option<&str>, name: &str) -> anyhow::Result<Log> {
-    let server = Server::connect(backend, url, false).await?;
-    if server.may_have(name).await? {
+pub(crate) async fn open_existing(backend: Backend, url: Option<&str>, name: &str) -> anyhow::Result<Log> {
+    let is_for_run = false;
+    let server = Server::connect(backend, url, is_for_run).await?;
+    if server.may_have_log(name).await? {
         let log = server.open(name).await?.log;
         if !SagaLog::list(&log, ListFilter::All, None, 1).await?.is_empty() {
             return Ok(log);

@@ -17,16 +17,16 @@ pub(crate) struct RunState<L> {
     pub(crate) shop: ShopArgs,
     pub(crate) faults: FaultArgs,
     /// The start of each order's id, which differs from those of earlier runs in the same directory.
-    pub(crate) prefix: String,
+    pub(crate) id_prefix: String,
     /// The totals before the run.
-    pub(crate) before: Totals,
+    pub(crate) initial_totals: Totals,
     /// The numbers of sagas that ended in each way while their caller waited.
     pub(crate) completed: AtomicU64,
     pub(crate) undone: AtomicU64,
     pub(crate) parked: AtomicU64,
     /// A saga whose last step was refused. The HTML report shows its history.
-    pub(crate) sample: Mutex<Option<SagaId>>,
-    pub(crate) end: Mutex<FinalState>,
+    pub(crate) sample_saga: Mutex<Option<SagaId>>,
+    pub(crate) final_state: Mutex<FinalState>,
 }
 
 /// The state after the last saga.

@@ -7,10 +7,20 @@ use saga::{Entry, History};
 
 /// The history as text, for a terminal.
 pub(crate) fn text(history: &History) -> String {
-    let mut text = format!("{} {}{}\n", history.head.saga, history.outcome(), cause(history));
-    for (after, _, entry) in entries(history) {
-        // Writing to a text cannot fail.
-        let _ = writeln!(text, "{:>12}  {}", format!("+{}", time(after)), describe(entry));
+    let mut text = format!(
+        "{} {}{}\n",
+        history.head.saga,
+        history.outcome(),
+        cause_suffix(history)
+    );
+    for TimedEntry { entry, micros, .. } in timed_entries(history) {
+        // Writing to a string cannot fail.
+        let _ = writeln!(
+            text,
+            "{:>12}  {}",
+            format!("+{}", format_micros(micros)),
+            describe(entry)
+        );
     }
 
     let steps: Vec<_> = history
@@ -30,11 +40,19 @@ pub(crate) fn text(history: &History) -> String {
 
 /// The history as a section of the HTML report.
 pub(crate) fn html(history: &History) -> String {
-    let total_micros = entries(history).last().map_or(0, |(after, ..)| after).max(1) as f64;
+    let entries = timed_entries(history);
+    let total_micros = entries.last().map_or(0, |last| last.micros).max(1) as f64;
+
     let mut rows = String::new();
-    for (after, before, entry) in entries(history) {
-        let from = 100.0 * before as f64 / total_micros;
-        let to = 100.0 * after as f64 / total_micros;
+    for TimedEntry {
+        entry,
+        previous_micros,
+        micros,
+    } in entries
+    {
+        // The ends of the bar, in percent of the whole duration.
+        let from = 100.0 * previous_micros as f64 / total_micros;
+        let to = 100.0 * micros as f64 / total_micros;
 
         let _ = writeln!(
             rows,
@@ -42,7 +60,7 @@ pub(crate) fn html(history: &History) -> String {
              preserveAspectRatio=\"none\" aria-hidden=\"true\"><path class=\"track\" d=\"M0 0H100V8H0z\"/>\
              <path class=\"own area\" d=\"M{from:.2} 0H{to:.2}V8H{from:.2}z\"/></svg></td></tr>",
             escape_html(&describe(entry)),
-            time(after)
+            format_micros(micros)
         );
     }
 
@@ -53,18 +71,34 @@ pub(crate) fn html(history: &History) -> String {
          <td class=\"bar\"></td></tr></thead>\n<tbody>\n{rows}</tbody>\n</table>\n</div>\n</section>\n",
         escape_html(history.head.saga.as_str()),
         history.outcome(),
-        escape_html(&cause(history))
+        escape_html(&cause_suffix(history))
     )
 }
 
-/// For each entry: its microseconds since the first entry, those of the entry before it, and the entry.
-fn entries(history: &History) -> impl Iterator<Item = (u64, u64, &Entry)> {
-    let first = history.entries.first().map_or(0, |entry| entry.at);
-    let mut before = 0;
-    history.entries.iter().map(move |entry| {
-        let after = entry.at.saturating_sub(first);
-        (after, std::mem::replace(&mut before, after), entry)
-    })
+/// An entry with its times, in microseconds since the first entry.
+struct TimedEntry<'a> {
+    entry: &'a Entry,
+    /// The time of the entry before it.
+    previous_micros: u64,
+    micros: u64,
+}
+
+fn timed_entries(history: &History) -> Vec<TimedEntry<'_>> {
+    let start = history.entries.first().map_or(0, |entry| entry.at);
+    let mut timed = Vec::with_capacity(history.entries.len());
+
+    let mut previous_micros = 0;
+    for entry in &history.entries {
+        let micros = entry.at.saturating_sub(start);
+        timed.push(TimedEntry {
+            entry,
+            previous_micros,
+            micros,
+        });
+        previous_micros = micros;
+    }
+
+    timed
 }
 
 fn describe(entry: &Entry) -> String {
@@ -82,13 +116,14 @@ fn describe(entry: &Entry) -> String {
     format!("{step}{}{reason}", entry.what.as_str())
 }
 
-fn cause(history: &History) -> String {
+/// The text that follows the outcome: `, as` and the cause; empty if there is none.
+fn cause_suffix(history: &History) -> String {
     history.cause.as_ref().map_or_else(String::new, |cause| {
         format!(", as {}", without_control_chars(&cause.to_string()))
     })
 }
 
-fn time(micros: u64) -> String {
+fn format_micros(micros: u64) -> String {
     if micros == 0 {
         "0".to_owned()
     } else {

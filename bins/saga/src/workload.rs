@@ -10,7 +10,9 @@ use saga::{Cause, Result, SagaId, SagaLog, SagaOutcome};
 
 use crate::{check, order::Order, state::RunState};
 
-pub(crate) struct OrderWorkload<L>(pub(crate) Arc<RunState<L>>);
+pub(crate) struct OrderWorkload<L> {
+    pub(crate) state: Arc<RunState<L>>,
+}
 
 // Indexes into `classes`.
 const COMPLETED: u8 = 0;
@@ -21,7 +23,9 @@ const FAILED: u8 = 4;
 
 impl<L: SagaLog + Clone> Workload for OrderWorkload<L> {
     type Worker = ();
+    /// The number of the order, and the order.
     type Input = (u64, Order);
+    /// The outcome is `None` if the coordinator crashed.
     type Output = (SagaId, Result<Option<SagaOutcome<Order>>>);
 
     fn classes(&self) -> &'static [Class] {
@@ -58,30 +62,31 @@ impl<L: SagaLog + Clone> Workload for OrderWorkload<L> {
     }
 
     fn input(&self, index: u64, rng: &mut Rng) -> (u64, Order) {
-        (index, Order::draw(rng, &self.0.shop, &self.0.faults))
+        (index, Order::draw(rng, &self.state.shop, &self.state.faults))
     }
 
     async fn op(&self, (): &mut (), (index, order): &(u64, Order)) -> Self::Output {
-        let id = SagaId::from(format!("{}{index}", self.0.prefix));
-        let ended = self.0.coordinator.execute(id.clone(), order.clone()).await;
-        (id, ended)
+        let id = SagaId::from(format!("{}{index}", self.state.id_prefix));
+        let result = self.state.coordinator.execute(id.clone(), order.clone()).await;
+        (id, result)
     }
 
-    fn settle(&self, (): &mut (), _: (u64, Order), (id, ended): Self::Output) -> Outcome {
-        match ended {
+    fn settle(&self, (): &mut (), _: (u64, Order), (id, result): Self::Output) -> Outcome {
+        match result {
             Ok(Some(SagaOutcome::Completed(_))) => {
-                self.0.completed.fetch_add(1, Ordering::Relaxed);
+                self.state.completed.fetch_add(1, Ordering::Relaxed);
                 Outcome::Class(COMPLETED)
             }
             Ok(Some(SagaOutcome::Undone { cause, .. })) => {
+                // The report shows a saga whose last step was refused.
                 if matches!(&cause, Cause::Refused { step, .. } if step == "confirm") {
-                    *self.0.sample.lock() = Some(id);
+                    *self.state.sample_saga.lock() = Some(id);
                 }
-                self.0.undone.fetch_add(1, Ordering::Relaxed);
+                self.state.undone.fetch_add(1, Ordering::Relaxed);
                 Outcome::Class(UNDONE)
             }
             Ok(Some(SagaOutcome::Parked { .. })) => {
-                self.0.parked.fetch_add(1, Ordering::Relaxed);
+                self.state.parked.fetch_add(1, Ordering::Relaxed);
                 Outcome::Class(PARKED)
             }
             Ok(None) => Outcome::Class(LEFT_TO_SUCCESSOR),
@@ -90,11 +95,11 @@ impl<L: SagaLog + Clone> Workload for OrderWorkload<L> {
     }
 
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
-        let end = binkit::wait(check::end(&self.0));
-        match end {
-            Ok(end) => {
-                *self.0.end.lock() = end;
-                check::invariants(&self.0, &end, run.interrupted)
+        let final_state = binkit::wait(check::finish_run(&self.state));
+        match final_state {
+            Ok(final_state) => {
+                *self.state.final_state.lock() = final_state;
+                check::invariants(&self.state, &final_state, run.interrupted)
             }
             Err(error) => vec![Invariant {
                 name: "what is unfinished can be finished".to_owned(),
@@ -105,10 +110,10 @@ impl<L: SagaLog + Clone> Workload for OrderWorkload<L> {
     }
 
     fn measures(&self) -> Vec<Measurement> {
-        let recovered = self.0.end.lock().recovered;
-        let completed = self.0.completed.load(Ordering::Relaxed) + recovered.completed;
-        let undone = self.0.undone.load(Ordering::Relaxed) + recovered.undone;
-        let parked = self.0.parked.load(Ordering::Relaxed) + recovered.parked;
+        let recovered = self.state.final_state.lock().recovered;
+        let completed = self.state.completed.load(Ordering::Relaxed) + recovered.completed;
+        let undone = self.state.undone.load(Ordering::Relaxed) + recovered.undone;
+        let parked = self.state.parked.load(Ordering::Relaxed) + recovered.parked;
 
         vec![
             Measurement::share("compensated", "compensated", undone, completed + undone + parked),

@@ -12,5 +12,8 @@ pub(super) async fn connect(url: &str) -> anyhow::Result<Arc<Kafka>> {
 /// Whether the topic of a log exists.
 pub(super) async fn has_log(kafka: &Kafka, name: &str) -> anyhow::Result<bool> {
     let topics = kafka.topics("list", vec![format!("saga.{name}")]).await?;
-    Ok(topics.into_iter().next().transpose()?.flatten().is_some())
+    match topics.into_iter().next() {
+        Some(topic) => Ok(topic?.is_some()),
+        None => Ok(false),
+    }
 }

@@ -44,20 +44,12 @@ impl OnDisk {
     }
 }
 
-/// Adds `count` to the row `id` by `sql`, which is `SELL` or `SPEND`. Returns whether the new total is at
-/// most `limit`.
-fn add_within_limit(
-    connection: &Connection,
-    sql: &str,
-    id: u64,
-    count: i64,
-    limit: i64,
-) -> rusqlite::Result<bool> {
-    let values = params![id.cast_signed(), count];
-    let total: i64 = connection
+/// Adds `amount` to the row `id` by `sql`, which is `SELL` or `SPEND`. Returns the new total.
+fn add_to_total(connection: &Connection, sql: &str, id: u64, amount: i64) -> rusqlite::Result<i64> {
+    let values = params![id.cast_signed(), amount];
+    connection
         .prepare_cached(sql)?
-        .query_row(values, |row| row.get(0))?;
-    Ok(total <= limit)
+        .query_row(values, |row| row.get(0))
 }
 
 const SELL: &str = "INSERT INTO shop_sold VALUES (?1, ?2)
@@ -69,12 +61,11 @@ impl OnDisk {
     pub(super) async fn reserve(&self, key: Key<'_>, item: u64) -> StepResult {
         let initial_stock = self.initial_stock;
         let reserve = move |connection: &Connection| {
-            let is_in_stock = add_within_limit(connection, SELL, item, 1, initial_stock)?;
-            Ok(if is_in_stock {
-                Ok(())
-            } else {
-                Err(StepError::refused("sold out"))
-            })
+            let sold = add_to_total(connection, SELL, item, 1)?;
+            if sold > initial_stock {
+                return Ok(Err(StepError::refused("sold out")));
+            }
+            Ok(Ok(()))
         };
 
         self.stock.act(key, reserve).await
@@ -83,20 +74,16 @@ impl OnDisk {
     pub(super) async fn release(&self, key: Key<'_>, item: u64) -> StepResult {
         self.stock
             .undo(key, move |connection, ()| {
-                add_within_limit(connection, SELL, item, -1, i64::MAX).map(|_| Ok(()))
+                add_to_total(connection, SELL, item, -1)?;
+                Ok(Ok(()))
             })
             .await
     }
 
     pub(super) async fn charge(&self, key: Key<'_>, customer: u64, cents: u64) -> Result<u64, StepError> {
         let charge = move |connection: &Connection| {
-            if !add_within_limit(
-                connection,
-                SPEND,
-                customer,
-                cents.cast_signed(),
-                INITIAL_BALANCE.cast_signed(),
-            )? {
+            let spent = add_to_total(connection, SPEND, customer, cents.cast_signed())?;
+            if spent > INITIAL_BALANCE.cast_signed() {
                 return Ok(Err(StepError::refused("not enough money")));
             }
 
@@ -113,7 +100,8 @@ impl OnDisk {
             let sql = "DELETE FROM shop_payments WHERE payment = ?1 RETURNING cents";
             let mut delete = connection.prepare_cached(sql)?;
             let cents: i64 = delete.query_row([payment.cast_signed()], |row| row.get(0))?;
-            add_within_limit(connection, SPEND, customer, -cents, i64::MAX).map(|_| Ok(()))
+            add_to_total(connection, SPEND, customer, -cents)?;
+            Ok(Ok(()))
         };
 
         self.bank.undo(key, refund).await
@@ -135,15 +123,15 @@ impl OnDisk {
 /// The totals of the customers' balances and of the payments.
 fn money_totals(connection: &Connection, customers: i64) -> rusqlite::Result<Totals> {
     let initial_balance = INITIAL_BALANCE.cast_signed();
-    let number = |sql: &str| connection.query_row(sql, [], |row| row.get::<_, i64>(0));
+    let query_number = |sql: &str| connection.query_row(sql, [], |row| row.get::<_, i64>(0));
 
-    let spent = number("SELECT coalesce(sum(cents), 0) FROM shop_spent")?;
-    let min_spent = number("SELECT coalesce(min(cents), 0) FROM shop_spent")?;
-    let max_spent = number("SELECT coalesce(max(cents), 0) FROM shop_spent")?;
+    let spent = query_number("SELECT coalesce(sum(cents), 0) FROM shop_spent")?;
+    let min_spent = query_number("SELECT coalesce(min(cents), 0) FROM shop_spent")?;
+    let max_spent = query_number("SELECT coalesce(max(cents), 0) FROM shop_spent")?;
 
     Ok(Totals {
         balances: customers * initial_balance - spent,
-        revenue: number("SELECT coalesce(sum(cents), 0) FROM shop_payments")?,
+        revenue: query_number("SELECT coalesce(sum(cents), 0) FROM shop_payments")?,
         is_overdrawn: min_spent < 0 || max_spent > initial_balance,
         ..Totals::default()
     })
