@@ -1,7 +1,8 @@
-//! Parses and formats numbers for people.
+//! Parses the numbers that users write in flags, and formats numbers for reports.
 
 use std::time::Duration;
 
+// The former name of `describe_ambiguity`.
 #[doc(hidden)]
 #[allow(deprecated, reason = "the name of 0.1.0 stays")]
 pub use backends::text::two_readings;
@@ -13,65 +14,67 @@ pub use backends::text::{describe_ambiguity, is_name, parse_count, parse_duratio
 ///
 /// Returns an error if the text is not a share, or if it is outside the range from 0 to 1.
 pub fn parse_share(text: &str) -> Result<f64, String> {
-    let number = match text.strip_suffix('%') {
+    let parsed = match text.strip_suffix('%') {
         Some(percent) => percent.trim().parse::<f64>().map(|percent| percent / 100.0),
         None => text.trim().parse(),
     };
-    let share = number.ok().filter(|share| (0.0..=1.0).contains(share));
-    share.ok_or_else(|| format!("{text:?} is not a share; write it like 5% or 0.05"))
+
+    match parsed {
+        Ok(share) if (0.0..=1.0).contains(&share) => Ok(share),
+        _ => Err(format!("{text:?} is not a share; write it like 5% or 0.05")),
+    }
 }
 
-/// A share as it is written in a flag: `5%`.
+/// Formats a share as it is written in a flag: 0.05 is `5%`. It is rounded to ten significant digits.
 #[must_use]
 pub fn percentage(share: f64) -> String {
-    format!("{}%", share * 100.0)
+    let percent = share * 100.0;
+
+    // Without rounding, 0.07 would be `7.000000000000001%`.
+    let ten_digits = format!("{percent:.9e}");
+    let rounded: f64 = ten_digits.parse().unwrap_or(percent);
+    format!("{rounded}%")
 }
 
-/// A duration as it is written in a flag: `1.5s`.
+/// Formats a duration as it is written in a flag: `1.5s`.
 #[must_use]
 pub fn seconds(duration: Duration) -> String {
     format!("{}s", duration.as_secs_f64())
 }
 
-/// Nanoseconds with three significant digits and a unit: `812 ns`, `1.25 us`, `13.0 ms`.
+/// Formats nanoseconds with three significant digits and a unit: `812 ns`, `1.25 us`, `13.0 ms`.
 #[must_use]
 pub fn nanos(nanos: f64) -> String {
-    const UNITS: [(f64, &str); 4] = [(1e9, "s"), (1e6, "ms"), (1e3, "us"), (1.0, "ns")];
-    let (scale, unit) = UNITS
-        .into_iter()
-        .find(|(scale, _)| nanos >= *scale)
-        .unwrap_or((1.0, "ns"));
-    format!("{} {unit}", significant(nanos / scale))
+    let (number, unit) = scale_to_unit(nanos, 1_000.0, ["ns", "us", "ms", "s"]);
+    format!("{} {unit}", three_digits(number))
 }
 
-/// A rate or a count with three significant digits: `12.3 M`, `456 k`, `789`.
+/// Formats a rate or a count with three significant digits: `12.3 M`, `456 k`, `789`.
 #[must_use]
 pub fn quantity(value: f64) -> String {
-    const UNITS: [(f64, &str); 3] = [(1e9, " G"), (1e6, " M"), (1e3, " k")];
-    match UNITS.into_iter().find(|(scale, _)| value >= *scale) {
-        Some((scale, unit)) => format!("{}{unit}", significant(value / scale)),
-        None => significant(value),
-    }
+    let (number, suffix) = scale_to_unit(value, 1_000.0, ["", " k", " M", " G"]);
+    format!("{}{suffix}", three_digits(number))
 }
 
-/// Bytes: `4.20 MiB`.
+/// Formats a size: `512 B`, `4.20 MiB`.
 #[must_use]
 pub fn bytes(bytes: u64) -> String {
-    const UNITS: [(f64, &str); 3] = [(1_073_741_824.0, "GiB"), (1_048_576.0, "MiB"), (1_024.0, "KiB")];
-    let bytes = bytes as f64;
-    match UNITS.into_iter().find(|(scale, _)| bytes >= *scale) {
-        Some((scale, unit)) => format!("{} {unit}", significant(bytes / scale)),
-        None => format!("{bytes} B"),
+    if bytes < 1_024 {
+        return format!("{bytes} B");
     }
+
+    let (number, unit) = scale_to_unit(bytes as f64, 1_024.0, ["B", "KiB", "MiB", "GiB"]);
+    format!("{} {unit}", three_digits(number))
 }
 
-/// A whole number with a comma between thousands.
+/// Formats an integer with commas between the thousands: `1,234,567`.
 #[must_use]
 pub fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
     for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
+        let remaining_digits = digits.len() - index;
+        if index > 0 && remaining_digits.is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);
@@ -80,51 +83,80 @@ pub fn grouped(number: u64) -> String {
     text
 }
 
-/// Adds a comma between the thousands of every number in the text that has more than three digits.
+/// Applies [`grouped`] to the integers in a text: `64 of 100000 keys` becomes `64 of 100,000 keys`.
 ///
-/// Numbers that are part of a name, an address or a fraction are unchanged.
+/// Digits in a name (`run-12345`), in an address (`host:17000`) or after a decimal point are unchanged.
 #[must_use]
 pub fn separated(text: &str) -> String {
-    let mut out = String::with_capacity(text.len() + text.len() / 3);
-    let mut rest = text;
-    while let Some(start) = rest.find(|c: char| c.is_ascii_digit()) {
-        let (before, from) = rest.split_at(start);
-        let end = from.find(|c: char| !c.is_ascii_digit()).unwrap_or(from.len());
-        let (digits, after) = from.split_at(end);
-        out.push_str(before);
+    let mut output = String::with_capacity(text.len() + text.len() / 3);
+    let mut remaining = text;
 
-        let is_inside = |c: char| c.is_alphanumeric() || "_-.:/,@#".contains(c);
-        let stands_alone = !out.ends_with(is_inside)
-            && !after.starts_with(|c: char| c.is_alphanumeric() || "_-:".contains(c));
+    while let Some(start) = remaining.find(|c: char| c.is_ascii_digit()) {
+        let (before, from_digits) = remaining.split_at(start);
+        let (digits, after) = split_leading_digits(from_digits);
+        output.push_str(before);
 
+        let is_plain_number = !digits.starts_with('0') && !is_part_of_word(before, after);
         match digits.parse::<u64>() {
-            Ok(number) if digits.len() > 3 && !digits.starts_with('0') && stands_alone => {
-                out.push_str(&grouped(number));
-            }
-            _ => out.push_str(digits),
+            Ok(number) if is_plain_number => output.push_str(&grouped(number)),
+            _ => output.push_str(digits),
         }
 
-        rest = after;
+        remaining = after;
     }
 
-    out + rest
+    output + remaining
 }
 
-/// Splits a text such as `sine:0.5:10` into its name in lower case, and its numbers. A malformed number is
-/// NaN.
+/// Splits `123abc` into `123` and `abc`.
+fn split_leading_digits(text: &str) -> (&str, &str) {
+    let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+    text.split_at(end)
+}
+
+/// Whether the digits between `before` and `after` belong to a name, an address or a fraction.
+fn is_part_of_word(before: &str, after: &str) -> bool {
+    let continues_word = before.ends_with(|c: char| c.is_alphanumeric() || "_-.:/,@#".contains(c));
+    // Fewer characters count here, since `12345.6` and `100000/s` begin with a plain number.
+    let begins_word = after.starts_with(|c: char| c.is_alphanumeric() || "_-:".contains(c));
+
+    continues_word || begins_word
+}
+
+/// Splits the value of a flag, such as `sine:0.5:10`, into its name in lower case and its numbers. A malformed
+/// number becomes NaN, which fails the caller's check of the range.
 pub(crate) fn name_and_numbers(text: &str) -> (String, Vec<f64>) {
-    let lower = text.trim().to_lowercase();
-    let mut parts = lower.split(':');
+    let lowercase = text.trim().to_lowercase();
+    let mut parts = lowercase.split(':');
+
     let name = parts.next().unwrap_or_default().to_owned();
-    (name, parts.map(|part| part.parse().unwrap_or(f64::NAN)).collect())
+    let numbers = parts.map(|part| part.parse().unwrap_or(f64::NAN)).collect();
+    (name, numbers)
 }
 
-/// Formats a number with three significant digits, and at most two decimals. The limits are the values that
-/// round up to 100 and to 10.
-fn significant(value: f64) -> String {
-    let decimals = if value >= 99.95 || value == value.trunc() && value == 0.0 {
+/// Converts `value` from the first of `units` to the one that suits its size. Each unit is `factor` times the
+/// previous one.
+fn scale_to_unit(value: f64, factor: f64, units: [&str; 4]) -> (f64, &str) {
+    let mut index = 0;
+    let mut divisor = 1.0;
+
+    // The rounded number decides, so that 999.6 ns becomes `1.00 us` and not `1000 ns`.
+    while index + 1 < units.len() && (value / divisor).round() >= factor {
+        index += 1;
+        divisor *= factor;
+    }
+
+    (value / divisor, units[index])
+}
+
+/// Formats a number with three significant digits, but at most two decimals: `123`, `12.3`, `1.23`, `0.12`.
+fn three_digits(value: f64) -> String {
+    const ROUNDS_TO_100: f64 = 99.95;
+    const ROUNDS_TO_10: f64 = 9.995;
+
+    let decimals = if value == 0.0 || value >= ROUNDS_TO_100 {
         0
-    } else if value >= 9.995 {
+    } else if value >= ROUNDS_TO_10 {
         1
     } else {
         2
@@ -176,6 +208,26 @@ mod tests {
         assert_eq!(bytes(4_404_019), "4.20 MiB");
         assert_eq!(grouped(1_234_567), "1,234,567");
         assert_eq!(grouped(123), "123");
+    }
+
+    #[test]
+    fn a_figure_that_rounds_up_to_the_next_unit_is_shown_in_it() {
+        assert_eq!(
+            [999.4, 999.6, 999_600.0].map(nanos),
+            ["999 ns", "1.00 us", "1.00 ms"]
+        );
+        assert_eq!(
+            [999.6, 999_999.0, 5e12].map(quantity),
+            ["1.00 k", "1.00 M", "5000 G"]
+        );
+        assert_eq!([1_023, 1_048_575].map(bytes), ["1023 B", "1.00 MiB"]);
+    }
+
+    #[test]
+    fn a_percentage_is_shown_as_it_was_typed() {
+        for typed in ["0%", "7%", "29%", "12.5%", "0.0007%", "100%"] {
+            assert_eq!(percentage(parse_share(typed).unwrap()), typed);
+        }
     }
 
     #[test]
