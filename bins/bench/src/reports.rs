@@ -1,4 +1,5 @@
-//! Commands that read reports, and the one that measures the runner.
+//! The subcommands `compare` and `render`, which read JSON reports of load tests, and `calibrate`, which measures
+//! the overhead of the load runner.
 
 use std::{
     fs,
@@ -23,7 +24,9 @@ pub(crate) fn compare(paths: &[PathBuf], noise: f64, alpha: f64) -> anyhow::Resu
         ));
     }
 
-    if !(noise >= 0.0 && noise.is_finite() && alpha > 0.0 && alpha < 1.0) {
+    let is_noise_valid = noise >= 0.0 && noise.is_finite();
+    let is_alpha_valid = alpha > 0.0 && alpha < 1.0;
+    if !is_noise_valid || !is_alpha_valid {
         bail!(Usage(
             "--noise must not be negative, and --alpha must be between 0 and 1".to_owned()
         ));
@@ -35,9 +38,9 @@ pub(crate) fn compare(paths: &[PathBuf], noise: f64, alpha: f64) -> anyhow::Resu
         .collect::<anyhow::Result<Vec<ExtendedReport>>>()?;
     let (reports, unit) = in_common_unit(reports);
 
-    let side = |odd: usize| -> Vec<Report> { reports.iter().skip(odd).step_by(2).cloned().collect() };
-    let a = side(0);
-    let b = side(1);
+    // The reports alternate between the sides: A B A B ...
+    let a: Vec<Report> = reports.iter().step_by(2).cloned().collect();
+    let b: Vec<Report> = reports.iter().skip(1).step_by(2).cloned().collect();
     let comparison = Comparison::new(&a, &b, Criterion { alpha, noise });
 
     bench::print(&format!("counting {unit}\n{}", comparison.show(&a, &b)))?;

@@ -34,7 +34,7 @@ pub struct RunArgs {
     pub duration: Option<Duration>,
     /// Number of workers, each with one operation in flight [default: one per CPU in memory, more on a
     /// server]
-    #[arg(long, value_name = "N", value_parser = concurrency)]
+    #[arg(long, value_name = "N", value_parser = parse_concurrency)]
     pub concurrency: Option<usize>,
     /// Run for this time before measuring
     #[arg(long, value_name = "TIME", value_parser = positive_duration)]
@@ -47,7 +47,7 @@ pub struct RunArgs {
     pub sample_every: u64,
     /// Start this many operations a second, whether or not earlier ones have ended (an open loop); latency
     /// counts from when an operation was due
-    #[arg(long, value_name = "PER_SECOND", value_parser = rate)]
+    #[arg(long, value_name = "PER_SECOND", value_parser = parse_rate)]
     pub rate: Option<f64>,
     /// Spacing of operations at --rate: constant or poisson
     #[arg(long, value_name = "SPACING", default_value = "constant", requires = "rate")]
@@ -59,7 +59,7 @@ pub struct RunArgs {
     #[arg(long, requires = "rate", conflicts_with = "virtual_time")]
     pub drop_late: bool,
     /// Exit with 5 unless this share of the operations starts within 10 ms of when it is due
-    #[arg(long, value_name = "SHARE", num_args = 0..=1, default_missing_value = "0.99", value_parser = share, requires = "rate", conflicts_with = "virtual_time")]
+    #[arg(long, value_name = "SHARE", num_args = 0..=1, default_missing_value = "0.99", value_parser = parse_share, requires = "rate", conflicts_with = "virtual_time")]
     pub hold_rate: Option<f64>,
     /// Use a simulated clock and run operations one by one, at --rate or 10M a second: the same seed gives
     /// the same outcomes
@@ -74,79 +74,6 @@ pub struct RunArgs {
     /// Where the report goes.
     #[command(flatten)]
     pub output: Output,
-}
-
-/// Parses the flags of a binary. The error is its exit status: [`ExitStatus::Ok`] after `--help` and
-/// `--version`, and [`ExitStatus::Usage`] for invalid flags, after printing the reason in one line.
-pub(crate) fn parse<A: Parser>(arguments: impl IntoIterator<Item = OsString>) -> Result<A, ExitStatus> {
-    let mut matches = matches(A::command(), arguments)?;
-    A::from_arg_matches_mut(&mut matches).map_err(|error| print_clap_error(&error.format(&mut A::command())))
-}
-
-/// Parses the flags of a `command` that is built at run time, in the same way as [`main`](crate::main) parses
-/// those of a binary.
-///
-/// # Errors
-///
-/// The exit status of the program: [`ExitStatus::Ok`] after `--help` and `--version`, and
-/// [`ExitStatus::Usage`] for invalid flags, after printing the reason in one line.
-pub fn matches(
-    command: Command,
-    arguments: impl IntoIterator<Item = OsString>,
-) -> Result<ArgMatches, ExitStatus> {
-    // Before clap reads the arguments, they are rewritten twice: flags in the style of Go (`-requests=5`)
-    // become long flags, and `--backend URL` becomes `--backend KIND --url URL`.
-    let command = help::with_example(in_any_case(backend_flag::explained(command)));
-    let translated = go_flags::translate(&command, arguments);
-    let arguments = backend_flag::expanded(&command, translated.arguments).map_err(|error| {
-        crate::print_error(&error);
-        ExitStatus::Usage
-    })?;
-
-    let matches = command
-        .try_get_matches_from(arguments)
-        .map_err(|error| print_clap_error(&error))?;
-    for note in &translated.notes {
-        crate::print_error(note);
-    }
-
-    Ok(matches)
-}
-
-/// Makes flags with a list of values accept them in any letter case.
-fn in_any_case(command: Command) -> Command {
-    let command = command.mut_args(|arg| {
-        // A flag without a value lists `true` and `false`, too.
-        let has_list = arg.get_action().takes_values() && !arg.get_possible_values().is_empty();
-        arg.ignore_case(has_list)
-    });
-    command.mut_subcommands(in_any_case)
-}
-
-/// Prints the help or the version, or an error in one line; returns the exit status for it.
-fn print_clap_error(error: &clap::Error) -> ExitStatus {
-    if !error.use_stderr() {
-        // A closed pipe is a clean end.
-        let _ = error.print();
-        return ExitStatus::Ok;
-    }
-
-    // Keep the reason, without the usage and the pointer to the help.
-    let text = error.to_string();
-    let end = ["\n\nUsage:", "\n\nFor more"]
-        .iter()
-        .filter_map(|heading| text.find(heading))
-        .min();
-    let reason = &text[..end.unwrap_or(text.len())];
-
-    let line = reason
-        .split_whitespace()
-        .collect::<Vec<_>>()
-        .join(" ")
-        .replacen(" tip: ", "; ", 1);
-
-    crate::print_error(&format!("{line}; see --help"));
-    ExitStatus::Usage
 }
 
 /// The operations a second in virtual time, unless `--rate` is given.
@@ -165,7 +92,8 @@ impl RunArgs {
     ///
     /// One line for the user.
     pub fn check(&self) -> Result<(), String> {
-        if self.fail_on.iter().any(Threshold::is_rate) && (self.rate.is_none() || self.virtual_time) {
+        let is_open_loop = self.rate.is_some() && !self.virtual_time;
+        if !is_open_loop && self.fail_on.iter().any(Threshold::is_rate) {
             return Err("--fail-on rate: only an open loop has a rate to hold; add --rate".to_owned());
         }
         self.output.check()
@@ -209,10 +137,12 @@ impl RunArgs {
             (None, None) => Pacing::Closed,
         };
 
-        let progress = match (self.quiet, std::io::stderr().is_terminal()) {
-            (true, _) => Progress::Quiet,
-            (false, true) => Progress::Terminal,
-            (false, false) => Progress::Lines,
+        let progress = if self.quiet {
+            Progress::Quiet
+        } else if std::io::stderr().is_terminal() {
+            Progress::Terminal
+        } else {
+            Progress::Lines
         };
 
         Config {
@@ -290,18 +220,18 @@ impl RunArgs {
         let mut report = Report::new(benchmark, version, classes, config, &run, machine);
         report.origin = Some(origin);
         report.harness = harness.with_run(config, &run);
-        self.describe(config, &mut report);
+        self.add_flags_to_report(config, &mut report);
         complete(&mut report);
 
         let mut report = ExtendedReport::new(report, &run);
-        let held = self.hold_rate.map(Threshold::rate_held);
-        let thresholds: Vec<Threshold> = self.fail_on.iter().cloned().chain(held).collect();
+        let rate_threshold = self.hold_rate.map(Threshold::rate_held);
+        let thresholds: Vec<Threshold> = self.fail_on.iter().cloned().chain(rate_threshold).collect();
         let status = report.judge(&thresholds);
         Ok((report, run, status))
     }
 
     /// Adds the flags that affect the measurement to the report.
-    fn describe(&self, config: &Config, report: &mut Report) {
+    fn add_flags_to_report(&self, config: &Config, report: &mut Report) {
         match config.amount {
             Amount::Requests(requests) => report.add_flag("requests", requests),
             Amount::Duration(duration) => report.add_flag("duration", seconds(duration)),
@@ -331,6 +261,82 @@ impl RunArgs {
     }
 }
 
+/// Parses the flags of a binary. The error is its exit status: [`ExitStatus::Ok`] after `--help` and
+/// `--version`, and [`ExitStatus::Usage`] for invalid flags, after printing the reason in one line.
+pub(crate) fn parse<A: Parser>(arguments: impl IntoIterator<Item = OsString>) -> Result<A, ExitStatus> {
+    let mut matches = matches(A::command(), arguments)?;
+    A::from_arg_matches_mut(&mut matches).map_err(|error| print_clap_error(&error.format(&mut A::command())))
+}
+
+/// Parses the flags of a `command` that is built at run time, in the same way as [`main`](crate::main) parses
+/// those of a binary.
+///
+/// # Errors
+///
+/// The exit status of the program: [`ExitStatus::Ok`] after `--help` and `--version`, and
+/// [`ExitStatus::Usage`] for invalid flags, after printing the reason in one line.
+pub fn matches(
+    command: Command,
+    arguments: impl IntoIterator<Item = OsString>,
+) -> Result<ArgMatches, ExitStatus> {
+    let command = backend_flag::extend_help(command);
+    let command = ignore_case_of_values(command);
+    let command = help::with_leading_example(command);
+
+    // Before clap reads the arguments, they are rewritten twice: flags in the style of Go (`-requests=5`)
+    // become long flags, and `--backend URL` becomes `--backend KIND --url URL`.
+    let translated = go_flags::translate(&command, arguments);
+    let arguments = backend_flag::expand(&command, translated.arguments).map_err(|error| {
+        crate::print_error(&error);
+        ExitStatus::Usage
+    })?;
+
+    let matches = command
+        .try_get_matches_from(arguments)
+        .map_err(|error| print_clap_error(&error))?;
+    for note in &translated.notes {
+        crate::print_error(note);
+    }
+
+    Ok(matches)
+}
+
+/// Makes flags with a list of values accept them in any letter case.
+fn ignore_case_of_values(command: Command) -> Command {
+    let command = command.mut_args(|arg| {
+        // A flag without a value lists `true` and `false`, too.
+        let has_list = arg.get_action().takes_values() && !arg.get_possible_values().is_empty();
+        arg.ignore_case(has_list)
+    });
+    command.mut_subcommands(ignore_case_of_values)
+}
+
+/// Prints the help or the version, or an error in one line; returns the exit status for it.
+fn print_clap_error(error: &clap::Error) -> ExitStatus {
+    if !error.use_stderr() {
+        // A closed pipe is a clean end.
+        let _ = error.print();
+        return ExitStatus::Ok;
+    }
+
+    // Keep the reason, without the usage and the pointer to the help.
+    let text = error.to_string();
+    let end = ["\n\nUsage:", "\n\nFor more"]
+        .iter()
+        .filter_map(|heading| text.find(heading))
+        .min();
+    let reason = &text[..end.unwrap_or(text.len())];
+
+    let line = reason
+        .split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ")
+        .replacen(" tip: ", "; ", 1);
+
+    crate::print_error(&format!("{line}; see --help"));
+    ExitStatus::Usage
+}
+
 fn positive_count(text: &str) -> Result<u64, String> {
     match parse_count(text)? {
         0 => Err("the number must be at least 1".to_owned()),
@@ -338,11 +344,15 @@ fn positive_count(text: &str) -> Result<u64, String> {
     }
 }
 
-fn concurrency(text: &str) -> Result<usize, String> {
+fn parse_concurrency(text: &str) -> Result<usize, String> {
     const MAX_WORKERS: u64 = 1_000_000;
     let count = positive_count(text)?;
-    let fits = usize::try_from(count).ok().filter(|_| count <= MAX_WORKERS);
-    fits.ok_or_else(|| format!("{count} workers are too many; the maximum is {MAX_WORKERS}"))
+    match usize::try_from(count) {
+        Ok(workers) if count <= MAX_WORKERS => Ok(workers),
+        _ => Err(format!(
+            "{count} workers are too many; the maximum is {MAX_WORKERS}"
+        )),
+    }
 }
 
 fn positive_duration(text: &str) -> Result<Duration, String> {
@@ -354,9 +364,10 @@ fn positive_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-fn rate(text: &str) -> Result<f64, String> {
-    if let Some(readings) = describe_ambiguity(text) {
-        return Err(readings);
+fn parse_rate(text: &str) -> Result<f64, String> {
+    // A separator may be a decimal point in one country, and group thousands in another.
+    if let Some(explanation) = describe_ambiguity(text) {
+        return Err(explanation);
     }
 
     let rate = text
@@ -372,7 +383,7 @@ fn rate(text: &str) -> Result<f64, String> {
     }
 }
 
-fn share(text: &str) -> Result<f64, String> {
+fn parse_share(text: &str) -> Result<f64, String> {
     let share = text.parse().ok().filter(|share| (0.0..=1.0).contains(share));
     share.ok_or_else(|| format!("{text:?} is not a share from 0 to 1"))
 }

@@ -6,23 +6,23 @@ use std::ffi::OsString;
 use backends::Config;
 use clap::Command;
 
-/// Extends the help of `--backend` to mention URLs and folders, in each command that has both `--backend` and
+/// Extends the help of `--backend` to mention URLs and directories, in each command that has both `--backend` and
 /// `--url`.
-pub(crate) fn explained(command: Command) -> Command {
-    let command = command.mut_subcommands(explained);
+pub(crate) fn extend_help(command: Command) -> Command {
+    let command = command.mut_subcommands(extend_help);
     if !has_flag(&command, "backend") || !has_flag(&command, "url") {
         return command;
     }
 
-    let also = if has_flag(&command, "folder") {
-        "the URL of a server, or a folder"
+    let alternatives = if has_flag(&command, "folder") {
+        "the URL of a server, or a directory"
     } else {
         "the URL of a server"
     };
 
     command.mut_args(|arg| match arg.get_help() {
         Some(help) if arg.get_long() == Some("backend") => {
-            let help = format!("{help} ({also} works, too)");
+            let help = format!("{help} ({alternatives} works, too)");
             arg.help(help)
         }
         _ => arg,
@@ -35,7 +35,7 @@ pub(crate) fn explained(command: Command) -> Command {
 /// # Errors
 ///
 /// One line for the user if the URL is malformed.
-pub(crate) fn expanded(
+pub(crate) fn expand(
     mut command: &Command,
     arguments: impl IntoIterator<Item = OsString>,
 ) -> Result<Vec<OsString>, String> {
@@ -53,39 +53,44 @@ pub(crate) fn expanded(
         // After the name of a subcommand, its flags apply.
         command = command.find_subcommand(text).unwrap_or(command);
 
-        let value = match text.strip_prefix("--backend") {
-            Some("") => arguments.next(),
-            Some(value) => value.strip_prefix('=').map(OsString::from),
-            None => None,
+        let value = if text == "--backend" {
+            arguments.next()
+        } else {
+            text.strip_prefix("--backend=").map(OsString::from)
+        };
+        let Some(value) = value else {
+            expanded.push(argument);
+            continue;
         };
 
-        match value {
-            Some(value) => {
-                let known = value.to_str().map_or(Ok(None), |value| flags(command, value))?;
-                expanded.extend(known.unwrap_or_else(|| vec!["--backend".into(), value]));
-            }
-            None => expanded.push(argument),
+        let replacement = replacement_flags(command, value.to_str().unwrap_or_default())?;
+        match replacement {
+            Some(flags) => expanded.extend(flags.into_iter().map(OsString::from)),
+            None => expanded.extend(["--backend".into(), value]),
         }
     }
 
     Ok(expanded)
 }
 
-/// The arguments that replace `--backend VALUE` if `value` is a URL, a folder or `memory:`. `None` if it is
+/// The arguments that replace `--backend VALUE` if `value` is a URL, a directory or `memory:`. `None` if it is
 /// something else, or if `command` has no flag for it.
-fn flags(command: &Command, value: &str) -> Result<Option<Vec<OsString>>, String> {
+fn replacement_flags<'a>(command: &Command, value: &'a str) -> Result<Option<Vec<&'a str>>, String> {
     if value.contains("://") && has_flag(command, "url") {
         let config = Config::parse(value).map_err(|error| format!("error: --backend: {error}"))?;
         let kind = config.scheme().as_str();
-        return Ok(Some(
-            ["--backend", kind, "--url", value].map(OsString::from).into(),
-        ));
+        return Ok(Some(vec!["--backend", kind, "--url", value]));
     }
 
-    if (value.starts_with('.') || value.contains('/')) && has_flag(command, "folder") {
-        return Ok(Some(["--folder", value].map(OsString::from).into()));
+    let is_path = value.starts_with('.') || value.contains('/');
+    if is_path && has_flag(command, "folder") {
+        return Ok(Some(vec!["--folder", value]));
     }
-    Ok((value == "memory:").then(|| ["--backend", "memory"].map(OsString::from).into()))
+
+    if value == "memory:" {
+        return Ok(Some(vec!["--backend", "memory"]));
+    }
+    Ok(None)
 }
 
 fn has_flag(command: &Command, flag: &str) -> bool {
@@ -98,14 +103,14 @@ mod tests {
 
     use super::*;
 
-    fn expand(line: &str) -> Result<String, String> {
+    fn expand_line(line: &str) -> Result<String, String> {
         let flag = |name: &'static str| Arg::new(name).long(name);
         let list = Command::new("list").args(["backend", "url", "folder"].map(flag));
         let command = Command::new("saga")
             .args(["backend", "url"].map(flag))
             .subcommand(list);
 
-        let expanded = expanded(&command, line.split(' ').map(OsString::from))?;
+        let expanded = expand(&command, line.split(' ').map(OsString::from))?;
         Ok(expanded
             .iter()
             .map(|argument| argument.to_string_lossy())
@@ -135,10 +140,10 @@ mod tests {
             ("saga --backend", "saga --backend"),
             ("saga -- --backend redis://h", "saga -- --backend redis://h"),
         ] {
-            assert_eq!(expand(line).as_deref(), Ok(expected), "{line}");
+            assert_eq!(expand_line(line).as_deref(), Ok(expected), "{line}");
         }
 
-        let error = expand("saga --backend redsi://u:secret@h").unwrap_err();
+        let error = expand_line("saga --backend redsi://u:secret@h").unwrap_err();
         assert!(
             error.starts_with("error: --backend: ") && !error.contains("secret"),
             "{error}"

@@ -59,7 +59,7 @@ pub fn calibrate(config: &Config) -> Result<Harness, BoxError> {
     const OPERATIONS: u64 = if cfg!(debug_assertions) { 10_000 } else { 400_000 };
 
     let concurrency = config.concurrency.clamp(1, crate::cpus());
-    let noop = Config {
+    let noop_config = Config {
         pacing: Pacing::Closed,
         amount: Amount::Requests(OPERATIONS),
         warmup: None,
@@ -73,8 +73,9 @@ pub fn calibrate(config: &Config) -> Result<Harness, BoxError> {
     // The time of one operation on one worker. Other processes can only add time, so the fastest round
     // counts.
     for _ in 0..ROUNDS {
-        let run = run(Noop, &noop)?;
-        noop_ns = noop_ns.min(run.elapsed.as_secs_f64() * 1e9 * concurrency as f64 / OPERATIONS as f64);
+        let run = run(Noop, &noop_config)?;
+        let total_worker_ns = run.elapsed.as_secs_f64() * 1e9 * concurrency as f64;
+        noop_ns = noop_ns.min(total_worker_ns / OPERATIONS as f64);
     }
 
     Ok(Harness {
@@ -89,7 +90,7 @@ pub fn calibrate(config: &Config) -> Result<Harness, BoxError> {
 fn clock_ns(clock: &PreciseClock) -> f64 {
     const READINGS: u32 = 20_000;
 
-    let round = || {
+    let measure_round = || {
         let start = clock.now();
         for _ in 0..READINGS {
             black_box(clock.now());
@@ -97,5 +98,5 @@ fn clock_ns(clock: &PreciseClock) -> f64 {
         clock.now().since(start).as_secs_f64() * 1e9 / f64::from(READINGS)
     };
 
-    (0..5).map(|_| round()).fold(f64::INFINITY, f64::min)
+    (0..5).map(|_| measure_round()).fold(f64::INFINITY, f64::min)
 }

@@ -7,7 +7,10 @@
 //! In an open loop, operations start at planned times, whether or not earlier ones have ended. Only the
 //! reports of such runs have `response` times.
 
-use std::fmt::{self, Display, Formatter};
+use std::{
+    fmt::{self, Display, Formatter},
+    iter::zip,
+};
 
 use crate::{
     ExitStatus, ExtendedReport, Report, Unit,
@@ -64,7 +67,7 @@ pub struct Percentile {
 
 /// With at least this many runs on each side, each pair of runs is one sample. Only such samples include the
 /// variation between runs.
-const RUNS_AS_SAMPLES: usize = 8;
+const MIN_RUNS_FOR_PAIRING: usize = 8;
 
 /// Runs of equal programs on a shared machine differ by a factor of up to 2. A factor of this size is a
 /// difference even where the samples are too few, or too uneven, for a test.
@@ -92,11 +95,11 @@ pub fn in_common_unit(reports: Vec<ExtendedReport>) -> (Vec<Report>, String) {
     units.dedup();
     let unit = units.join(" and ");
 
-    (reports.into_iter().map(counting_work).collect(), unit)
+    (reports.into_iter().map(convert_to_work_unit).collect(), unit)
 }
 
 /// Converts the series of a report from operations to its unit of work.
-fn counting_work(mut report: ExtendedReport) -> Report {
+fn convert_to_work_unit(mut report: ExtendedReport) -> Report {
     let per_operation = report.work_per_operation();
     for count in &mut report.series.operations {
         *count = (*count as f64 * per_operation).round() as u64;
@@ -112,21 +115,26 @@ impl Comparison {
     /// pairs of runs.
     #[must_use]
     pub fn new(a: &[Report], b: &[Report], criterion: Criterion) -> Self {
-        let decisive = decisive(a, b);
-        let measures = Measure::ALL.map(|measure| MeasureResult {
-            measure,
-            difference: measure.difference(a, b, &criterion),
-            decides: measure == decisive,
-        });
+        let deciding = deciding_measure(a, b);
+        let is_open_loop = has_open_loop(a, b);
 
-        let open = a.iter().chain(b).any(|report| report.response.is_some());
+        let mut measures = Vec::new();
+        for measure in Measure::ALL {
+            // In an open loop, the plan determines the throughput.
+            if is_open_loop && measure == Measure::Throughput {
+                continue;
+            }
+
+            measures.push(MeasureResult {
+                measure,
+                difference: measure.difference(a, b, &criterion),
+                decides: measure == deciding,
+            });
+        }
+
         Self {
             caveats: caveats(a, b),
-            // In an open loop, the plan determines the throughput.
-            measures: measures
-                .into_iter()
-                .filter(|m| !(open && m.measure == Measure::Throughput))
-                .collect(),
+            measures,
             percentiles: percentiles(a.first(), b.first()),
             criterion,
         }
@@ -135,12 +143,12 @@ impl Comparison {
     /// Returns `Regression` if the second side is worse in the deciding measure, otherwise `Ok`.
     #[must_use]
     pub fn status(&self) -> ExitStatus {
-        let worse = self
+        let is_worse = self
             .measures
             .iter()
             .any(|result| result.decides && result.verdict() == Verdict::Worse);
 
-        if worse {
+        if is_worse {
             ExitStatus::Regression
         } else {
             ExitStatus::Ok
@@ -150,14 +158,18 @@ impl Comparison {
 
 /// Operations by CPU time decide if the operations of both sides only compute, since this measure varies
 /// least on a shared machine. Otherwise throughput decides, and in an open loop latency.
-fn decisive(a: &[Report], b: &[Report]) -> Measure {
-    if a.iter().chain(b).any(|report| report.response.is_some()) {
+fn deciding_measure(a: &[Report], b: &[Report]) -> Measure {
+    if has_open_loop(a, b) {
         Measure::Latency
     } else if is_cpu_bound(a) && is_cpu_bound(b) {
         Measure::ByProcessorTime
     } else {
         Measure::Throughput
     }
+}
+
+fn has_open_loop(a: &[Report], b: &[Report]) -> bool {
+    a.iter().chain(b).any(|report| report.response.is_some())
 }
 
 /// Whether the runs used more than half of the CPU time that their workers could have used.
@@ -203,15 +215,17 @@ impl Measure {
         let is_beyond_noise = (ratio - 1.0).abs() > criterion.noise;
         let is_higher = ratio > 1.0;
 
-        let slower = if is_higher == self.is_higher_better() {
-            a
-        } else {
-            b
-        };
-        let seconds: f64 = slower.iter().map(|report| report.summary.elapsed_s).sum();
-        let is_obvious = ratio.max(1.0 / ratio) >= OBVIOUS_FACTOR && seconds >= OBVIOUS_MIN_SECONDS;
+        let is_b_faster = is_higher == self.is_higher_better();
+        let slower_side = if is_b_faster { a } else { b };
+        let slower_seconds: f64 = slower_side.iter().map(|report| report.summary.elapsed_s).sum();
 
-        (is_obvious && is_beyond_noise).then_some(if is_higher {
+        let factor = ratio.max(1.0 / ratio);
+        let is_obvious = factor >= OBVIOUS_FACTOR && slower_seconds >= OBVIOUS_MIN_SECONDS;
+        if !is_obvious || !is_beyond_noise {
+            return None;
+        }
+
+        Some(if is_higher {
             Finding::Higher
         } else {
             Finding::Lower
@@ -221,7 +235,7 @@ impl Measure {
     /// Runs the statistical test: on the intervals of all runs, or on pairs of runs if there are enough of
     /// them.
     fn test(self, a: &[Report], b: &[Report], criterion: &Criterion) -> Difference {
-        if a.len().min(b.len()) < RUNS_AS_SAMPLES {
+        if a.len().min(b.len()) < MIN_RUNS_FOR_PAIRING {
             return difference(&self.samples(a), &self.samples(b), criterion);
         }
         let mean = |report| self.mean(std::slice::from_ref(report)).unwrap_or(0.0);
@@ -238,39 +252,38 @@ impl Measure {
     /// seconds of CPU time, or operations.
     fn intervals(self, report: &Report) -> Vec<(f64, f64)> {
         let series = &report.series;
-        let ratio = |count: u64, by: f64| {
-            if by > 0.0 {
-                (count as f64 / by, by)
-            } else {
-                (0.0, 0.0)
-            }
-        };
+        let operations = series.operations.iter().map(|count| *count as f64);
 
-        let operations = series.operations.iter().copied();
         match self {
-            Self::Throughput => operations
-                .zip(&series.seconds)
-                .map(|(count, s)| ratio(count, *s))
-                .collect(),
-            Self::ByProcessorTime => operations
-                .zip(&series.cpu_s)
-                .map(|(count, s)| ratio(count, *s))
-                .collect(),
-            Self::Latency => series
-                .mean_ns
-                .iter()
-                .copied()
-                .zip(operations.map(|count| count as f64))
-                .collect(),
+            Self::Throughput => weighted_rates(operations, &series.seconds),
+            Self::ByProcessorTime => weighted_rates(operations, &series.cpu_s),
+            Self::Latency => series.mean_ns.iter().copied().zip(operations).collect(),
         }
     }
 
     /// The weighted mean over all intervals of `reports`; `None` if nothing was measured.
     fn mean(self, reports: &[Report]) -> Option<f64> {
-        let all: Vec<(f64, f64)> = reports.iter().flat_map(|report| self.intervals(report)).collect();
-        let weight: f64 = all.iter().map(|(_, weight)| weight).sum();
-        (weight > 0.0).then(|| all.iter().map(|(value, weight)| value * weight).sum::<f64>() / weight)
+        let samples = self.samples(reports);
+        let weighted_sum: f64 = zip(&samples.value, &samples.weight)
+            .map(|(value, weight)| value * weight)
+            .sum();
+        let total_weight: f64 = samples.weight.iter().sum();
+
+        (total_weight > 0.0).then(|| weighted_sum / total_weight)
     }
+}
+
+/// The operations per second of each interval, with its seconds as the weight.
+fn weighted_rates(operations: impl Iterator<Item = f64>, seconds: &[f64]) -> Vec<(f64, f64)> {
+    let mut rates = Vec::new();
+    for (count, &seconds) in operations.zip(seconds) {
+        if seconds > 0.0 {
+            rates.push((count / seconds, seconds));
+        } else {
+            rates.push((0.0, 0.0));
+        }
+    }
+    rates
 }
 
 /// The meaning of a difference for a user.
@@ -290,30 +303,33 @@ impl MeasureResult {
     /// The meaning of the difference for a user.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
-        match (self.difference.finding, self.measure.is_higher_better()) {
-            (Finding::Higher, true) | (Finding::Lower, false) => Verdict::Better,
-            (Finding::Higher, false) | (Finding::Lower, true) => Verdict::Worse,
-            (Finding::Similar, _) => Verdict::Same,
-            (Finding::Unclear | Finding::CannotTell(_), _) => Verdict::Unclear,
+        let is_higher_better = self.measure.is_higher_better();
+        match self.difference.finding {
+            Finding::Higher if is_higher_better => Verdict::Better,
+            Finding::Lower if !is_higher_better => Verdict::Better,
+            Finding::Higher | Finding::Lower => Verdict::Worse,
+            Finding::Similar => Verdict::Same,
+            Finding::Unclear | Finding::CannotTell(_) => Verdict::Unclear,
         }
     }
 }
 
+/// The percentiles that both reports have.
 fn percentiles(a: Option<&Report>, b: Option<&Report>) -> Vec<Percentile> {
-    let latencies = a.and_then(Report::latency).zip(b.and_then(Report::latency));
-    let Some((a, b)) = latencies else {
+    let (Some(a), Some(b)) = (a.and_then(Report::latency), b.and_then(Report::latency)) else {
         return Vec::new();
     };
 
-    let shown = [0.5, 0.9, 0.99, 0.999, 0.9999];
-    let both = |quantile| {
-        Some(Percentile {
-            quantile,
-            ns: [a.at(quantile)?, b.at(quantile)?],
-        })
-    };
-
-    shown.into_iter().filter_map(both).collect()
+    let mut percentiles = Vec::new();
+    for quantile in [0.5, 0.9, 0.99, 0.999, 0.9999] {
+        if let (Some(a_ns), Some(b_ns)) = (a.at(quantile), b.at(quantile)) {
+            percentiles.push(Percentile {
+                quantile,
+                ns: [a_ns, b_ns],
+            });
+        }
+    }
+    percentiles
 }
 
 /// Lists the differences in machine, version and flags.
@@ -321,7 +337,7 @@ fn caveats(a: &[Report], b: &[Report]) -> Vec<String> {
     let mut caveats = Vec::new();
     let Some(first) = a.first() else { return caveats };
 
-    let mut differs = |name: &str, left: &str, right: &str| {
+    let mut note_if_different = |name: &str, left: &str, right: &str| {
         let caveat = format!("{name} differs: {left} and {right}");
         if left != right && !caveats.contains(&caveat) {
             caveats.push(caveat);
@@ -329,17 +345,17 @@ fn caveats(a: &[Report], b: &[Report]) -> Vec<String> {
     };
 
     for other in a.iter().chain(b) {
-        differs("benchmark", &first.benchmark, &other.benchmark);
-        differs("version", &first.version, &other.version);
+        note_if_different("benchmark", &first.benchmark, &other.benchmark);
+        note_if_different("version", &first.version, &other.version);
 
-        differs("machine", &describe_machine(first), &describe_machine(other));
+        note_if_different("machine", &describe_machine(first), &describe_machine(other));
 
         for flag in first.config.keys().chain(other.config.keys()) {
-            differs(flag, flag_value(first, flag), flag_value(other, flag));
+            note_if_different(flag, flag_value(first, flag), flag_value(other, flag));
         }
 
         if other.verdict.exit_code != 0 {
-            differs("verdict", "ok", &other.verdict.text);
+            note_if_different("verdict", "ok", &other.verdict.text);
         }
     }
 
@@ -390,7 +406,7 @@ impl Display for Shown<'_> {
         )?;
 
         for result in &self.comparison.measures {
-            self.row(f, result)?;
+            self.write_row(f, result)?;
         }
 
         for Percentile { quantile, ns: [a, b] } in &self.comparison.percentiles {
@@ -405,12 +421,12 @@ impl Display for Shown<'_> {
             )?;
         }
 
-        let decisive = self.comparison.measures.iter().find(|result| result.decides);
-        let Some(result) = decisive else {
+        let deciding = self.comparison.measures.iter().find(|result| result.decides);
+        let Some(result) = deciding else {
             return writeln!(f, "\nnothing to compare");
         };
 
-        let words = match (result.verdict(), result.difference.finding) {
+        let conclusion = match (result.verdict(), result.difference.finding) {
             (Verdict::Better, _) => "B is better",
             (Verdict::Worse, _) => "B is worse",
             (Verdict::Same, _) => "no difference beyond the noise band",
@@ -425,7 +441,7 @@ impl Display for Shown<'_> {
 
         writeln!(
             f,
-            "\nby {}, noise band {:.0} %: {words}",
+            "\nby {}, noise band {:.0} %: {conclusion}",
             result.measure,
             100.0 * self.comparison.criterion.noise
         )
@@ -433,7 +449,7 @@ impl Display for Shown<'_> {
 }
 
 impl Shown<'_> {
-    fn row(&self, f: &mut Formatter<'_>, result: &MeasureResult) -> fmt::Result {
+    fn write_row(&self, f: &mut Formatter<'_>, result: &MeasureResult) -> fmt::Result {
         let mean = |reports| match (result.measure.mean(reports), result.measure) {
             (None, _) => "-".to_owned(),
             (Some(mean), Measure::Latency) => nanos(mean),

@@ -16,8 +16,11 @@ where
     A: Parser,
     E: fmt::Display + AsRef<dyn Error + Send + Sync>,
 {
-    let status = parse(std::env::args_os()).map(|args| ended(A::command().get_name(), drive(&args)));
-    status.unwrap_or_else(|status| status).into()
+    let status = match parse(std::env::args_os()) {
+        Ok(args) => ended(A::command().get_name(), drive(&args)),
+        Err(status) => status,
+    };
+    status.into()
 }
 
 /// Returns the status of the binary `name` whose work has ended with `result`; prints errors as [`main`]
@@ -26,46 +29,48 @@ pub fn ended<E>(name: &str, result: Result<ExitStatus, E>) -> ExitStatus
 where
     E: fmt::Display + AsRef<dyn Error + Send + Sync>,
 {
-    result.unwrap_or_else(|error| {
-        let first: &(dyn Error + 'static) = error.as_ref();
-        print_error(&format!(
-            "{name}: {}",
-            without_repetition(format!("{error:#}"), first)
-        ));
+    let error = match result {
+        Ok(status) => return status,
+        Err(error) => error,
+    };
 
-        let is_usage = successors(Some(first), |&error| error.source()).any(<dyn Error>::is::<Usage>);
-        if is_usage {
-            ExitStatus::Usage
-        } else {
-            ExitStatus::Failed
-        }
-    })
+    let outermost: &(dyn Error + 'static) = error.as_ref();
+    let message = without_repetition(format!("{error:#}"), outermost);
+    print_error(&format!("{name}: {message}"));
+
+    if error_chain(outermost).any(<dyn Error>::is::<Usage>) {
+        ExitStatus::Usage
+    } else {
+        ExitStatus::Failed
+    }
 }
 
-/// Removes causes that repeat what was said before: drivers often quote a cause in the text of their error,
+/// The error itself, then its source, then the source of that, and so on.
+fn error_chain<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    successors(Some(error), |&error| error.source())
+}
+
+/// Removes the causes from `text`, the message of `error`, that an earlier part already contains: drivers often quote a cause in the text of their error,
 /// and return it as well.
-fn without_repetition(text: String, first: &(dyn Error + 'static)) -> String {
-    let causes: Vec<_> = successors(Some(first), |&error| error.source())
-        .map(ToString::to_string)
-        .collect();
+fn without_repetition(text: String, error: &(dyn Error + 'static)) -> String {
+    let causes: Vec<_> = error_chain(error).map(ToString::to_string).collect();
 
     // Only a text that consists of exactly the chain of causes is rebuilt.
     if causes.len() < 2 || causes.join(": ") != text {
         return text;
     }
 
-    let mut message = String::new();
-    let mut said_in_lower_case = String::new();
+    let mut distinct_causes = Vec::new();
+    let mut lowercase_so_far = String::new();
     for cause in causes {
-        let lower_case = cause.to_lowercase();
-        if !said_in_lower_case.contains(&lower_case) {
-            message.push_str(if message.is_empty() { "" } else { ": " });
-            message.push_str(&cause);
-            said_in_lower_case.push_str(&lower_case);
+        let lowercase = cause.to_lowercase();
+        if !lowercase_so_far.contains(&lowercase) {
+            lowercase_so_far.push_str(&lowercase);
+            distinct_causes.push(cause);
         }
     }
 
-    message
+    distinct_causes.join(": ")
 }
 
 /// How a binary ended. The exit codes are part of its interface.

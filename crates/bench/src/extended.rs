@@ -35,7 +35,7 @@ pub struct ExtendedReport {
     /// The ids of invariants, facts and ceilings, by their names.
     ids: BTreeMap<String, String>,
     /// The texts for people that differ from the names, by the names.
-    texts: BTreeMap<String, String>,
+    display_texts: BTreeMap<String, String>,
 }
 
 impl ExtendedReport {
@@ -74,21 +74,23 @@ impl ExtendedReport {
     #[must_use]
     pub fn with_labels(mut self, labels: &[Label]) -> Self {
         let report = &self.report;
-        let names = (report.invariants.iter().map(|invariant| &invariant.name))
-            .chain(report.facts.iter().map(|fact| &fact.name))
-            .chain(report.ceilings.iter().map(|ceiling| &ceiling.name));
-        let class_names = report.classes.iter().map(|class| &class.name);
+        let invariants = report.invariants.iter().map(|invariant| &invariant.name);
+        let facts = report.facts.iter().map(|fact| &fact.name);
+        let ceilings = report.ceilings.iter().map(|ceiling| &ceiling.name);
+        let entry_names = invariants.chain(facts).chain(ceilings);
         let label_of = |name: &str| labels.iter().find(|label| label.matches(name));
 
-        for name in names.clone() {
+        for name in entry_names.clone() {
             if let Some(label) = label_of(name) {
                 self.ids.insert(name.clone(), label.id().to_owned());
             }
         }
 
-        for name in names.chain(class_names) {
+        // Classes of outcomes have texts as well, but no ids.
+        let class_names = report.classes.iter().map(|class| &class.name);
+        for name in entry_names.chain(class_names) {
             if let Some(text) = label_of(name).and_then(Label::text) {
-                self.texts.insert(name.clone(), text.to_owned());
+                self.display_texts.insert(name.clone(), text.to_owned());
             }
         }
 
@@ -158,7 +160,7 @@ impl ExtendedReport {
     /// The text that people see for the entry called `name`.
     #[must_use]
     pub fn label<'a>(&'a self, name: &'a str) -> &'a str {
-        self.texts.get(name).map_or(name, String::as_str)
+        self.display_texts.get(name).map_or(name, String::as_str)
     }
 
     /// Returns the report without its extensions.
@@ -190,13 +192,13 @@ impl ExtendedReport {
     pub(crate) fn for_display(&self) -> Self {
         let mut copy = self.clone();
         let report = &mut copy.report;
-        let names = (report.invariants.iter_mut().map(|invariant| &mut invariant.name))
-            .chain(report.facts.iter_mut().map(|fact| &mut fact.name))
-            .chain(report.ceilings.iter_mut().map(|ceiling| &mut ceiling.name))
-            .chain(report.classes.iter_mut().map(|class| &mut class.name));
+        let invariants = report.invariants.iter_mut().map(|invariant| &mut invariant.name);
+        let facts = report.facts.iter_mut().map(|fact| &mut fact.name);
+        let ceilings = report.ceilings.iter_mut().map(|ceiling| &mut ceiling.name);
+        let classes = report.classes.iter_mut().map(|class| &mut class.name);
 
-        for name in names {
-            if let Some(text) = self.texts.get(name) {
+        for name in invariants.chain(facts).chain(ceilings).chain(classes) {
+            if let Some(text) = self.display_texts.get(name) {
                 name.clone_from(text);
             }
         }
@@ -220,7 +222,7 @@ impl From<Report> for ExtendedReport {
             work,
             measures: Vec::new(),
             ids: BTreeMap::new(),
-            texts: BTreeMap::new(),
+            display_texts: BTreeMap::new(),
         }
     }
 }

@@ -4,17 +4,18 @@
 //! have other names for some flags, such as `-numOfRequest` and `-semaphore`, and other units: `-durations`
 //! is in seconds, and `-bits` is the size of a whole filter. docs/running.md has the table.
 
-use std::ffi::OsString;
+use std::{ffi::OsString, ops::Range};
 
 use clap::{Arg, Command};
 
 use crate::format::parse_count;
 
-/// A larger semaphore stands for "no bound". As many workers would only wait for each other.
+/// `-semaphore` becomes the number of workers. A size above this means "no limit" in Go, and is ignored: so many
+/// workers would only wait for each other.
 const MAX_SEMAPHORE: u64 = 4_096;
 
-/// The names that no command has as its own. Like every flag in Go, they may also have two dashes.
-const GO_ONLY: [&str; 10] = [
+/// The flags that exist only under their Go names. They are translated with two dashes as well, as Go accepts both.
+const GO_ONLY_FLAGS: [&str; 10] = [
     "numOfRequest",
     "semaphoreSize",
     "semaphore",
@@ -34,7 +35,7 @@ pub(crate) struct Translated {
     /// Tells the user about each flag that has no effect.
     pub(crate) notes: Vec<String>,
     /// Whether the line has `-bits`.
-    has_go_filter_size: bool,
+    has_bits_flag: bool,
 }
 
 /// Translates the flags of the load tests among `command` and its subcommands. The first argument is the
@@ -55,28 +56,31 @@ pub(crate) fn translate(mut command: &Command, arguments: impl IntoIterator<Item
 
         command = command.find_subcommand(text).unwrap_or(command);
 
-        let Some((name, value)) = go_flag(command, text) else {
-            // The value of a usual flag is not a flag, even if it begins with a dash.
-            let has_value = text
+        let Some((name, value)) = parse_go_flag(command, text) else {
+            let takes_next_argument = text
                 .strip_prefix("--")
                 .is_some_and(|name| needs_value(command, name));
             line.arguments.push(argument);
-            line.arguments
-                .extend(has_value.then(|| arguments.next()).flatten());
+
+            // Copy the value, too, so that it is not taken for a flag if it begins with a dash.
+            if takes_next_argument {
+                line.arguments.extend(arguments.next());
+            }
             continue;
         };
 
         // `-cluster` is applied after the loop, when the server is known. With a value that is not a boolean,
         // it stays in the line, and clap refuses it.
-        let is_on = value.map_or(Some(true), parse_go_bool);
-        if let ("cluster", Some(is_on)) = (name, is_on) {
+        if name == "cluster"
+            && let Some(is_on) = parse_go_bool(value.unwrap_or("true"))
+        {
             wants_cluster = is_on;
             continue;
         }
 
         // A switch takes no value. Any other flag without `=` takes the next argument.
-        let is_own_switch = find(command, name).is_some() && !needs_value(command, name);
-        let is_switch = is_own_switch || matches!(name, "help" | "version");
+        let is_declared_switch = find_flag(command, name).is_some() && !needs_value(command, name);
+        let is_switch = is_declared_switch || matches!(name, "help" | "version");
         let value = match value {
             Some(value) => Some(value.to_owned()),
             None if is_switch => None,
@@ -90,16 +94,18 @@ pub(crate) fn translate(mut command: &Command, arguments: impl IntoIterator<Item
     }
 
     if wants_cluster {
-        line.choose_cluster(command);
+        line.apply_cluster(command);
     }
-    line.choose_number_of_rows(command);
+    line.derive_items(command);
     line
 }
 
 /// The name and the value of `text`, if it is a flag in the style of Go and `command` is a load test.
-fn go_flag<'a>(command: &Command, text: &'a str) -> Option<(&'a str, Option<&'a str>)> {
-    // Only load tests have the flag `--requests`.
-    find(command, "requests")?;
+fn parse_go_flag<'a>(command: &Command, text: &'a str) -> Option<(&'a str, Option<&'a str>)> {
+    let is_load_test = find_flag(command, "requests").is_some();
+    if !is_load_test {
+        return None;
+    }
 
     let flag = text.strip_prefix('-')?;
     let has_two_dashes = flag.starts_with('-');
@@ -109,12 +115,13 @@ fn go_flag<'a>(command: &Command, text: &'a str) -> Option<(&'a str, Option<&'a 
         None => (flag, None),
     };
 
-    let is_own = find(command, name).is_some();
+    let is_declared = find_flag(command, name).is_some();
     let is_go_flag = if has_two_dashes {
-        !is_own && GO_ONLY.contains(&name)
+        !is_declared && GO_ONLY_FLAGS.contains(&name)
     } else {
         // A single letter is a short flag, like `-h`.
-        is_own || (name.len() > 1 && name.starts_with(|first: char| first.is_ascii_alphabetic()))
+        let is_word = name.len() > 1 && name.starts_with(|first: char| first.is_ascii_alphabetic());
+        is_declared || is_word
     };
 
     is_go_flag.then_some((name, value))
@@ -129,13 +136,13 @@ fn parse_go_bool(value: &str) -> Option<bool> {
     }
 }
 
-fn find<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
+fn find_flag<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
     command.get_arguments().find(|arg| arg.get_long() == Some(name))
 }
 
 /// Whether the flag must be followed by a value.
 fn needs_value(command: &Command, name: &str) -> bool {
-    find(command, name).is_some_and(|arg| {
+    find_flag(command, name).is_some_and(|arg| {
         let is_optional = arg.get_num_args().is_some_and(|values| values.min_values() == 0);
         arg.get_action().takes_values() && !is_optional
     })
@@ -149,28 +156,28 @@ impl Translated {
     /// Appends the equivalent of `-name=value`, or a note if the flag has no effect here. Some translations
     /// depend on which flags `command` has.
     fn add_go_flag(&mut self, command: &Command, name: &str, value: &str) {
-        let has = |name| find(command, name).is_some();
+        let has_flag = |name| find_flag(command, name).is_some();
 
         match name {
             "numOfRequest" => self.add("requests", value),
             "semaphore" | "semaphoreSize" => self.add_semaphore(name, value),
             "durations" if value.parse::<f64>().is_ok() => self.add("duration", &format!("{value}s")),
             "durations" => self.add("duration", value),
-            "participants" if has("traders") => self.add("traders", value),
-            "subscribers" if has("consumers") => self.add("consumers", value),
-            "numreplicas" if has("ack") => self.add("ack", &format!("replicas:{value}")),
-            "algorithm" if has("filter") => self.add("filter", filter_name(value)),
+            "participants" if has_flag("traders") => self.add("traders", value),
+            "subscribers" if has_flag("consumers") => self.add("consumers", value),
+            "numreplicas" if has_flag("ack") => self.add("ack", &format!("replicas:{value}")),
+            "algorithm" if has_flag("filter") => self.add("filter", filter_name(value)),
             "hash" if value == "xxhash" => self.add("hash", "xxh3"),
-            "bits" if has("total-bits") => {
-                self.has_go_filter_size = true;
+            "bits" if has_flag("total-bits") => {
+                self.has_bits_flag = true;
                 self.add("total-bits", value);
             }
             "position" => self.add("positions", value),
             "instances" => self.ignore(name, "the nodes of a cluster are discovered"),
-            "length" if has("filter") => {
+            "length" if has_flag("filter") => {
                 self.ignore(name, "keys are numbers, and --total-bits sets the size");
             }
-            "timeout" if has("ack") => self.ignore(name, "a write waits up to 2 s for replicas"),
+            "timeout" if has_flag("ack") => self.ignore(name, "a write waits up to 2 s for replicas"),
             _ => self.add(name, value),
         }
     }
@@ -192,32 +199,39 @@ impl Translated {
     }
 
     /// The value of `--NAME=VALUE` or `--NAME VALUE`, and the range of arguments that has the flag.
-    fn value_of(&self, name: &str) -> Option<(String, std::ops::Range<usize>)> {
-        self.arguments.iter().enumerate().find_map(|(index, argument)| {
-            let rest = argument.to_str()?.strip_prefix("--")?.strip_prefix(name)?;
-            match rest.strip_prefix('=') {
-                Some(value) => Some((value.to_owned(), index..index + 1)),
-                None if rest.is_empty() => {
-                    let value = self.arguments.get(index + 1)?.to_str()?;
-                    Some((value.to_owned(), index..index + 2))
-                }
-                None => None,
+    fn value_of(&self, name: &str) -> Option<(String, Range<usize>)> {
+        let flag = format!("--{name}");
+        let flag_with_equals = format!("--{name}=");
+
+        for (index, argument) in self.arguments.iter().enumerate() {
+            let text = argument.to_str().unwrap_or_default();
+            if let Some(value) = text.strip_prefix(&flag_with_equals) {
+                return Some((value.to_owned(), index..index + 1));
             }
-        })
+
+            let next_argument = self.arguments.get(index + 1).and_then(|next| next.to_str());
+            if text == flag
+                && let Some(value) = next_argument
+            {
+                return Some((value.to_owned(), index..index + 2));
+            }
+        }
+
+        None
     }
 
     /// Applies `-cluster`: appends `-cluster` to the kind of server that the line names, or else to the
     /// default one.
-    fn choose_cluster(&mut self, command: &Command) {
+    fn apply_cluster(&mut self, command: &Command) {
         // In the load test of filters, the cluster is that of the database behind the filter, which `--db`
         // names.
-        let (flag, usual) = match find(command, "filter") {
+        let (flag, default_server) = match find_flag(command, "filter") {
             Some(_) => ("db", "scylla"),
             None => ("backend", "redis"),
         };
 
         match self.value_of(flag) {
-            None => self.add(flag, &format!("{usual}-cluster")),
+            None => self.add(flag, &format!("{default_server}-cluster")),
             Some((server, _)) if server.contains("-cluster") => {}
             Some((server, _)) if server.contains("://") => {
                 self.ignore("cluster", "the URL names the servers");
@@ -231,14 +245,15 @@ impl Translated {
 
     /// After `-bits`, sets `--items`, the number of keys in the filter, to half the number of requests,
     /// unless the line has `--items` already.
-    fn choose_number_of_rows(&mut self, command: &Command) {
-        let is_open =
-            self.has_go_filter_size && find(command, "items").is_some() && self.value_of("items").is_none();
-        let requests = self
-            .value_of("requests")
-            .and_then(|(value, _)| parse_count(&value).ok());
+    fn derive_items(&mut self, command: &Command) {
+        let lacks_items = find_flag(command, "items").is_some() && self.value_of("items").is_none();
+        if !self.has_bits_flag || !lacks_items {
+            return;
+        }
 
-        if let Some(requests) = requests.filter(|_| is_open) {
+        if let Some((requests, _)) = self.value_of("requests")
+            && let Ok(requests) = parse_count(&requests)
+        {
             self.add("items", &requests.div_ceil(2).to_string());
         }
     }

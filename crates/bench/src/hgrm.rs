@@ -36,48 +36,68 @@ pub fn write_hgrm(out: &mut impl io::Write, histogram: &Histogram<u64>, unit_sca
     }
 
     let digits = usize::from(histogram.sigfig());
-    let scaled = |value: f64| fixed(value / unit_scale, digits);
+    let scaled = |value: f64| fixed_point(value / unit_scale, digits);
 
     write!(
         out,
         "{:>12} {:>14} {:>10} {:>14}\n\n",
         "Value", "Percentile", "TotalCount", "1/(1-Percentile)"
     )?;
+    write_percentiles(out, histogram, scaled)?;
+    write_footer(out, histogram, scaled)
+}
 
-    // `seen` counts the samples up to `value`. `level` is the next percentile to write, in percent. One value
-    // may reach several levels, and gets a line for each.
+/// Writes a line for each percentile. `scaled` formats a value of the histogram.
+fn write_percentiles(
+    out: &mut impl io::Write,
+    histogram: &Histogram<u64>,
+    scaled: impl Fn(f64) -> String,
+) -> io::Result<()> {
     let mut value = 0;
-    let mut seen = 0;
+    let mut cumulative_count = 0;
+    let mut next_percent = 0.0;
 
-    let mut level = 0.0;
-    for step in histogram.iter_recorded() {
-        value = step.value_iterated_to();
-        seen += step.count_at_value();
+    for bucket in histogram.iter_recorded() {
+        value = bucket.value_iterated_to();
+        cumulative_count += bucket.count_at_value();
 
-        let reached = 100.0 * seen as f64 / histogram.len() as f64;
-        while level <= reached && level < 100.0 {
-            let quantile = level / 100.0;
+        // One value may reach several percentiles, and gets a line for each.
+        let reached_percent = 100.0 * cumulative_count as f64 / histogram.len() as f64;
+        while next_percent <= reached_percent && next_percent < 100.0 {
+            let quantile = next_percent / 100.0;
             writeln!(
                 out,
-                "{:>12} {} {seen:>10} {:>14}",
+                "{:>12} {} {cumulative_count:>10} {:>14}",
                 scaled(value as f64),
-                fixed(quantile, 12),
-                fixed(1.0 / (1.0 - quantile), 2),
+                fixed_point(quantile, 12),
+                fixed_point(1.0 / (1.0 - quantile), 2)
             )?;
 
-            level = next_level(level);
+            next_percent = percent_after(next_percent);
             // All values are written: only the line for 100 % remains.
-            if seen == histogram.len() {
+            if cumulative_count == histogram.len() {
                 break;
             }
         }
     }
 
     if !histogram.is_empty() {
-        writeln!(out, "{:>12} {} {seen:>10}", scaled(value as f64), fixed(1.0, 12))?;
+        writeln!(
+            out,
+            "{:>12} {} {cumulative_count:>10}",
+            scaled(value as f64),
+            fixed_point(1.0, 12)
+        )?;
     }
+    Ok(())
+}
 
-    let (mean, deviation) = moments(histogram);
+fn write_footer(
+    out: &mut impl io::Write,
+    histogram: &Histogram<u64>,
+    scaled: impl Fn(f64) -> String,
+) -> io::Result<()> {
+    let (mean, deviation) = mean_and_deviation(histogram);
     writeln!(
         out,
         "#[Mean    = {:>12}, StdDeviation   = {:>12}]",
@@ -85,7 +105,7 @@ pub fn write_hgrm(out: &mut impl io::Write, histogram: &Histogram<u64>, unit_sca
         scaled(deviation)
     )?;
 
-    // Not `value`: if only zeros were recorded, the maximum is 0, although the bucket may extend further.
+    // If only zeros were recorded, the maximum is 0, although the value of the last line may be higher.
     let highest = scaled(histogram.max() as f64);
     writeln!(
         out,
@@ -102,68 +122,66 @@ pub fn write_hgrm(out: &mut impl io::Write, histogram: &Histogram<u64>, unit_sca
     )
 }
 
-/// The level after `level`, both in percent. The step is halved whenever half of the distance to 100 % is
+/// The percentile of the line after that for `percent`. The step is halved whenever half of the distance to 100 % is
 /// covered. Returns 100 if the step is too small to change the number.
-fn next_level(level: f64) -> f64 {
-    let halvings = (100.0 / (100.0 - level)).log2().floor() + 1.0;
-    let next = level + 100.0 / (TICKS_PER_HALF_DISTANCE * halvings.exp2());
-    if next > level { next } else { 100.0 }
+fn percent_after(percent: f64) -> f64 {
+    let halvings = (100.0 / (100.0 - percent)).log2().floor() + 1.0;
+    let next = percent + 100.0 / (TICKS_PER_HALF_DISTANCE * halvings.exp2());
+    if next > percent { next } else { 100.0 }
 }
 
 /// The mean and the standard deviation, with the middle of each bucket as its value.
-fn moments(histogram: &Histogram<u64>) -> (f64, f64) {
+fn mean_and_deviation(histogram: &Histogram<u64>) -> (f64, f64) {
     if histogram.is_empty() {
         return (0.0, 0.0);
     }
 
-    let total = histogram.len() as f64;
-    let sum = |term: &dyn Fn(f64) -> f64| {
-        histogram.iter_recorded().fold(0.0, |sum, step| {
-            let middle = histogram.median_equivalent(step.value_iterated_to()) as f64;
-            sum + term(middle) * step.count_at_value() as f64
+    let buckets: Vec<(f64, f64)> = histogram
+        .iter_recorded()
+        .map(|bucket| {
+            let middle = histogram.median_equivalent(bucket.value_iterated_to());
+            (middle as f64, bucket.count_at_value() as f64)
         })
-    };
+        .collect();
+    let total_count = histogram.len() as f64;
 
-    let mean = sum(&|middle| middle) / total;
-    let variance = sum(&|middle| (middle - mean) * (middle - mean)) / total;
+    let sum: f64 = buckets.iter().map(|(middle, count)| middle * count).sum();
+    let mean = sum / total_count;
+
+    let squares = buckets
+        .iter()
+        .map(|(middle, count)| (middle - mean) * (middle - mean) * count);
+    let variance = squares.sum::<f64>() / total_count;
     (mean, variance.sqrt())
 }
 
 /// Formats `value`, which must not be negative, with `decimals` places, rounded half up on its shortest
 /// decimal form.
-fn fixed(value: f64, decimals: usize) -> String {
+fn fixed_point(value: f64, decimals: usize) -> String {
     if !value.is_finite() {
         return value.to_string();
     }
 
-    let shortest = shortest(value);
-    let (mantissa, exponent) = shortest.split_once('e').unwrap_or((&shortest, "0"));
-    let mut digits: Vec<u8> = mantissa.bytes().filter(u8::is_ascii_digit).collect();
-    // The number of digits before the point; 0 or negative for a value below 1.
-    let mut whole = 1 + exponent.parse::<i32>().unwrap_or(0);
+    let scientific = shortest_scientific(value);
+    let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
+    let exponent: isize = exponent.parse().unwrap_or(0);
 
-    // Add leading zeros, for a digit before the point and for a carry.
-    let zeros = usize::try_from(2 - whole.min(1)).unwrap_or(0);
-    digits.splice(0..0, std::iter::repeat_n(b'0', zeros));
-    whole = whole.max(1) + 1;
+    // Write the number without an exponent, and with one spare zero in front for a carry: 9.96e-2 has the digits
+    // 000996, of which two stand before the point.
+    let leading_zeros = 1 + exponent.min(0).unsigned_abs();
+    let integer_length = 2 + exponent.max(0).unsigned_abs();
+    let mut digits = vec![b'0'; leading_zeros];
+    digits.extend(mantissa.bytes().filter(u8::is_ascii_digit));
 
-    let whole = usize::try_from(whole).unwrap_or(1);
-    let keep = whole + decimals;
-    let round_up = digits.get(keep).is_some_and(|&digit| digit >= b'5');
-    digits.resize(keep, b'0');
-
-    if round_up {
-        for digit in digits.iter_mut().rev() {
-            if *digit < b'9' {
-                *digit += 1;
-                break;
-            }
-            *digit = b'0';
-        }
+    let length = integer_length + decimals;
+    let rounds_up = digits.get(length).is_some_and(|&digit| digit >= b'5');
+    digits.resize(length, b'0');
+    if rounds_up {
+        increment(&mut digits);
     }
 
     let text: String = digits.into_iter().map(char::from).collect();
-    let (integer, fraction) = text.split_at(whole);
+    let (integer, fraction) = text.split_at(integer_length);
     // Removes the zero that was added for a carry, if there was none.
     let integer = integer.strip_prefix('0').unwrap_or(integer);
 
@@ -174,24 +192,38 @@ fn fixed(value: f64, decimals: usize) -> String {
     }
 }
 
+/// Adds one to a number in ASCII digits.
+fn increment(digits: &mut [u8]) {
+    for digit in digits.iter_mut().rev() {
+        if *digit < b'9' {
+            *digit += 1;
+            return;
+        }
+        *digit = b'0';
+    }
+}
+
 /// Formats `value` as `d.ddde-x`, with the fewest digits that identify it. If two such numbers are equally
 /// close, the last digit is even.
-fn shortest(value: f64) -> String {
-    let text = format!("{value:e}");
-    let decimals = text
-        .split(['.', 'e'])
-        .nth(1)
-        .filter(|_| text.contains('.'))
-        .map_or(0, str::len);
+fn shortest_scientific(value: f64) -> String {
+    // Without a precision, Rust finds the fewest digits, but rounds ties up. With one, it rounds ties to even.
+    let ties_up = format!("{value:e}");
+    let decimals = match (ties_up.find('.'), ties_up.find('e')) {
+        (Some(point), Some(exponent)) => exponent - point - 1,
+        _ => 0,
+    };
+    let ties_to_even = format!("{value:.decimals$e}");
 
-    // A given precision breaks ties to even; without one, they are rounded up.
-    let even = format!("{value:.decimals$e}");
-    if even.parse() == Ok(value) { even } else { text }
+    if ties_to_even.parse() == Ok(value) {
+        ties_to_even
+    } else {
+        ties_up
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::fixed;
+    use super::fixed_point;
 
     #[test]
     fn decimals_are_rounded_half_up_on_the_shortest_form() {
@@ -213,7 +245,7 @@ mod tests {
             (723_953_640_099_807.0 + 0.75, 3, "723953640099807.800"),
         ] {
             assert_eq!(
-                fixed(value, decimals),
+                fixed_point(value, decimals),
                 expected,
                 "{value} with {decimals} decimals"
             );

@@ -4,6 +4,7 @@ use std::{
     sync::{
         OnceLock,
         atomic::{AtomicBool, Ordering},
+        mpsc,
     },
     thread,
 };
@@ -19,41 +20,45 @@ static WAITERS: Notify = Notify::const_new();
 pub(crate) fn listen() {
     static LISTENING: OnceLock<()> = OnceLock::new();
 
-    LISTENING.get_or_init(|| {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
-        // Without a listener, Ctrl-C ends the process at once, as by default.
-        let Ok(runtime) = runtime else { return };
-        let (ready, is_ready) = std::sync::mpsc::sync_channel(1);
+    LISTENING.get_or_init(spawn_listener);
+}
 
-        thread::spawn(move || {
-            runtime.block_on(async {
-                let first = tokio::signal::ctrl_c();
-                let mut first = std::pin::pin!(first);
+/// Starts the thread that listens, and waits until its signal handler is installed, so that no later Ctrl-C is
+/// missed.
+fn spawn_listener() {
+    // Without a listener, Ctrl-C ends the process at once, as by default.
+    let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_io().build() else {
+        return;
+    };
 
-                // The first poll installs the signal handler. `listen` returns only after that, so that no
-                // later Ctrl-C is missed.
-                tokio::select! {
-                    biased;
-                    _ = &mut first => INTERRUPTED.store(true, Ordering::Relaxed),
-                    () = std::future::ready(()) => {}
-                }
+    let (installed_sender, installed_receiver) = mpsc::sync_channel(1);
+    thread::spawn(move || runtime.block_on(handle_signals(installed_sender)));
+    let _ = installed_receiver.recv();
+}
 
-                let _ = ready.send(());
-                if !is_set() && first.await.is_err() {
-                    return;
-                }
+async fn handle_signals(installed: mpsc::SyncSender<()>) {
+    let mut first_ctrl_c = std::pin::pin!(tokio::signal::ctrl_c());
 
-                INTERRUPTED.store(true, Ordering::Relaxed);
-                WAITERS.notify_waiters();
+    // Poll the future once without waiting for it, since that installs the signal handler.
+    tokio::select! {
+        biased;
+        _ = &mut first_ctrl_c => INTERRUPTED.store(true, Ordering::Relaxed),
+        () = std::future::ready(()) => {}
+    }
+    let _ = installed.send(());
 
-                if tokio::signal::ctrl_c().await.is_ok() {
-                    exit_at_once();
-                }
-            });
-        });
+    if !is_set() {
+        let Ok(()) = first_ctrl_c.await else {
+            return;
+        };
+    }
 
-        let _ = is_ready.recv();
-    });
+    INTERRUPTED.store(true, Ordering::Relaxed);
+    WAITERS.notify_waiters();
+
+    if tokio::signal::ctrl_c().await.is_ok() {
+        exit_at_once();
+    }
 }
 
 /// Whether Ctrl-C was pressed.

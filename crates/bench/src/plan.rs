@@ -64,7 +64,7 @@ pub struct Schedule {
     /// The number of due times returned so far.
     index: u64,
     /// With Poisson arrivals, the position of the last operation: the sum of all gaps, each with a mean of 1.
-    due_count: f64,
+    position: f64,
 }
 
 impl Plan {
@@ -76,47 +76,49 @@ impl Plan {
             // No operation has this index, so the gaps are independent of all inputs.
             rng: Rng::new(seed, u64::MAX),
             index: 0,
-            due_count: 0.0,
+            position: 0.0,
         }
     }
 
-    /// The time in seconds at which `due_count` operations are due: the inverse of the integral of the rate.
-    fn time_of(&self, due_count: f64) -> f64 {
+    /// The time in seconds at which `position` operations are due: the inverse of the integral of the rate.
+    fn time_of(&self, position: f64) -> f64 {
         match self.shape {
-            Shape::Flat => due_count / self.rate,
+            Shape::Flat => position / self.rate,
             Shape::Ramp { seconds } => {
                 // The rate rises linearly, so the ramp has half as many operations as the full rate would
                 // give.
-                let in_ramp = self.rate * seconds / 2.0;
-                if due_count <= in_ramp {
-                    (2.0 * due_count * seconds / self.rate).sqrt()
+                let operations_in_ramp = self.rate * seconds / 2.0;
+                if position <= operations_in_ramp {
+                    (2.0 * position * seconds / self.rate).sqrt()
                 } else {
-                    seconds + (due_count - in_ramp) / self.rate
+                    seconds + (position - operations_in_ramp) / self.rate
                 }
             }
-            Shape::Sine { swing, period } => {
-                // `due_count_at` is the integral of the rate, and has no closed inverse. It is strictly
-                // increasing, and runs ahead of a flat rate by at most `2 * swing * period / TAU` seconds. So
-                // the time is found by bisection in that range.
-                let due_count_at =
-                    |t: f64| self.rate * (t + swing * period / TAU * (1.0 - (TAU * t / period).cos()));
+            Shape::Sine { swing, period } => self.time_on_sine(position, swing, period),
+        }
+    }
 
-                let mean = due_count / self.rate;
-                let mut low = (mean - 2.0 * swing * period / TAU).max(0.0);
-                let mut high = mean;
+    /// The integral of a sine-shaped rate has no closed inverse. It is strictly increasing, so bisection finds the time.
+    fn time_on_sine(&self, position: f64, swing: f64, period: f64) -> f64 {
+        // The sine runs ahead of a flat rate by between zero and twice this many seconds.
+        let mean_lead = swing * period / TAU;
+        let time_at_flat_rate = position / self.rate;
+        let mut low = (time_at_flat_rate - 2.0 * mean_lead).max(0.0);
+        let mut high = time_at_flat_rate;
 
-                for _ in 0..64 {
-                    let middle = f64::midpoint(low, high);
-                    if due_count_at(middle) < due_count {
-                        low = middle;
-                    } else {
-                        high = middle;
-                    }
-                }
+        for _ in 0..64 {
+            let middle = f64::midpoint(low, high);
+            let lead = mean_lead * (1.0 - (TAU * middle / period).cos());
+            let position_at_middle = self.rate * (middle + lead);
 
-                high
+            if position_at_middle < position {
+                low = middle;
+            } else {
+                high = middle;
             }
         }
+
+        high
     }
 }
 
@@ -124,17 +126,18 @@ impl Iterator for Schedule {
     type Item = u64;
 
     fn next(&mut self) -> Option<u64> {
-        let due_count = match self.plan.arrivals {
+        let position = match self.plan.arrivals {
             Arrivals::Constant => self.index as f64,
             Arrivals::Poisson => {
-                // The logarithm is not positive, so this adds an exponentially distributed gap.
-                self.due_count -= (1.0 - self.rng.unit()).ln();
-                self.due_count
+                // An exponentially distributed gap with a mean of 1.
+                let gap = -(1.0 - self.rng.unit()).ln();
+                self.position += gap;
+                self.position
             }
         };
 
         self.index += 1;
-        Some((self.plan.time_of(due_count) * 1e9) as u64)
+        Some((self.plan.time_of(position) * 1e9) as u64)
     }
 }
 
@@ -142,17 +145,15 @@ impl FromStr for Arrivals {
     type Err = PlanError;
 
     fn from_str(text: &str) -> Result<Self, PlanError> {
-        let known = [("constant", Self::Constant), ("poisson", Self::Poisson)];
-        let known = known
-            .into_iter()
-            .find(|(name, _)| is_name(text, name))
-            .map(|(_, arrivals)| arrivals);
-
-        known.ok_or_else(|| {
-            PlanError(format!(
+        if is_name(text, "constant") {
+            Ok(Self::Constant)
+        } else if is_name(text, "poisson") {
+            Ok(Self::Poisson)
+        } else {
+            Err(PlanError(format!(
                 "{text:?} is not a distribution of arrivals; use constant or poisson"
-            ))
-        })
+            )))
+        }
     }
 }
 

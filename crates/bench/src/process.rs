@@ -48,17 +48,17 @@ pub fn cpus() -> usize {
 
 /// The peak memory of this process so far, in bytes.
 pub(crate) fn peak_rss() -> Option<u64> {
-    status("VmHWM:")
+    status_bytes("VmHWM:")
 }
 
 /// The current memory of this process in bytes, if the operating system reports it.
 #[must_use]
 pub fn resident_bytes() -> Option<u64> {
-    status("VmRSS:")
+    status_bytes("VmRSS:")
 }
 
 /// Reads a size from `/proc/self/status`, in bytes.
-fn status(name: &str) -> Option<u64> {
+fn status_bytes(name: &str) -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix(name))?;
     let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;

@@ -12,7 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 /// A histogram of latencies in nanoseconds, from 1 ns to an hour, with three significant digits. It takes 264
 /// KB.
-pub(crate) fn histogram() -> Histogram<u64> {
+pub(crate) fn new_histogram() -> Histogram<u64> {
     const HOUR: u64 = 3_600_000_000_000;
     Histogram::new_with_bounds(1, HOUR, 3).unwrap_or_else(|error| unreachable!("constant bounds: {error}"))
 }
@@ -43,9 +43,9 @@ pub(crate) struct Recorder {
 
 #[derive(Debug)]
 struct Shard {
-    /// Since the start.
+    /// Everything since the start.
     totals: Totals,
-    /// Since the last call of [`Recorder::take`].
+    /// Only what was added since the last call of [`Recorder::drain_into`].
     records: Records,
 }
 
@@ -53,7 +53,7 @@ struct Shard {
 #[derive(Debug)]
 pub(crate) struct Records {
     /// `None` until a class has occurred, since its histograms are large.
-    pub(crate) classes: Vec<Option<Box<ClassRecord>>>,
+    pub(crate) classes: Vec<Option<Box<ClassStats>>>,
 }
 
 /// The figures that are cheap enough to read a hundred times a second.
@@ -72,9 +72,9 @@ pub(crate) struct Totals {
     pub(crate) dropped: u64,
 }
 
-/// One class of outcomes.
+/// The count, the latencies and the first error messages of one class.
 #[derive(Clone, Debug)]
-pub(crate) struct ClassRecord {
+pub(crate) struct ClassStats {
     pub(crate) count: u64,
     pub(crate) service: Histogram<u64>,
     /// Present in an open loop only.
@@ -103,10 +103,10 @@ impl Recorder {
     #[inline]
     pub(crate) fn add(&self, worker: usize, records: &[Record]) {
         let mut shard = self.shard(worker);
-        let Shard { totals, records: sum } = &mut *shard;
+
         for record in records {
-            totals.add(*record);
-            sum.add(*record);
+            shard.totals.add(*record);
+            shard.records.add(*record);
         }
     }
 
@@ -120,7 +120,7 @@ impl Recorder {
 
     pub(crate) fn add_message(&self, worker: usize, class: u8, message: Box<str>) {
         let mut shard = self.shard(worker);
-        let messages = &mut shard.records.class(class).messages;
+        let messages = &mut shard.records.class_or_insert(class).messages;
         if messages.len() < MAX_MESSAGES && !messages.contains(&message) {
             messages.push(message);
         }
@@ -133,18 +133,18 @@ impl Recorder {
             .fold(Totals::default(), |sum, shard| sum.plus(shard.lock().totals))
     }
 
-    /// Moves the records of all shards to `into`. Those of each shard are swapped with `spare`, so that its
+    /// Moves the records of all shards to `destination`. Those of each shard are swapped with `spare`, so that its
     /// lock is not held while they are merged. `spare` must be empty, and is empty again afterwards.
-    pub(crate) fn take(&self, spare: &mut Records, into: &mut Records) {
+    pub(crate) fn drain_into(&self, spare: &mut Records, destination: &mut Records) {
         for shard in &self.shards {
             std::mem::swap(&mut shard.lock().records, spare);
-            into.merge(spare);
+            destination.merge(spare);
             spare.clear();
         }
     }
 
-    /// Whether there are records that [`take`](Self::take) has not collected.
-    pub(crate) fn any_left(&self) -> bool {
+    /// Whether there are records that [`drain_into`](Self::drain_into) has not collected.
+    pub(crate) fn has_records(&self) -> bool {
         self.shards.iter().any(|shard| shard.lock().records.count() > 0)
     }
 
@@ -162,11 +162,11 @@ impl Records {
     }
 
     #[inline]
-    fn class(&mut self, class: u8) -> &mut ClassRecord {
+    fn class_or_insert(&mut self, class: u8) -> &mut ClassStats {
         self.classes[usize::from(class)].get_or_insert_with(|| {
-            Box::new(ClassRecord {
+            Box::new(ClassStats {
                 count: 0,
-                service: histogram(),
+                service: new_histogram(),
                 response: None,
                 messages: Vec::new(),
             })
@@ -175,97 +175,102 @@ impl Records {
 
     #[inline]
     fn add(&mut self, Record { class, timing }: Record) {
-        let record = self.class(class);
-        record.count += 1;
+        let stats = self.class_or_insert(class);
+        stats.count += 1;
 
         let Some(Timing { service, response }) = timing else {
             return;
         };
 
-        record.service.saturating_record(service);
+        stats.service.saturating_record(service);
 
         if let Some(response) = response {
-            record
+            stats
                 .response
-                .get_or_insert_with(histogram)
+                .get_or_insert_with(new_histogram)
                 .saturating_record(response);
         }
     }
 
     pub(crate) fn merge(&mut self, other: &Self) {
-        for (mine, theirs) in self.classes.iter_mut().zip(&other.classes) {
-            match (mine, theirs) {
+        for (target, source) in self.classes.iter_mut().zip(&other.classes) {
+            match (target, source) {
                 (_, None) => {}
-                (mine @ None, theirs) => mine.clone_from(theirs),
-                (Some(mine), Some(theirs)) => mine.merge(theirs),
+                (target @ None, source) => target.clone_from(source),
+                (Some(target), Some(source)) => target.merge(source),
             }
         }
     }
 
     /// Removes all records, but keeps the memory of the histograms.
     pub(crate) fn clear(&mut self) {
-        for record in self.classes.iter_mut().flatten() {
-            if record.count > 0 {
-                record.service.reset();
-                if let Some(response) = &mut record.response {
+        for stats in self.classes.iter_mut().flatten() {
+            if stats.count > 0 {
+                stats.service.reset();
+                if let Some(response) = &mut stats.response {
                     response.reset();
                 }
             }
 
-            record.count = 0;
-            record.messages.clear();
+            stats.count = 0;
+            stats.messages.clear();
         }
     }
 
     pub(crate) fn count(&self) -> u64 {
-        self.classes.iter().flatten().map(|record| record.count).sum()
+        self.classes.iter().flatten().map(|stats| stats.count).sum()
+    }
+
+    /// The number of operations in each class.
+    pub(crate) fn class_counts(&self) -> Vec<u64> {
+        let classes = self.classes.iter();
+        classes
+            .map(|class| class.as_ref().map_or(0, |stats| stats.count))
+            .collect()
     }
 
     /// The service times of all classes in one histogram.
     pub(crate) fn service(&self) -> Histogram<u64> {
-        self.sum(|record| Some(&record.service))
+        self.sum(|stats| Some(&stats.service))
     }
 
     /// The response times of all classes in one histogram; `None` in a closed loop.
     pub(crate) fn response(&self) -> Option<Histogram<u64>> {
-        let any = self
-            .classes
-            .iter()
-            .flatten()
-            .any(|record| record.response.is_some());
-        any.then(|| self.sum(|record| record.response.as_ref()))
+        let mut classes = self.classes.iter().flatten();
+        let has_responses = classes.any(|stats| stats.response.is_some());
+        has_responses.then(|| self.sum(|stats| stats.response.as_ref()))
     }
 
-    fn sum(&self, of: impl Fn(&ClassRecord) -> Option<&Histogram<u64>>) -> Histogram<u64> {
-        let mut sum = histogram();
-        for part in self
-            .classes
-            .iter()
-            .flatten()
-            .filter(|record| record.count > 0)
-            .filter_map(|record| of(record))
-        {
-            add(&mut sum, part);
+    /// Adds up the histograms that `select` picks from each class.
+    fn sum(&self, select: impl Fn(&ClassStats) -> Option<&Histogram<u64>>) -> Histogram<u64> {
+        let mut sum = new_histogram();
+        for stats in self.classes.iter().flatten() {
+            if stats.count > 0
+                && let Some(histogram) = select(stats)
+            {
+                add_histogram(&mut sum, histogram);
+            }
         }
 
         sum
     }
 }
 
-impl ClassRecord {
+impl ClassStats {
     fn merge(&mut self, other: &Self) {
         if other.count > 0 {
-            add(&mut self.service, &other.service);
+            add_histogram(&mut self.service, &other.service);
             match (&mut self.response, &other.response) {
-                (Some(mine), Some(theirs)) => add(mine, theirs),
-                (mine @ None, theirs) => mine.clone_from(theirs),
+                (Some(target), Some(source)) => add_histogram(target, source),
+                (target @ None, source) => target.clone_from(source),
                 (Some(_), None) => {}
             }
         }
 
         self.count += other.count;
-        let free = MAX_MESSAGES - self.messages.len();
-        self.messages.extend(other.messages.iter().take(free).cloned());
+        let free_slots = MAX_MESSAGES - self.messages.len();
+        self.messages
+            .extend(other.messages.iter().take(free_slots).cloned());
     }
 }
 
@@ -297,8 +302,8 @@ impl Totals {
     }
 }
 
-/// Adds `more` to `sum`.
-pub(crate) fn add(sum: &mut Histogram<u64>, more: &Histogram<u64>) {
-    sum.add(more)
+/// Adds `other` to `sum`.
+pub(crate) fn add_histogram(sum: &mut Histogram<u64>, other: &Histogram<u64>) {
+    sum.add(other)
         .unwrap_or_else(|error| unreachable!("all histograms have the same bounds: {error}"));
 }

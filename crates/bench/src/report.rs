@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Class, ClassKind, Config, Invariant, Origin, Pacing, Run, Sample, Series, format::separated,
-    process::Machine, recorder::ClassRecord,
+    process::Machine, recorder::ClassStats,
 };
 
 mod text;
@@ -310,15 +310,9 @@ impl Report {
 
     /// The configuration with separated thousands. The seed is unchanged, so that it can be copied.
     pub(crate) fn shown_config(&self) -> impl Iterator<Item = (&str, String)> {
-        self.config.iter().map(|(name, value)| {
-            (
-                name.as_str(),
-                if name == "seed" {
-                    value.clone()
-                } else {
-                    separated(value)
-                },
-            )
+        self.config.iter().map(|(name, value)| match name.as_str() {
+            "seed" => ("seed", value.clone()),
+            name => (name, separated(value)),
         })
     }
 
@@ -339,16 +333,11 @@ impl Report {
 
     /// The choices that define the run: `token-bucket on redis`. Empty if the flags name none.
     pub(crate) fn variant(&self) -> String {
-        let values_of = |flags: &[&str]| -> Vec<&str> {
-            flags
-                .iter()
-                .filter_map(|flag| self.config.get(*flag))
-                .map(String::as_str)
-                .collect()
-        };
+        const ALGORITHM_FLAGS: &[&str] = &["algorithm", "filter", "protocol", "policy", "mode"];
+        const BACKEND_FLAGS: &[&str] = &["backend", "log", "store"];
 
-        let algorithms = values_of(&["algorithm", "filter", "protocol", "policy", "mode"]).join(", ");
-        let backend = match values_of(&["backend", "log", "store"]).first() {
+        let algorithms = self.flag_values(ALGORITHM_FLAGS).join(", ");
+        let backend = match self.flag_values(BACKEND_FLAGS).first() {
             Some(&"memory") => "in memory".to_owned(),
             Some(server) => format!("on {server}"),
             None => String::new(),
@@ -357,11 +346,20 @@ impl Report {
         format!("{algorithms} {backend}").trim().to_owned()
     }
 
+    /// The values of those of `flags` that the run has.
+    fn flag_values(&self, flags: &[&str]) -> Vec<&str> {
+        let values = flags.iter().filter_map(|flag| self.config.get(*flag));
+        values.map(String::as_str).collect()
+    }
+
     /// The name and the main figure of the first invariant. The main figure is its detail up to the first
     /// parenthesis or semicolon.
     pub(crate) fn main_invariant(&self) -> Option<(&str, &str)> {
         let Invariant { name, detail, .. } = self.invariants.first()?;
-        let end = [" (", "; "].iter().filter_map(|end| detail.find(end)).min();
+        let end = [" (", "; "]
+            .iter()
+            .filter_map(|separator| detail.find(separator))
+            .min();
         Some((name, &detail[..end.unwrap_or(detail.len())]))
     }
 
@@ -374,7 +372,7 @@ impl Report {
 
 impl ClassReport {
     /// `record` is `None` if no operation had this outcome.
-    fn new(class: &Class, record: Option<&ClassRecord>) -> Self {
+    fn new(class: &Class, record: Option<&ClassStats>) -> Self {
         let messages = record.iter().flat_map(|record| &record.messages);
 
         Self {
@@ -398,9 +396,15 @@ impl Summary {
             .sum();
 
         let elapsed_s = run.elapsed.as_secs_f64();
-        let open = match &config.pacing {
-            Pacing::Open { plan, .. } => Some(plan),
+        let offered_per_s = match &config.pacing {
+            Pacing::Open { plan, .. } => Some(plan.rate),
             Pacing::Closed | Pacing::Virtual { .. } => None,
+        };
+
+        let is_open_loop = offered_per_s.is_some();
+        let on_schedule = match run.planned {
+            Some(planned) if is_open_loop => Some(run.totals.on_schedule as f64 / planned.max(1) as f64),
+            _ => None,
         };
 
         Self {
@@ -409,10 +413,8 @@ impl Summary {
             elapsed_s,
             ops_per_s: run.ops_per_s(),
             concurrency: config.concurrency,
-            offered_per_s: open.map(|plan| plan.rate),
-            on_schedule: open
-                .zip(run.planned)
-                .map(|(_, planned)| run.totals.on_schedule as f64 / planned.max(1) as f64),
+            offered_per_s,
+            on_schedule,
             dropped: run.totals.dropped,
             error_rate: errors as f64 / operations.max(1) as f64,
             cpu_s: run.cpu_seconds,
@@ -427,22 +429,28 @@ impl Harness {
     /// Adds the share of time that this run spent outside of operations. It is known for closed loops only.
     #[must_use]
     pub fn with_run(self, config: &Config, run: &Run) -> Self {
-        let known = matches!(config.pacing, Pacing::Closed) && run.totals.timed > 0;
-        // The seconds spent in operations, extrapolated from the timed ones to all.
-        let busy = run.totals.service_nanos as f64 / 1e9 * run.totals.operations as f64
-            / run.totals.timed.max(1) as f64;
+        let totals = &run.totals;
+        if !matches!(config.pacing, Pacing::Closed) || totals.timed == 0 {
+            return Self { share: None, ..self };
+        }
+
+        // The time spent in operations, extrapolated from the timed ones to all.
+        let timed_seconds = totals.service_nanos as f64 / 1e9;
+        let busy_seconds = timed_seconds * totals.operations as f64 / totals.timed as f64;
 
         // At most one worker runs on each CPU, unless operations wait.
-        let slots = config.concurrency.min(crate::cpus()) as f64;
-        let share = 1.0 - busy / (run.elapsed.as_secs_f64() * slots).max(f64::MIN_POSITIVE);
+        let running_workers = config.concurrency.min(crate::cpus()) as f64;
+        let available_seconds = (run.elapsed.as_secs_f64() * running_workers).max(f64::MIN_POSITIVE);
+
+        let share = 1.0 - busy_seconds / available_seconds;
         Self {
-            share: (known && share > 0.0).then_some(share),
+            share: (share > 0.0).then_some(share),
             ..self
         }
     }
 }
 
-/// The quantiles of the table.
+/// The quantiles of [`Latency::percentiles`], which reports show as a table.
 const TABLE_QUANTILES: [f64; 10] = [0.0, 0.5, 0.75, 0.9, 0.95, 0.99, 0.999, 0.9999, 0.99999, 1.0];
 
 impl Latency {
@@ -479,16 +487,16 @@ impl Latency {
     }
 }
 
-/// Quantiles with equal distances on an axis of nines (0.9, 0.99, 0.999 and so on), as far as `count`
-/// operations reach.
+/// The quantiles for a plot on which 0.9 (one nine), 0.99 (two nines) and so on have equal distances. They go as far
+/// as `count` operations can show: to 0.999 for a thousand. The last one is the maximum.
 fn spectrum(count: u64) -> Vec<f64> {
-    const PER_NINE: i32 = 10;
+    const POINTS_PER_NINE: f64 = 10.0;
 
-    let nines = (count as f64).log10().clamp(1.0, 9.0);
+    let max_nines = (count as f64).log10().clamp(1.0, 9.0);
     let mut quantiles: Vec<f64> = (0..)
-        .map(|step| f64::from(step) / f64::from(PER_NINE))
-        .take_while(|nine| *nine <= nines)
-        .map(|nine| 1.0 - 10_f64.powf(-nine))
+        .map(|point: i32| f64::from(point) / POINTS_PER_NINE)
+        .take_while(|nines| *nines <= max_nines)
+        .map(|nines| 1.0 - 10_f64.powf(-nines))
         .collect();
 
     quantiles.push(1.0);

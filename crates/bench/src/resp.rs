@@ -16,27 +16,31 @@ use crate::Ceiling;
 /// How long the requests are repeated.
 const DURATION: Duration = Duration::from_millis(500);
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_IN_FLIGHT: usize = 10_000;
+/// The prefix of the key or channel that is used.
+const NAME_PREFIX: &str = "bench-bare";
 
-/// Measures `GET` with the same payload on the first server of `url` for half a second, with `in_flight`
+/// Measures `GET` of a value of `payload` bytes on the first server of `url` for half a second, with `in_flight`
 /// requests at once. An operation counts `batch` requests. Returns `None` if the server requires more than a
 /// plain connection, such as TLS or a login.
 #[must_use]
 pub fn gets(url: &str, payload: usize, in_flight: usize, batch: usize) -> Option<Ceiling> {
+    let server = Server::first_in(url)?;
+    let mut connection = Connection::open(server.address).ok()?;
+
+    // Finding the key also stores the value.
     let value = "x".repeat(payload);
-    let (server, node_note) = first_server(url)?;
-    let mut server = Connection::open(server).ok()?;
-    let key = server
-        .find_local_name("bench-bare", |key| command(&["SET", key, &value, "EX", "60"]))
-        .ok()?;
+    let set = |key: &str| encode(&["SET", key, &value, "EX", "60"]);
+    let key = connection.send_to_local_name(set).ok()?;
+
     // The reply is a header with the length, the value, and CRLF.
-    let reply_length = format!("${payload}\r\n").len() + payload + 2;
-    let rate = server
-        .repeat(&command(&["GET", &key]), reply_length, in_flight.clamp(1, 10_000))
-        .ok()?;
+    let reply_length = format!("${payload}\r\n").len() + payload + "\r\n".len();
+    let request = encode(&["GET", &key]);
+    let requests_per_s = connection.measure(&request, reply_length, in_flight).ok()?;
 
     Some(Ceiling {
-        name: format!("bare GETs{node_note}, {in_flight} in flight"),
-        ops_per_s: rate / batch as f64,
+        name: format!("bare GETs{}, {in_flight} in flight", server.cluster_note()),
+        ops_per_s: requests_per_s / batch as f64,
     })
 }
 
@@ -44,52 +48,71 @@ pub fn gets(url: &str, payload: usize, in_flight: usize, batch: usize) -> Option
 /// of [`gets`].
 #[must_use]
 pub fn publishes(url: &str, payload: usize, in_flight: usize, batch: usize) -> Option<Ceiling> {
-    let value = "x".repeat(payload);
-    let (server, node_note) = first_server(url)?;
-    let name = if node_note.is_empty() {
-        "PUBLISH"
-    } else {
-        "SPUBLISH"
-    };
-    let mut server = Connection::open(server).ok()?;
-    let channel = server
-        .find_local_name("bench-bare", |channel| command(&[name, channel, &value]))
-        .ok()?;
-    let request = command(&[name, &channel, &value]);
+    /// The reply is the number of subscribers that received the message.
+    const REPLY: &str = ":0\r\n";
 
-    let rate = server
-        .repeat(&request, ":0\r\n".len(), in_flight.clamp(1, 10_000))
+    let server = Server::first_in(url)?;
+    let mut connection = Connection::open(server.address).ok()?;
+
+    let command = if server.is_cluster_node {
+        "SPUBLISH"
+    } else {
+        "PUBLISH"
+    };
+    let message = "x".repeat(payload);
+    let publish = |channel: &str| encode(&[command, channel, &message]);
+    let channel = connection.send_to_local_name(publish).ok()?;
+
+    let requests_per_s = connection
+        .measure(&publish(&channel), REPLY.len(), in_flight)
         .ok()?;
-    let name = format!("bare {name}{node_note}, without subscribers, {in_flight} in flight");
+
+    let cluster_note = server.cluster_note();
     Some(Ceiling {
-        name,
-        ops_per_s: rate / batch as f64,
+        name: format!("bare {command}{cluster_note}, without subscribers, {in_flight} in flight"),
+        ops_per_s: requests_per_s / batch as f64,
     })
 }
 
-/// The address of the first server, and the words by which the name of a ceiling says that it is one node of
-/// a cluster.
-fn first_server(url: &str) -> Option<(&str, &'static str)> {
-    let (scheme, rest) = url.split_once("://")?;
-    let first_server = rest.split([',', '/']).next()?;
+struct Server<'a> {
+    address: &'a str,
+    is_cluster_node: bool,
+}
 
-    match scheme {
-        "redis" => Some((first_server, "")),
-        "redis-cluster" => Some((first_server, " to one node")),
-        _ => None,
+impl<'a> Server<'a> {
+    /// The first server of a URL like `redis-cluster://a:7000,b:7000`. `None` for a scheme other than plain Redis.
+    fn first_in(url: &'a str) -> Option<Self> {
+        let (scheme, hosts_and_path) = url.split_once("://")?;
+        let address = hosts_and_path.split([',', '/']).next()?;
+        let is_cluster_node = match scheme {
+            "redis" => false,
+            "redis-cluster" => true,
+            _ => return None,
+        };
+
+        Some(Self {
+            address,
+            is_cluster_node,
+        })
+    }
+
+    /// What the name of a ceiling adds if only one node of a cluster was measured.
+    fn cluster_note(&self) -> &'static str {
+        if self.is_cluster_node { " to one node" } else { "" }
     }
 }
 
 /// Encodes a command in RESP.
-fn command(words: &[&str]) -> String {
-    let head = format!("*{}\r\n", words.len());
-    words.iter().fold(head, |command, word| {
-        command + &format!("${}\r\n{word}\r\n", word.len())
-    })
+fn encode(words: &[&str]) -> String {
+    let mut command = format!("*{}\r\n", words.len());
+    for word in words {
+        command += &format!("${}\r\n{word}\r\n", word.len());
+    }
+    command
 }
 
 struct Connection {
-    out: TcpStream,
+    writer: TcpStream,
     reader: BufReader<TcpStream>,
 }
 
@@ -99,7 +122,7 @@ impl Connection {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(READ_TIMEOUT))?;
         Ok(Self {
-            out: stream.try_clone()?,
+            writer: stream.try_clone()?,
             reader: BufReader::new(stream),
         })
     }
@@ -107,19 +130,20 @@ impl Connection {
     /// Finds a key or channel that this server is responsible for: sends `command` for one name after the
     /// other, until the reply is not a redirect to another node of a cluster. The command is then executed
     /// for that name.
-    fn find_local_name(&mut self, prefix: &str, command: impl Fn(&str) -> String) -> io::Result<String> {
+    fn send_to_local_name(&mut self, command: impl Fn(&str) -> String) -> io::Result<String> {
         for attempt in 0..1_000 {
-            let name = format!("{prefix}:{}:{attempt}", std::process::id());
-            self.out.write_all(command(&name).as_bytes())?;
-            let mut line = String::new();
-            self.reader.read_line(&mut line)?;
+            let name = format!("{NAME_PREFIX}:{}:{attempt}", std::process::id());
+            self.writer.write_all(command(&name).as_bytes())?;
+            let mut reply = String::new();
+            self.reader.read_line(&mut reply)?;
 
-            if !line.starts_with('-') {
+            let is_error = reply.starts_with('-');
+            if !is_error {
                 return Ok(name);
             }
 
-            if !line.starts_with("-MOVED") {
-                return Err(io::Error::other(line));
+            if !reply.starts_with("-MOVED") {
+                return Err(io::Error::other(reply));
             }
         }
 
@@ -128,21 +152,22 @@ impl Connection {
 
     /// Sends `in_flight` copies of `request` and reads their replies, again and again for `DURATION`. Returns
     /// the requests per second. `reply_length` is the length of one reply in bytes.
-    fn repeat(&mut self, request: &str, reply_length: usize, in_flight: usize) -> io::Result<f64> {
+    fn measure(&mut self, request: &str, reply_length: usize, in_flight: usize) -> io::Result<f64> {
+        let in_flight = in_flight.clamp(1, MAX_IN_FLIGHT);
         let requests = request.repeat(in_flight);
         let mut replies = vec![0; reply_length * in_flight];
         let clock = PreciseClock::new();
-        let began = clock.now();
+        let started_at = clock.now();
 
         let mut rounds = 0_u64;
         loop {
-            self.out.write_all(requests.as_bytes())?;
+            self.writer.write_all(requests.as_bytes())?;
             self.reader.read_exact(&mut replies)?;
             rounds += 1;
 
-            let took = clock.now().since(began);
-            if took >= DURATION {
-                return Ok((rounds * in_flight as u64) as f64 / took.as_secs_f64());
+            let elapsed = clock.now().since(started_at);
+            if elapsed >= DURATION {
+                return Ok((rounds * in_flight as u64) as f64 / elapsed.as_secs_f64());
             }
         }
     }

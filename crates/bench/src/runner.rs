@@ -21,10 +21,13 @@ use clock::{Clock, PreciseClock, Time};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, task::JoinSet};
 
-use self::worker::{DynWorker, DynWorkload};
+use self::{
+    progress::{ProgressDisplay, RunLength},
+    worker::{DynWorker, DynWorkload},
+};
 use crate::{
-    Amount, BoxError, Class, Config, Invariant, Measurement, Pacing, RunFacts, Sample, Series, Unit,
-    Workload, interrupt,
+    Amount, BoxError, Class, Config, Invariant, Measurement, Pacing, Progress, RunFacts, Sample, Series,
+    Unit, Workload, interrupt,
     recorder::{Record, Recorder, Records, Totals},
     sampler::Sampler,
 };
@@ -33,6 +36,9 @@ mod open;
 mod progress;
 mod virtual_time;
 mod worker;
+
+/// The workers of a run. Each task of a phase returns those that it has used, for the next phase.
+type Workers = Vec<Box<dyn DynWorker>>;
 
 /// The raw results of a run, from which a [`Report`](crate::Report) is created.
 #[derive(Debug)]
@@ -101,12 +107,11 @@ async fn run_in_runtime(workload: Arc<dyn DynWorkload>, config: &Config) -> Resu
     let mut interrupted = false;
 
     if let Some(amount) = config.warmup {
-        let warmup = Phase::new(&*workload, config, amount, WARMUP_INDEX);
-        // `None`: the warm-up shows no progress.
-        let (outcome, done) = warmup.run(workers, config, None).await?;
-        interrupted = outcome.interrupted;
-        operations += outcome.totals.operations;
-        workers = done;
+        let warmup = Phase::new(&*workload, config, amount, FIRST_WARMUP_INDEX);
+        let (warmup_run, warm_workers) = warmup.run(workers, config, Progress::Quiet).await?;
+        interrupted = warmup_run.interrupted;
+        operations += warmup_run.totals.operations;
+        workers = warm_workers;
     }
 
     interrupted |= interrupt::is_set();
@@ -120,7 +125,7 @@ async fn run_in_runtime(workload: Arc<dyn DynWorkload>, config: &Config) -> Resu
 
     let cpu_before = crate::process::cpu_seconds();
     let phase = Phase::new(&*workload, config, amount, 0);
-    let (mut run, _workers) = phase.run(workers, config, Some(config.progress)).await?;
+    let (mut run, _workers) = phase.run(workers, config, config.progress).await?;
     run.cpu_seconds = crate::process::cpu_seconds() - cpu_before;
     run.interrupted |= interrupted;
     operations += run.totals.operations;
@@ -138,7 +143,7 @@ async fn run_in_runtime(workload: Arc<dyn DynWorkload>, config: &Config) -> Resu
 
 /// Operations of the warm-up are numbered from here, so that the measured operations are the same with and
 /// without it.
-const WARMUP_INDEX: u64 = 1 << 62;
+const FIRST_WARMUP_INDEX: u64 = 1 << 62;
 
 /// The state that the workers of one phase share. A phase is the warm-up or the measurement.
 struct Phase {
@@ -149,42 +154,45 @@ struct Phase {
     seed: u64,
     sample_every: u64,
     /// The index of the next operation that no worker has claimed.
-    next: AtomicU64,
+    next_index: AtomicU64,
     /// One past the index of the last operation; `u64::MAX` if `duration` ends the phase.
-    end: u64,
+    end_index: u64,
     duration: Option<Duration>,
-    /// Set on Ctrl-C; `stopped` wakes the workers that wait for a due time.
-    stop: AtomicBool,
-    stopped: Notify,
+    /// Set on Ctrl-C.
+    stop_flag: AtomicBool,
+    /// Wakes the workers that wait for a due time when `stop_flag` is set.
+    stop_signal: Notify,
     /// The sum of the hashes of all inputs, if it is requested.
     digest: Option<Mutex<u64>>,
     /// The number of operations that became due in an open loop.
-    due: AtomicU64,
+    due_count: AtomicU64,
 }
 
 impl Phase {
-    /// A phase whose operations have the indices from `first` on.
-    fn new(workload: &dyn DynWorkload, config: &Config, amount: Amount, first: u64) -> Arc<Self> {
+    /// A phase whose operations have the indices from `first_index` on.
+    fn new(workload: &dyn DynWorkload, config: &Config, amount: Amount, first_index: u64) -> Arc<Self> {
         let (count, duration) = match amount {
             Amount::Requests(count) => (count, None),
-            Amount::Duration(duration) => (u64::MAX - first, Some(duration)),
+            Amount::Duration(duration) => (u64::MAX - first_index, Some(duration)),
         };
 
         let classes = workload.classes();
+        let shards = config.concurrency.clamp(1, 2 * crate::cpus());
+
         Arc::new(Self {
             classes,
             unit: workload.unit(),
             clock: config.clock.clone(),
-            recorder: Recorder::new(config.concurrency.clamp(1, 2 * crate::cpus()), classes.len()),
+            recorder: Recorder::new(shards, classes.len()),
             seed: config.seed,
             sample_every: config.sample_every.max(1),
-            next: AtomicU64::new(first),
-            end: first.saturating_add(count),
+            next_index: AtomicU64::new(first_index),
+            end_index: first_index.saturating_add(count),
             duration,
-            stop: AtomicBool::new(false),
-            stopped: Notify::new(),
+            stop_flag: AtomicBool::new(false),
+            stop_signal: Notify::new(),
             digest: config.digest.then(|| Mutex::new(0)),
-            due: AtomicU64::new(0),
+            due_count: AtomicU64::new(0),
         })
     }
 
@@ -192,21 +200,21 @@ impl Phase {
     /// time, the invariants and the measurements.
     async fn run(
         self: Arc<Self>,
-        workers: Vec<Box<dyn DynWorker>>,
+        workers: Workers,
         config: &Config,
-        progress: Option<crate::Progress>,
-    ) -> Result<(Run, Vec<Box<dyn DynWorker>>), BoxError> {
-        let first = self.next.load(Ordering::Relaxed);
+        progress: Progress,
+    ) -> Result<(Run, Workers), BoxError> {
+        let first_index = self.next_index.load(Ordering::Relaxed);
         let start = self.clock.now();
-        let sampling = Sampling::start(Arc::clone(&self), progress);
+        let sampler_thread = SamplerThread::start(Arc::clone(&self), progress);
         let mut tasks = JoinSet::new();
-        let mut planned = (self.duration.is_none()).then(|| self.end - first);
 
         let mut pacer = None;
         match &config.pacing {
             Pacing::Closed => {
                 for (id, worker) in workers.into_iter().enumerate() {
-                    tasks.spawn(worker.run_closed(Arc::clone(&self), id, start));
+                    let closed_loop = worker.run_closed(Arc::clone(&self), id, start);
+                    tasks.spawn(async move { vec![closed_loop.await] });
                 }
             }
             Pacing::Open { plan, late } => {
@@ -219,15 +227,19 @@ impl Phase {
 
         let (workers, interrupted) = self.join(tasks).await?;
         let elapsed = self.clock.now().since(start);
-        let sampler = sampling.finish();
+        let sampler = sampler_thread.finish();
 
-        if let (None, Some(pacer)) = (planned, pacer) {
+        let planned = if self.duration.is_none() {
+            Some(self.end_index - first_index)
+        } else if let Some(pacer) = pacer {
             // The pacer counts the due operations, and may still run when the last worker has finished.
             pacer
                 .join()
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            planned = Some(self.due.load(Ordering::Relaxed));
-        }
+            Some(self.due_count.load(Ordering::Relaxed))
+        } else {
+            None
+        };
 
         let run = Run {
             totals: sampler.totals,
@@ -249,10 +261,7 @@ impl Phase {
 
     /// Waits for the workers; after Ctrl-C, only until none has finished for two seconds. Returns those that
     /// finished, and whether Ctrl-C was pressed.
-    async fn join(
-        &self,
-        mut tasks: JoinSet<Box<dyn DynWorker>>,
-    ) -> Result<(Vec<Box<dyn DynWorker>>, bool), BoxError> {
+    async fn join(&self, mut tasks: JoinSet<Workers>) -> Result<(Workers, bool), BoxError> {
         const GRACE: Duration = Duration::from_secs(2);
 
         let mut workers = Vec::with_capacity(tasks.len());
@@ -261,7 +270,7 @@ impl Phase {
             tokio::select! {
                 joined = tasks.join_next() => match joined {
                     None => return Ok((workers, interrupted)),
-                    Some(worker) => workers.push(worker?),
+                    Some(returned) => workers.extend(returned?),
                 },
                 () = interrupt::wait(), if !interrupted => {
                     interrupted = true;
@@ -276,65 +285,68 @@ impl Phase {
     }
 
     fn stop(&self) {
-        self.stop.store(true, Ordering::Relaxed);
-        self.stopped.notify_waiters();
+        self.stop_flag.store(true, Ordering::Relaxed);
+        self.stop_signal.notify_waiters();
     }
 
     #[inline]
     fn is_stopped(&self) -> bool {
-        self.stop.load(Ordering::Relaxed)
+        self.stop_flag.load(Ordering::Relaxed)
     }
 
     /// Claims the indices of up to `count` operations. The range is empty once all are claimed.
     #[inline]
     fn claim(&self, count: u64) -> std::ops::Range<u64> {
-        let start = self.next.fetch_add(count, Ordering::Relaxed).min(self.end);
-        start..start.saturating_add(count).min(self.end)
+        let start = self
+            .next_index
+            .fetch_add(count, Ordering::Relaxed)
+            .min(self.end_index);
+        start..start.saturating_add(count).min(self.end_index)
     }
 }
 
 /// The thread that samples the recorder and shows progress.
-struct Sampling {
+struct SamplerThread {
     thread: thread::JoinHandle<Sampler>,
-    done: std::sync::mpsc::SyncSender<()>,
+    finish_sender: std::sync::mpsc::SyncSender<()>,
 }
 
-impl Sampling {
-    fn start(phase: Arc<Phase>, progress: Option<crate::Progress>) -> Self {
+impl SamplerThread {
+    fn start(phase: Arc<Phase>, progress: Progress) -> Self {
         const STEP: Duration = Duration::from_millis(10);
 
-        let (done, stopped) = std::sync::mpsc::sync_channel(1);
-        // Read this before a worker claims an operation.
-        let operations = phase.end - phase.next.load(Ordering::Relaxed);
-        let length = progress::RunLength {
+        let (finish_sender, finish_receiver) = std::sync::mpsc::sync_channel(1);
+        // This runs before the workers start, so no index is claimed yet.
+        let operations = phase.end_index - phase.next_index.load(Ordering::Relaxed);
+        let length = RunLength {
             operations,
             duration: phase.duration,
         };
 
         let thread = thread::spawn(move || {
             let mut sampler = Sampler::new(phase.clock.clone(), phase.classes.len());
-            let mut display = progress.map(|progress| progress::Display::new(progress, length, phase.unit));
+            let mut display = ProgressDisplay::new(progress, length, phase.unit);
+
             // Each timeout is one step. The message from `finish` ends the loop.
-            while stopped.recv_timeout(STEP).is_err() {
+            while finish_receiver.recv_timeout(STEP).is_err() {
                 sampler.step(&phase.recorder);
-                if let Some(display) = &mut display {
-                    display.step(&mut sampler, phase.classes);
-                }
+                display.refresh(&mut sampler, phase.classes);
             }
 
             sampler.finish(&phase.recorder);
-            if let Some(display) = &mut display {
-                display.finish();
-            }
+            display.finish();
             sampler
         });
 
-        Self { thread, done }
+        Self {
+            thread,
+            finish_sender,
+        }
     }
 
     fn finish(self) -> Sampler {
         // Sending fails only if the thread has panicked, which `join` reports.
-        let _ = self.done.send(());
+        let _ = self.finish_sender.send(());
         self.thread
             .join()
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -345,35 +357,35 @@ impl Sampling {
 struct Buffer {
     records: Vec<Record>,
     /// When the records were last passed to the recorder.
-    flushed: Time,
+    flushed_at: Time,
 }
 
 impl Buffer {
-    /// The number of operations that share one lock and one claim.
+    /// The maximum number of records in a buffer, and of operations that a worker claims at once.
     const CAPACITY: usize = 64;
 
     fn new(now: Time) -> Self {
         Self {
             records: Vec::with_capacity(Self::CAPACITY),
-            flushed: now,
+            flushed_at: now,
         }
     }
 
     #[inline]
-    fn push(&mut self, phase: &Phase, id: usize, record: Record, now: Time) {
+    fn push(&mut self, phase: &Phase, worker_id: usize, record: Record, now: Time) {
         /// Records must reach the sampler within one of its steps.
         const MAX_DELAY: Duration = Duration::from_millis(5);
 
         self.records.push(record);
-        if self.records.len() == Self::CAPACITY || now.since(self.flushed) > MAX_DELAY {
-            self.flush(phase, id, now);
+        if self.records.len() == Self::CAPACITY || now.since(self.flushed_at) > MAX_DELAY {
+            self.flush(phase, worker_id, now);
         }
     }
 
     #[inline]
-    fn flush(&mut self, phase: &Phase, id: usize, now: Time) {
-        phase.recorder.add(id, &self.records);
+    fn flush(&mut self, phase: &Phase, worker_id: usize, now: Time) {
+        phase.recorder.add(worker_id, &self.records);
         self.records.clear();
-        self.flushed = now;
+        self.flushed_at = now;
     }
 }

@@ -3,6 +3,8 @@
 //! A *step* takes about 10 ms and adds a point to the [`Series`], which has sums only and serves comparisons.
 //! An *interval* takes 0.1 s or more and adds a [`Sample`] to the timeline, which has percentiles and serves
 //! plots.
+//!
+//! The workers add a record of each operation to a [`Recorder`], which the [`Sampler`] reads from its own thread.
 
 use clock::{Clock, PreciseClock, Time};
 use hdrhistogram::Histogram;
@@ -10,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     process::cpu_seconds,
-    recorder::{Recorder, Records, Totals, add, histogram},
+    recorder::{Recorder, Records, Totals, add_histogram, new_histogram},
 };
 
 /// The figures of one interval of the run, for plots.
@@ -42,49 +44,6 @@ pub struct Series {
     /// The CPU time of this process in each interval, in seconds. On a shared machine, operations by
     /// CPU time vary far less than operations by time.
     pub cpu_s: Vec<f64>,
-}
-
-impl Series {
-    /// The maximum number of points, which bounds the size of a report. Beyond this, neighbouring points are
-    /// merged.
-    const MAX_STEPS: usize = 2_048;
-
-    fn push(&mut self, seconds: f64, operations: u64, mean_ns: f64, cpu_s: f64) {
-        self.seconds.push(seconds);
-        self.operations.push(operations);
-        self.mean_ns.push(mean_ns);
-        self.cpu_s.push(cpu_s);
-
-        if self.seconds.len() >= Self::MAX_STEPS {
-            self.merge_neighbours();
-        }
-    }
-
-    fn merge_neighbours(&mut self) {
-        let merged = Self {
-            seconds: self.seconds.chunks(2).map(|pair| pair.iter().sum()).collect(),
-            cpu_s: self.cpu_s.chunks(2).map(|pair| pair.iter().sum()).collect(),
-            operations: self.operations.chunks(2).map(|pair| pair.iter().sum()).collect(),
-            mean_ns: self
-                .mean_ns
-                .chunks(2)
-                .zip(self.operations.chunks(2))
-                .map(weighted_mean)
-                .collect(),
-        };
-
-        *self = merged;
-    }
-}
-
-/// The mean of several means, each weighted by its number of operations.
-fn weighted_mean((means, counts): (&[f64], &[u64])) -> f64 {
-    let sum: f64 = means
-        .iter()
-        .zip(counts)
-        .map(|(mean, count)| mean * *count as f64)
-        .sum();
-    sum / (counts.iter().sum::<u64>() as f64).max(1.0)
 }
 
 /// Collects the records of a [`Recorder`] at intervals, and adds them up.
@@ -134,7 +93,7 @@ impl Sampler {
             recent: Recent {
                 operations: 0,
                 start,
-                latency: histogram(),
+                latency: new_histogram(),
             },
             cpu_seconds: cpu_seconds(),
         }
@@ -153,8 +112,8 @@ impl Sampler {
     pub(crate) fn finish(&mut self, recorder: &Recorder) {
         let now = self.clock.now();
         self.end_step(now, recorder.totals());
-        // A short gap after the last interval is not a pause.
-        if self.timeline.is_empty() || recorder.any_left() {
+        // An empty last interval would look like a pause in the plot.
+        if self.timeline.is_empty() || recorder.has_records() {
             self.end_interval(now, recorder);
         }
     }
@@ -164,47 +123,49 @@ impl Sampler {
         let next = Recent {
             operations: 0,
             start: self.clock.now(),
-            latency: histogram(),
+            latency: new_histogram(),
         };
         std::mem::replace(&mut self.recent, next)
     }
 
-    /// The length of an interval: 0.1 s for the first 10 s, then 1 s, from 10,000 s on 10 s, and so on. This
-    /// keeps the timeline short.
+    /// The length of an interval. It grows with the run, which keeps the timeline short: 0.1 s for the first 10 s,
+    /// then 1 s, then 10 s from 10,000 s on, and so on.
     fn interval_seconds(&self, now: Time) -> f64 {
         let elapsed = now.since(self.start).as_secs_f64();
         if elapsed < 10.0 {
-            0.1
-        } else {
-            10_f64.powf((elapsed / 1_000.0).max(1.0).log10().floor())
+            return 0.1;
         }
+
+        let thousandth = (elapsed / 1_000.0).max(1.0);
+        let exponent = thousandth.log10().floor();
+        10_f64.powf(exponent)
     }
 
     /// Adds a point to the series: the difference between `totals` and those of the last step.
     fn end_step(&mut self, now: Time, totals: Totals) {
-        let before = std::mem::replace(&mut self.totals, totals);
+        let previous = std::mem::replace(&mut self.totals, totals);
         let seconds = now.since(self.step_start).as_secs_f64();
         self.step_start = now;
 
-        let timed = totals.timed - before.timed;
+        let timed = totals.timed - previous.timed;
         // Only an open loop has response times.
-        let nanos = match totals.response_nanos - before.response_nanos {
-            0 => totals.service_nanos - before.service_nanos,
+        let latency_sum_ns = match totals.response_nanos - previous.response_nanos {
+            0 => totals.service_nanos - previous.service_nanos,
             response => response,
         };
 
-        let mean = if timed == 0 {
+        let mean_ns = if timed == 0 {
             0.0
         } else {
-            nanos as f64 / timed as f64
+            latency_sum_ns as f64 / timed as f64
         };
 
         if seconds > 0.0 {
             let cpu = cpu_seconds();
             self.series.push(
                 seconds,
-                totals.operations - before.operations,
-                mean,
+                totals.operations - previous.operations,
+                mean_ns,
                 cpu - self.cpu_seconds,
             );
 
@@ -215,7 +176,7 @@ impl Sampler {
     /// Takes the records since the last interval, adds a sample to the timeline, and adds them to `records`
     /// and `recent`.
     fn end_interval(&mut self, now: Time, recorder: &Recorder) {
-        recorder.take(&mut self.spare, &mut self.interval);
+        recorder.drain_into(&mut self.spare, &mut self.interval);
         let operations = self.interval.count();
         let latency = self
             .interval
@@ -230,21 +191,59 @@ impl Sampler {
             } else {
                 0.0
             },
-            counts: self
-                .interval
-                .classes
-                .iter()
-                .map(|class| class.as_ref().map_or(0, |class| class.count))
-                .collect(),
+            counts: self.interval.class_counts(),
             p50_ns: latency.value_at_quantile(0.5),
             p99_ns: latency.value_at_quantile(0.99),
             max_ns: latency.max(),
         });
 
         self.recent.operations += operations;
-        add(&mut self.recent.latency, &latency);
+        add_histogram(&mut self.recent.latency, &latency);
         self.records.merge(&self.interval);
         self.interval.clear();
         self.interval_start = now;
     }
+}
+
+impl Series {
+    /// The maximum number of points, which bounds the size of a report. Beyond this, neighbouring points are
+    /// merged.
+    const MAX_STEPS: usize = 2_048;
+
+    fn push(&mut self, seconds: f64, operations: u64, mean_ns: f64, cpu_s: f64) {
+        self.seconds.push(seconds);
+        self.operations.push(operations);
+        self.mean_ns.push(mean_ns);
+        self.cpu_s.push(cpu_s);
+
+        if self.seconds.len() >= Self::MAX_STEPS {
+            self.merge_neighbours();
+        }
+    }
+
+    fn merge_neighbours(&mut self) {
+        let merged = Self {
+            seconds: self.seconds.chunks(2).map(|pair| pair.iter().sum()).collect(),
+            cpu_s: self.cpu_s.chunks(2).map(|pair| pair.iter().sum()).collect(),
+            operations: self.operations.chunks(2).map(|pair| pair.iter().sum()).collect(),
+            mean_ns: self
+                .mean_ns
+                .chunks(2)
+                .zip(self.operations.chunks(2))
+                .map(|(means, counts)| weighted_mean(means, counts))
+                .collect(),
+        };
+
+        *self = merged;
+    }
+}
+
+/// The mean of several means, each weighted by its number of operations.
+fn weighted_mean(means: &[f64], counts: &[u64]) -> f64 {
+    let sum: f64 = means
+        .iter()
+        .zip(counts)
+        .map(|(mean, count)| mean * *count as f64)
+        .sum();
+    sum / (counts.iter().sum::<u64>() as f64).max(1.0)
 }

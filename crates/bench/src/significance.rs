@@ -81,7 +81,7 @@ const BATCHES: usize = 32;
 const MIN_SAMPLES: usize = 8;
 
 /// The share of batches that is trimmed at each end.
-const TRIM: f64 = 0.2;
+const TRIMMED_SHARE: f64 = 0.2;
 
 /// The correlation between batches above which the correction is unreliable.
 const MAX_CORRELATION: f64 = 0.9;
@@ -215,60 +215,68 @@ fn paired_estimate(pairs: &[(f64, f64)], criterion: &Criterion) -> Result<Estima
         return Err(Reason::ZeroLevel);
     }
 
-    let mut ratios: Vec<f64> = pairs.iter().map(|(a, b)| (b / a).ln()).collect();
-    if !ratios.iter().all(|ratio| ratio.is_finite()) {
+    let mut log_ratios: Vec<f64> = pairs.iter().map(|(a, b)| (b / a).ln()).collect();
+    if !log_ratios.iter().all(|ratio| ratio.is_finite()) {
         return Err(Reason::InvalidSample);
     }
 
-    let (mean, kept) = winsorize(&mut ratios);
-    let center = average(&ratios);
-    let squares: f64 = ratios
+    let TrimmedMean { mean, count } = winsorize(&mut log_ratios);
+    let center = average(&log_ratios);
+    let squares: f64 = log_ratios
         .iter()
         .map(|ratio| (ratio - center) * (ratio - center))
         .sum();
 
-    Ok(test(
-        mean,
-        squares / (kept * (kept - 1.0)),
-        kept - 1.0,
-        criterion.alpha,
-    ))
+    let degrees_of_freedom = count - 1.0;
+    let variance = squares / (count * degrees_of_freedom);
+    Ok(t_test(mean, variance, degrees_of_freedom, criterion.alpha))
 }
 
-/// Returns the trimmed mean of `values` and the number of values kept for it. Replaces the trimmed values by
-/// the nearest ones that were kept.
-fn winsorize(values: &mut [f64]) -> (f64, f64) {
+/// The mean of the values that remain when the lowest and the highest ones are left out.
+struct TrimmedMean {
+    mean: f64,
+    /// The number of remaining values.
+    count: f64,
+}
+
+/// Returns the trimmed mean of `values`, and replaces each trimmed value by the nearest remaining one.
+fn winsorize(values: &mut [f64]) -> TrimmedMean {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
-    let cut = (sorted.len() as f64 * TRIM) as usize;
-    let kept = &sorted[cut..sorted.len() - cut];
-    let low = kept[0];
-    let high = kept[kept.len() - 1];
+    let trimmed_at_each_end = (sorted.len() as f64 * TRIMMED_SHARE) as usize;
+    let remaining = &sorted[trimmed_at_each_end..sorted.len() - trimmed_at_each_end];
+    let low = remaining[0];
+    let high = remaining[remaining.len() - 1];
 
     for value in values {
         *value = value.clamp(low, high);
     }
-    (average(kept), kept.len() as f64)
+    TrimmedMean {
+        mean: average(remaining),
+        count: remaining.len() as f64,
+    }
 }
 
 /// Student's t-test for a log ratio, given its estimated variance and the degrees of freedom of that.
-fn test(log_ratio: f64, variance: f64, freedom: f64, alpha: f64) -> Estimate {
+fn t_test(log_ratio: f64, variance: f64, degrees_of_freedom: f64, alpha: f64) -> Estimate {
     let standard_error = variance.sqrt();
-    // Without any variance, every difference is certain.
-    // `reach` is half the width of the confidence interval, on the logarithmic scale.
-    let (p_value, reach) = if variance == 0.0 {
-        (if log_ratio == 0.0 { 1.0 } else { 0.0 }, 0.0)
+
+    // `margin` is half the width of the confidence interval, on the logarithmic scale.
+    let p_value;
+    let margin;
+    if variance == 0.0 {
+        // Without any variance, every difference is certain.
+        p_value = if log_ratio == 0.0 { 1.0 } else { 0.0 };
+        margin = 0.0;
     } else {
-        (
-            two_sided_p(log_ratio / standard_error, freedom),
-            critical_value(alpha, freedom) * standard_error,
-        )
-    };
+        p_value = two_sided_p(log_ratio / standard_error, degrees_of_freedom);
+        margin = critical_value(alpha, degrees_of_freedom) * standard_error;
+    }
 
     Estimate {
         ratio: log_ratio.exp(),
-        ci_low: (log_ratio - reach).exp(),
-        ci_high: (log_ratio + reach).exp(),
+        ci_low: (log_ratio - margin).exp(),
+        ci_high: (log_ratio + margin).exp(),
         p_value,
         standard_error,
     }
@@ -313,55 +321,58 @@ fn estimate(a: &Samples, b: &Samples, criterion: &Criterion) -> Result<Estimate,
     }
 
     // The degrees of freedom of the sum of both variances, after Welch and Satterthwaite.
-    let freedom = if variance == 0.0 {
+    let degrees_of_freedom = if variance == 0.0 {
         1.0
     } else {
         let share = a.variance / variance;
-        1.0 / (share * share / a.freedom + (1.0 - share) * (1.0 - share) / b.freedom)
+        1.0 / (share * share / a.degrees_of_freedom + (1.0 - share) * (1.0 - share) / b.degrees_of_freedom)
     };
 
-    Ok(test(log_ratio, variance, freedom, criterion.alpha))
+    Ok(t_test(log_ratio, variance, degrees_of_freedom, criterion.alpha))
 }
 
-/// The level of a series, and its uncertainty.
+/// The level of a series, which is the trimmed mean of its batches, and its uncertainty.
 struct Level {
     mean: f64,
     /// The variance of the logarithm of the mean.
     variance: f64,
     /// The degrees of freedom of the variance.
-    freedom: f64,
+    degrees_of_freedom: f64,
 }
 
 impl Level {
     fn of(series: &Samples) -> Result<Self, Reason> {
         let mut batches = batch_means(series)?;
-        let count = batches.len();
+        let batch_count = batches.len();
 
-        let (mean, kept) = winsorize(&mut batches);
+        let TrimmedMean {
+            mean,
+            count: trimmed_count,
+        } = winsorize(&mut batches);
         if mean == 0.0 {
             return Err(Reason::ZeroLevel);
         }
 
         let center = average(&batches);
         // Deviations relative to the mean, whose variance approximates that of the logarithm.
-        let deviation: Vec<f64> = batches.iter().map(|batch| (batch - center) / mean).collect();
-        let squares: f64 = deviation.iter().map(|d| d * d).sum();
-        let products: f64 = deviation.windows(2).map(|pair| pair[0] * pair[1]).sum();
+        let deviations: Vec<f64> = batches.iter().map(|batch| (batch - center) / mean).collect();
+        let squares: f64 = deviations.iter().map(|d| d * d).sum();
+        let neighbour_products: f64 = deviations.windows(2).map(|pair| pair[0] * pair[1]).sum();
 
         // Step 3 of the method: the lag-1 autocorrelation, corrected for its bias, widens the variance.
         let correlation = if squares > 0.0 {
-            products / squares + 1.0 / count as f64
+            neighbour_products / squares + 1.0 / batch_count as f64
         } else {
             0.0
         };
 
         let correlation = correlation.clamp(0.0, MAX_CORRELATION);
-        let widening = (1.0 + correlation) / (1.0 - correlation);
+        let variance_factor = (1.0 + correlation) / (1.0 - correlation);
 
         Ok(Self {
             mean,
-            variance: squares / (kept * (kept - 1.0)) * widening,
-            freedom: ((kept - 1.0) / widening).max(1.0),
+            variance: squares / (trimmed_count * (trimmed_count - 1.0)) * variance_factor,
+            degrees_of_freedom: ((trimmed_count - 1.0) / variance_factor).max(1.0),
         })
     }
 }
@@ -393,11 +404,11 @@ fn batch_means(series: &Samples) -> Result<Vec<f64>, Reason> {
     }
 
     let count = samples.len().min(BATCHES);
-    let bound = |batch: usize| batch * samples.len() / count;
+    let first_sample_of = |batch: usize| batch * samples.len() / count;
 
     let means: Vec<f64> = (0..count)
         .map(|batch| {
-            let samples = &samples[bound(batch)..bound(batch + 1)];
+            let samples = &samples[first_sample_of(batch)..first_sample_of(batch + 1)];
             let total: f64 = samples.iter().map(|(_, weight)| weight).sum();
             samples.iter().map(|(value, weight)| value * weight).sum::<f64>() / total
         })

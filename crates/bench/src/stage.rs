@@ -16,7 +16,7 @@ use crate::{
 #[derive(Debug)]
 pub struct Stage {
     clock: PreciseClock,
-    every: u64,
+    sample_every: u64,
     shards: Box<[Shard]>,
 }
 
@@ -39,26 +39,16 @@ thread_local! {
 }
 
 impl Stage {
-    /// Times every `every`th call, since reading the clock costs as much as a call in memory.
+    /// Times one in `sample_every` calls, since reading the clock costs as much as a call in memory.
     ///
     /// # Errors
     ///
     /// Returns an error if there is not enough memory for the histograms.
-    pub fn new(every: u64) -> Result<Self, BoxError> {
-        const HOUR: u64 = 3_600_000_000_000;
-
-        let shard = || {
-            let histogram = Mutex::new(Histogram::new_with_bounds(1, HOUR, 3)?);
-            Ok(Shard {
-                calls: AtomicU64::new(0),
-                histogram,
-            })
-        };
-
-        let shards = (0..SHARDS).map(|_| shard()).collect::<Result<_, BoxError>>()?;
+    pub fn new(sample_every: u64) -> Result<Self, BoxError> {
+        let shards = (0..SHARDS).map(|_| Shard::new()).collect::<Result<_, _>>()?;
         Ok(Self {
             clock: PreciseClock::new(),
-            every,
+            sample_every,
             shards,
         })
     }
@@ -68,28 +58,28 @@ impl Stage {
     #[must_use]
     pub fn begin(&self) -> Option<Time> {
         let calls = self.shard().calls.fetch_add(1, Ordering::Relaxed);
-        calls.is_multiple_of(self.every).then(|| self.clock.now())
+        calls.is_multiple_of(self.sample_every).then(|| self.clock.now())
     }
 
-    /// Records the time since `began`.
+    /// Records the time since `started_at`.
     #[inline]
-    pub fn end(&self, began: Option<Time>) {
-        if let Some(began) = began {
-            let took = self.clock.now().since(began).as_nanos();
-            let took = u64::try_from(took).unwrap_or(u64::MAX);
-            self.shard().histogram.lock().saturating_record(took.max(1));
+    pub fn end(&self, started_at: Option<Time>) {
+        if let Some(started_at) = started_at {
+            let elapsed_ns = self.clock.now().since(started_at).as_nanos();
+            let elapsed_ns = u64::try_from(elapsed_ns).unwrap_or(u64::MAX);
+            self.shard().histogram.lock().saturating_record(elapsed_ns.max(1));
         }
     }
 
-    /// Counts `call`, and times it if it is due.
+    /// Counts `call`, and times it if it is one of the sampled calls.
     ///
     /// # Cancel safety
     ///
     /// Cancel safe if `call` is. A dropped call is counted, but not timed.
     pub async fn time<T>(&self, call: impl Future<Output = T>) -> T {
-        let began = self.begin();
+        let started_at = self.begin();
         let output = call.await;
-        self.end(began);
+        self.end(started_at);
         output
     }
 
@@ -107,38 +97,39 @@ impl Stage {
     #[must_use]
     pub fn typical_ns(&self) -> Option<f64> {
         let merged = self.merged()?;
-        let slow = merged.value_at_quantile(0.99);
-        let counted = merged
-            .iter_recorded()
-            .filter(|step| step.value_iterated_to() <= slow);
+        let p99 = merged.value_at_quantile(0.99);
 
-        let (sum, count) = counted.fold((0.0, 0.0), |(sum, count), step| {
-            let calls = step.count_since_last_iteration() as f64;
-            (
-                sum + merged.median_equivalent(step.value_iterated_to()) as f64 * calls,
-                count + calls,
-            )
-        });
-        (count > 0.0).then(|| sum / count)
+        let mut total_ns = 0.0;
+        let mut total_calls = 0.0;
+        for bucket in merged.iter_recorded() {
+            let value = bucket.value_iterated_to();
+            if value <= p99 {
+                let calls = bucket.count_since_last_iteration() as f64;
+                total_ns += merged.median_equivalent(value) as f64 * calls;
+                total_calls += calls;
+            }
+        }
+
+        (total_calls > 0.0).then(|| total_ns / total_calls)
     }
 
     /// A line for the report; `None` if no call was timed.
     #[must_use]
     pub fn fact(&self, name: &str) -> Option<Fact> {
         let merged = self.merged()?;
-        let at = |quantile| nanos(merged.value_at_quantile(quantile).min(merged.max()) as f64);
+        let latency_at = |quantile| nanos(merged.value_at_quantile(quantile).min(merged.max()) as f64);
 
-        let timed = if self.every > 1 {
-            format!(", every {}th timed", self.every)
+        let sampling_note = if self.sample_every > 1 {
+            format!(", every {}th timed", self.sample_every)
         } else {
             String::new()
         };
 
         let value = format!(
-            "p50 {}, p99 {}, p99.9 {}, max {} ({} calls{timed})",
-            at(0.5),
-            at(0.99),
-            at(0.999),
+            "p50 {}, p99 {}, p99.9 {}, max {} ({} calls{sampling_note})",
+            latency_at(0.5),
+            latency_at(0.99),
+            latency_at(0.999),
             nanos(merged.max() as f64),
             grouped(self.calls()),
         );
@@ -173,5 +164,18 @@ impl Stage {
     #[inline]
     fn shard(&self) -> &Shard {
         &self.shards[SHARD.try_with(|shard| *shard).unwrap_or_default()]
+    }
+}
+
+impl Shard {
+    fn new() -> Result<Self, BoxError> {
+        const MAX_NANOS: u64 = 3_600_000_000_000;
+        const SIGNIFICANT_DIGITS: u8 = 3;
+
+        let histogram = Histogram::new_with_bounds(1, MAX_NANOS, SIGNIFICANT_DIGITS)?;
+        Ok(Self {
+            calls: AtomicU64::new(0),
+            histogram: Mutex::new(histogram),
+        })
     }
 }

@@ -2,7 +2,10 @@
 
 use std::{error, fmt, str::FromStr};
 
-use crate::{ExitStatus, Report, ThresholdResult, Verdict, format::parse_duration};
+use crate::{
+    ExitStatus, Report, ThresholdResult, Verdict,
+    format::{parse_count, parse_duration},
+};
 
 /// A limit for the results of a run, as in `--fail-on`: `p99<5ms`, `error_rate<0.001`, `rate>=0.99`.
 #[derive(Clone, Debug, PartialEq)]
@@ -19,7 +22,7 @@ enum Metric {
     Quantile(f64),
     Mean,
     ErrorRate,
-    /// The share of operations that started when they were due.
+    /// In a run with `--rate`, the share of operations that started when they were due.
     Rate,
     Throughput,
 }
@@ -32,8 +35,7 @@ enum Comparison {
     GreaterOrEqual,
 }
 
-/// The metrics by name.
-const METRICS: [(&str, Metric); 12] = [
+const METRICS_BY_NAME: [(&str, Metric); 12] = [
     ("p50", Metric::Quantile(0.5)),
     ("p75", Metric::Quantile(0.75)),
     ("p90", Metric::Quantile(0.9)),
@@ -66,7 +68,7 @@ impl Threshold {
     }
 
     /// The value of the metric in this run; `None` if the run has no such figure.
-    fn found(&self, report: &Report, throughput: f64) -> Option<f64> {
+    fn measured_value(&self, report: &Report, throughput: f64) -> Option<f64> {
         match self.metric {
             Metric::Quantile(quantile) => Some(report.latency()?.at(quantile)? as f64),
             Metric::Mean => Some(report.latency()?.mean_ns),
@@ -77,7 +79,7 @@ impl Threshold {
     }
 
     fn judge(&self, report: &Report, throughput: f64) -> ThresholdResult {
-        let found = self.found(report, throughput);
+        let found = self.measured_value(report, throughput);
         let kept = found.is_some_and(|found| match self.comparison {
             Comparison::Less => found < self.bound,
             Comparison::LessOrEqual => found <= self.bound,
@@ -132,18 +134,21 @@ impl Report {
             return Some((ExitStatus::Interrupted, text.to_owned()));
         }
 
-        let results = thresholds.iter().zip(&self.thresholds);
-        let mut crossed = results
-            .filter(|(_, result)| !result.kept)
-            .map(|(threshold, _)| threshold);
-        if let Some(Threshold { text, .. }) = crossed.clone().find(|threshold| threshold.is_rate()) {
+        let mut crossed = Vec::new();
+        for (threshold, result) in thresholds.iter().zip(&self.thresholds) {
+            if !result.kept {
+                crossed.push(threshold);
+            }
+        }
+
+        if let Some(Threshold { text, .. }) = crossed.iter().find(|threshold| threshold.is_rate()) {
             return Some((
                 ExitStatus::Rate,
                 format!("the offered rate was not sustained: {text} does not hold"),
             ));
         }
 
-        let Threshold { text, .. } = crossed.next()?;
+        let Threshold { text, .. } = crossed.first()?;
         Some((
             ExitStatus::Threshold,
             format!("threshold crossed: {text} does not hold"),
@@ -157,40 +162,15 @@ impl FromStr for Threshold {
     fn from_str(text: &str) -> Result<Self, ThresholdError> {
         let text = text.trim();
         let invalid = |reason: &str| ThresholdError(format!("{text:?}: {reason}"));
-        let at = text
-            .find(['<', '>'])
-            .ok_or_else(|| invalid("no < or > in it; write it like p99<5ms"))?;
-        let (name, rest) = text.split_at(at);
-        let name = name.trim().to_lowercase();
 
-        let (comparison, bound) = match (&rest[..1], rest[1..].strip_prefix('=')) {
-            ("<", Some(bound)) => (Comparison::LessOrEqual, bound),
-            ("<", None) => (Comparison::Less, &rest[1..]),
-            (_, Some(bound)) => (Comparison::GreaterOrEqual, bound),
-            (_, None) => (Comparison::Greater, &rest[1..]),
+        let Some(operator_start) = text.find(['<', '>']) else {
+            return Err(invalid("no < or > in it; write it like p99<5ms"));
         };
+        let (name, condition) = text.split_at(operator_start);
 
-        let Some(&(_, metric)) = METRICS.iter().find(|(known, _)| *known == name) else {
-            return Err(invalid(&format!(
-                "unknown metric; known: {}",
-                METRICS.map(|(name, _)| name).join(", ")
-            )));
-        };
-
-        let bound = match metric {
-            Metric::Quantile(_) | Metric::Mean => parse_duration(bound)
-                .map(|duration| duration.as_secs_f64() * 1e9)
-                .map_err(|error| invalid(&error))?,
-            Metric::ErrorRate | Metric::Rate => {
-                let share = bound
-                    .trim()
-                    .parse()
-                    .ok()
-                    .filter(|share| (0.0..=1.0).contains(share));
-                share.ok_or_else(|| invalid("the bound is not a share from 0 to 1"))?
-            }
-            Metric::Throughput => crate::format::parse_count(bound).map_err(|error| invalid(&error))? as f64,
-        };
+        let metric = Metric::from_name(name).map_err(|reason| invalid(&reason))?;
+        let (comparison, bound) = split_operator(condition);
+        let bound = metric.parse_bound(bound).map_err(|reason| invalid(&reason))?;
 
         Ok(Self {
             text: text.to_owned(),
@@ -198,6 +178,43 @@ impl FromStr for Threshold {
             comparison,
             bound,
         })
+    }
+}
+
+impl Metric {
+    fn from_name(name: &str) -> Result<Self, String> {
+        let name = name.trim().to_lowercase();
+        if let Some((_, metric)) = METRICS_BY_NAME.iter().find(|(known, _)| *known == name) {
+            return Ok(*metric);
+        }
+
+        let known = METRICS_BY_NAME.map(|(name, _)| name).join(", ");
+        Err(format!("unknown metric; known: {known}"))
+    }
+
+    /// Parses a bound to the unit of this metric: nanoseconds, a share, or a number a second.
+    fn parse_bound(self, text: &str) -> Result<f64, String> {
+        match self {
+            Self::Quantile(_) | Self::Mean => Ok(parse_duration(text)?.as_secs_f64() * 1e9),
+            Self::ErrorRate | Self::Rate => match text.trim().parse() {
+                Ok(share) if (0.0..=1.0).contains(&share) => Ok(share),
+                _ => Err("the bound is not a share from 0 to 1".to_owned()),
+            },
+            Self::Throughput => Ok(parse_count(text)? as f64),
+        }
+    }
+}
+
+/// Splits `<=5ms` into its operator and `5ms`. `condition` must begin with `<` or `>`.
+fn split_operator(condition: &str) -> (Comparison, &str) {
+    if let Some(bound) = condition.strip_prefix("<=") {
+        (Comparison::LessOrEqual, bound)
+    } else if let Some(bound) = condition.strip_prefix(">=") {
+        (Comparison::GreaterOrEqual, bound)
+    } else if let Some(bound) = condition.strip_prefix('<') {
+        (Comparison::Less, bound)
+    } else {
+        (Comparison::Greater, &condition[1..])
     }
 }
 

@@ -17,7 +17,7 @@ pub(crate) struct Zipf {
 #[derive(Clone, Copy, Debug)]
 struct Group {
     /// The first rank of the group, counted from 1.
-    first: u64,
+    first_rank: u64,
     size: u64,
     /// For the alias method (A. Walker, 1974; M. Vose, 1991): selects this group below the threshold, and
     /// otherwise `alias`.
@@ -26,28 +26,28 @@ struct Group {
 }
 
 /// The size of a group is its first rank divided by this. A lower value causes more rejections.
-const WIDTH: u64 = 64;
+const GROUP_SIZE_DIVISOR: u64 = 64;
 
 impl Zipf {
     /// Creates a sampler for ranks from 1 to `count`, which must be at least 1.
     pub(crate) fn new(count: u64, exponent: f64) -> Self {
         let mut groups = Vec::new();
-        let mut first = 1;
-        while first <= count {
-            let size = (first / WIDTH).clamp(1, count - first + 1);
+        let mut first_rank = 1;
+        while first_rank <= count {
+            let size = (first_rank / GROUP_SIZE_DIVISOR).clamp(1, count - first_rank + 1);
             groups.push(Group {
-                first,
+                first_rank,
                 size,
                 threshold: u64::MAX,
                 alias: 0,
             });
 
-            first += size;
+            first_rank += size;
         }
 
         let weights = groups
             .iter()
-            .map(|group| group.size as f64 * (group.first as f64).powf(-exponent))
+            .map(|group| group.size as f64 * (group.first_rank as f64).powf(-exponent))
             .collect();
 
         for ((threshold, alias), group) in alias_table(weights).into_iter().zip(&mut groups) {
@@ -61,32 +61,41 @@ impl Zipf {
     #[inline]
     pub(crate) fn sample(&self, rng: &mut Rng) -> u64 {
         loop {
-            // One random number serves twice: the high half of the product selects a group, and the low half,
-            // which is uniform, decides between that group and its alias.
-            let product = u128::from(rng.next_u64()) * self.groups.len() as u128;
-            let group = &self.groups[(product >> 64) as usize];
-            let group = if product as u64 <= group.threshold {
-                group
-            } else {
-                &self.groups[group.alias as usize]
-            };
+            let group = self.draw_group(rng);
 
             if group.size == 1 {
-                return group.first;
+                return group.first_rank;
             }
 
             let offset = rng.below(group.size);
-            // The weight is convex and thus above its tangent, so most ranks are accepted without computing a
-            // power.
-            let acceptance = rng.unit();
-
-            let relative_offset = offset as f64 / group.first as f64;
-            if acceptance <= 1.0 - self.exponent * relative_offset
-                || acceptance <= (1.0 + relative_offset).powf(-self.exponent)
-            {
-                return group.first + offset;
+            if self.accepts(offset as f64 / group.first_rank as f64, rng.unit()) {
+                return group.first_rank + offset;
             }
         }
+    }
+
+    /// Draws a group by the alias method: picks one uniformly, and then takes either it or its alias.
+    #[inline]
+    fn draw_group(&self, rng: &mut Rng) -> &Group {
+        // One random number serves twice: the high half of the product is an index, and the low half is uniform.
+        let product = u128::from(rng.next_u64()) * self.groups.len() as u128;
+        let index = (product >> 64) as usize;
+        let uniform = product as u64;
+
+        let group = &self.groups[index];
+        if uniform <= group.threshold {
+            group
+        } else {
+            &self.groups[group.alias as usize]
+        }
+    }
+
+    /// Whether to accept the rank `first_rank * (1 + relative_offset)` of a group. `uniform` is random, from 0 to 1.
+    #[inline]
+    fn accepts(&self, relative_offset: f64, uniform: f64) -> bool {
+        // The weight is convex and thus above its tangent, so most ranks are accepted without computing a power.
+        let tangent = 1.0 - self.exponent * relative_offset;
+        uniform <= tangent || uniform <= (1.0 + relative_offset).powf(-self.exponent)
     }
 }
 
@@ -95,14 +104,16 @@ impl Zipf {
 fn alias_table(weights: Vec<f64>) -> Vec<(u64, u32)> {
     let mean = weights.iter().sum::<f64>() / weights.len() as f64;
     let mut shares: Vec<f64> = weights.into_iter().map(|weight| weight / mean).collect();
-    let mut table: Vec<(u64, u32)> = (0..).zip(&shares).map(|(index, _)| (u64::MAX, index)).collect();
+    let mut table: Vec<(u64, u32)> = (0..shares.len() as u32).map(|index| (u64::MAX, index)).collect();
 
     let (mut underfull, mut overfull): (Vec<usize>, Vec<usize>) =
         (0..shares.len()).partition(|index| shares[*index] < 1.0);
-    // Every entry has room for a share of 1. One with less is filled up from one with more, which becomes its
+    // Every entry can hold a share of 1. One with less is filled up from one with more, which becomes its
     // alias.
     while let (Some(small), Some(large)) = (underfull.pop(), overfull.last().copied()) {
-        table[small] = ((shares[small] * 2_f64.powi(64)) as u64, large as u32);
+        let threshold = (shares[small] * 2_f64.powi(64)) as u64;
+        table[small] = (threshold, large as u32);
+
         shares[large] -= 1.0 - shares[small];
         if shares[large] < 1.0 {
             overfull.pop();

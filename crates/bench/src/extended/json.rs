@@ -174,7 +174,7 @@ impl<'de> Deserialize<'de> for ExtendedReport {
         ];
         for EntryNames { name, id, label } in lists.into_iter().flatten() {
             if let Some(text) = label.filter(|text| *text != name) {
-                extended.texts.insert(name.clone(), text);
+                extended.display_texts.insert(name.clone(), text);
             }
             if let Some(id) = id {
                 extended.ids.insert(name, id);

@@ -4,6 +4,8 @@
 //! the same seed. The *pacer* thread goes through one, and adds a permit to a semaphore at each due time. A
 //! worker that gets a permit takes the next due time from the other copy. So a backlog is only a number of
 //! permits, and needs no memory.
+//!
+//! A [`Phase`] is the warm-up or the measurement, with the state that its workers share.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -15,203 +17,208 @@ use clock::{Clock, Time};
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, task::JoinSet};
 
-use super::{Buffer, Phase, worker::DynWorker};
+use super::{Buffer, Phase, Workers, worker::DynWorker};
 use crate::{Late, Plan, plan::Schedule};
 
 /// An operation that starts within this time is on schedule, since the jitter of the scheduler is not a
 /// missed rate.
-const ON_SCHEDULE: Duration = Duration::from_millis(10);
+const ON_SCHEDULE_TOLERANCE: Duration = Duration::from_millis(10);
 /// How long an operation waits for a worker with `Late::Drop`.
 const DROP_AFTER: Duration = Duration::from_millis(1);
+
+/// At a very high rate, the pacer may still be releasing operations when the time is up. It checks for that
+/// once in this many operations.
+const DEADLINE_CHECK_INTERVAL: u64 = 1_024;
 
 /// Starts a task for each worker, and the pacer: the thread that releases each operation when it is due.
 pub(super) fn spawn(
     phase: &Arc<Phase>,
-    workers: Vec<Box<dyn DynWorker>>,
+    workers: Workers,
     start: Time,
     plan: Plan,
     late: Late,
-    tasks: &mut JoinSet<Box<dyn DynWorker>>,
+    tasks: &mut JoinSet<Workers>,
 ) -> thread::JoinHandle<()> {
-    let first = phase.next.load(Ordering::Relaxed);
+    let first_index = phase.next_index.load(Ordering::Relaxed);
     // The warm-up begins at another index, and so gets other arrival times than the measured phase.
-    let seed = phase.seed ^ first;
+    let seed = phase.seed ^ first_index;
+    let operations = phase.end_index - first_index;
+    let duration_nanos = match phase.duration {
+        Some(duration) => u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX),
+        None => u64::MAX,
+    };
 
-    let arrivals = Arc::new(Arrivals {
+    let open_loop = Arc::new(OpenLoop {
+        phase: Arc::clone(phase),
+        start,
+        duration_nanos,
+        permits: Semaphore::new(0),
         queue: Mutex::new(Queue {
             schedule: plan.schedule(seed),
-            next: first,
-            end: phase.end,
-        }),
-        due: Semaphore::new(0),
-        limit: phase.duration.map_or(u64::MAX, |limit| {
-            u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX)
+            next_index: first_index,
         }),
     });
 
-    let count = workers.len();
+    let worker_count = workers.len();
     for (id, worker) in workers.into_iter().enumerate() {
-        let phase = Arc::clone(phase);
-        let arrivals = Arc::clone(&arrivals);
-        tasks.spawn(async move { run(&phase, &arrivals, id, worker, start, late).await });
+        let open_loop = Arc::clone(&open_loop);
+        tasks.spawn(async move { vec![open_loop.run_worker(id, worker, late).await] });
     }
 
-    let phase = Arc::clone(phase);
     // The pacer needs its own thread: Tokio's timers have a resolution of a millisecond, and run late while
     // all workers are busy.
-    thread::spawn(move || pace(&phase, &arrivals, plan, seed, start, first, count))
+    thread::spawn(move || {
+        open_loop.run_pacer(plan, seed, operations);
+
+        // One more permit for each worker, so that all wake up and see that the phase is over.
+        open_loop.permits.add_permits(worker_count);
+    })
 }
 
-/// The operations that are due. Workers take them in order. Only their number is stored, however late they
-/// are.
-struct Arrivals {
-    queue: Mutex<Queue>,
+/// The state that the pacer and the workers share.
+struct OpenLoop {
+    phase: Arc<Phase>,
+    start: Time,
+    /// The length of the phase; `u64::MAX` if a number of operations limits it.
+    duration_nanos: u64,
     /// One permit for each operation that is due and not yet taken.
-    due: Semaphore,
-    /// The length of the phase in nanoseconds; `u64::MAX` if a number of operations limits it. No operation
-    /// is due from then on.
-    limit: u64,
+    permits: Semaphore,
+    queue: Mutex<Queue>,
 }
 
-/// The workers' copy of the due times. `next` is the index of the next operation, and `end` one past the
-/// last.
+/// The workers' copy of the due times, with the index of the operation that gets the next one.
 struct Queue {
     schedule: Schedule,
-    next: u64,
-    end: u64,
+    next_index: u64,
 }
 
-impl Arrivals {
-    /// Takes the next operation, and returns its index and its due time in nanoseconds from the start. `None`
-    /// once the phase has no more.
-    fn take(&self) -> Option<(u64, u64)> {
+impl OpenLoop {
+    /// Runs due operations on one worker until the phase ends; returns the worker.
+    async fn run_worker(&self, id: usize, mut worker: Box<dyn DynWorker>, late: Late) -> Box<dyn DynWorker> {
+        let phase = &*self.phase;
+        let mut buffer = Buffer::new(self.start);
+
+        loop {
+            if self.permits.available_permits() == 0 {
+                // Flush the buffer before waiting, so that the records become visible.
+                buffer.flush(phase, id, phase.clock.now());
+            }
+
+            tokio::select! {
+                biased;
+                () = phase.stop_signal.notified() => break,
+                permit = self.permits.acquire() => match permit {
+                    Ok(permit) => permit.forget(),
+                    Err(_closed) => break,
+                },
+            }
+
+            // When the time is up, operations that were due and have not started never will.
+            if phase.is_stopped() || self.is_time_up() {
+                break;
+            }
+
+            let Some((index, due_at)) = self.take_operation() else {
+                break;
+            };
+            phase.next_index.fetch_max(index + 1, Ordering::Relaxed);
+
+            let delay = phase.clock.now().since(due_at);
+            if late == Late::Drop && delay > DROP_AFTER {
+                phase.recorder.add_dropped(id);
+                continue;
+            }
+            if delay <= ON_SCHEDULE_TOLERANCE {
+                phase.recorder.add_on_schedule(id);
+            }
+
+            let (record, now) = worker.run_one(phase, id, index, Some(due_at)).await;
+            buffer.push(phase, id, record, now);
+        }
+
+        buffer.flush(phase, id, phase.clock.now());
+        worker
+    }
+
+    /// Takes the next operation, and returns its index and its due time. `None` once the phase has no more.
+    fn take_operation(&self) -> Option<(u64, Time)> {
         let mut queue = self.queue.lock();
-        if queue.next >= queue.end {
+        let index = queue.next_index;
+        if index >= self.phase.end_index {
             return None;
         }
 
-        let due = queue.schedule.next().filter(|due| *due < self.limit)?;
-        queue.next += 1;
-        Some((queue.next - 1, due))
-    }
-}
-
-/// Runs due operations on one worker until the phase ends; returns the worker.
-async fn run(
-    phase: &Phase,
-    arrivals: &Arrivals,
-    id: usize,
-    mut worker: Box<dyn DynWorker>,
-    start: Time,
-    late: Late,
-) -> Box<dyn DynWorker> {
-    let mut buffer = Buffer::new(start);
-    loop {
-        if arrivals.due.available_permits() == 0 {
-            // Flush the buffer before waiting, so that the records become visible.
-            buffer.flush(phase, id, phase.clock.now());
+        let offset_nanos = queue.schedule.next()?;
+        if offset_nanos >= self.duration_nanos {
+            return None;
         }
 
-        tokio::select! {
-            biased;
-            () = phase.stopped.notified() => break,
-            permit = arrivals.due.acquire() => match permit {
-                Ok(permit) => permit.forget(),
-                Err(_closed) => break,
-            },
-        }
-
-        if phase.is_stopped() {
-            break;
-        }
-
-        if phase.clock.now().since(start).as_nanos() >= u128::from(arrivals.limit) {
-            // The time is up: operations that were due and have not started never will.
-            break;
-        }
-
-        let Some((index, due)) = arrivals.take() else {
-            break;
-        };
-
-        phase.next.fetch_max(index + 1, Ordering::Relaxed);
-        let due = start + Duration::from_nanos(due);
-
-        let waited = phase.clock.now().since(due);
-        if late == Late::Drop && waited > DROP_AFTER {
-            phase.recorder.add_dropped(id);
-            continue;
-        }
-
-        if waited <= ON_SCHEDULE {
-            phase.recorder.add_on_schedule(id);
-        }
-
-        let (record, now) = worker.step(phase, id, index, Some(due)).await;
-        buffer.push(phase, id, record, now);
+        queue.next_index += 1;
+        Some((index, self.start + Duration::from_nanos(offset_nanos)))
     }
 
-    buffer.flush(phase, id, phase.clock.now());
-    worker
-}
+    /// Adds a permit at the due time of each of up to `operations`, and counts them in `phase.due_count`.
+    fn run_pacer(&self, plan: Plan, seed: u64, operations: u64) {
+        let phase = &*self.phase;
+        let offsets = plan
+            .schedule(seed)
+            .take_while(|offset| *offset < self.duration_nanos);
 
-/// The pacer: adds a permit whenever an operation is due, and counts those operations in `phase.due`.
-fn pace(phase: &Phase, arrivals: &Arrivals, plan: Plan, seed: u64, start: Time, first: u64, workers: usize) {
-    let count = phase.end - first;
-    let due_times = plan.schedule(seed).take_while(|due| *due < arrivals.limit);
-    for (due, number) in due_times.zip(1..=count) {
-        if !wait_until(phase, start + Duration::from_nanos(due), plan.rate) {
-            break;
-        }
+        for (offset_nanos, due_count) in offsets.zip(1..=operations) {
+            let due_at = self.start + Duration::from_nanos(offset_nanos);
+            if !wait_until(phase, due_at, plan.rate) {
+                return;
+            }
 
-        phase.due.store(number, Ordering::Relaxed);
-        arrivals.due.add_permits(1);
+            phase.due_count.store(due_count, Ordering::Relaxed);
+            self.permits.add_permits(1);
 
-        // At a very high rate, the pacer itself may still be releasing operations when the time is up. It
-        // checks for that at every 1,024th one.
-        let behind =
-            number % 1_024 == 0 && phase.clock.now().since(start).as_nanos() >= u128::from(arrivals.limit);
-        if behind {
-            // The remaining operations will never start, so their number is computed from the rate instead of
-            // counted.
-            let planned = plan.rate * Duration::from_nanos(arrivals.limit).as_secs_f64();
-            phase.due.store(number.max(planned as u64), Ordering::Relaxed);
-            break;
+            if due_count % DEADLINE_CHECK_INTERVAL == 0 && self.is_time_up() {
+                // The remaining operations will never start, so their number is computed from the rate instead of
+                // counted.
+                let planned = plan.rate * Duration::from_nanos(self.duration_nanos).as_secs_f64();
+                phase
+                    .due_count
+                    .store(due_count.max(planned as u64), Ordering::Relaxed);
+                return;
+            }
         }
     }
 
-    // One more permit for each worker, so that all wake up and see that the phase is over.
-    arrivals.due.add_permits(workers);
+    fn is_time_up(&self) -> bool {
+        let elapsed = self.phase.clock.now().since(self.start);
+        elapsed.as_nanos() >= u128::from(self.duration_nanos)
+    }
 }
 
-/// Waits until `due`; returns `false` if the run was stopped.
+/// Waits until `due_at`; returns `false` if the run was stopped.
 ///
 /// At low rates, the thread yields for the last moments instead of sleeping, so that an operation is released
 /// within microseconds. At higher rates, this would take a whole CPU from the measured code. There, an
 /// operation is released up to 0.1 ms late, which its response time includes.
-fn wait_until(phase: &Phase, due: Time, rate: f64) -> bool {
+fn wait_until(phase: &Phase, due_at: Time, rate: f64) -> bool {
     /// A sleeping thread may wake up this much late.
-    const SLACK: Duration = Duration::from_micros(100);
+    const WAKEUP_DELAY: Duration = Duration::from_micros(100);
 
     /// The thread must notice a stop soon.
     const MAX_SLEEP: Duration = Duration::from_millis(50);
     /// Operations a second.
-    const PRECISE_UP_TO: f64 = 2_000.0;
+    const MAX_YIELDING_RATE: f64 = 2_000.0;
 
     loop {
         if phase.is_stopped() {
             return false;
         }
 
-        let remaining = due.since(phase.clock.now());
+        let remaining = due_at.since(phase.clock.now());
         if remaining.is_zero() {
             return true;
         }
 
-        if remaining > 2 * SLACK {
-            thread::sleep((remaining - SLACK).min(MAX_SLEEP));
-        } else if rate > PRECISE_UP_TO {
-            thread::sleep(remaining.min(SLACK / 2));
+        if remaining > 2 * WAKEUP_DELAY {
+            thread::sleep((remaining - WAKEUP_DELAY).min(MAX_SLEEP));
+        } else if rate > MAX_YIELDING_RATE {
+            thread::sleep(remaining.min(WAKEUP_DELAY / 2));
         } else {
             thread::yield_now();
         }

@@ -1,4 +1,8 @@
-//! Shows the progress of a run.
+//! Shows the progress of a run on standard error: in a terminal as a block of lines that is redrawn, and otherwise as
+//! one line each second.
+//!
+//! The figures come from the [`Sampler`]. A *class* is one outcome of operations, such as `allowed`. The [`Unit`] is
+//! what the user counts, such as decisions; one operation may be a batch of many.
 
 use std::{
     io::{self, Write},
@@ -21,47 +25,47 @@ pub(super) struct RunLength {
 }
 
 /// Shows progress once a second.
-pub(super) struct Display {
-    progress: Progress,
+pub(super) struct ProgressDisplay {
+    style: Progress,
     length: RunLength,
     unit: Unit,
     clock: PreciseClock,
     start: Time,
     /// When the progress was last shown.
-    shown: Time,
+    shown_at: Time,
     /// The height of the block on the terminal in lines.
-    height: usize,
+    drawn_lines: usize,
 }
 
-impl Display {
-    pub(super) fn new(progress: Progress, length: RunLength, unit: Unit) -> Self {
+impl ProgressDisplay {
+    pub(super) fn new(style: Progress, length: RunLength, unit: Unit) -> Self {
         let clock = PreciseClock::new();
         let start = clock.now();
 
         Self {
-            progress,
+            style,
             length,
             unit,
             clock,
             start,
-            shown: start,
-            height: 0,
+            shown_at: start,
+            drawn_lines: 0,
         }
     }
 
-    pub(super) fn step(&mut self, sampler: &mut Sampler, classes: &[Class]) {
+    pub(super) fn refresh(&mut self, sampler: &mut Sampler, classes: &[Class]) {
         const INTERVAL: Duration = Duration::from_secs(1);
 
         let now = self.clock.now();
-        if self.progress == Progress::Quiet || now.since(self.shown) < INTERVAL {
+        if self.style == Progress::Quiet || now.since(self.shown_at) < INTERVAL {
             return;
         }
 
-        self.shown = now;
+        self.shown_at = now;
         let snapshot = self.snapshot(sampler, classes, now.since(self.start));
 
         // A closed standard error must not end the run.
-        let _ = match self.progress {
+        let _ = match self.style {
             Progress::Terminal => self.redraw(&snapshot.block()),
             Progress::Lines => writeln!(io::stderr(), "{}", snapshot.line()),
             Progress::Quiet => Ok(()),
@@ -74,17 +78,17 @@ impl Display {
     }
 
     fn redraw(&mut self, block: &str) -> io::Result<()> {
-        if self.height == 0 && block.is_empty() {
+        if self.drawn_lines == 0 && block.is_empty() {
             return Ok(());
         }
 
         let mut out = io::stderr().lock();
-        if self.height > 0 {
+        if self.drawn_lines > 0 {
             // Move up to the first line of the old block, and clear from there.
-            write!(out, "\x1b[{}A\r\x1b[J", self.height)?;
+            write!(out, "\x1b[{}A\r\x1b[J", self.drawn_lines)?;
         }
 
-        self.height = block.lines().count();
+        self.drawn_lines = block.lines().count();
         out.write_all(block.as_bytes())?;
         out.flush()
     }
@@ -94,7 +98,7 @@ impl Display {
 struct Snapshot {
     elapsed: Duration,
     unit: Unit,
-    done: u64,
+    completed: u64,
     /// The part of the run that is over, from 0 to 1.
     share: f64,
     recent_per_s: f64,
@@ -105,7 +109,7 @@ struct Snapshot {
     classes: Vec<(&'static str, u64)>,
 }
 
-impl Display {
+impl ProgressDisplay {
     fn snapshot(&self, sampler: &mut Sampler, classes: &[Class], elapsed: Duration) -> Snapshot {
         let operations = sampler.totals.operations;
         let share = match self.length.duration {
@@ -113,13 +117,10 @@ impl Display {
             None => (operations + sampler.totals.dropped) as f64 / self.length.operations.max(1) as f64,
         };
 
-        let records = sampler.records.classes.iter();
-        let counts: Vec<u64> = records
-            .map(|class| class.as_ref().map_or(0, |class| class.count))
-            .collect();
-        let done = self.unit.count(counts.iter().copied());
+        let counts = sampler.records.class_counts();
+        let completed = self.unit.count(counts.iter().copied());
         // Converts operations to the unit of the workload, which may be a batch for each operation.
-        let per_operation = done as f64 / counts.iter().sum::<u64>().max(1) as f64;
+        let per_operation = completed as f64 / counts.iter().sum::<u64>().max(1) as f64;
 
         let recent = sampler.take_recent();
         let recent_seconds = self.clock.now().since(recent.start).as_secs_f64();
@@ -133,7 +134,7 @@ impl Display {
         Snapshot {
             elapsed,
             unit: self.unit,
-            done,
+            completed,
             share: share.clamp(0.0, 1.0),
             recent_per_s: recent.operations as f64 * per_operation / recent_seconds.max(1e-9),
             mean_per_s: operations as f64 * per_operation / elapsed.as_secs_f64().max(1e-9),
@@ -149,7 +150,7 @@ impl Snapshot {
             "{:>6.1} s  {:>5.1} %  {:>14} {} done  {:>9}/s  {}  {}",
             self.elapsed.as_secs_f64(),
             100.0 * self.share,
-            grouped(self.done),
+            grouped(self.completed),
             self.unit.name(),
             quantity(self.recent_per_s),
             self.latency_text(),
@@ -167,7 +168,7 @@ impl Snapshot {
             "-".repeat(WIDTH - filled),
             100.0 * self.share,
             self.elapsed.as_secs_f64(),
-            grouped(self.done),
+            grouped(self.completed),
             self.unit.name(),
             quantity(self.recent_per_s),
             quantity(self.mean_per_s),
@@ -192,12 +193,12 @@ impl Snapshot {
     }
 
     fn classes_text(&self) -> String {
-        let shown: Vec<String> = self
+        let counts: Vec<String> = self
             .classes
             .iter()
             .map(|(name, count)| format!("{name} {}", grouped(*count)))
             .collect();
         let prefix = if self.unit.batch() > 1 { "batches: " } else { "" };
-        format!("{prefix}{}", shown.join(", "))
+        format!("{prefix}{}", counts.join(", "))
     }
 }

@@ -5,39 +5,43 @@ use std::{sync::Arc, time::Duration};
 use clock::{Clock, ManualClock};
 use tokio::task::JoinSet;
 
-use super::{Buffer, Phase, worker::DynWorker};
+use super::{Buffer, Phase, Workers};
 use crate::Plan;
 
-/// Starts the one task that runs all operations, on the workers in turn.
+/// Starts the one task that runs all operations of `phase`, on the workers in turn. The task returns all workers.
+///
+/// The workload reads `simulated_clock`. `phase.clock` is the real clock, which times the operations.
 pub(super) fn spawn(
     phase: &Arc<Phase>,
-    mut workers: Vec<Box<dyn DynWorker>>,
+    mut workers: Workers,
     plan: Plan,
-    clock: ManualClock,
-    tasks: &mut JoinSet<Box<dyn DynWorker>>,
+    simulated_clock: ManualClock,
+    tasks: &mut JoinSet<Workers>,
 ) {
     let phase = Arc::clone(phase);
     tasks.spawn(async move {
-        // `clock` is the simulated clock that the workload reads. `phase.clock` is the real one, which times
-        // the operations.
-        let origin = clock.now();
+        let simulated_start = simulated_clock.now();
         let mut buffer = Buffer::new(phase.clock.now());
-        for due in plan.schedule(phase.seed) {
-            let due = Duration::from_nanos(due);
-            let index = phase.claim(1).start;
-            if index >= phase.end || phase.duration.is_some_and(|limit| due >= limit) || phase.is_stopped() {
+
+        for offset in plan.schedule(phase.seed).map(Duration::from_nanos) {
+            let Some(index) = phase.claim(1).next() else {
+                break;
+            };
+            let is_time_up = phase.duration.is_some_and(|duration| offset >= duration);
+            if is_time_up || phase.is_stopped() {
                 break;
             }
 
-            clock.set(origin + due);
+            simulated_clock.set(simulated_start + offset);
+
             let id = usize::try_from(index).unwrap_or(usize::MAX) % workers.len();
-            // `None`: a simulated due time gives no response time.
-            let (record, now) = workers[id].step(&phase, id, index, None).await;
+            // A simulated due time gives no response time.
+            let real_due_time = None;
+            let (record, now) = workers[id].run_one(&phase, id, index, real_due_time).await;
             buffer.push(&phase, id, record, now);
         }
 
         buffer.flush(&phase, 0, phase.clock.now());
-        // A task returns one worker, so the others are dropped here.
-        workers.swap_remove(0)
+        workers
     });
 }

@@ -44,14 +44,14 @@ pub(super) trait DynWorker: Send {
         start: Time,
     ) -> BoxFuture<'static, Box<dyn DynWorker>>;
 
-    /// Runs the operation `index`, and returns its record and the time at which it ended. `due` is its
+    /// Runs the operation `index`, and returns its record and the time at which it ended. `due_at` is its
     /// planned start, if the run has a plan in real time (an open loop).
-    fn step<'a>(
+    fn run_one<'a>(
         &'a mut self,
         phase: &'a Phase,
         id: usize,
         index: u64,
-        due: Option<Time>,
+        due_at: Option<Time>,
     ) -> BoxFuture<'a, (Record, Time)>;
 }
 
@@ -102,37 +102,35 @@ impl<W: Workload> DynWorker for Worker<W> {
         })
     }
 
-    fn step<'a>(
+    fn run_one<'a>(
         &'a mut self,
         phase: &'a Phase,
         id: usize,
         index: u64,
-        due: Option<Time>,
+        due_at: Option<Time>,
     ) -> BoxFuture<'a, (Record, Time)> {
         Box::pin(async move {
             let input = self.input(phase, index);
-            let began = phase.clock.now();
+            let started_at = phase.clock.now();
 
-            if let Some(due) = due {
-                self.workload.due(&mut self.state, due);
+            if let Some(due_at) = due_at {
+                self.workload.due(&mut self.state, due_at);
             }
 
             let output = self.workload.op(&mut self.state, &input).await;
-            let now = phase.clock.now();
-            let nanos = |since: Time| now.as_nanos().saturating_sub(since.as_nanos());
-            let timing = Timing {
-                service: nanos(began),
-                response: due.map(nanos),
-            };
-            let class = self.settle(phase, id, index, input, output);
+            let ended_at = phase.clock.now();
 
-            (
-                Record {
-                    class,
-                    timing: index.is_multiple_of(phase.sample_every).then_some(timing),
-                },
-                now,
-            )
+            let timing = Timing {
+                service: nanos_between(started_at, ended_at),
+                response: due_at.map(|due_at| nanos_between(due_at, ended_at)),
+            };
+            let is_timed = index.is_multiple_of(phase.sample_every);
+            let record = Record {
+                class: self.settle(phase, id, index, input, output),
+                timing: is_timed.then_some(timing),
+            };
+
+            (record, ended_at)
         })
     }
 }
@@ -161,4 +159,9 @@ impl<W: Workload> Worker<W> {
 
         class
     }
+}
+
+#[inline]
+fn nanos_between(earlier: Time, later: Time) -> u64 {
+    later.as_nanos().saturating_sub(earlier.as_nanos())
 }

@@ -1,4 +1,6 @@
-//! Student's t distribution.
+//! Student's t distribution, for the test of significance: p-values and critical values.
+//!
+//! Both come from the incomplete beta function. The names `a`, `b`, `m` and `x` are those of its formulas.
 
 use std::f64::consts::PI;
 
@@ -45,20 +47,22 @@ fn regularized_beta(a: f64, b: f64, x: f64) -> f64 {
     }
 
     let log_factor = a * x.ln() + b * (-x).ln_1p() + ln_gamma(a + b) - ln_gamma(a) - ln_gamma(b);
-    log_factor.exp() / (a * fraction(a, b, x))
+    log_factor.exp() / (a * continued_fraction(a, b, x))
 }
 
 /// Evaluates `1 + d1 / (1 + d2 / (1 + ..))` by Lentz's method.
-fn fraction(a: f64, b: f64, x: f64) -> f64 {
+fn continued_fraction(a: f64, b: f64, x: f64) -> f64 {
+    /// Replaces a zero that would be divided by.
     const TINY: f64 = 1e-300;
 
+    // Each step multiplies `value` by the ratio of successive numerators, and by the inverse ratio of successive
+    // denominators.
     let mut value = 1.0;
-    // In Lentz's method, `c` is the ratio of successive numerators, and `d` the inverse ratio of successive
-    // denominators. `TINY` replaces a zero that would be divided by.
-    let mut c = 1.0;
+    let mut numerator_ratio = 1.0;
+    let mut denominator_ratio = 0.0;
 
-    let mut d = 0.0;
     for i in 1..1000 {
+        // `term` is `d1`, `d2` and so on. The even ones and the odd ones have different formulas.
         let m = f64::from(i / 2);
         let term = if i % 2 == 0 {
             m * (b - m) * x / ((a + 2.0 * m - 1.0) * (a + 2.0 * m))
@@ -66,16 +70,21 @@ fn fraction(a: f64, b: f64, x: f64) -> f64 {
             -(a + m) * (a + b + m) * x / ((a + 2.0 * m) * (a + 2.0 * m + 1.0))
         };
 
-        d = 1.0 + term * d;
-        d = if d == 0.0 { 1.0 / TINY } else { 1.0 / d };
-        c = 1.0 + term / c;
+        denominator_ratio = 1.0 + term * denominator_ratio;
+        denominator_ratio = if denominator_ratio == 0.0 {
+            1.0 / TINY
+        } else {
+            1.0 / denominator_ratio
+        };
+        numerator_ratio = 1.0 + term / numerator_ratio;
 
-        if c == 0.0 {
-            c = TINY;
+        if numerator_ratio == 0.0 {
+            numerator_ratio = TINY;
         }
 
-        value *= c * d;
-        if (c * d - 1.0).abs() < 1e-15 {
+        let factor = numerator_ratio * denominator_ratio;
+        value *= factor;
+        if (factor - 1.0).abs() < 1e-15 {
             break;
         }
     }
@@ -83,20 +92,20 @@ fn fraction(a: f64, b: f64, x: f64) -> f64 {
     value
 }
 
-/// The logarithm of the gamma function of a positive number. It uses the recurrence to increase the argument
+/// The logarithm of the gamma function of a positive number. It uses `gamma(x + 1) = x * gamma(x)` to increase the argument
 /// until Stirling's series is exact.
 fn ln_gamma(x: f64) -> f64 {
-    let mut shift = 0.0;
+    let mut log_of_factors = 0.0;
     let mut x = x;
     while x < 10.0 {
-        shift += x.ln();
+        log_of_factors += x.ln();
         x += 1.0;
     }
 
     let inverse = 1.0 / x;
     let square = inverse * inverse;
     let series = inverse * (1.0 / 12.0 - square * (1.0 / 360.0 - square * (1.0 / 1260.0 - square / 1680.0)));
-    (x - 0.5) * x.ln() - x + 0.5 * (2.0 * PI).ln() + series - shift
+    (x - 0.5) * x.ln() - x + 0.5 * (2.0 * PI).ln() + series - log_of_factors
 }
 
 #[cfg(test)]

@@ -1,7 +1,10 @@
 //! Runs report what happened.
 
 use std::{
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -34,6 +37,8 @@ struct Draw {
     stalled: AtomicBool,
     settled: AtomicU64,
     broken: AtomicBool,
+    /// The id of the worker that settled the latest operation.
+    last_worker: Arc<AtomicU64>,
 }
 
 impl Draw {
@@ -44,6 +49,7 @@ impl Draw {
             stalled: AtomicBool::new(false),
             settled: AtomicU64::new(0),
             broken: AtomicBool::new(false),
+            last_worker: Arc::default(),
         }
     }
 }
@@ -76,7 +82,8 @@ impl Workload for Draw {
         }
     }
 
-    fn settle(&self, _worker: &mut usize, (index, number): (u64, u64), (): ()) -> Outcome {
+    fn settle(&self, worker: &mut usize, (index, number): (u64, u64), (): ()) -> Outcome {
+        self.last_worker.store(*worker as u64, Ordering::Relaxed);
         self.settled.fetch_add(1, Ordering::Relaxed);
         if index % self.fail_every == self.fail_every - 1 {
             return Outcome::Error(2, format!("operation {index} failed").into());
@@ -371,6 +378,32 @@ fn virtual_time_moves_the_workloads_clock_and_nothing_else() {
     assert!((59_000..61_000).contains(&counts.iter().sum::<u64>()));
     assert!(end.as_nanos() > 59_900_000_000);
     assert_eq!(of(8), of(1));
+}
+
+#[test]
+fn virtual_time_keeps_all_workers_after_a_warmup() {
+    let plan = Plan {
+        rate: 1_000.0,
+        arrivals: Arrivals::Constant,
+        shape: Shape::Flat,
+    };
+    let config = Config {
+        pacing: Pacing::Virtual {
+            plan,
+            clock: ManualClock::new(),
+        },
+        warmup: Some(Amount::Requests(10)),
+        amount: Amount::Requests(4),
+        concurrency: 4,
+        ..config()
+    };
+
+    let workload = Draw::new();
+    let last_worker = Arc::clone(&workload.last_worker);
+    run(workload, &config).unwrap();
+
+    // The workers take turns, so the fourth operation is that of the fourth worker.
+    assert_eq!(last_worker.load(Ordering::Relaxed), 3);
 }
 
 #[test]

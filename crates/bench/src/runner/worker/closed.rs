@@ -1,12 +1,13 @@
 //! The closed loop: a worker starts its next operation when the previous one has ended.
 //!
-//! To *settle* an operation is to let the workload check its result and name its class of outcome.
+//! A [`Phase`] is the warm-up or the measurement. It hands out the indices of operations, of which every
+//! `sample_every`th is timed. To *settle* an operation is to let the workload check its result and name its class of outcome.
 
 use std::{sync::Arc, time::Duration};
 
 use clock::{Clock, Time};
 
-use super::{Buffer, Phase, Worker};
+use super::{Buffer, Phase, Worker, nanos_between};
 use crate::{
     Workload,
     recorder::{Record, Timing},
@@ -42,31 +43,30 @@ impl<W: Workload> ClosedLoop<W> {
         /// Longer batches would make samples coarse, and the end of the run uneven.
         const MAX_BATCH_TIME: Duration = Duration::from_millis(1);
 
-        // The number of operations in the next batch.
-        let mut size = 1;
+        let mut batch_size = 1;
         loop {
-            let claimed = self.phase.claim(size);
+            let claimed = self.phase.claim(batch_size);
             if claimed.is_empty() || self.phase.is_stopped() {
                 break;
             }
 
-            let first = claimed.start;
+            let first_index = claimed.start;
             self.inputs
                 .extend(claimed.map(|index| self.worker.input(&self.phase, index)));
 
             let started = self.phase.clock.now();
-            let ended = self.run_batch(first, started).await;
-            self.settle_batch(first, ended);
+            let ended = self.run_batch(first_index, started).await;
+            self.settle_batch(first_index, ended);
 
             if self.deadline.is_some_and(|deadline| ended >= deadline) {
                 break;
             }
 
             // Double the batch while it is fast, and halve it when it takes too long.
-            size = if ended.since(started) > MAX_BATCH_TIME {
-                (size / 2).max(1)
+            batch_size = if ended.since(started) > MAX_BATCH_TIME {
+                (batch_size / 2).max(1)
             } else {
-                (size * 2).min(Buffer::CAPACITY as u64)
+                (batch_size * 2).min(Buffer::CAPACITY as u64)
             };
 
             // Let the other workers of this thread run.
@@ -78,9 +78,9 @@ impl<W: Workload> ClosedLoop<W> {
         self.worker
     }
 
-    /// Runs the operations for `self.inputs`, the first of which has the index `first`; returns when they
+    /// Runs the operations for `self.inputs`, the first of which has the index `first_index`; returns when they
     /// ended.
-    async fn run_batch(&mut self, first: u64, started: Time) -> Time {
+    async fn run_batch(&mut self, first_index: u64, started: Time) -> Time {
         let Self {
             phase,
             worker,
@@ -91,33 +91,35 @@ impl<W: Workload> ClosedLoop<W> {
         } = self;
 
         // The latest reading of the clock. If every operation is timed, it is also the start of the next one.
-        let mut last = started;
-        for (index, input) in (first..).zip(&*inputs) {
-            let timed = phase.sample_every == 1 || index % phase.sample_every == 0;
+        let mut last_reading = started;
+        for (index, input) in (first_index..).zip(&*inputs) {
+            let is_timed = phase.sample_every == 1 || index % phase.sample_every == 0;
             // The operation before this one was not timed, so the start needs a reading of its own.
-            if phase.sample_every > 1 && timed {
-                last = phase.clock.now();
+            if phase.sample_every > 1 && is_timed {
+                last_reading = phase.clock.now();
             }
 
             let output = worker.workload.op(&mut worker.state, input).await;
-            let timing = timed.then(|| {
+            let timing = if is_timed {
                 let now = phase.clock.now();
-                let service = now.as_nanos().saturating_sub(last.as_nanos());
-                last = now;
-                Timing {
+                let service = nanos_between(last_reading, now);
+                last_reading = now;
+                Some(Timing {
                     service,
                     response: None,
-                }
-            });
+                })
+            } else {
+                None
+            };
 
             outputs.push((output, timing));
-            if deadline.is_some_and(|deadline| last >= deadline) {
+            if deadline.is_some_and(|deadline| last_reading >= deadline) {
                 break;
             }
         }
 
         if phase.sample_every == 1 {
-            last
+            last_reading
         } else {
             phase.clock.now()
         }
@@ -125,7 +127,7 @@ impl<W: Workload> ClosedLoop<W> {
 
     /// Settles and records the operations of the batch. Inputs that the deadline kept from running are
     /// dropped.
-    fn settle_batch(&mut self, first: u64, now: Time) {
+    fn settle_batch(&mut self, first_index: u64, now: Time) {
         let Self {
             phase,
             id,
@@ -136,7 +138,8 @@ impl<W: Workload> ClosedLoop<W> {
             ..
         } = self;
 
-        for ((index, input), (output, timing)) in (first..).zip(inputs.drain(..)).zip(outputs.drain(..)) {
+        let indexed_inputs = (first_index..).zip(inputs.drain(..));
+        for ((index, input), (output, timing)) in indexed_inputs.zip(outputs.drain(..)) {
             let class = worker.settle(phase, *id, index, input, output);
             buffer.push(phase, *id, Record { class, timing }, now);
         }
