@@ -1,5 +1,5 @@
-//! The subcommands `compare` and `render`, which read JSON reports of load tests, and `calibrate`, which measures
-//! the overhead of the load runner.
+//! The subcommands `compare` and `render`, which read JSON reports of load tests, and `calibrate`, which
+//! measures the overhead of the load runner.
 
 use std::{
     fs,

@@ -69,7 +69,7 @@ impl Runner {
         command
     }
 
-    /// Starts `command`. Its standard error is kept for [`failure`](Self::failure).
+    /// Starts `command`. Its standard error is kept for [`failure_message`](Self::failure_message).
     pub(crate) fn spawn(&self, command: &mut Command) -> anyhow::Result<Child> {
         let stderr = File::create(self.stderr_path())?;
         let child = command.stdout(Stdio::null()).stderr(stderr).spawn();
@@ -79,7 +79,7 @@ impl Runner {
     /// Runs a load test to its end, and returns its report. Calls `on_poll` while it waits.
     ///
     /// A run with a broken invariant has a report, too: the caller must check the verdict.
-    pub(crate) fn report(
+    pub(crate) fn run_load_test(
         &self,
         arguments: &[impl AsRef<OsStr>],
         on_poll: impl FnMut(),
@@ -92,21 +92,21 @@ impl Runner {
         let status = self.wait(&mut child, on_poll)?;
 
         let Ok(json) = fs::read(&path) else {
-            bail!(self.failure(status));
+            bail!(self.failure_message(status));
         };
         // The next child may fail before it writes a report, and must not be credited with this one.
         fs::remove_file(&path)?;
 
         let report: ExtendedReport = serde_json::from_slice(&json).context("the report cannot be read")?;
         if status.code() != Some(report.verdict.exit_code.into()) {
-            bail!(self.failure(status));
+            bail!(self.failure_message(status));
         }
 
         Ok(report)
     }
 
     /// Why the last child has ended with `status`: its last message, if it wrote one.
-    pub(crate) fn failure(&self, status: ExitStatus) -> String {
+    pub(crate) fn failure_message(&self, status: ExitStatus) -> String {
         let stderr = fs::read_to_string(self.stderr_path()).unwrap_or_default();
         let last_line = stderr.lines().rfind(|line| !line.trim().is_empty());
         last_line.map_or_else(|| format!("the run ended with {status}"), str::to_owned)
@@ -169,7 +169,7 @@ fn count_signals() -> anyhow::Result<Arc<AtomicU32>> {
                 tokio::select! {
                     _ = interrupt.recv() => counter.fetch_add(1, Ordering::Relaxed),
                     _ = terminate.recv() => counter.fetch_add(1, Ordering::Relaxed),
-                    // A terminal that closes and its shell both send it, which is no request to kill.
+                    // A closing terminal may cause two hangups. They count once, since a second signal kills.
                     Some(()) = async { hangup.as_mut()?.recv().await } => {
                         counter.fetch_max(1, Ordering::Relaxed)
                     }

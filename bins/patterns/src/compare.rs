@@ -69,10 +69,12 @@ pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
         let table = text::render(&comparison);
         results.comparisons.push(comparison);
 
-        // Save now, so that hours of runs survive a kill or a closed terminal. A pipe gets only the end
-        // result.
+        // Save now, so that hours of runs survive a kill or a closed terminal. Only regular files can be
+        // overwritten later, so a pipe such as `/dev/stdout` is written once, after the loop.
         let is_interrupted = runner.is_interrupted();
         results.interrupted = is_interrupted || results.comparisons.len() < plans.len();
+
+        // If one of saving and printing fails, the other still happens.
         let saved = save(&results, &args, Path::is_file);
         bench::print(&table)?;
         saved?;

@@ -99,7 +99,7 @@ struct Demo {
 impl Demo {
     fn rate_limiter(&self) -> anyhow::Result<String> {
         let requests = self.requests("20M", "50k");
-        let report = self.report(&["rate-limiter", "--keys", "100k", "--requests", requests])?;
+        let report = self.run_checked(&["rate-limiter", "--keys", "100k", "--requests", requests])?;
 
         let work = report.work();
         let p99 = report.latency().and_then(|latency| latency.at(0.99));
@@ -116,7 +116,7 @@ impl Demo {
     }
 
     fn circuit_breaker(&self) -> anyhow::Result<String> {
-        let report = self.report(&["circuit-breaker", "--requests", self.requests("10M", "200k")])?;
+        let report = self.run_checked(&["circuit-breaker", "--requests", self.requests("10M", "200k")])?;
 
         Ok(format!(
             "It opened {:.1} s after the first failures, closed {:.1} s after the recovery, and prevented \
@@ -143,7 +143,7 @@ impl Demo {
         let mut arguments = vec!["cache", "--protocol", protocol, "--requests", requests];
         arguments.extend(CACHE_WORKLOAD.split(' '));
 
-        let report = self.report(&arguments)?;
+        let report = self.run_checked(&arguments)?;
         Ok(grouped(measure(&report, "stale_entries")? as u64))
     }
 
@@ -152,18 +152,21 @@ impl Demo {
         let directory = directory
             .to_str()
             .context("the name of the temporary directory is not Unicode")?;
-        let shop = ["saga", "--folder", directory, "--concurrency", "64"];
+        let saga_arguments = ["saga", "--folder", directory, "--concurrency", "64"];
 
         // The first process has far more orders than it will get to.
-        let mut first = self.runner.command(&shop);
-        let mut first = self.runner.spawn(first.args(["--requests", "10M", "--quiet"]))?;
-        let started = self.wait_for_sagas(&mut first, directory);
-        first.kill()?;
-        first.wait()?;
-        started?;
+        let mut command = self.runner.command(&saga_arguments);
+        command.args(["--requests", "10M", "--quiet"]);
+        let mut first_process = self.runner.spawn(&mut command)?;
+
+        // It is killed even if the wait fails.
+        let wait_result = self.wait_for_sagas(&mut first_process, directory);
+        first_process.kill()?;
+        first_process.wait()?;
+        wait_result?;
 
         let requests = ["--requests", self.requests("5k", "100")];
-        let report = self.report(&[&shop[..], &requests].concat())?;
+        let report = self.run_checked(&[&saga_arguments[..], &requests].concat())?;
         let recovered = report
             .fact("finished_from_earlier_run")
             .context("the report of saga has no recovered orders")?;
@@ -190,7 +193,7 @@ impl Demo {
 
             ensure!(!self.runner.is_interrupted(), "interrupted");
             if let Some(status) = child.try_wait()? {
-                bail!(self.runner.failure(status));
+                bail!(self.runner.failure_message(status));
             }
             thread::sleep(POLL_INTERVAL);
         }
@@ -202,9 +205,12 @@ impl Demo {
     }
 
     /// Runs `patterns ARGUMENTS` to its end. A run whose invariants did not hold is an error.
-    fn report(&self, arguments: &[&str]) -> anyhow::Result<ExtendedReport> {
+    fn run_checked(&self, arguments: &[&str]) -> anyhow::Result<ExtendedReport> {
         let command = format!("patterns {}", arguments.join(" "));
-        let report = self.runner.report(arguments, || {}).context(command.clone())?;
+        let report = self
+            .runner
+            .run_load_test(arguments, || {})
+            .context(command.clone())?;
 
         let verdict = &report.verdict;
         ensure!(verdict.exit_code == 0, "{command}: {}", verdict.text);

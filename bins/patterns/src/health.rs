@@ -35,12 +35,12 @@ pub(crate) fn command(name: &'static str) -> Command {
 /// Succeeds if the response has the status 200. Otherwise the error has the status line and the body.
 pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
     let url = matches.get_one::<String>("url").map_or("", String::as_str);
-    let rest = url
+    let host_and_path = url
         .strip_prefix("http://")
         .with_context(|| format!("{url}: a URL begins with http://"))?;
-    let (host, path) = match rest.find('/') {
-        Some(slash) => rest.split_at(slash),
-        None => (rest, "/healthz"),
+    let (host, path) = match host_and_path.find('/') {
+        Some(slash) => host_and_path.split_at(slash),
+        None => (host_and_path, "/healthz"),
     };
 
     let response = get(host, path).with_context(|| url.to_owned())?;

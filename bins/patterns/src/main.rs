@@ -35,6 +35,8 @@ Examples:
 
 fn main() -> ExitCode {
     let mut arguments: Vec<_> = env::args_os().collect();
+
+    // Accept other spellings of a subcommand, such as `rate_limiter`.
     if let Some(subcommand) = arguments.get_mut(1)
         && let Some(name) = subcommand.to_str().and_then(programs::canonical_name)
     {

@@ -151,8 +151,8 @@ async fn execute(arguments: &Arguments) -> anyhow::Result<String> {
             limit,
             json,
         } => {
-            let (dead, source) = selection.open(&backend, partitions).await?;
-            let letters = DeadLetters::new(&dead, &source);
+            let (dead_stream, source_stream) = selection.open(&backend, partitions).await?;
+            let letters = DeadLetters::new(&dead_stream, &source_stream);
 
             if *json {
                 let listed = letters.list(*limit, |letter| selection.matches(letter)).await?;
@@ -165,15 +165,15 @@ async fn execute(arguments: &Arguments) -> anyhow::Result<String> {
             }
         }
         Action::Redrive(Change { selection, .. }) => {
-            let (dead, source) = selection.open(&backend, partitions).await?;
-            let letters = DeadLetters::new(&dead, &source);
+            let (dead_stream, source_stream) = selection.open(&backend, partitions).await?;
+            let letters = DeadLetters::new(&dead_stream, &source_stream);
 
             let redriven = letters.redrive(|letter| selection.matches(letter)).await?;
             selection.summary("sent back", redriven.back)
         }
         Action::Drop(Change { selection, .. }) => {
-            let (dead, source) = selection.open(&backend, partitions).await?;
-            let letters = DeadLetters::new(&dead, &source);
+            let (dead_stream, source_stream) = selection.open(&backend, partitions).await?;
+            let letters = DeadLetters::new(&dead_stream, &source_stream);
 
             let deleted = letters.discard(|letter| selection.matches(letter)).await?;
             selection.summary("deleted", deleted)
@@ -202,9 +202,9 @@ impl Selection {
         backend: &Backend,
         partitions: Option<u32>,
     ) -> anyhow::Result<(AnyStream, AnyStream)> {
-        let source = open(backend, &self.stream, partitions).await?;
-        let dead = open(backend, &self.dead_stream_name(), partitions).await?;
-        Ok((dead, source))
+        let source_stream = open(backend, &self.stream, partitions).await?;
+        let dead_stream = open(backend, &self.dead_stream_name(), partitions).await?;
+        Ok((dead_stream, source_stream))
     }
 
     fn dead_stream_name(&self) -> String {
@@ -217,18 +217,18 @@ impl Selection {
     /// Whether the letter passes all filters that were given.
     fn matches(&self, letter: &DeadLetter) -> bool {
         let origin = &letter.origin;
-        let has_id = self.id.is_empty() || self.id.contains(&letter.id);
-        let has_group = self.group.as_ref().is_none_or(|group| *group == origin.group);
-        let has_reason = self
+        let id_matches = self.id.is_empty() || self.id.contains(&letter.id);
+        let group_matches = self.group.as_ref().is_none_or(|group| *group == origin.group);
+        let reason_matches = self
             .reason
             .as_ref()
             .is_none_or(|text| origin.reason.contains(text));
 
-        has_id && has_group && has_reason
+        id_matches && group_matches && reason_matches
     }
 
-    /// Reports that `count` letters were changed, like `deleted: 3`. Fails if `--id` has named more than
-    /// that.
+    /// Reports that `count` letters were changed, like `deleted: 3`. Fails if some of the ids of `--id` were
+    /// not among them.
     fn summary(&self, verb: &str, count: u64) -> anyhow::Result<String> {
         let distinct_ids = self.id.iter().collect::<BTreeSet<_>>().len() as u64;
         ensure!(
@@ -312,7 +312,10 @@ fn letter_json(letter: &DeadLetter) -> String {
 
 /// A string if the bytes are UTF-8, otherwise an array of numbers.
 fn bytes_json(bytes: &[u8]) -> serde_json::Value {
-    str::from_utf8(bytes).map_or_else(|_| json!(bytes), |text| json!(text))
+    match str::from_utf8(bytes) {
+        Ok(text) => json!(text),
+        Err(_) => json!(bytes),
+    }
 }
 
 /// Aligns rows below a header. Control characters become spaces, since keys and reasons may quote anybody's
@@ -321,12 +324,12 @@ fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; 
     let rows = rows.map(|row| row.map(|cell| cell.replace(char::is_control, " ")));
     let rows: Vec<_> = [header.map(str::to_owned)].into_iter().chain(rows).collect();
 
-    let widths: [usize; N] = std::array::from_fn(|column| {
-        rows.iter()
-            .map(|row| row[column].chars().count())
-            .max()
-            .unwrap_or(0)
-    });
+    let mut widths = [0; N];
+    for row in &rows {
+        for (width, cell) in widths.iter_mut().zip(row) {
+            *width = cell.chars().count().max(*width);
+        }
+    }
 
     let mut text = String::new();
     for row in &rows {

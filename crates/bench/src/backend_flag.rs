@@ -6,8 +6,8 @@ use std::ffi::OsString;
 use backends::Config;
 use clap::Command;
 
-/// Extends the help of `--backend` to mention URLs and directories, in each command that has both `--backend` and
-/// `--url`.
+/// Extends the help of `--backend` to mention URLs and directories, in each command that has both `--backend`
+/// and `--url`.
 pub(crate) fn extend_help(command: Command) -> Command {
     let command = command.mut_subcommands(extend_help);
     if !has_flag(&command, "backend") || !has_flag(&command, "url") {
@@ -73,8 +73,8 @@ pub(crate) fn expand(
     Ok(expanded)
 }
 
-/// The arguments that replace `--backend VALUE` if `value` is a URL, a directory or `memory:`. `None` if it is
-/// something else, or if `command` has no flag for it.
+/// The arguments that replace `--backend VALUE` if `value` is a URL, a directory or `memory:`. `None` if it
+/// is something else, or if `command` has no flag for it.
 fn replacement_flags<'a>(command: &Command, value: &'a str) -> Result<Option<Vec<&'a str>>, String> {
     if value.contains("://") && has_flag(command, "url") {
         let config = Config::parse(value).map_err(|error| format!("error: --backend: {error}"))?;

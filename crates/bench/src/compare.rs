@@ -409,18 +409,16 @@ impl Display for Shown<'_> {
             self.write_row(f, result)?;
         }
 
-        for Percentile { quantile, ns: [a, b] } in &self.comparison.percentiles {
-            let name = format!("latency p{}", 100.0 * quantile);
-            let ratio = *b as f64 / (*a).max(1) as f64;
-
-            writeln!(
-                f,
-                "  {name:<28}{:>12}{:>12}{ratio:>9.3}   not tested",
-                nanos(*a as f64),
-                nanos(*b as f64)
-            )?;
+        for percentile in &self.comparison.percentiles {
+            write_percentile(f, percentile)?;
         }
 
+        self.write_conclusion(f)
+    }
+}
+
+impl Shown<'_> {
+    fn write_conclusion(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let deciding = self.comparison.measures.iter().find(|result| result.decides);
         let Some(result) = deciding else {
             return writeln!(f, "\nnothing to compare");
@@ -446,9 +444,7 @@ impl Display for Shown<'_> {
             100.0 * self.comparison.criterion.noise
         )
     }
-}
 
-impl Shown<'_> {
     fn write_row(&self, f: &mut Formatter<'_>, result: &MeasureResult) -> fmt::Result {
         let mean = |reports| match (result.measure.mean(reports), result.measure) {
             (None, _) => "-".to_owned(),
@@ -481,6 +477,19 @@ impl Shown<'_> {
             }
         }
     }
+}
+
+fn write_percentile(f: &mut Formatter<'_>, percentile: &Percentile) -> fmt::Result {
+    let name = format!("latency p{}", 100.0 * percentile.quantile);
+    let [a_ns, b_ns] = percentile.ns.map(|ns| ns as f64);
+    let ratio = b_ns / a_ns.max(1.0);
+
+    writeln!(
+        f,
+        "  {name:<28}{:>12}{:>12}{ratio:>9.3}   not tested",
+        nanos(a_ns),
+        nanos(b_ns)
+    )
 }
 
 impl Display for Measure {

@@ -50,8 +50,8 @@ fn error_chain<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a
     successors(Some(error), |&error| error.source())
 }
 
-/// Removes the causes from `text`, the message of `error`, that an earlier part already contains: drivers often quote a cause in the text of their error,
-/// and return it as well.
+/// Removes the causes from `text`, the message of `error`, that an earlier part already contains: drivers
+/// often quote a cause in the text of their error, and return it as well.
 fn without_repetition(text: String, error: &(dyn Error + 'static)) -> String {
     let causes: Vec<_> = error_chain(error).map(ToString::to_string).collect();
 

@@ -8,6 +8,10 @@ use std::time::Duration;
 pub use backends::text::two_readings;
 pub use backends::text::{describe_ambiguity, is_name, parse_count, parse_duration};
 
+mod shell;
+
+pub use shell::command_line;
+
 /// Parses a share such as `5%` or `0.05`.
 ///
 /// # Errors
@@ -123,8 +127,8 @@ fn is_part_of_word(before: &str, after: &str) -> bool {
     continues_word || begins_word
 }
 
-/// Splits the value of a flag, such as `sine:0.5:10`, into its name in lower case and its numbers. A malformed
-/// number becomes NaN, which fails the caller's check of the range.
+/// Splits the value of a flag, such as `sine:0.5:10`, into its name in lower case and its numbers. A
+/// malformed number becomes NaN, which fails the caller's check of the range.
 pub(crate) fn name_and_numbers(text: &str) -> (String, Vec<f64>) {
     let lowercase = text.trim().to_lowercase();
     let mut parts = lowercase.split(':');

@@ -10,11 +10,12 @@ use clap::{Arg, Command};
 
 use crate::format::parse_count;
 
-/// `-semaphore` becomes the number of workers. A size above this means "no limit" in Go, and is ignored: so many
-/// workers would only wait for each other.
+/// `-semaphore` becomes the number of workers. A size above this means "no limit" in Go, and is ignored: so
+/// many workers would only wait for each other.
 const MAX_SEMAPHORE: u64 = 4_096;
 
-/// The flags that exist only under their Go names. They are translated with two dashes as well, as Go accepts both.
+/// The flags that exist only under their Go names. They are translated with two dashes as well, as Go accepts
+/// both.
 const GO_ONLY_FLAGS: [&str; 10] = [
     "numOfRequest",
     "semaphoreSize",

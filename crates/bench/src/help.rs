@@ -21,8 +21,8 @@ fn add_examples(command: Command, invocation: &str, parent_examples: &str) -> Co
         add_examples(command, &invocation, examples)
     });
 
-    // `--help` prints the short help, like `-h`. The long help of clap would use five lines for each flag as soon as
-    // one value has an explanation.
+    // `--help` prints the short help, like `-h`. The long help of clap would use five lines for each flag as
+    // soon as one value has an explanation.
     let help_flag = Arg::new("help")
         .short('h')
         .long("help")
@@ -39,8 +39,8 @@ fn add_examples(command: Command, invocation: &str, parent_examples: &str) -> Co
     }
 }
 
-/// The first example of `invocation`, without its description. Examples with a brace are skipped, since a template
-/// would interpret it.
+/// The first example of `invocation`, without its description. Examples with a brace are skipped, since a
+/// template would interpret it.
 fn first_example<'a>(examples: &'a str, invocation: &str) -> Option<&'a str> {
     examples
         .lines()
@@ -48,8 +48,8 @@ fn first_example<'a>(examples: &'a str, invocation: &str) -> Option<&'a str> {
         .find(|command| invokes(command, invocation) && !command.contains('{'))
 }
 
-/// The command in a line of the help, if it is an example: such a line is indented by two spaces, and two more spaces
-/// separate the command from its description.
+/// The command in a line of the help, if it is an example: such a line is indented by two spaces, and two
+/// more spaces separate the command from its description.
 fn example_command(line: &str) -> Option<&str> {
     let command = line.strip_prefix("  ")?.split("  ").next()?;
     Some(command.trim_end())

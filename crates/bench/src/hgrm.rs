@@ -122,8 +122,8 @@ fn write_footer(
     )
 }
 
-/// The percentile of the line after that for `percent`. The step is halved whenever half of the distance to 100 % is
-/// covered. Returns 100 if the step is too small to change the number.
+/// The percentile of the line after that for `percent`. The step is halved whenever half of the distance to
+/// 100 % is covered. Returns 100 if the step is too small to change the number.
 fn percent_after(percent: f64) -> f64 {
     let halvings = (100.0 / (100.0 - percent)).log2().floor() + 1.0;
     let next = percent + 100.0 / (TICKS_PER_HALF_DISTANCE * halvings.exp2());
@@ -166,8 +166,8 @@ fn fixed_point(value: f64, decimals: usize) -> String {
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     let exponent: isize = exponent.parse().unwrap_or(0);
 
-    // Write the number without an exponent, and with one spare zero in front for a carry: 9.96e-2 has the digits
-    // 000996, of which two stand before the point.
+    // Write the number without an exponent, and with one spare zero in front for a carry: 9.96e-2 has the
+    // digits 000996, of which two stand before the point.
     let leading_zeros = 1 + exponent.min(0).unsigned_abs();
     let integer_length = 2 + exponent.max(0).unsigned_abs();
     let mut digits = vec![b'0'; leading_zeros];
@@ -206,7 +206,8 @@ fn increment(digits: &mut [u8]) {
 /// Formats `value` as `d.ddde-x`, with the fewest digits that identify it. If two such numbers are equally
 /// close, the last digit is even.
 fn shortest_scientific(value: f64) -> String {
-    // Without a precision, Rust finds the fewest digits, but rounds ties up. With one, it rounds ties to even.
+    // Without a precision, Rust finds the fewest digits, but rounds ties up. With one, it rounds ties to
+    // even.
     let ties_up = format!("{value:e}");
     let decimals = match (ties_up.find('.'), ties_up.find('e')) {
         (Some(point), Some(exponent)) => exponent - point - 1,

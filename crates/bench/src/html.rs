@@ -1,4 +1,7 @@
 //! The report as a single HTML page, without external files, which is readable without scripts.
+//!
+//! This file assembles the page and writes its header. Each submodule with a function `section` renders one
+//! part.
 
 use crate::{ExitStatus, ExtendedReport, Report};
 
@@ -42,7 +45,7 @@ pub fn render_extended(report: &ExtendedReport) -> String {
         latencies_and_checks(report),
         tables::ceilings(report),
         tables::facts(report),
-        tables::setting(report),
+        tables::origin_and_setup(report),
         GLOSSARY.to_owned(),
     ]
     .concat();
@@ -55,7 +58,7 @@ pub fn render_extended(report: &ExtendedReport) -> String {
          <title>{heading}: {verdict}</title>\n<style>\n{STYLE}</style>\n</head>\n\
          <body>\n<main>\n{body}</main>\n\
          <footer>{name} {version}, report schema {schema}</footer>\n\
-         <script>\n{READ_OUT}</script>\n</body>\n</html>\n",
+         <script>\n{READ_OUT_SCRIPT}</script>\n</body>\n</html>\n",
         heading = heading(report),
         verdict = escape(&report.verdict.text),
         version = escape(&report.version),
@@ -65,7 +68,7 @@ pub fn render_extended(report: &ExtendedReport) -> String {
 
 const STYLE: &str = include_str!("html/style.css");
 /// Shows the figures of a plot below it. Browsers show tooltips late, and not at all on touch screens.
-const READ_OUT: &str = include_str!("html/read_out.js");
+const READ_OUT_SCRIPT: &str = include_str!("html/read_out.js");
 /// Text that a report quotes from servers must not be able to load anything.
 const CONTENT_SECURITY_POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; img-src data:";
@@ -83,7 +86,7 @@ fn heading(report: &Report) -> String {
 }
 
 fn header(report: &ExtendedReport) -> String {
-    let (tone, mark) = match report.verdict.exit_code {
+    let (css_class, mark) = match report.verdict.exit_code {
         0 => ("good", "\u{2713}"),
         code if code == ExitStatus::Interrupted.code() => ("warn", "!"),
         _ => ("bad", "\u{2717}"),
@@ -102,22 +105,23 @@ fn header(report: &ExtendedReport) -> String {
 
     format!(
         "<header>\n<p class=\"kicker\">Benchmark report</p>\n<h1>{name} <small>{version}</small></h1>\n\
-         <p class=\"verdict {tone}\"><span class=\"mark\" aria-hidden=\"true\">{mark}</span>\
+         <p class=\"verdict {css_class}\"><span class=\"mark\" aria-hidden=\"true\">{mark}</span>\
          <span><strong>{verdict}</strong> <span class=\"code\">exit code {code}</span></span></p>\n\
          <p class=\"lead\">{lead}</p>\n{notes}</header>\n",
         name = heading(report),
         version = escape(&report.version),
-        verdict = shortened(&sentence(&report.conclusion()), 600),
+        verdict = shortened(&capitalized(&report.conclusion()), 600),
         code = report.verdict.exit_code,
-        lead = figures::lead(report),
+        lead = figures::summary_sentence(report),
     )
 }
 
-/// Capitalises the first letter.
-fn sentence(text: &str) -> String {
-    let mut rest = text.chars();
-    rest.next()
-        .map_or_else(String::new, |first| first.to_uppercase().chain(rest).collect())
+fn capitalized(text: &str) -> String {
+    let mut chars = text.chars();
+    match chars.next() {
+        Some(first) => first.to_uppercase().chain(chars).collect(),
+        None => String::new(),
+    }
 }
 
 /// The warnings that a reader needs to interpret the figures, as HTML.
@@ -149,11 +153,11 @@ fn notes(report: &ExtendedReport) -> Vec<String> {
         ));
     }
 
-    let mean = report.service.as_ref().map_or(0.0, |service| service.mean_ns);
-    if report.harness.clock_ns > 0.1 * mean && mean > 0.0 {
+    let mean_service_ns = report.service.as_ref().map_or(0.0, |service| service.mean_ns);
+    if report.harness.clock_ns > 0.1 * mean_service_ns && mean_service_ns > 0.0 {
         notes.push(format!(
             "Reading the clock takes {} of the mean service time: the operation itself is faster than it looks.",
-            percent((report.harness.clock_ns / mean).min(1.0))
+            percent((report.harness.clock_ns / mean_service_ns).min(1.0))
         ));
     }
 

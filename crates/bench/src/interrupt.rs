@@ -23,8 +23,8 @@ pub(crate) fn listen() {
     LISTENING.get_or_init(spawn_listener);
 }
 
-/// Starts the thread that listens, and waits until its signal handler is installed, so that no later Ctrl-C is
-/// missed.
+/// Starts the thread that listens, and waits until its signal handler is installed, so that no later Ctrl-C
+/// is missed.
 fn spawn_listener() {
     // Without a listener, Ctrl-C ends the process at once, as by default.
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_io().build() else {

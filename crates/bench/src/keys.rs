@@ -34,7 +34,7 @@ pub struct Keys {
 enum Chooser {
     Uniform,
     Zipf(Zipf),
-    Hotspot { hot: u64, share: f64 },
+    Hotspot { hot_keys: u64, share: f64 },
 }
 
 impl Keys {
@@ -52,8 +52,8 @@ impl Keys {
             KeyDistribution::Uniform => Chooser::Uniform,
             KeyDistribution::Zipf { exponent } => Chooser::Zipf(Zipf::new(count, exponent)),
             KeyDistribution::Hotspot { fraction, share } => {
-                let hot = (count as f64 * fraction).ceil().clamp(1.0, count as f64) as u64;
-                Chooser::Hotspot { hot, share }
+                let hot_keys = (count as f64 * fraction).ceil().clamp(1.0, count as f64) as u64;
+                Chooser::Hotspot { hot_keys, share }
             }
         };
 
@@ -73,12 +73,12 @@ impl Keys {
             Chooser::Uniform => rng.below(self.count),
             // Ranks count from 1, and keys from 0.
             Chooser::Zipf(zipf) => zipf.sample(rng) - 1,
-            Chooser::Hotspot { hot, share } => {
-                let cold = self.count - hot;
-                if cold == 0 || rng.unit() < *share {
-                    rng.below(*hot)
+            Chooser::Hotspot { hot_keys, share } => {
+                let cold_keys = self.count - hot_keys;
+                if cold_keys == 0 || rng.unit() < *share {
+                    rng.below(*hot_keys)
                 } else {
-                    hot + rng.below(cold)
+                    hot_keys + rng.below(cold_keys)
                 }
             }
         }
@@ -90,17 +90,18 @@ impl FromStr for KeyDistribution {
 
     fn from_str(text: &str) -> Result<Self, KeysError> {
         let (name, numbers) = name_and_numbers(text);
-        let within = |value: f64, range: std::ops::RangeInclusive<f64>| range.contains(&value);
 
         match (name.as_str(), numbers.as_slice()) {
             ("uniform", []) => Ok(Self::Uniform),
             ("zipf", []) => Ok(Self::Zipf { exponent: 0.99 }),
-            ("zipf", &[exponent]) if within(exponent, 0.0..=10.0) => Ok(Self::Zipf { exponent }),
+            ("zipf", &[exponent]) if (0.0..=10.0).contains(&exponent) => Ok(Self::Zipf { exponent }),
             ("hotspot", []) => Ok(Self::Hotspot {
                 fraction: 0.1,
                 share: 0.9,
             }),
-            ("hotspot", &[fraction, share]) if within(fraction, 0.0..=1.0) && within(share, 0.0..=1.0) => {
+            ("hotspot", &[fraction, share])
+                if (0.0..=1.0).contains(&fraction) && (0.0..=1.0).contains(&share) =>
+            {
                 Ok(Self::Hotspot { fraction, share })
             }
             _ => Err(KeysError(format!(
@@ -162,8 +163,8 @@ mod tests {
 
     #[test]
     fn hotspot_heats_a_tenth() {
-        let hot: u64 = counts("hotspot:0.1:0.9", 100, 100_000)[..10].iter().sum();
-        assert!((89_000..91_000).contains(&hot), "{hot}");
+        let hot_keys: u64 = counts("hotspot:0.1:0.9", 100, 100_000)[..10].iter().sum();
+        assert!((89_000..91_000).contains(&hot_keys), "{hot_keys}");
     }
 
     #[test]

@@ -5,6 +5,8 @@ use std::env;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
+use crate::format::command_line;
+
 /// The origin of a report, to reproduce it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
@@ -24,7 +26,7 @@ impl Origin {
     #[must_use]
     pub fn this() -> Self {
         Self {
-            command: command(env::args_os().map(|argument| argument.to_string_lossy().into_owned())),
+            command: current_command(),
             began: timestamp(clock_gettime(ClockId::Realtime).tv_sec),
             commit: option_env!("BENCH_COMMIT")
                 .filter(|commit| !commit.is_empty())
@@ -43,76 +45,61 @@ impl Origin {
     }
 }
 
-/// The command line: the name of the program without its path, and its arguments, quoted where a shell needs
-/// it.
-fn command(arguments: impl Iterator<Item = String>) -> String {
-    let mut words = Vec::new();
-    for (index, argument) in arguments.enumerate() {
-        let word = if index == 0 {
-            argument.rsplit('/').next().unwrap_or_default().to_owned()
-        } else {
-            without_password(&without_login(&argument))
-        };
-        words.push(quoted(&word));
+/// The command line of this process, with the program's name in place of its path.
+fn current_command() -> String {
+    let mut words: Vec<String> = env::args_os()
+        .map(|word| word.to_string_lossy().into_owned())
+        .collect();
+    if let Some(program) = words.first_mut()
+        && let Some((_, name)) = program.rsplit_once('/')
+    {
+        *program = name.to_owned();
     }
 
-    words.join(" ")
-}
-
-/// Changes `redis://user:password@host` to `redis://host`.
-fn without_login(argument: &str) -> String {
-    match (argument.split_once("://"), argument.rsplit_once('@')) {
-        (Some((scheme, rest)), Some((_, host))) if rest.contains('@') => format!("{scheme}://{host}"),
-        _ => argument.to_owned(),
-    }
-}
-
-/// Changes `host=db password=secret` to `host=db password=***`, and likewise the query of a URL. All that
-/// follows is dropped, since a quoted password may contain any separator.
-fn without_password(argument: &str) -> String {
-    const KEY: &str = "password";
-
-    let lowercase = argument.to_ascii_lowercase();
-    let mut key_ends = lowercase.match_indices(KEY).map(|(start, _)| start + KEY.len());
-
-    match key_ends.find(|&end| argument[end..].trim_start().starts_with('=')) {
-        Some(end) => format!("{}=***", &argument[..end]),
-        None => argument.to_owned(),
-    }
-}
-
-fn quoted(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_=+./:,@%".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
+    command_line(&words)
 }
 
 /// Formats seconds since 1970 as a date and time.
 fn timestamp(seconds: i64) -> String {
-    let days = seconds.div_euclid(86_400);
-    let second = seconds.rem_euclid(86_400);
+    const SECONDS_PER_DAY: i64 = 86_400;
 
-    // Years begin in March here, so that a leap day is the last day of its year. An era has 400 years, or
-    // 146,097 days. From 0000-03-01 to 1970-01-01 there are 719,468 days.
-    let since_era = days + 719_468;
-    let era = since_era.div_euclid(146_097);
-    let day = since_era.rem_euclid(146_097);
-    // The year within the era. Without the leap days before `day`, every year has 365 days.
-    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    // The month, with 0 for March. From March on, every five months have 153 days.
-    let march_month = (5 * day + 2) / 153;
-    let month = (march_month + 2) % 12 + 1;
-    let day = day - (153 * march_month + 2) / 5 + 1;
+    let date = date(seconds.div_euclid(SECONDS_PER_DAY));
+    let second_of_day = seconds.rem_euclid(SECONDS_PER_DAY);
 
-    let year = year + 400 * era + i64::from(month <= 2);
-    let hour = second / 3_600;
-    let minute = second / 60 % 60;
-    let second = second % 60;
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
+    let hour = second_of_day / 3_600;
+    let minute = second_of_day / 60 % 60;
+    let second = second_of_day % 60;
+    format!("{date}T{hour:02}:{minute:02}:{second:02}Z")
+}
+
+/// Formats days since 1970 as `2026-12-21`.
+///
+/// The calculation lets years begin in March, so that a leap day is the last day of its year. The calendar
+/// repeats after an *era* of 400 years.
+fn date(days_since_1970: i64) -> String {
+    const DAYS_PER_ERA: i64 = 146_097;
+    /// From 0000-03-01 to 1970-01-01.
+    const DAYS_BEFORE_1970: i64 = 719_468;
+
+    let days = days_since_1970 + DAYS_BEFORE_1970;
+    let era = days.div_euclid(DAYS_PER_ERA);
+    let day_of_era = days.rem_euclid(DAYS_PER_ERA);
+
+    // There is a leap day every 4 years, but not every 100, but again every 400.
+    let leap_days = day_of_era / 1_460 - day_of_era / 36_524 + day_of_era / 146_096;
+    let year_of_era = (day_of_era - leap_days) / 365;
+    let first_day_of_year = 365 * year_of_era + year_of_era / 4 - year_of_era / 100;
+    let day_of_year = day_of_era - first_day_of_year;
+
+    // From March on, every five months have 153 days.
+    let months_since_march = (5 * day_of_year + 2) / 153;
+    let first_day_of_month = (153 * months_since_march + 2) / 5;
+    let day = day_of_year - first_day_of_month + 1;
+
+    let month = (months_since_march + 2) % 12 + 1;
+    let is_next_calendar_year = month <= 2;
+    let year = 400 * era + year_of_era + i64::from(is_next_calendar_year);
+    format!("{year:04}-{month:02}-{day:02}")
 }
 
 #[cfg(test)]
@@ -131,41 +118,5 @@ mod tests {
         ] {
             assert_eq!(timestamp(seconds), text);
         }
-    }
-
-    #[test]
-    fn a_command_can_be_pasted_and_tells_no_password() {
-        let of = |arguments: &[&str]| command(arguments.iter().map(ToString::to_string));
-        assert_eq!(
-            of(&["/home/me/patterns", "cache", "--rows", "1k"]),
-            "patterns cache --rows 1k"
-        );
-        assert_eq!(
-            of(&["a", "--quota", "10/s burst 5", ""]),
-            "a --quota '10/s burst 5' ''"
-        );
-        assert_eq!(of(&["a", "it's"]), r"a 'it'\''s'");
-
-        for url in [
-            "redis://me:secret@host:1",
-            "--url=redis://me:sec/r@et@host:1",
-            "redis://:secret@a,b",
-        ] {
-            let text = of(&["a", url]);
-            assert!(
-                !text.contains("sec") && !text.contains("me") && text.contains("redis://"),
-                "{text}"
-            );
-        }
-
-        for (argument, shown) in [
-            ("postgres://db?password=secret", "a 'postgres://db?password=***'"),
-            ("host=db Password = 'se cret' port=1", "a 'host=db Password=***'"),
-            ("out/passwords.json", "a out/passwords.json"),
-        ] {
-            assert_eq!(of(&["a", argument]), shown);
-        }
-
-        assert_eq!(of(&["a", "--url=redis://host:1/2"]), "a --url=redis://host:1/2");
     }
 }

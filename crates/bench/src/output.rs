@@ -105,21 +105,23 @@ pub fn print_error(message: &str) {
     let _ = writeln!(io::stderr(), "{message}");
 }
 
+/// Creates the file and its directory, and fills it by `write`. An error names the file.
 fn write_file(
     path: &Path,
     write: impl FnOnce(&mut BufWriter<File>) -> io::Result<()>,
 ) -> Result<(), BoxError> {
-    let attempt = || {
-        if let Some(directory) = path
-            .parent()
-            .filter(|directory| !directory.as_os_str().is_empty())
-        {
-            fs::create_dir_all(directory)?;
-        }
-        let mut out = BufWriter::new(File::create(path)?);
-        write(&mut out)?;
-        out.flush()
-    };
+    create_and_write(path, write).map_err(|error| format!("{}: {error}", path.display()).into())
+}
 
-    attempt().map_err(|error: io::Error| format!("{}: {error}", path.display()).into())
+fn create_and_write(
+    path: &Path,
+    write: impl FnOnce(&mut BufWriter<File>) -> io::Result<()>,
+) -> io::Result<()> {
+    if let Some(directory) = path.parent() {
+        fs::create_dir_all(directory)?;
+    }
+
+    let mut out = BufWriter::new(File::create(path)?);
+    write(&mut out)?;
+    out.flush()
 }

@@ -98,7 +98,8 @@ impl Plan {
         }
     }
 
-    /// The integral of a sine-shaped rate has no closed inverse. It is strictly increasing, so bisection finds the time.
+    /// The integral of a sine-shaped rate has no closed inverse. It is strictly increasing, so bisection
+    /// finds the time.
     fn time_on_sine(&self, position: f64, swing: f64, period: f64) -> f64 {
         // The sine runs ahead of a flat rate by between zero and twice this many seconds.
         let mean_lead = swing * period / TAU;

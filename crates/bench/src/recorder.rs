@@ -133,8 +133,8 @@ impl Recorder {
             .fold(Totals::default(), |sum, shard| sum.plus(shard.lock().totals))
     }
 
-    /// Moves the records of all shards to `destination`. Those of each shard are swapped with `spare`, so that its
-    /// lock is not held while they are merged. `spare` must be empty, and is empty again afterwards.
+    /// Moves the records of all shards to `destination`. Those of each shard are swapped with `spare`, so
+    /// that its lock is not held while they are merged. `spare` must be empty, and is empty again afterwards.
     pub(crate) fn drain_into(&self, spare: &mut Records, destination: &mut Records) {
         for shard in &self.shards {
             std::mem::swap(&mut shard.lock().records, spare);

@@ -487,8 +487,8 @@ impl Latency {
     }
 }
 
-/// The quantiles for a plot on which 0.9 (one nine), 0.99 (two nines) and so on have equal distances. They go as far
-/// as `count` operations can show: to 0.999 for a thousand. The last one is the maximum.
+/// The quantiles for a plot on which 0.9 (one nine), 0.99 (two nines) and so on have equal distances. They go
+/// as far as `count` operations can show: to 0.999 for a thousand. The last one is the maximum.
 fn spectrum(count: u64) -> Vec<f64> {
     const POINTS_PER_NINE: f64 = 10.0;
 

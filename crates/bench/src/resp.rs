@@ -20,9 +20,9 @@ const MAX_IN_FLIGHT: usize = 10_000;
 /// The prefix of the key or channel that is used.
 const NAME_PREFIX: &str = "bench-bare";
 
-/// Measures `GET` of a value of `payload` bytes on the first server of `url` for half a second, with `in_flight`
-/// requests at once. An operation counts `batch` requests. Returns `None` if the server requires more than a
-/// plain connection, such as TLS or a login.
+/// Measures `GET` of a value of `payload` bytes on the first server of `url` for half a second, with
+/// `in_flight` requests at once. An operation counts `batch` requests. Returns `None` if the server requires
+/// more than a plain connection, such as TLS or a login.
 #[must_use]
 pub fn gets(url: &str, payload: usize, in_flight: usize, batch: usize) -> Option<Ceiling> {
     let server = Server::first_in(url)?;
@@ -80,7 +80,8 @@ struct Server<'a> {
 }
 
 impl<'a> Server<'a> {
-    /// The first server of a URL like `redis-cluster://a:7000,b:7000`. `None` for a scheme other than plain Redis.
+    /// The first server of a URL like `redis-cluster://a:7000,b:7000`. `None` for a scheme other than plain
+    /// Redis.
     fn first_in(url: &'a str) -> Option<Self> {
         let (scheme, hosts_and_path) = url.split_once("://")?;
         let address = hosts_and_path.split([',', '/']).next()?;

@@ -1,5 +1,10 @@
 //! A small random generator that is seeded once for each operation.
 
+/// The step of the state in `SplitMix64`: 2^64 divided by the golden ratio.
+const GOLDEN_GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;
+/// Keeps a seed and an index from being interchangeable.
+const SEED_MASK: u64 = 0x5851_f42d_4c95_7f2d;
+
 /// The random numbers of one operation: `SplitMix64` (Steele, Lea, Flood, OOPSLA 2014), seeded from the seed
 /// of the run and the index of the operation.
 ///
@@ -14,13 +19,13 @@ impl Rng {
     #[must_use]
     pub const fn new(seed: u64, index: u64) -> Self {
         // Mix the seed before adding the index, so that runs with consecutive seeds do not share operations.
-        Self(mix(seed ^ 0x5851_f42d_4c95_7f2d).wrapping_add(mix(index)))
+        Self(mix(seed ^ SEED_MASK).wrapping_add(mix(index)))
     }
 
     /// The next 64 random bits.
     #[inline]
     pub const fn next_u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        self.0 = self.0.wrapping_add(GOLDEN_GAMMA);
         mix(self.0)
     }
 

@@ -4,7 +4,8 @@
 //! An *interval* takes 0.1 s or more and adds a [`Sample`] to the timeline, which has percentiles and serves
 //! plots.
 //!
-//! The workers add a record of each operation to a [`Recorder`], which the [`Sampler`] reads from its own thread.
+//! The workers add a record of each operation to a [`Recorder`], which the [`Sampler`] reads from its own
+//! thread.
 
 use clock::{Clock, PreciseClock, Time};
 use hdrhistogram::Histogram;
@@ -128,8 +129,8 @@ impl Sampler {
         std::mem::replace(&mut self.recent, next)
     }
 
-    /// The length of an interval. It grows with the run, which keeps the timeline short: 0.1 s for the first 10 s,
-    /// then 1 s, then 10 s from 10,000 s on, and so on.
+    /// The length of an interval. It grows with the run, which keeps the timeline short: 0.1 s for the first
+    /// 10 s, then 1 s, then 10 s from 10,000 s on, and so on.
     fn interval_seconds(&self, now: Time) -> f64 {
         let elapsed = now.since(self.start).as_secs_f64();
         if elapsed < 10.0 {

@@ -77,7 +77,8 @@ impl Zipf {
     /// Draws a group by the alias method: picks one uniformly, and then takes either it or its alias.
     #[inline]
     fn draw_group(&self, rng: &mut Rng) -> &Group {
-        // One random number serves twice: the high half of the product is an index, and the low half is uniform.
+        // One random number serves twice: the high half of the product is an index, and the low half is
+        // uniform.
         let product = u128::from(rng.next_u64()) * self.groups.len() as u128;
         let index = (product >> 64) as usize;
         let uniform = product as u64;
@@ -90,10 +91,12 @@ impl Zipf {
         }
     }
 
-    /// Whether to accept the rank `first_rank * (1 + relative_offset)` of a group. `uniform` is random, from 0 to 1.
+    /// Whether to accept the rank `first_rank * (1 + relative_offset)` of a group. `uniform` is random, from
+    /// 0 to 1.
     #[inline]
     fn accepts(&self, relative_offset: f64, uniform: f64) -> bool {
-        // The weight is convex and thus above its tangent, so most ranks are accepted without computing a power.
+        // The weight is convex and thus above its tangent, so most ranks are accepted without computing a
+        // power.
         let tangent = 1.0 - self.exponent * relative_offset;
         uniform <= tangent || uniform <= (1.0 + relative_offset).powf(-self.exponent)
     }

@@ -101,7 +101,7 @@ impl Args {
     /// show the figures of another.
     pub(super) fn check_flags(&self) -> Result<(), String> {
         for name in self.flag_names() {
-            let own_flag = match name {
+            let comparison_flag = match name {
                 // Some commands accept other names for the same flags.
                 "backend" | "url" | "cluster" => "backend",
                 "requests" | "numOfRequest" => "requests",
@@ -110,7 +110,7 @@ impl Args {
                 _ => continue,
             };
             return Err(format!(
-                "--{name} cannot follow `--`; write --{own_flag} before it"
+                "--{name} cannot follow `--`; write --{comparison_flag} before it"
             ));
         }
 
@@ -135,14 +135,14 @@ pub(super) fn help() -> String {
 
 fn positive_count(text: &str) -> Result<u64, String> {
     match parse_count(text)? {
-        0 => Err("it takes at least 1".to_owned()),
+        0 => Err("the number must be at least 1".to_owned()),
         count => Ok(count),
     }
 }
 
 fn positive_duration(text: &str) -> Result<Duration, String> {
     match parse_duration(text)? {
-        Duration::ZERO => Err("it takes more than 0s".to_owned()),
+        Duration::ZERO => Err("the duration must be above zero".to_owned()),
         duration => Ok(duration),
     }
 }

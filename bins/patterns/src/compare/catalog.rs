@@ -51,12 +51,12 @@ const DEFAULTS: Pattern = Pattern {
     subcommand: None,
     about: "",
     workload: "",
-    stress: "",
+    stress_flags: "",
     variants: &[Variant::new("", "", "").main()],
     backends: &[Memory],
     slow_backends: &[],
     backend_flags: BackendFlags::KindAndUrl {
-        directory: "--folder",
+        directory_flag: "--folder",
     },
     length: Length::Duration,
     is_seeded: true,
@@ -214,7 +214,7 @@ const CACHE: Pattern = Pattern {
     about: "Reads and writes of rows go through a cache; afterwards each entry is compared with its row.",
     workload: "--rows 100k",
     // With a slow database and many requests in flight, loads and writes of a row overtake each other.
-    stress: "--writes 10% --db-latency 2ms --concurrency 512",
+    stress_flags: "--writes 10% --db-latency 2ms --concurrency 512",
     variants: &[
         Variant::new(
             "lease",
@@ -393,7 +393,9 @@ const HINTED_HANDOFF: Pattern = Pattern {
     about: "Requests go to targets that have outages; meanwhile they are stored as hints, and replayed later.",
     backends: &[Disk, Redis, RedisCluster, Kafka, KafkaCluster, Postgres],
     slow_backends: Kind::ALL,
-    backend_flags: BackendFlags::KindAndUrl { directory: "--state" },
+    backend_flags: BackendFlags::KindAndUrl {
+        directory_flag: "--state",
+    },
     measures: &[
         Measure {
             id: "hints",
@@ -446,7 +448,9 @@ const URL_SHORTENER: Pattern = Pattern {
     workload: "--work create",
     backends: ALL_BUT_KAFKA,
     slow_backends: ALL_BUT_MEMORY,
-    backend_flags: BackendFlags::UrlOnly { directory: "--data" },
+    backend_flags: BackendFlags::UrlOnly {
+        directory_flag: "--data",
+    },
     ..DEFAULTS
 };
 
@@ -458,7 +462,7 @@ const NOTIFICATION: Pattern = Pattern {
     backends: &[Memory, Disk, Redis, RedisCluster, Kafka, KafkaCluster, Postgres],
     slow_backends: ALL_BUT_MEMORY,
     backend_flags: BackendFlags::UrlOnly {
-        directory: "--folder",
+        directory_flag: "--folder",
     },
     ..DEFAULTS
 };

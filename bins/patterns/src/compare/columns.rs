@@ -1,4 +1,7 @@
 //! The columns of figures in the table of a comparison, which the terminal and the HTML page share.
+//!
+//! A [`Row`] is one choice of a pattern on one backend. It runs once in each *round*, and its [`Figures`] are
+//! the medians over the rounds. A *measure* is a number that a report lists by an id, such as `hit_rate`.
 
 use bench::format::{bytes, grouped, nanos, quantity};
 
@@ -35,11 +38,11 @@ impl Column {
     /// The columns in which at least one row of the comparison has a number.
     pub(super) fn all_of(comparison: &Comparison) -> Vec<Self> {
         let figures = comparison.rows.iter().find_map(Row::figures);
-        let counted = figures.map_or("requests", |figures| &figures.unit);
+        let unit_name = figures.map_or("requests", |figures| &figures.unit);
 
         let mut columns = vec![
             Self::new(
-                &format!("{counted}/s"),
+                &format!("{unit_name}/s"),
                 Figure::Throughput,
                 Unit::PerSecond,
                 "throughput at full load",
@@ -142,6 +145,7 @@ impl Column {
     }
 }
 
+/// See [`Figure::Noise`]. A single round has none.
 fn noise(figures: &Figures) -> Option<f64> {
     let half_range = (figures.max_per_s - figures.min_per_s) / 2.0;
     (figures.rounds > 1 && figures.per_s > 0.0).then(|| half_range / figures.per_s)
@@ -153,7 +157,11 @@ fn percent(share: f64) -> String {
     let decimals = match percent {
         ..=0.0 => 0,
         1.0.. => 1,
-        _ => (1.0 - percent.log10().floor()) as usize,
+        _ => {
+            // 0.0082 has its first significant digit in the third decimal place.
+            let first_significant_place = -percent.log10().floor() as usize;
+            first_significant_place + 1
+        }
     };
 
     format!("{percent:.decimals$} %")

@@ -1,5 +1,8 @@
 //! The sentences around the table of a comparison, which the terminal and the HTML page share: what a backend
 //! costs, which variant suits what, and what went wrong.
+//!
+//! A *variant* is one choice within a pattern, such as an algorithm. A [`Row`] is a variant on a backend. It
+//! runs once in each *round*, and its [`Figures`] are the medians over the rounds.
 
 use super::results::{Comparison, Figures, Outcome, Results, Row, median};
 
@@ -45,7 +48,7 @@ pub(super) fn method(comparison: &Comparison) -> String {
 }
 
 /// The machine, the build and the seed.
-pub(super) fn setting(results: &Results) -> String {
+pub(super) fn environment(results: &Results) -> String {
     let machine = &results.machine;
     let model = machine.cpu.as_deref().unwrap_or(&machine.os);
     format!(
@@ -88,49 +91,87 @@ fn faults(comparison: &Comparison) -> Vec<(String, String)> {
 
 /// Compares each cluster with the single server of its product, and other backends with the first one.
 fn backend_costs(comparison: &Comparison) -> Vec<(String, String)> {
-    let backends = comparison.backends();
+    let first_rows = comparison.first_row_per_backend();
     let mut costs = Vec::new();
 
-    for backend in &backends {
-        let single_server = backends
+    for row in &first_rows {
+        let single_server = first_rows
             .iter()
-            .find(|other| Some(other.kind) == backend.kind.single_server());
-        let baseline = single_server.unwrap_or(&backends[0]);
-        if baseline.backend == backend.backend {
+            .find(|other| Some(other.kind) == row.kind.single_server());
+        let baseline = &single_server.unwrap_or(&first_rows[0]).backend;
+        if *baseline == row.backend {
             continue;
         }
 
-        let pairs = pairs(comparison, &backend.backend, &baseline.backend);
-        costs.extend(cost(&pairs, &baseline.backend).map(|cost| (backend.backend.clone(), cost)));
+        let pairs = pairs(comparison, &row.backend, baseline);
+        if let Some(cost) = describe_cost(&pairs, baseline) {
+            costs.push((row.backend.clone(), cost));
+        }
     }
 
     costs
 }
 
-/// For each variant that has figures on both: those on `backend`, and those on `baseline`.
-fn pairs<'a>(comparison: &'a Comparison, backend: &str, baseline: &str) -> Vec<(&'a Figures, &'a Figures)> {
+/// The figures of one variant on a backend, and on the baseline that this backend is compared with.
+struct Pair<'a> {
+    measured: &'a Figures,
+    baseline: &'a Figures,
+}
+
+impl Pair<'_> {
+    /// Whether the throughputs of the rounds overlap, so that their difference may be noise.
+    fn rounds_overlap(&self) -> bool {
+        self.measured.min_per_s <= self.baseline.max_per_s
+            && self.baseline.min_per_s <= self.measured.max_per_s
+    }
+
+    fn throughput_ratio(&self) -> f64 {
+        self.measured.per_s / self.baseline.per_s
+    }
+
+    fn p99_ratio(&self) -> Option<f64> {
+        // The latencies of calls with different numbers of requests cannot be compared.
+        if self.measured.batch != self.baseline.batch {
+            return None;
+        }
+        Some(self.measured.p99_ns? / self.baseline.p99_ns?)
+    }
+}
+
+/// A pair for each variant that has figures on both backends.
+fn pairs<'a>(comparison: &'a Comparison, backend: &str, baseline_backend: &str) -> Vec<Pair<'a>> {
     let mut pairs = Vec::new();
     for row in comparison.rows.iter().filter(|row| row.backend == backend) {
         let mut rows = comparison.rows.iter();
-        let counterpart = rows.find(|other| other.backend == baseline && other.variant == row.variant);
-        pairs.extend(row.figures().zip(counterpart.and_then(Row::figures)));
+        let baseline_row =
+            rows.find(|other| other.backend == baseline_backend && other.variant == row.variant);
+
+        if let Some(measured) = row.figures()
+            && let Some(baseline) = baseline_row.and_then(Row::figures)
+        {
+            pairs.push(Pair { measured, baseline });
+        }
     }
     pairs
 }
 
-/// `62 % of the throughput of redis, and 1.8 times its p99`, by the median over the pairs.
-fn cost(pairs: &[(&Figures, &Figures)], baseline: &str) -> Option<String> {
-    let throughputs = pairs.iter().map(|(own, base)| own.per_s / base.per_s);
-    let throughput = format!("{} the throughput of {baseline}", ratio(median(throughputs)?));
+/// `62 % of the throughput of redis, and 1.8 times its p99`, by the median over the pairs. It gives no ratio
+/// if the rounds of most pairs overlap. `None` if there are no pairs.
+fn describe_cost(pairs: &[Pair<'_>], baseline: &str) -> Option<String> {
+    let overlapping = pairs.iter().filter(|pair| pair.rounds_overlap()).count();
+    if 2 * overlapping > pairs.len() {
+        return Some(format!(
+            "cannot be told apart from {baseline}: the throughputs of their rounds overlap"
+        ));
+    }
 
-    // The latencies of calls with different numbers of requests cannot be compared.
-    let same_batch = pairs.iter().filter(|(own, base)| own.batch == base.batch);
-    let latencies = same_batch.filter_map(|(own, base)| Some(own.p99_ns? / base.p99_ns?));
+    let throughput_ratio = median(pairs.iter().map(Pair::throughput_ratio))?;
+    let mut text = format!("{} the throughput of {baseline}", ratio(throughput_ratio));
 
-    Some(match median(latencies) {
-        Some(latency) => format!("{throughput}, and {} its p99", ratio(latency)),
-        None => throughput,
-    })
+    if let Some(p99_ratio) = median(pairs.iter().filter_map(Pair::p99_ratio)) {
+        text += &format!(", and {} its p99", ratio(p99_ratio));
+    }
+    Some(text)
 }
 
 /// `1.8 times` or `62 % of`.
@@ -157,16 +198,62 @@ fn advice(comparison: &Comparison) -> Vec<(String, String)> {
 /// What each backend was. A variant that needs other settings of the server has an entry of its own.
 fn storages(comparison: &Comparison) -> Vec<(String, String)> {
     let mut storages = Vec::new();
-    for first in comparison
-        .backends()
-        .into_iter()
-        .filter(|row| row.backend != "memory")
-    {
+    for first in comparison.first_row_per_backend() {
+        if first.backend == "memory" {
+            continue;
+        }
         storages.push((first.backend.clone(), first.storage.clone()));
 
-        let rows = comparison.rows.iter();
-        let exceptions = rows.filter(|row| row.backend == first.backend && row.storage != first.storage);
-        storages.extend(exceptions.map(|row| (row.name(), row.storage.clone())));
+        for row in &comparison.rows {
+            if row.backend == first.backend && row.storage != first.storage {
+                storages.push((row.name(), row.storage.clone()));
+            }
+        }
     }
     storages
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    /// The figures of three rounds with these throughputs.
+    fn figures([min_per_s, per_s, max_per_s]: [f64; 3]) -> Figures {
+        Figures {
+            rounds: 3,
+            unit: "decisions".to_owned(),
+            count: 1,
+            per_s,
+            min_per_s,
+            max_per_s,
+            concurrency: 1,
+            batch: 1,
+            p50_ns: None,
+            p99_ns: None,
+            error_rate: 0.0,
+            measures: BTreeMap::new(),
+        }
+    }
+
+    #[test]
+    fn rows_whose_rounds_overlap_get_no_ratio() {
+        const OVERLAP: &str = "cannot be told apart from redis: the throughputs of their rounds overlap";
+
+        let baseline = figures([90.0, 100.0, 130.0]);
+        for (rounds, expected) in [
+            ([120.0, 150.0, 160.0], OVERLAP),
+            ([40.0, 50.0, 95.0], OVERLAP),
+            ([140.0, 150.0, 160.0], "1.5 times the throughput of redis"),
+            ([40.0, 50.0, 60.0], "50 % of the throughput of redis"),
+        ] {
+            let measured = figures(rounds);
+            let pair = Pair {
+                measured: &measured,
+                baseline: &baseline,
+            };
+            assert_eq!(describe_cost(&[pair], "redis").as_deref(), Some(expected));
+        }
+    }
 }

@@ -33,7 +33,7 @@ pub(super) fn render(results: &Results) -> String {
 
     let mut body = format!(
         "<h1>{title}</h1>\n<p class=\"soft\">{}</p>\n",
-        escape(&findings::setting(results))
+        escape(&findings::environment(results))
     );
     for warning in findings::warnings(results) {
         let _ = writeln!(body, "<p class=\"warning\">{}</p>", escape(&warning));
@@ -126,7 +126,7 @@ fn table(comparison: &Comparison, columns: &[Column]) -> String {
 
 /// The variant, and the backend in its colour. The backend is omitted if all rows have the same.
 fn row_label(comparison: &Comparison, row: &Row) -> String {
-    if !row.variant.is_empty() && comparison.backends().len() == 1 {
+    if !row.variant.is_empty() && comparison.first_row_per_backend().len() == 1 {
         return row.variant.to_owned();
     }
 
@@ -158,7 +158,7 @@ fn plot(comparison: &Comparison, column: &Column) -> String {
 
     let mut html = format!(
         "<figure class=\"{class}\" style=\"--steps:{}\">\n<figcaption><h3>{}</h3><p class=\"soft\">{}{scale}</p></figcaption>\n<ul>\n",
-        axis.steps(),
+        axis.grid_intervals(),
         escape(&column.heading),
         escape(column.about)
     );
@@ -180,8 +180,8 @@ fn plot(comparison: &Comparison, column: &Column) -> String {
 enum Axis {
     /// From 0 to `max`.
     Linear { max: f64 },
-    /// From 10 to the power of `first` to 10 to the power of `last`.
-    Logarithmic { first: f64, last: f64 },
+    /// From 10 to the power of `min_exponent` to 10 to the power of `max_exponent`.
+    Logarithmic { min_exponent: f64, max_exponent: f64 },
 }
 
 impl Axis {
@@ -191,8 +191,8 @@ impl Axis {
 
         if min > 0.0 && max / min > MAX_LINEAR_RANGE {
             Self::Logarithmic {
-                first: min.log10().floor(),
-                last: max.log10().ceil(),
+                min_exponent: min.log10().floor(),
+                max_exponent: max.log10().ceil(),
             }
         } else {
             Self::Linear { max }
@@ -200,10 +200,13 @@ impl Axis {
     }
 
     /// The number of intervals between grid lines.
-    fn steps(self) -> f64 {
+    fn grid_intervals(self) -> f64 {
         match self {
             Self::Linear { .. } => 1.0,
-            Self::Logarithmic { first, last } => last - first,
+            Self::Logarithmic {
+                min_exponent,
+                max_exponent,
+            } => max_exponent - min_exponent,
         }
     }
 
@@ -211,7 +214,10 @@ impl Axis {
     fn position(self, value: f64) -> f64 {
         match self {
             Self::Linear { max } => value / max,
-            Self::Logarithmic { first, last } => (value.log10() - first) / (last - first),
+            Self::Logarithmic {
+                min_exponent,
+                max_exponent,
+            } => (value.log10() - min_exponent) / (max_exponent - min_exponent),
         }
     }
 }

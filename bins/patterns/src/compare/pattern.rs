@@ -1,5 +1,8 @@
 //! The types that describe what `patterns compare` runs and shows for a pattern. The values are in
 //! [`catalog`](super::catalog).
+//!
+//! Each pattern has a load test, which is a subcommand of `patterns`. A comparison runs it once for each
+//! [`Variant`] on each [`Kind`] of backend, such as memory or Redis.
 
 use super::backend::Kind;
 
@@ -15,7 +18,7 @@ pub(super) struct Pattern {
     pub(super) workload: &'static str,
     /// Further pairs that bring out the differences between variants, at the cost of speed. `compare all`
     /// omits them.
-    pub(super) stress: &'static str,
+    pub(super) stress_flags: &'static str,
     /// The choices. A pattern that compares only backends has one, without a name.
     pub(super) variants: &'static [Variant],
     /// The backends that the command supports.
@@ -91,9 +94,9 @@ impl Variant {
 #[derive(Clone, Copy)]
 pub(super) enum BackendFlags {
     /// `--backend KIND --url URL`, and the given flag for a directory on disk.
-    KindAndUrl { directory: &'static str },
+    KindAndUrl { directory_flag: &'static str },
     /// `--url URL` alone, and the given flag for a directory on disk.
-    UrlOnly { directory: &'static str },
+    UrlOnly { directory_flag: &'static str },
     /// `--backend KIND --url URL` for the cache. A database is `--db KIND --db-url URL`, with a Redis as the
     /// cache in front of it.
     CacheAndDatabase,

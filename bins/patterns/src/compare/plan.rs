@@ -1,10 +1,15 @@
 //! Turns the flags of `patterns compare` into a plan for each pattern: the cases to run, each a variant on a
 //! backend, with their command lines; and the backends that are left out.
+//!
+//! A *variant* is one choice within a pattern, such as an algorithm. A *round* runs each case once. A
+//! [`Source`] says where the server of a case comes from, and a [`Storage`] is that server once it runs.
 
 use std::time::Duration;
 
-use backends::Config;
-use bench::{Usage, format::seconds};
+use bench::{
+    Usage,
+    format::{command_line, seconds},
+};
 
 use super::{
     args::{Args, DEFAULT_SEED},
@@ -19,10 +24,10 @@ use crate::programs;
 /// The time that all runs of a pattern measure by default. Starting and checking them takes about as long.
 const MEASURING_TIME: Duration = Duration::from_secs(30);
 /// A default run is longer than the period of the rate limiter's quota, so that it has a boundary.
-const MIN_RUN: Duration = Duration::from_millis(1200);
-const MAX_RUN: Duration = Duration::from_secs(3);
-/// With more cases than this, the default is two rounds instead of three.
-const LONG_TABLE: usize = 12;
+const MIN_RUN_DURATION: Duration = Duration::from_millis(1200);
+const MAX_RUN_DURATION: Duration = Duration::from_secs(3);
+/// With more cases, the default is two rounds.
+const MAX_CASES_FOR_THREE_ROUNDS: usize = 12;
 
 /// The runs of one pattern.
 pub(super) struct Plan {
@@ -92,13 +97,15 @@ impl Plan {
             .map(|pattern| Self::new(pattern, args, backends.as_ref(), is_overview))
             .collect();
 
-        let is_overruled = |name: &&str| plans.iter().any(|plan| plan.every_variant_sets(name));
-        match args.flag_names().find(is_overruled) {
-            Some(name) => Err(Usage(format!(
-                "each variant sets --{name}; choose variants by --only"
-            ))),
-            None => Ok(plans),
+        for name in args.flag_names() {
+            if plans.iter().any(|plan| plan.every_variant_sets(name)) {
+                return Err(Usage(format!(
+                    "each variant sets --{name}; choose variants by --only"
+                )));
+            }
         }
+
+        Ok(plans)
     }
 
     /// Whether the user's flag of this name would have no effect on any case.
@@ -116,23 +123,8 @@ impl Plan {
         backends: Option<&BackendList>,
         is_overview: bool,
     ) -> Self {
-        // `--only` does not concern a pattern that has none of the variants.
-        let is_named = |variant: &&Variant| args.only.iter().any(|name| name == variant.name);
-        let mut variants: Vec<_> = pattern.variants.iter().filter(is_named).collect();
-        if variants.is_empty() {
-            variants.extend(
-                pattern
-                    .variants
-                    .iter()
-                    .filter(|variant| variant.is_main || !is_overview),
-            );
-        }
-
-        let backends = match backends {
-            Some(BackendList::Listed(backends)) => backends.clone(),
-            None if pattern.has_variants() && !is_overview => vec![Kind::Memory.into()],
-            Some(BackendList::All) | None => pattern.backends.iter().copied().map(Backend::from).collect(),
-        };
+        let variants = select_variants(pattern, &args.only, is_overview);
+        let backends = select_backends(pattern, backends, is_overview);
 
         let mut cases = Vec::new();
         let mut left_out = Vec::new();
@@ -146,14 +138,16 @@ impl Plan {
             }
         }
 
-        let named = pattern.variants.iter().filter(is_named);
-        left_out.extend(named.filter_map(|variant| missing_backend(pattern, variant, &backends)));
+        for variant in named_variants(pattern, &args.only) {
+            left_out.extend(missing_backend(pattern, variant, &backends));
+        }
 
-        let rounds = args.rounds.unwrap_or(match cases.len() {
-            _ if is_overview => 1,
-            ..=LONG_TABLE => 3,
-            _ => 2,
-        });
+        let rounds = match args.rounds {
+            Some(rounds) => rounds,
+            None if is_overview => 1,
+            None if cases.len() <= MAX_CASES_FOR_THREE_ROUNDS => 3,
+            None => 2,
+        };
 
         Self {
             pattern,
@@ -177,7 +171,7 @@ impl Plan {
 
     /// The flags that all cases share, as they are shown.
     pub(super) fn shown_workload(&self) -> String {
-        shown(&override_flags(self.workload(), &self.user_flags))
+        command_line(&override_flags(self.workload(), &self.user_flags))
     }
 
     /// The command that repeats a case, on the servers of `scripts/backends` unless the user has named one.
@@ -187,7 +181,7 @@ impl Plan {
             cache_url: None,
             directory: format!("out/{}", self.pattern.name),
         };
-        format!("patterns {}", shown(&self.arguments(case, &addresses)))
+        format!("patterns {}", command_line(&self.arguments(case, &addresses)))
     }
 
     /// The arguments of `patterns` for a run of `case`.
@@ -211,10 +205,12 @@ impl Plan {
 
     fn workload(&self) -> Vec<String> {
         let mut flags = words(self.pattern.workload);
-        // A real database takes the place of the simulated slow one, and all rows must share a workload.
+
+        // The stress flags simulate a slow database. If one case has a real one, no case gets them, since all
+        // rows must share a workload.
         let has_database = self.cases.iter().any(|case| case.cache.is_some());
         if !self.is_overview && !has_database {
-            flags.extend(words(self.pattern.stress));
+            flags.extend(words(self.pattern.stress_flags));
         }
         flags
     }
@@ -222,13 +218,8 @@ impl Plan {
     /// The flag that ends a run, like `--requests 10M` or `--duration 3s`.
     fn length_flag(&self, kind: Kind) -> Vec<String> {
         let is_reduced = self.is_overview && self.pattern.slow_backends.contains(&kind);
-        let requests = self.requests.map(|requests| {
-            if is_reduced {
-                requests.div_ceil(100)
-            } else {
-                requests
-            }
-        });
+        let divisor = if is_reduced { 100 } else { 1 };
+        let requests = self.requests.map(|requests| requests.div_ceil(divisor));
 
         let flag = match (self.pattern.length, requests) {
             (Length::Duration, None) => format!("--duration {}", seconds(self.duration)),
@@ -271,6 +262,38 @@ fn check_variants(only: &[String], patterns: &[&Pattern]) -> Result<(), Usage> {
             "--only: no variant {name:?}; there are {}",
             known.join(", ")
         ))),
+    }
+}
+
+/// The variants to run: those that `--only` names. If it names none of this pattern, all of them, or the main
+/// ones in an overview.
+fn select_variants(pattern: &Pattern, only: &[String], is_overview: bool) -> Vec<&'static Variant> {
+    let named = named_variants(pattern, only);
+    if !named.is_empty() {
+        return named;
+    }
+
+    let all = pattern.variants.iter();
+    if is_overview {
+        all.filter(|variant| variant.is_main).collect()
+    } else {
+        all.collect()
+    }
+}
+
+fn named_variants(pattern: &Pattern, only: &[String]) -> Vec<&'static Variant> {
+    let variants = pattern.variants.iter();
+    variants
+        .filter(|variant| only.contains(&variant.name.to_owned()))
+        .collect()
+}
+
+/// The backends to run on. Without `--backend`, the variants of a single pattern are compared in memory.
+fn select_backends(pattern: &Pattern, requested: Option<&BackendList>, is_overview: bool) -> Vec<Backend> {
+    match requested {
+        Some(BackendList::Listed(backends)) => backends.clone(),
+        None if pattern.has_variants() && !is_overview => vec![Kind::Memory.into()],
+        Some(BackendList::All) | None => pattern.backends.iter().copied().map(Backend::from).collect(),
     }
 }
 
@@ -319,11 +342,10 @@ fn cases_on(
 fn missing_backend(pattern: &Pattern, variant: &Variant, chosen: &[Backend]) -> Option<LeftOut> {
     // For a variant that runs on all of them, `cases_on` has named the backends of the pattern.
     let is_restricted = variant.backends != Kind::ALL;
-    if !is_restricted
-        || chosen
-            .iter()
-            .any(|backend| variant.backends.contains(&backend.kind))
-    {
+    let can_run = chosen
+        .iter()
+        .any(|backend| variant.backends.contains(&backend.kind));
+    if !is_restricted || can_run {
         return None;
     }
 
@@ -342,37 +364,46 @@ fn missing_backend(pattern: &Pattern, variant: &Variant, chosen: &[Backend]) -> 
 fn default_duration(cases: usize, rounds: u32) -> Duration {
     let runs = (cases as u64 * u64::from(rounds)).max(1);
     let tenths = MEASURING_TIME.as_secs() * 10 / runs;
-    Duration::from_millis(tenths * 100).clamp(MIN_RUN, MAX_RUN)
+    Duration::from_millis(tenths * 100).clamp(MIN_RUN_DURATION, MAX_RUN_DURATION)
 }
 
 /// The flags that point a command at the backend of `case`.
 fn backend_flags(style: BackendFlags, case: &Case, addresses: &Addresses) -> Vec<String> {
     let kind = case.backend.kind;
-    let name = Some(kind.name().to_owned());
-    let url = addresses.url.clone();
-
-    let flags = match (style, &case.cache) {
-        _ if kind == Kind::Memory => vec![],
-        (BackendFlags::KindAndUrl { directory } | BackendFlags::UrlOnly { directory }, _)
-            if kind == Kind::Disk =>
-        {
-            vec![(directory, Some(addresses.directory.clone()))]
-        }
-        (BackendFlags::UrlOnly { .. }, _) => vec![("--url", url.or_else(|| Some(script_url(kind))))],
-        (_, Some((cache_kind, _))) => vec![
-            ("--backend", Some(cache_kind.name().to_owned())),
-            ("--url", addresses.cache_url.clone()),
-            ("--db", name),
-            ("--db-url", url),
-        ],
-        (_, None) => vec![("--backend", name), ("--url", url)],
-    };
+    if kind == Kind::Memory {
+        return Vec::new();
+    }
 
     // Without a URL, a command uses the server of `scripts/backends`.
-    let with_values = flags
-        .into_iter()
-        .filter_map(|(flag, value)| Some([flag.to_owned(), value?]));
-    with_values.flatten().collect()
+    let url = addresses.url.as_deref();
+    let mut flags = Vec::new();
+    let mut add = |flag: &str, value: Option<&str>| {
+        if let Some(value) = value {
+            flags.extend([flag.to_owned(), value.to_owned()]);
+        }
+    };
+
+    match style {
+        BackendFlags::KindAndUrl { directory_flag } | BackendFlags::UrlOnly { directory_flag }
+            if kind == Kind::Disk =>
+        {
+            add(directory_flag, Some(&addresses.directory));
+        }
+        BackendFlags::UrlOnly { .. } => add("--url", Some(url.unwrap_or(&script_url(kind)))),
+        BackendFlags::KindAndUrl { .. } | BackendFlags::CacheAndDatabase => {
+            if let Some((cache_kind, _)) = &case.cache {
+                add("--backend", Some(cache_kind.name()));
+                add("--url", addresses.cache_url.as_deref());
+                add("--db", Some(kind.name()));
+                add("--db-url", url);
+            } else {
+                add("--backend", Some(kind.name()));
+                add("--url", url);
+            }
+        }
+    }
+
+    flags
 }
 
 /// Appends `overrides` to `flags`, from which it removes the flags of the same names with their values.
@@ -413,35 +444,6 @@ fn short_count(count: u64) -> String {
     }
 }
 
-/// Joins arguments so that they can be pasted into a shell. URLs lose their logins and options.
-fn shown(arguments: &[String]) -> String {
-    let shown: Vec<_> = arguments
-        .iter()
-        .map(|word| quoted(&without_login(word)))
-        .collect();
-    shown.join(" ")
-}
-
-fn without_login(word: &str) -> String {
-    if let Some((flag, value)) = word.split_once('=').filter(|_| word.starts_with("--")) {
-        return format!("{flag}={}", without_login(value));
-    }
-
-    // PostgreSQL also takes strings of keywords, like `host=db password=secret`.
-    if word.contains("://") || word.contains("password") {
-        return Config::parse(word).map_or_else(|_| "URL".to_owned(), |config| config.to_string());
-    }
-    word.to_owned()
-}
-
-fn quoted(word: &str) -> String {
-    if word.contains(|c: char| c.is_whitespace() || "'\"\\$`*?<>|&;()".contains(c)) {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    } else {
-        word.to_owned()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -450,20 +452,6 @@ mod tests {
     fn a_later_flag_replaces_an_earlier_one_with_its_value() {
         let merged = override_flags(words("--quota 1/s --keys 5 --a 1"), &words("--keys=7 --b --a 2"));
         assert_eq!(merged, words("--quota 1/s --keys=7 --b --a 2"));
-    }
-
-    #[test]
-    fn a_shown_command_can_be_pasted_and_has_no_password() {
-        let arguments = [
-            "--quota",
-            "9/s burst 2",
-            "--url=redis://ann:secret@h:1",
-            "x://secret",
-        ];
-        assert_eq!(
-            shown(&arguments.map(str::to_owned)),
-            "--quota '9/s burst 2' --url=redis://h:1 URL"
-        );
     }
 
     /// A flag that a command has renamed or dropped would otherwise show only on the server that needs it.
@@ -482,7 +470,7 @@ mod tests {
                 left_out: Vec::new(),
                 rounds: 1,
                 requests: None,
-                duration: MIN_RUN,
+                duration: MIN_RUN_DURATION,
                 seed: 7,
                 is_overview: false,
                 user_flags: Vec::new(),

@@ -36,10 +36,12 @@ pub(super) struct Progress {
 
 impl Progress {
     pub(super) fn new(total_runs: usize, is_quiet: bool) -> Self {
-        let style = match (is_quiet, io::stderr().is_terminal()) {
-            (true, _) => Style::Silent,
-            (false, true) => Style::Bar,
-            (false, false) => Style::Lines,
+        let style = if is_quiet {
+            Style::Silent
+        } else if io::stderr().is_terminal() {
+            Style::Bar
+        } else {
+            Style::Lines
         };
 
         let clock = PreciseClock::new();

@@ -1,5 +1,8 @@
 //! The result of `patterns compare`: a comparison for each pattern, with a row for each variant on each
 //! backend. `--json` writes these types, and `scripts/tables` reads them.
+//!
+//! A *variant* is one choice within a pattern, such as an algorithm. Each row runs once in each *round*, and
+//! each run gives a report.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -11,7 +14,8 @@ use super::{backend::Kind, pattern::Pattern};
 /// The version of the JSON format. It increases when a member is removed or changes its meaning.
 const SCHEMA: u32 = 1;
 
-/// The id of the measure that is taken from the first round, since later rounds add their data to its data.
+/// The id of the server's memory among the measures. Only the first round counts for it, since the data of
+/// later rounds accumulate on the same server.
 pub(super) const SERVER_MEMORY: &str = "server_memory";
 
 #[derive(Serialize)]
@@ -141,8 +145,7 @@ impl Results {
 }
 
 impl Comparison {
-    /// The first row of each backend.
-    pub(super) fn backends(&self) -> Vec<&Row> {
+    pub(super) fn first_row_per_backend(&self) -> Vec<&Row> {
         let mut rows: Vec<_> = self.rows.iter().collect();
         rows.dedup_by_key(|row| row.backend.clone());
         rows

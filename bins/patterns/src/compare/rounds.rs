@@ -1,7 +1,8 @@
 //! Runs the cases of a plan in rounds, and turns their reports into a comparison.
 //!
-//! Each case has its own private servers, which live from its first run to its last. So no case meets the
-//! data of another, and the server's memory after the first round is that of one run.
+//! A *case* is one choice of a pattern on one backend, and a *round* runs each case once. Each case has its
+//! own private servers, which live from its first run to its last. So no case meets the data of another, and
+//! the server's memory after the first round is that of one run.
 
 use bench::ExtendedReport;
 
@@ -70,9 +71,9 @@ impl<'a> CaseState<'a> {
 
     /// Runs the case once, and records its report or its fault.
     fn run(&mut self, plan: &Plan, round: u32, runner: &Runner, progress: &mut Progress) {
-        let result = self.addresses(round).and_then(|addresses| {
+        let result = self.ensure_storage(round).and_then(|addresses| {
             anyhow::ensure!(!runner.is_interrupted(), "interrupted");
-            runner.report(&plan.arguments(self.case, &addresses), || progress.tick())
+            runner.run_load_test(&plan.arguments(self.case, &addresses), || progress.tick())
         });
 
         // A run that was cut short is neither comparable nor a failure.
@@ -81,9 +82,9 @@ impl<'a> CaseState<'a> {
         }
 
         match result {
-            Ok(report) => match fault(&report) {
+            Ok(report) => match fault_in(&report) {
                 None => self.reports.push(report),
-                fault => self.fault = fault,
+                Some(fault) => self.fault = Some(fault),
             },
             Err(error) => {
                 let reason = format!("{error:#}");
@@ -93,7 +94,7 @@ impl<'a> CaseState<'a> {
     }
 
     /// Starts the storage before the first run, and returns where it is.
-    fn addresses(&mut self, round: u32) -> anyhow::Result<Addresses> {
+    fn ensure_storage(&mut self, round: u32) -> anyhow::Result<Addresses> {
         let storage = match &self.storage {
             Some(storage) => storage,
             None => self.storage.insert(CaseStorage::start(self.case)?),
@@ -124,7 +125,11 @@ impl<'a> CaseState<'a> {
 
 impl CaseStorage {
     fn start(case: &Case) -> anyhow::Result<Self> {
-        let cache = case.cache.as_ref().map(|(_, source)| source.start(false));
+        let cache_needs_fsync = false;
+        let cache = case
+            .cache
+            .as_ref()
+            .map(|(_, source)| source.start(cache_needs_fsync));
 
         Ok(Self {
             backend: case.source.start(case.variant.needs_fsync)?,
@@ -134,7 +139,7 @@ impl CaseStorage {
 }
 
 /// Why the figures of this report must not be shown; `None` if the run was correct.
-fn fault(report: &ExtendedReport) -> Option<Outcome> {
+fn fault_in(report: &ExtendedReport) -> Option<Outcome> {
     if let Some(broken) = report.invariants.iter().find(|invariant| !invariant.held) {
         let reason = format!("{}: {}", report.label(&broken.name), broken.detail);
         return Some(Outcome::Broken { reason });

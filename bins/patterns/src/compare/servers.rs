@@ -28,9 +28,9 @@ pub(super) enum Source {
     User(String),
     /// A server that `scripts/backends` has started, at its usual address.
     Script,
-    /// A Redis that is started from this program.
+    /// A Redis that is started from the executable at this path.
     PrivateRedis(PathBuf),
-    /// A Redis Cluster that is started from this program. Each master has one replica.
+    /// A Redis Cluster that is started from the executable `program`. Each master has one replica.
     PrivateCluster { program: PathBuf, masters: usize },
 }
 
@@ -55,22 +55,26 @@ impl Source {
             return Ok(Self::User(url.clone()));
         }
 
-        let is_redis = matches!(kind, Kind::Redis | Kind::RedisCluster);
-        let program = if is_redis { redis_program() } else { None };
-
-        match (kind, program) {
-            (Kind::Memory, _) => Ok(Self::Memory),
-            (Kind::Disk, _) => Ok(Self::Disk),
-            (Kind::Redis, Some(program)) => Ok(Self::PrivateRedis(program)),
-            (_, Some(program)) => Ok(Self::PrivateCluster { program, masters }),
+        match kind {
+            Kind::Memory => Ok(Self::Memory),
+            Kind::Disk => Ok(Self::Disk),
+            Kind::Redis | Kind::RedisCluster => Self::find_redis(kind, masters),
             _ if is_started_by_script(kind) => Ok(Self::Script),
-            _ if is_redis => Err("no redis-server or valkey-server >= 7.2; install one, or run \
-                                  `scripts/backends fetch redis` in a checkout, or give a URL to --backend"
-                .to_owned()),
             _ => Err(format!(
                 "no server; run `scripts/backends up {}` in a checkout, or give a URL to --backend",
                 kind.name()
             )),
+        }
+    }
+
+    fn find_redis(kind: Kind, masters: usize) -> Result<Self, String> {
+        match redis_program() {
+            Some(program) if kind == Kind::Redis => Ok(Self::PrivateRedis(program)),
+            Some(program) => Ok(Self::PrivateCluster { program, masters }),
+            None if is_started_by_script(kind) => Ok(Self::Script),
+            None => Err("no redis-server or valkey-server >= 7.2; install one, or run \
+                         `scripts/backends fetch redis` in a checkout, or give a URL to --backend"
+                .to_owned()),
         }
     }
 
@@ -141,7 +145,8 @@ impl Storage {
 
 /// The URL at which `scripts/backends` starts a server of this kind; for CQL with a keyspace.
 pub(super) fn script_url(kind: Kind) -> String {
-    let url = binkit::Backend::from_str(kind.name(), false).map_or("", binkit::Backend::url);
+    let ignore_case = false;
+    let url = binkit::Backend::from_str(kind.name(), ignore_case).map_or("", binkit::Backend::url);
     match kind {
         Kind::Scylla | Kind::ScyllaCluster => format!("{url}/compare"),
         _ => url.to_owned(),
@@ -198,7 +203,10 @@ fn process_identity(pid: u32) -> Option<String> {
     let (_, after_name) = stat.rsplit_once(')')?;
     let fields: Vec<_> = after_name.split_whitespace().collect();
     let is_zombie = fields.first() == Some(&"Z");
-    let start_time = fields.get(START_TIME).filter(|_| !is_zombie)?;
+    if is_zombie {
+        return None;
+    }
+    let start_time = fields.get(START_TIME)?;
 
     let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     Some(format!("{}/{start_time}", boot_id.trim()))

@@ -40,33 +40,36 @@ pub(super) fn render(comparison: &Comparison) -> String {
 /// The lines after the last comparison.
 pub(super) fn footer(results: &Results) -> String {
     let mut lines = findings::warnings(results);
-    lines.push(findings::setting(results));
+    lines.push(findings::environment(results));
     lines.join("\n") + "\n"
 }
 
 fn table(comparison: &Comparison, columns: &[Column]) -> String {
     let rows = &comparison.rows;
-    let mut aligned = vec![align_left("backend", rows.iter().map(|row| row.backend.clone()))];
+    let mut padded_columns = vec![align_left("backend", rows.iter().map(|row| row.backend.clone()))];
     if comparison.definition.has_variants() {
-        aligned.push(align_left(
+        padded_columns.push(align_left(
             "variant",
             rows.iter().map(|row| row.variant.to_owned()),
         ));
     }
     for column in columns {
-        aligned.push(align_right(
+        padded_columns.push(align_right(
             &column.heading,
             rows.iter().map(|row| column.cell(row)),
         ));
     }
-    aligned.push(align_left(
+    padded_columns.push(align_left(
         "invariants",
         rows.iter().map(|row| row.verdict().to_owned()),
     ));
 
     let mut text = String::new();
     for line in 0..HEADING_LINES + rows.len() {
-        let cells: Vec<_> = aligned.iter().map(|column| column[line].as_str()).collect();
+        let cells: Vec<_> = padded_columns
+            .iter()
+            .map(|column| column[line].as_str())
+            .collect();
         let joined = cells.join("  ");
 
         // The first line is empty if all headings are single words.
@@ -79,19 +82,19 @@ fn table(comparison: &Comparison, columns: &[Column]) -> String {
 
 /// The heading and the cells of a column, padded to one width.
 fn align_left(heading: &str, cells: impl Iterator<Item = String>) -> Vec<String> {
-    let (lines, width) = with_width(heading, cells);
+    let (lines, width) = column_lines(heading, cells);
     lines.iter().map(|line| format!("{line:<width$}")).collect()
 }
 
 fn align_right(heading: &str, cells: impl Iterator<Item = String>) -> Vec<String> {
-    let (lines, width) = with_width(heading, cells);
+    let (lines, width) = column_lines(heading, cells);
     lines.iter().map(|line| format!("{line:>width$}")).collect()
 }
 
 /// The lines of a column, and the width of the longest.
-fn with_width(heading: &str, cells: impl Iterator<Item = String>) -> (Vec<String>, usize) {
-    let (upper, lower) = heading.rsplit_once(' ').unwrap_or(("", heading));
-    let lines: Vec<_> = [upper.to_owned(), lower.to_owned()]
+fn column_lines(heading: &str, cells: impl Iterator<Item = String>) -> (Vec<String>, usize) {
+    let (first_line, second_line) = heading.rsplit_once(' ').unwrap_or(("", heading));
+    let lines: Vec<_> = [first_line.to_owned(), second_line.to_owned()]
         .into_iter()
         .chain(cells)
         .collect();

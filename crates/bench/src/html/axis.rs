@@ -2,26 +2,30 @@
 //!
 //! On an *axis of nines*, the percentiles 90, 99, 99.9 and so on have equal distances.
 
-use super::text::{NO_BREAK, latency, number, quantity};
-use crate::format;
+use super::text::{NO_BREAK, latency, quantile_name, quantity};
+
+// Lengths of time in seconds.
+const MINUTE: f64 = 60.0;
+const HOUR: f64 = 60.0 * MINUTE;
+const DAY: f64 = 24.0 * HOUR;
 
 /// A label of an axis.
 #[derive(Debug, PartialEq)]
 pub(super) struct Tick {
     /// Its position: pixels from the top on a vertical axis, a share of the width on a horizontal one.
-    pub(super) at: f64,
+    pub(super) position: f64,
     pub(super) label: String,
     /// Hidden on narrow screens.
-    pub(super) minor: bool,
+    pub(super) is_minor: bool,
 }
 
 /// A logarithmic axis of latencies, from `height` at the bottom to 0 at the top.
 #[derive(Debug)]
 pub(super) struct LatencyAxis {
     /// The decimal logarithm of the nanoseconds at the bottom.
-    low: f64,
-    /// The same for the top.
-    high: f64,
+    log_bottom: f64,
+    /// The decimal logarithm of the nanoseconds at the top.
+    log_top: f64,
     height: f64,
 }
 
@@ -37,56 +41,58 @@ impl LatencyAxis {
 
         let (min, max) = if max == 0 { (1, 10) } else { (min, max) };
         // The axis runs from one round number to another, and spans a factor of at least 4.
-        let below = steps().rfind(|step| *step <= number(min)).unwrap_or(1.0);
-        let above = steps()
-            .find(|step| *step >= number(max) && *step >= 4.0 * below)
+        let bottom_ns = round_latencies().rfind(|ns| *ns <= min as f64).unwrap_or(1.0);
+        let top_ns = round_latencies()
+            .find(|ns| *ns >= max as f64 && *ns >= 4.0 * bottom_ns)
             .unwrap_or(f64::MAX);
 
         // Keep lines away from the edges.
-        let margin = 0.03 * (above / below).log10();
+        let margin = 0.03 * (top_ns / bottom_ns).log10();
         Self {
-            low: below.log10() - margin,
-            high: above.log10() + margin,
+            log_bottom: bottom_ns.log10() - margin,
+            log_top: top_ns.log10() + margin,
             height,
         }
     }
 
     /// The position in pixels from the top.
     pub(super) fn y(&self, ns: u64) -> f64 {
-        let share = (number(ns).log10() - self.low) / (self.high - self.low);
+        self.y_of_log((ns as f64).log10())
+    }
+
+    fn y_of_log(&self, log_ns: f64) -> f64 {
+        let share = (log_ns - self.log_bottom) / (self.log_top - self.log_bottom);
         self.height * (1.0 - share.clamp(0.0, 1.0))
     }
 
     /// Labels for each decade, and more of them if there are few decades.
     pub(super) fn ticks(&self) -> Vec<Tick> {
-        let few = self.high - self.low < 2.6;
-        steps()
-            .filter(|step| (self.low..=self.high).contains(&step.log10()))
-            .filter(|step| few || is_decade(*step))
-            .map(|step| Tick {
-                at: self.height * (1.0 - (step.log10() - self.low) / (self.high - self.low)),
-                label: whole_latency(step),
-                minor: false,
+        let decades = self.log_top - self.log_bottom;
+        let has_few_decades = decades < 2.6;
+
+        round_latencies()
+            .filter(|ns| (self.log_bottom..=self.log_top).contains(&ns.log10()))
+            .filter(|ns| has_few_decades || is_power_of_ten(*ns))
+            .map(|ns| Tick {
+                position: self.y_of_log(ns.log10()),
+                label: without_trailing_zeros(&latency(ns)),
+                is_minor: false,
             })
             .collect()
     }
 }
 
 /// 1, 2, 5, 10, 20 .. nanoseconds, beyond the maximum of a `u64`.
-fn steps() -> impl DoubleEndedIterator<Item = f64> {
+fn round_latencies() -> impl DoubleEndedIterator<Item = f64> {
     (0..21).flat_map(|decade| [1.0, 2.0, 5.0].map(|step| step * 10_f64.powi(decade)))
 }
 
-fn is_decade(step: f64) -> bool {
-    let log = step.log10();
+fn is_power_of_ten(value: f64) -> bool {
+    let log = value.log10();
     (log - log.round()).abs() < 1e-9
 }
 
-/// Formats `10 us` instead of `10.0 us`.
-fn whole_latency(nanos: f64) -> String {
-    without_trailing_zeros(&latency(nanos))
-}
-
+/// Changes `10.0 us` to `10 us`.
 fn without_trailing_zeros(figure: &str) -> String {
     let (digits, unit) = figure.split_once(NO_BREAK).unwrap_or((figure, ""));
     let digits = if digits.contains('.') {
@@ -138,9 +144,9 @@ impl RateAxis {
         (0..=steps)
             .map(|step| f64::from(step) * self.step)
             .map(|rate| Tick {
-                at: self.y(rate),
+                position: self.y(rate),
                 label: without_trailing_zeros(&quantity(rate)),
-                minor: false,
+                is_minor: false,
             })
             .collect()
     }
@@ -156,78 +162,92 @@ fn round_step(value: f64) -> f64 {
         .unwrap_or(10.0 * decade)
 }
 
-/// Labels of a time axis of `seconds`; `at` is the share of its length.
+/// Labels of a horizontal time axis that is `seconds` long.
 pub(super) fn time_ticks(seconds: f64) -> Vec<Tick> {
-    const LONG_STEPS: [f64; 13] = [
-        60.0, 120.0, 300.0, 600.0, 1_800.0, 3_600.0, 7_200.0, 14_400.0, 43_200.0, 86_400.0, 172_800.0,
-        432_000.0, 864_000.0,
+    // The step gives at most about ten labels.
+    let step = round_time_step(seconds / 10.0);
+    let (unit_seconds, unit) = time_unit(step);
+
+    let mut ticks = Vec::new();
+    for index in 0..=11_u32 {
+        let time = f64::from(index) * step;
+
+        // A run that ends just before a round time still gets its label.
+        if time <= seconds * 1.005 {
+            ticks.push(Tick {
+                position: (time / seconds).min(1.0),
+                label: without_trailing_zeros(&format!("{:.2}{NO_BREAK}{unit}", time / unit_seconds)),
+                is_minor: index % 2 == 1,
+            });
+        }
+    }
+
+    ticks
+}
+
+/// The first round time that is not below `min`, both in seconds.
+fn round_time_step(min: f64) -> f64 {
+    const CLOCK_STEPS: [f64; 14] = [
+        30.0,
+        MINUTE,
+        2.0 * MINUTE,
+        5.0 * MINUTE,
+        10.0 * MINUTE,
+        30.0 * MINUTE,
+        HOUR,
+        2.0 * HOUR,
+        4.0 * HOUR,
+        12.0 * HOUR,
+        DAY,
+        2.0 * DAY,
+        5.0 * DAY,
+        10.0 * DAY,
     ];
 
-    // The step is the first round time that gives at most about ten labels. All times here are in seconds.
-    let min = seconds / 10.0;
-    let step = if min <= 20.0 {
-        round_step(min)
-    } else if min <= 30.0 {
-        30.0
-    } else {
-        LONG_STEPS
-            .into_iter()
-            .find(|step| *step >= min)
-            .unwrap_or_else(|| 86_400.0 * round_step(min / 86_400.0))
-    };
+    if min <= 20.0 {
+        return round_step(min);
+    }
 
-    let (scale, unit) = match step {
-        step if step >= 86_400.0 => (86_400.0, "d"),
-        step if step >= 3_600.0 => (3_600.0, "h"),
-        step if step >= 60.0 => (60.0, "min"),
-        step if step >= 0.1 => (1.0, "s"),
-        step if step >= 1e-4 => (1e-3, "ms"),
+    match CLOCK_STEPS.into_iter().find(|step| *step >= min) {
+        Some(step) => step,
+        None => DAY * round_step(min / DAY),
+    }
+}
+
+/// The unit for labels that are `step` seconds apart: its length in seconds, and its symbol.
+fn time_unit(step: f64) -> (f64, &'static str) {
+    match step {
+        DAY.. => (DAY, "d"),
+        HOUR.. => (HOUR, "h"),
+        MINUTE.. => (MINUTE, "min"),
+        0.1.. => (1.0, "s"),
+        1e-4.. => (1e-3, "ms"),
         _ => (1e-6, "us"),
-    };
-
-    (0..=11_u32)
-        .map(|index| (index, f64::from(index) * step))
-        .take_while(|(_, at)| *at <= seconds * 1.005)
-        .map(|(index, at)| Tick {
-            at: (at / seconds).min(1.0),
-            label: format!("{}{NO_BREAK}{unit}", trimmed(at / scale)),
-            minor: index % 2 == 1,
-        })
-        .collect()
+    }
 }
 
-fn trimmed(value: f64) -> String {
-    let text = format!("{value:.2}");
-    text.trim_end_matches('0').trim_end_matches('.').to_owned()
-}
-
-/// Labels of an axis of nines that is `nines` long: with 3, it ends at p99.9. `at` is the share of its
-/// length.
-pub(super) fn nines_ticks(nines: f64) -> Vec<Tick> {
-    let median = Tick {
-        at: 0.5_f64.log10().abs() / nines,
+/// Labels of a horizontal axis of nines that is `axis_nines` long: with 3, it ends at p99.9.
+pub(super) fn nines_ticks(axis_nines: f64) -> Vec<Tick> {
+    let nines_of_median = 2.0_f64.log10();
+    let mut ticks = vec![Tick {
+        position: nines_of_median / axis_nines,
         label: "p50".to_owned(),
-        minor: nines > 8.0,
-    };
+        is_minor: axis_nines > 8.0,
+    }];
 
-    let nine = |index: u32| Tick {
-        at: f64::from(index) / nines,
-        label: super::text::quantile_name(1.0 - 10_f64.powi(-(index.cast_signed()))),
-        minor: nines > 3.5 && index % 2 == 1,
-    };
+    // On a long axis, a narrow screen fits only every other label.
+    let is_crowded = axis_nines > 3.5;
+    for nines in 1..=9 {
+        if f64::from(nines) <= axis_nines + 1e-6 {
+            ticks.push(Tick {
+                position: f64::from(nines) / axis_nines,
+                label: quantile_name(1.0 - 10_f64.powi(-nines)),
+                is_minor: is_crowded && nines % 2 == 1,
+            });
+        }
+    }
 
-    std::iter::once(median)
-        .chain(
-            (1..=9)
-                .take_while(|index| f64::from(*index) <= nines + 1e-6)
-                .map(nine),
-        )
-        .collect()
-}
-
-/// Formats bytes for descriptions.
-pub(super) fn memory(bytes: Option<u64>) -> String {
-    bytes.map_or_else(|| super::text::NONE.to_owned(), format::bytes)
+    ticks
 }
 
 #[cfg(test)]

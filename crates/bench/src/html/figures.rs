@@ -4,17 +4,14 @@
 //! from start to end, is measured. In an open loop, operations are due at an *offered* rate, and the *response
 //! time* counts from when one was due.
 
-use super::{
-    axis::memory,
-    text::{duration, escape, latency, number, percent, plural, quantity, shortened},
-};
+use super::text::{MISSING, duration, escape, latency_ns, percent, plural, quantity, shortened};
 use crate::{
-    ClassKind, ExtendedReport, Latency, Report,
-    format::{grouped, separated},
+    ClassKind, ExtendedReport, Report,
+    format::{bytes, grouped, separated},
 };
 
 /// Describes what was run, how much, and how fast, as HTML.
-pub(super) fn lead(report: &ExtendedReport) -> String {
+pub(super) fn summary_sentence(report: &ExtendedReport) -> String {
     let summary = &report.summary;
     let name = escape(&report.benchmark);
 
@@ -23,27 +20,25 @@ pub(super) fn lead(report: &ExtendedReport) -> String {
     }
 
     let workers = plural(summary.concurrency as u64, "worker");
-    let how = match (is_virtual(report), summary.offered_per_s) {
-        (true, _) => "one after the other, on a simulated clock".to_owned(),
-        (false, Some(offered)) => {
-            format!(
-                "offered at {} a second in an open loop to {workers}",
-                quantity(report.in_units(offered))
-            )
-        }
-        (false, None) => format!("with {workers} in a closed loop"),
+    let pacing = if is_virtual(report) {
+        "one after the other, on a simulated clock".to_owned()
+    } else if let Some(offered) = summary.offered_per_s {
+        let offered = quantity(report.in_units(offered));
+        format!("offered at {offered} a second in an open loop to {workers}")
+    } else {
+        format!("with {workers} in a closed loop")
     };
 
     let work = report.work();
     let unit = escape(&work.unit);
-    let counted = if work.count == 1 {
+    let unit_of_count = if work.count == 1 {
         unit.strip_suffix('s').unwrap_or(&unit)
     } else {
         &unit
     };
 
     format!(
-        "{name} ran <strong>{} {counted}</strong> in <strong>{}</strong>, {how}: <strong>{} {unit} a second</strong>.",
+        "{name} ran <strong>{} {unit_of_count}</strong> in <strong>{}</strong>, {pacing}: <strong>{} {unit} a second</strong>.",
         grouped(work.count),
         duration(summary.elapsed_s),
         quantity(work.per_s),
@@ -64,20 +59,20 @@ struct Figure {
     /// As HTML.
     detail: String,
     /// Whether it is highlighted as a problem.
-    bad: bool,
+    is_problem: bool,
 }
 
 /// The key figures in two lists: first throughput, p99 and invariants, which also head the report in a
 /// terminal, and then the others.
 pub(super) fn section(report: &ExtendedReport) -> String {
     let mut main = vec![throughput(report)];
-    let (p99, others): (Vec<_>, Vec<_>) = latencies(report)
+    let (p99, other_latencies): (Vec<_>, Vec<_>) = latencies(report)
         .into_iter()
         .partition(|figure| figure.name.starts_with("p99 "));
     main.extend(p99);
     main.extend(invariants(report));
 
-    let mut figures = others;
+    let mut figures = other_latencies;
     figures.push(errors(report));
     figures.extend(schedule(report));
     figures.push(client(report));
@@ -90,11 +85,12 @@ pub(super) fn section(report: &ExtendedReport) -> String {
 }
 
 fn list(class: &str, figures: &[Figure]) -> String {
-    let figures: String = (figures.iter())
+    let figures: String = figures
+        .iter()
         .map(|figure| {
             format!(
                 "<div{}><dt>{}</dt><dd><strong>{}</strong><span>{}</span></dd></div>\n",
-                if figure.bad { " class=\"bad\"" } else { "" },
+                if figure.is_problem { " class=\"bad\"" } else { "" },
                 figure.name,
                 figure.value,
                 figure.detail
@@ -122,7 +118,7 @@ fn throughput(report: &ExtendedReport) -> Figure {
         name: "Throughput".to_owned(),
         value: format!("{}/s", quantity(work.per_s)),
         detail,
-        bad: false,
+        is_problem: false,
     }
 }
 
@@ -135,7 +131,6 @@ fn latencies(report: &ExtendedReport) -> Vec<Figure> {
 }
 
 fn latency_figure(report: &ExtendedReport, name: &str, quantile: f64) -> Option<Figure> {
-    let at = |latencies: &Latency| latencies.at(quantile).map(|ns| latency(number(ns)));
     let is_open_loop = report.response.is_some();
     let kind = if is_open_loop { "response" } else { "service" };
     let of_batch = if report.work().batch > 1 {
@@ -144,36 +139,38 @@ fn latency_figure(report: &ExtendedReport, name: &str, quantile: f64) -> Option<
         ""
     };
 
-    let service = report.service.as_ref().filter(|_| is_open_loop).and_then(at);
-    let detail = match service {
-        Some(service) => format!("service {service}"),
-        None if quantile == 0.5 => "closed loop: service time only".to_owned(),
-        None => String::new(),
+    let detail = if !is_open_loop && quantile == 0.5 {
+        "closed loop: service time only".to_owned()
+    } else if is_open_loop
+        && let Some(service_ns) = report.service.as_ref().and_then(|service| service.at(quantile))
+    {
+        format!("service {}", latency_ns(service_ns))
+    } else {
+        String::new()
     };
 
     Some(Figure {
         name: format!("{name} {kind} time{of_batch}"),
-        value: at(report.latency()?)?,
+        value: latency_ns(report.latency()?.at(quantile)?),
         detail,
-        bad: false,
+        is_problem: false,
     })
 }
 
 fn errors(report: &Report) -> Figure {
-    let of_kind = |kind| {
-        report
-            .classes
-            .iter()
-            .filter(move |class| class.kind == kind)
-            .map(|class| class.count)
-    };
+    let error_classes = report
+        .classes
+        .iter()
+        .filter(|class| class.kind == ClassKind::Error);
+    let errors = error_classes
+        .map(|class| class.count)
+        .fold(0, u64::saturating_add);
 
-    let errors = of_kind(ClassKind::Error).fold(0, u64::saturating_add);
     Figure {
         name: "Error rate".to_owned(),
         value: percent(report.summary.error_rate),
         detail: plural(errors, "error"),
-        bad: errors > 0,
+        is_problem: errors > 0,
     }
 }
 
@@ -181,48 +178,52 @@ fn errors(report: &Report) -> Figure {
 fn schedule(report: &Report) -> Option<Figure> {
     let summary = &report.summary;
     let share = summary.on_schedule?;
-    let ran = summary.operations.saturating_add(summary.dropped);
-    let never = summary.planned.unwrap_or(0).saturating_sub(ran);
+    let started_or_dropped = summary.operations.saturating_add(summary.dropped);
+    let never_started = summary.planned.unwrap_or(0).saturating_sub(started_or_dropped);
 
     let mut detail = vec!["within 10 ms of due".to_owned()];
     if summary.dropped > 0 {
         detail.push(format!("{} dropped", grouped(summary.dropped)));
     }
 
-    if never > 0 {
-        detail.push(format!("{} never started", grouped(never)));
+    if never_started > 0 {
+        detail.push(format!("{} never started", grouped(never_started)));
     }
 
     Some(Figure {
         name: "Started on schedule".to_owned(),
         value: percent(share),
         detail: detail.join(", "),
-        bad: share < 0.99,
+        is_problem: share < 0.99,
     })
 }
 
 fn invariants(report: &Report) -> Option<Figure> {
-    let all = report.invariants.len();
+    let total = report.invariants.len();
     let held = report
         .invariants
         .iter()
         .filter(|invariant| invariant.held)
         .count();
 
-    (all > 0).then(|| Figure {
+    if total == 0 {
+        return None;
+    }
+
+    let detail = match report.main_invariant() {
+        Some((name, detail)) if held == total => format!(
+            "held; {}: {}",
+            shortened(name, 200),
+            shortened(&separated(detail), 200)
+        ),
+        _ => format!("held, {} broken", total - held),
+    };
+
+    Some(Figure {
         name: "Invariants".to_owned(),
-        value: format!("{held} of {all}"),
-        detail: match report.main_invariant().filter(|_| held == all) {
-            Some((name, detail)) => {
-                format!(
-                    "held; {}: {}",
-                    shortened(name, 200),
-                    shortened(&separated(detail), 200)
-                )
-            }
-            None => format!("held, {} broken", all - held),
-        },
-        bad: held < all,
+        value: format!("{held} of {total}"),
+        detail,
+        is_problem: held < total,
     })
 }
 
@@ -230,13 +231,13 @@ fn invariants(report: &Report) -> Option<Figure> {
 fn client(report: &Report) -> Figure {
     let summary = &report.summary;
     let cpus = report.machine.cpus.max(1) as u64;
-    let busy = summary.cpu_s / (summary.elapsed_s * number(cpus));
+    let cpu_share = summary.cpu_s / (summary.elapsed_s * cpus as f64);
 
     // The CPU time of a short run is too coarse for a share.
-    let detail = if summary.elapsed_s > 0.5 && busy.is_finite() {
+    let detail = if summary.elapsed_s > 0.5 && cpu_share.is_finite() {
         format!(
             "client used {} of {}",
-            percent(busy.min(1.0)),
+            percent(cpu_share.min(1.0)),
             plural(cpus, "CPU")
         )
     } else {
@@ -245,8 +246,8 @@ fn client(report: &Report) -> Figure {
 
     Figure {
         name: "Peak memory".to_owned(),
-        value: memory(summary.peak_rss_bytes),
+        value: summary.peak_rss_bytes.map_or_else(|| MISSING.to_owned(), bytes),
         detail,
-        bad: false,
+        is_problem: false,
     }
 }

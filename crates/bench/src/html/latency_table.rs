@@ -1,9 +1,11 @@
-//! The table of percentiles.
+//! The table of latencies on the HTML page: a row for each percentile, and a column for each [`Curve`]. A
+//! curve is one distribution in the plot of percentiles, such as that of all operations, or that of one
+//! outcome.
 
 use super::{
     markup,
     percentiles::{Curve, curves},
-    text::{latency, number, quantile_name, shortened},
+    text::{MISSING, latency, latency_ns, quantile_name, shortened},
 };
 use crate::{Report, format::grouped};
 
@@ -22,7 +24,7 @@ pub(super) fn section(report: &Report) -> String {
     let mut rows = String::new();
     for point in &first.latency.percentiles {
         rows += &row(&quantile_name(point.quantile), &curves, |curve| {
-            curve.latency.at(point.quantile).map(|ns| latency(number(ns)))
+            curve.latency.at(point.quantile).map(latency_ns)
         });
     }
 
@@ -32,29 +34,25 @@ pub(super) fn section(report: &Report) -> String {
     });
     rows += &row("timed", &curves, |curve| Some(grouped(curve.latency.count)));
 
-    let mut heads = markup::heads(&["percentile"]);
+    let mut header_cells = markup::header_cells(&["percentile"]);
     for curve in &curves {
-        heads += &markup::heads(&[&curve.style.with_name(&shortened(&curve.name, 40))]);
+        header_cells += &markup::header_cells(&[&curve.style.with_name(&shortened(&curve.name, 40))]);
     }
 
-    let table = markup::table("Latency by percentile", "ladder", &heads, &rows);
-    markup::section("Latency", &about(report, first.latency.count), &table)
+    let table = markup::table("Latency by percentile", "ladder", &header_cells, &rows);
+    markup::section("Latency", &introduction(report, first.latency.count), &table)
 }
 
 fn row(name: &str, curves: &[Curve<'_>], figure: impl Fn(&Curve<'_>) -> Option<String>) -> String {
-    let cells: String = (curves.iter())
-        .map(|curve| {
-            format!(
-                "<td>{}</td>",
-                figure(curve).unwrap_or_else(|| super::text::NONE.to_owned())
-            )
-        })
+    let cells: String = curves
+        .iter()
+        .map(|curve| format!("<td>{}</td>", figure(curve).unwrap_or_else(|| MISSING.to_owned())))
         .collect();
 
     format!("<tr><th scope=\"row\">{name}</th>{cells}</tr>\n")
 }
 
-fn about(report: &Report, timed: u64) -> String {
+fn introduction(report: &Report, timed: u64) -> String {
     let kind = if report.response.is_some() {
         "Response time counts from when an operation was due, service time from its start. By outcome: response time."
     } else {

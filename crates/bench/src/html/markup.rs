@@ -1,28 +1,28 @@
 //! The elements that several parts of the page share. All arguments are HTML.
 
 /// A section with a title and an introduction.
-pub(super) fn section(title: &str, about: &str, body: &str) -> String {
-    format!("<section>\n<h2>{title}</h2>\n<p>{about}</p>\n{body}</section>\n")
+pub(super) fn section(title: &str, introduction: &str, body: &str) -> String {
+    format!("<section>\n<h2>{title}</h2>\n<p>{introduction}</p>\n{body}</section>\n")
 }
 
-/// A table that scrolls if it is too wide. `heads` are the cells of its first row.
-pub(super) fn table(label: &str, class: &str, heads: &str, rows: &str) -> String {
+/// A table that scrolls if it is too wide. `header_cells` are the cells of its first row.
+pub(super) fn table(label: &str, class: &str, header_cells: &str, rows: &str) -> String {
     format!(
         "<div class=\"scroll\" role=\"region\" aria-label=\"{label}\" tabindex=\"0\">\n<table class=\"{class}\">\n\
-         <thead><tr>{heads}</tr></thead>\n<tbody>\n{rows}</tbody>\n</table>\n</div>\n"
+         <thead><tr>{header_cells}</tr></thead>\n<tbody>\n{rows}</tbody>\n</table>\n</div>\n"
     )
 }
 
-/// The heads of columns with these names.
-pub(super) fn heads(names: &[&str]) -> String {
+/// The headers of columns with these names.
+pub(super) fn header_cells(names: &[&str]) -> String {
     names
         .iter()
         .map(|name| format!("<th scope=\"col\">{name}</th>"))
         .collect()
 }
 
-/// The head of a column of [bars](bar).
-pub(super) const BAR_HEAD: &str = "<td class=\"bar\"></td>";
+/// The header of a column of [bars](bar).
+pub(super) const BAR_HEADER: &str = "<td class=\"bar\"></td>";
 
 /// A cell with a bar that fills `width` percent of it.
 pub(super) fn bar(class: &str, width: f64) -> String {

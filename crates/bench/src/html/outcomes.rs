@@ -4,9 +4,9 @@
 //! loop, in which operations start at planned times, has response times; a closed loop has service times.
 
 use super::{
-    markup::{self, BAR_HEAD, bar, heads, table},
+    markup::{self, BAR_HEADER, bar, header_cells, table},
     plot::Style,
-    text::{NONE, latency, number, percent, share, shortened},
+    text::{MISSING, latency_ns, percent, share, shortened},
 };
 use crate::{ClassKind, ClassReport, Report, format::grouped};
 
@@ -34,9 +34,15 @@ pub(super) fn section(report: &Report) -> String {
     let kind = if is_open_loop { "response" } else { "service" };
     let p50 = format!("p50 {kind}");
     let p99 = format!("p99 {kind}");
-    let heads = heads(&["outcome", "counts as", "operations", "share"]) + BAR_HEAD + &heads(&[&p50, &p99]);
-    let about = "A rejection is a correct &#8220;no&#8221;, not an error.";
-    markup::section("Outcomes", about, &table("Outcomes", "outcomes", &heads, &rows))
+    let header_cells = header_cells(&["outcome", "counts as", "operations", "share"])
+        + BAR_HEADER
+        + &header_cells(&[&p50, &p99]);
+    let introduction = "A rejection is a correct &#8220;no&#8221;, not an error.";
+    markup::section(
+        "Outcomes",
+        introduction,
+        &table("Outcomes", "outcomes", &header_cells, &rows),
+    )
 }
 
 fn row(
@@ -46,17 +52,17 @@ fn row(
     is_open_loop: bool,
     max_message_chars: usize,
 ) -> String {
-    let timed = if is_open_loop {
+    let latency = if is_open_loop {
         &class.response
     } else {
         &class.service
     };
-    let at = |quantile| {
-        let ns = timed.as_ref().and_then(|timed| timed.at(quantile));
-        ns.map_or_else(|| NONE.to_owned(), |ns| latency(number(ns)))
+    let latency_at = |quantile| {
+        let ns = latency.as_ref().and_then(|latency| latency.at(quantile));
+        ns.map_or_else(|| MISSING.to_owned(), latency_ns)
     };
 
-    let part = share(class.count, operations).min(1.0);
+    let share_of_operations = share(class.count, operations);
     let messages: String = class
         .messages
         .iter()
@@ -82,9 +88,9 @@ fn row(
             ClassKind::Error => "error",
         },
         count = grouped(class.count),
-        percent = percent(share(class.count, operations)),
-        bar = bar(&style.css, 100.0 * part),
-        p50 = at(0.5),
-        p99 = at(0.99),
+        percent = percent(share_of_operations),
+        bar = bar(&style.css, 100.0 * share_of_operations.min(1.0)),
+        p50 = latency_at(0.5),
+        p99 = latency_at(0.99),
     )
 }

@@ -3,17 +3,22 @@
 //! The position of a quantile `q` is `-log10(1 - q)` *nines*: p90 is at 1, and p99 at 2. The `spectrum` of a
 //! latency is its list of quantiles for plotting. Horizontal positions are shares of the width, and vertical
 //! ones pixels from the top.
+//!
+//! Only an open loop, in which operations are due at planned times, has `response` times.
 
 use super::{
     axis::{LatencyAxis, nines_ticks},
-    plot::{HoverStrip, Plot, Point, Style, line, spread},
-    text::{escape, latency, nines, number, quantile_name, shortened, shown_classes},
+    plot::{CurveLabel, HoverStrip, Plot, Point, Style, line, spread_labels},
+    text::{escape, latency_ns, nines, quantile_name, shortened, shown_classes},
 };
 use crate::{Latency, Report};
 
 const HEIGHT: f64 = 340.0;
 /// The longest label that fits into the right margin.
 const MAX_LABEL_CHARS: usize = 16;
+
+/// The CSS classes of the curves of stages.
+const STAGE_STYLES: [&str; 3] = ["success-1 dashed", "success-2 dashed", "rejected-0 dashed"];
 
 /// One line of the plot.
 pub(super) struct Curve<'a> {
@@ -49,13 +54,32 @@ pub(super) fn curves(report: &Report) -> Vec<Curve<'_>> {
         });
     }
 
-    let styles = Style::of_classes(&report.classes);
-    let occurring = report.classes.iter().filter(|class| class.count > 0).count();
+    curves.extend(class_curves(report));
 
-    for index in shown_classes(&report.classes)
-        .into_iter()
-        .filter(|_| occurring > 1)
-    {
+    for (stage, css) in report.stages.iter().zip(STAGE_STYLES) {
+        curves.push(Curve {
+            name: stage.name.clone(),
+            latency: &stage.latency,
+            style: Style::named(css),
+        });
+    }
+
+    curves
+}
+
+/// The curves of the most frequent classes of outcomes. A single class has none: it would repeat the whole
+/// distribution.
+fn class_curves(report: &Report) -> Vec<Curve<'_>> {
+    let shown = shown_classes(&report.classes);
+    if shown.len() < 2 {
+        return Vec::new();
+    }
+
+    let is_open_loop = report.response.is_some();
+    let styles = Style::of_classes(&report.classes);
+
+    let mut curves = Vec::new();
+    for index in shown {
         let class = &report.classes[index];
         let latency = if is_open_loop {
             &class.response
@@ -70,20 +94,6 @@ pub(super) fn curves(report: &Report) -> Vec<Curve<'_>> {
             });
         }
     }
-
-    for (stage, css) in
-        report
-            .stages
-            .iter()
-            .zip(["success-1 dashed", "success-2 dashed", "rejected-0 dashed"])
-    {
-        curves.push(Curve {
-            name: stage.name.clone(),
-            latency: &stage.latency,
-            style: Style::named(css),
-        });
-    }
-
     curves
 }
 
@@ -108,67 +118,16 @@ pub(super) fn section(report: &Report) -> String {
         "Closed loop: service time only. It excludes the time that an operation would have waited for a free worker."
     };
 
-    let nines_covered = curves
-        .iter()
-        .map(|curve| nines_covered(curve.latency))
-        .fold(1.0, f64::max);
-
-    let points = |curve: &Curve<'_>| {
-        curve
-            .latency
-            .spectrum
-            .iter()
-            .map(|point| point.ns)
-            .collect::<Vec<_>>()
+    let y_title = if is_open_loop {
+        "response time"
+    } else {
+        "service time"
     };
-
-    let axis = LatencyAxis::over(curves.iter().flat_map(points), HEIGHT);
-    let mut lines = String::new();
-    let mut labels = String::new();
-
-    let mut names = Vec::new();
-    for curve in &curves {
-        let points = line_points(curve.latency, &axis, nines_covered);
-        lines += &line(&format!("{} line", curve.style.css), &points);
-
-        if let [.., (_, before), (x, y)] = points.as_slice() {
-            labels += &curve.style.mark(*x, *y);
-            // The label goes at the height of the point before the maximum, which is often the same for all
-            // curves.
-            names.push(((*x, *before), shortened(&curve.name, MAX_LABEL_CHARS)));
-        }
-    }
-
-    spread(&mut names, HEIGHT);
-
-    for ((x, y), name) in names {
-        labels += &format!(
-            "<text class=\"name\" x=\"{:.2}%\" dx=\"10\" y=\"{y:.1}\" dy=\".32em\">{name}</text>\n",
-            100.0 * x
-        );
-    }
-
-    let plot = Plot {
-        label: format!("{title} of {}", report.benchmark),
-        description: describe(&curves),
-        height: HEIGHT,
-        x_ticks: nines_ticks(nines_covered),
-        x_title: "percentile, each nine ten times rarer",
-        y_ticks: axis.ticks(),
-        y_title: if is_open_loop {
-            "response time"
-        } else {
-            "service time"
-        }
-        .to_owned(),
-        lines,
-        labels,
-        hover_strips: hover_strips(&curves, nines_covered),
-    };
+    let plot = plot(&curves, format!("{title} of {}", report.benchmark), y_title);
 
     let legend: String = curves
         .iter()
-        .map(|curve| curve.style.entry(&curve.name))
+        .map(|curve| curve.style.legend_entry(&curve.name))
         .collect();
 
     format!(
@@ -180,44 +139,105 @@ pub(super) fn section(report: &Report) -> String {
     )
 }
 
+fn plot(curves: &[Curve<'_>], label: String, y_title: &str) -> Plot {
+    let axis_nines = curves
+        .iter()
+        .map(|curve| nines_covered(curve.latency))
+        .fold(1.0, f64::max);
+    let all_points = curves.iter().flat_map(|curve| &curve.latency.spectrum);
+    let axis = LatencyAxis::over(all_points.map(|point| point.ns), HEIGHT);
+
+    let mut lines = String::new();
+    let mut labels = String::new();
+    let mut names = Vec::new();
+    for curve in curves {
+        let points = line_points(curve.latency, &axis, axis_nines);
+        lines += &line(&format!("{} line", curve.style.css), &points);
+
+        if let [.., next_to_last, last] = points.as_slice() {
+            labels += &curve.style.mark(*last);
+            // The last point is the maximum, which is often the same for all curves. So the name takes the
+            // height of the point before it.
+            names.push(CurveLabel {
+                position: Point {
+                    x: last.x,
+                    y: next_to_last.y,
+                },
+                text: shortened(&curve.name, MAX_LABEL_CHARS),
+            });
+        }
+    }
+
+    spread_labels(&mut names, HEIGHT);
+    for CurveLabel { position, text } in names {
+        labels += &format!(
+            "<text class=\"name\" x=\"{:.2}%\" dx=\"10\" y=\"{:.1}\" dy=\".32em\">{text}</text>\n",
+            100.0 * position.x,
+            position.y
+        );
+    }
+
+    Plot {
+        label,
+        description: describe(curves),
+        height: HEIGHT,
+        x_ticks: nines_ticks(axis_nines),
+        x_title: "percentile, each nine ten times rarer",
+        y_ticks: axis.ticks(),
+        y_title: y_title.to_owned(),
+        lines,
+        labels,
+        hover_strips: hover_strips(curves, axis_nines),
+    }
+}
+
 /// How far along the axis a distribution reaches, in nines: 3 for a thousand operations. It is from 1 to 12.
 fn nines_covered(latency: &Latency) -> f64 {
-    let last = latency
-        .spectrum
-        .iter()
-        .map(|point| point.quantile)
-        .filter(|quantile| *quantile < 1.0)
-        .map(nines);
+    let mut covered = (latency.count.max(10) as f64).log10();
+    for point in &latency.spectrum {
+        if point.quantile < 1.0 {
+            covered = covered.max(nines(point.quantile));
+        }
+    }
 
-    last.fold(number(latency.count.max(10)).log10(), f64::max)
-        .min(12.0)
+    covered.min(12.0)
 }
 
 /// The points of the curve of `latency`, in a plot that is `axis_nines` wide.
 fn line_points(latency: &Latency, axis: &LatencyAxis, axis_nines: f64) -> Vec<Point> {
-    let end = nines_covered(latency);
+    let curve_nines = nines_covered(latency);
     let points = latency.spectrum.iter().filter(|point| point.quantile.is_finite());
 
-    let nines_of = |quantile: f64| {
-        if quantile < 1.0 {
-            nines(quantile.max(0.0)).min(end)
-        } else {
-            end
-        }
-    };
-
     points
-        .map(|point| (nines_of(point.quantile) / axis_nines, axis.y(point.ns)))
+        .map(|point| Point {
+            x: nines_up_to(point.quantile, curve_nines) / axis_nines,
+            y: axis.y(point.ns),
+        })
         .collect()
 }
 
+/// The nines of a quantile, but at most `max_nines`. The quantile 1 would have infinitely many.
+fn nines_up_to(quantile: f64, max_nines: f64) -> f64 {
+    if quantile < 1.0 {
+        nines(quantile.max(0.0)).min(max_nines)
+    } else {
+        max_nines
+    }
+}
+
 /// The latency at a quantile; `None` if there are too few operations for it.
-fn at(latency: &Latency, quantile: f64) -> Option<u64> {
-    let known = quantile >= 1.0 || nines(quantile) <= nines_covered(latency) + 1e-6;
-    let mut points = latency.spectrum.iter().filter(|_| known);
-    points
-        .find(|point| point.quantile >= quantile - 1e-12)
-        .map(|point| point.ns)
+fn spectrum_at(latency: &Latency, quantile: f64) -> Option<u64> {
+    // The small terms allow for rounding errors.
+    let is_covered = quantile >= 1.0 || nines(quantile) <= nines_covered(latency) + 1e-6;
+    if !is_covered {
+        return None;
+    }
+
+    let point = latency
+        .spectrum
+        .iter()
+        .find(|point| point.quantile >= quantile - 1e-12)?;
+    Some(point.ns)
 }
 
 /// One vertical strip for each quantile of the longest curve, which shows the latencies of all curves there.
@@ -232,60 +252,47 @@ fn hover_strips(curves: &[Curve<'_>], axis_nines: f64) -> Vec<HoverStrip> {
 
     let quantiles = longest.latency.spectrum.iter().map(|point| point.quantile);
     let quantiles: Vec<f64> = quantiles.filter(|quantile| quantile.is_finite()).collect();
-    let x_of = |quantile: f64| {
-        if quantile < 1.0 {
-            nines(quantile.max(0.0)).min(axis_nines) / axis_nines
-        } else {
-            1.0
-        }
-    };
+    let positions: Vec<f64> = quantiles
+        .iter()
+        .map(|quantile| nines_up_to(*quantile, axis_nines) / axis_nines)
+        .collect();
 
-    let middle = |a: usize, b: usize| f64::midpoint(x_of(quantiles[a]), x_of(quantiles[b]));
-    let last = quantiles.len().saturating_sub(1);
-
-    let strip = |(index, quantile): (usize, &f64)| {
-        let figures: String = (curves.iter())
-            .filter_map(|curve| Some((curve, at(curve.latency, *quantile)?)))
-            .map(|(curve, ns)| {
-                format!(
-                    "\n{} {}",
-                    shortened(&curve.name, MAX_LABEL_CHARS),
-                    latency(number(ns))
-                )
-            })
-            .collect();
-
-        HoverStrip {
-            from: if index == 0 { 0.0 } else { middle(index - 1, index) },
-            to: if index == last {
-                1.02
-            } else {
-                middle(index, index + 1)
-            },
-            text: format!("{}{figures}", quantile_name(*quantile)),
-        }
-    };
-
-    quantiles.iter().enumerate().map(strip).collect()
-}
-
-fn describe(curves: &[Curve<'_>]) -> String {
-    let figures = |curve: &Curve<'_>| {
-        let latency = |quantile| {
-            curve
-                .latency
-                .at(quantile)
-                .map_or(String::new(), |ns| latency(number(ns)))
+    let mut strips = Vec::new();
+    let mut from = 0.0;
+    for (index, quantile) in quantiles.into_iter().enumerate() {
+        let to = match positions.get(index + 1) {
+            Some(next) => f64::midpoint(positions[index], *next),
+            None => 1.02,
         };
 
-        format!(
-            "{}: p50 {}, p99 {}, max {}. ",
-            escape(&curve.name),
-            latency(0.5),
-            latency(0.99),
-            latency(1.0)
-        )
-    };
+        strips.push(HoverStrip {
+            from,
+            to,
+            text: hover_text(curves, quantile),
+        });
+        from = to;
+    }
+    strips
+}
 
-    curves.iter().map(figures).collect()
+/// The name of the quantile, and a line for each curve that reaches it.
+fn hover_text(curves: &[Curve<'_>], quantile: f64) -> String {
+    let mut text = quantile_name(quantile);
+    for curve in curves {
+        if let Some(ns) = spectrum_at(curve.latency, quantile) {
+            text += &format!("\n{} {}", shortened(&curve.name, MAX_LABEL_CHARS), latency_ns(ns));
+        }
+    }
+    text
+}
+
+/// Describes the curves for screen readers.
+fn describe(curves: &[Curve<'_>]) -> String {
+    let mut text = String::new();
+    for curve in curves {
+        let values = [0.5, 0.99, 1.0].map(|quantile| curve.latency.at(quantile));
+        let [p50, p99, max] = values.map(|ns| ns.map(latency_ns).unwrap_or_default());
+        text += &format!("{}: p50 {p50}, p99 {p99}, max {max}. ", escape(&curve.name));
+    }
+    text
 }

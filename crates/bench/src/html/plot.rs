@@ -1,4 +1,4 @@
-//! The common parts of both plots.
+//! Draws the plots of the HTML page as SVG: the frame with its axes, lines, areas, and the styles of curves.
 //!
 //! A plot is an SVG as wide as the page, without a view box. Horizontal positions are in percent and vertical
 //! ones in pixels, so text has the same size on a phone and on a large screen. Lines are in an inner SVG that
@@ -53,22 +53,24 @@ impl Plot {
                 "<line class=\"grid\" x1=\"0\" x2=\"100%\" y1=\"{y:.1}\" y2=\"{y:.1}\"/>\
                  <text class=\"tick\" x=\"0\" dx=\"-8\" y=\"{y:.1}\" dy=\".32em\" text-anchor=\"end\">{}</text>\n",
                 tick.label,
-                y = tick.at,
+                y = tick.position,
             );
         }
 
         for tick in &self.x_ticks {
-            let minor = if tick.minor { " minor" } else { "" };
+            let minor = if tick.is_minor { " minor" } else { "" };
             grid += &format!(
                 "<line class=\"grid\" x1=\"{x:.2}%\" x2=\"{x:.2}%\" y1=\"0\" y2=\"{height}\"/>\
                  <text class=\"tick{minor}\" x=\"{x:.2}%\" y=\"{below}\" text-anchor=\"middle\">{}</text>\n",
                 tick.label,
-                x = 100.0 * tick.at,
+                x = 100.0 * tick.position,
                 below = height + 18.0,
             );
         }
 
-        let hover_strips: String = (self.hover_strips.iter())
+        let hover_strips: String = self
+            .hover_strips
+            .iter()
             .map(|strip| {
                 format!(
                     "<rect x=\"{:.2}%\" width=\"{:.2}%\" height=\"{height}\"><title>{}</title></rect>\n",
@@ -96,28 +98,47 @@ impl Plot {
     }
 }
 
-/// A point of a line: its position as a share of the width, and in pixels from the top.
-pub(super) type Point = (f64, f64);
-
-/// A line through `points`.
-pub(super) fn line(style: &str, points: &[Point]) -> String {
-    path(style, &straight(points))
+/// A position in a plot.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Point {
+    /// A share of the width.
+    pub(super) x: f64,
+    /// Pixels from the top.
+    pub(super) y: f64,
 }
 
-/// Draws a step line. Each of `spans` is a horizontal segment `(from, to, y)`: two shares of the width, and
-/// pixels from the top. Spans that are not adjacent leave a gap.
-pub(super) fn levels(style: &str, spans: &[(f64, f64, f64)]) -> String {
+/// Draws a line through `points`.
+pub(super) fn line(style: &str, points: &[Point]) -> String {
     let mut data = String::new();
-    let mut end = None;
-    for (from, to, y) in spans {
-        let join = if end == Some(*from) {
-            format!("V{y:.1}")
-        } else {
-            format!("M{} {y:.1}", svg_x(*from))
-        };
+    for (index, Point { x, y }) in points.iter().enumerate() {
+        let command = if index == 0 { 'M' } else { 'L' };
+        data += &format!("{command}{} {y:.1}", svg_x(*x));
+    }
 
-        data += &format!("{join}H{}", svg_x(*to));
-        end = Some(*to);
+    path(style, &data)
+}
+
+/// A horizontal line: its ends as shares of the width, and its height in pixels from the top.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Segment {
+    pub(super) from: f64,
+    pub(super) to: f64,
+    pub(super) y: f64,
+}
+
+/// Draws `segments`, and joins adjacent ones by a vertical line.
+pub(super) fn step_line(style: &str, segments: &[Segment]) -> String {
+    let mut data = String::new();
+    let mut previous_end = None;
+    for &Segment { from, to, y } in segments {
+        if previous_end == Some(from) {
+            data += &format!("V{y:.1}");
+        } else {
+            data += &format!("M{} {y:.1}", svg_x(from));
+        }
+
+        data += &format!("H{}", svg_x(to));
+        previous_end = Some(to);
     }
 
     path(style, &data)
@@ -155,14 +176,6 @@ pub(super) fn bands(style: &str, bands: &[Band]) -> String {
     path(style, &data)
 }
 
-fn straight(points: &[Point]) -> String {
-    let mut data = String::new();
-    for (index, (x, y)) in points.iter().enumerate() {
-        data += &format!("{}{} {y:.1}", if index == 0 { 'M' } else { 'L' }, svg_x(*x));
-    }
-    data
-}
-
 fn path(style: &str, data: &str) -> String {
     if data.is_empty() {
         String::new()
@@ -177,7 +190,7 @@ fn svg_x(share: f64) -> String {
     text.strip_suffix(".0").unwrap_or(&text).to_owned()
 }
 
-/// The style that distinguishes a curve: a colour and, for classes only, a mark.
+/// The style that distinguishes a curve: a colour and, for a class of outcomes such as `allowed`, a mark.
 #[derive(Clone, Debug)]
 pub(super) struct Style {
     pub(super) css: String,
@@ -199,31 +212,38 @@ impl Style {
 
     /// The styles of all classes. Each kind has its own colours and mark, so errors are recognisable.
     pub(super) fn of_classes(classes: &[ClassReport]) -> Vec<Self> {
-        let mut seen = [0_usize; 3];
-        let style = |class: &ClassReport| {
-            let (kind, family, shape) = match class.kind {
-                ClassKind::Success => (0, "success", DOT),
-                ClassKind::Rejected => (1, "rejected", DIAMOND),
-                ClassKind::Error => (2, "error", TRIANGLE),
+        const COLOURS_PER_KIND: usize = 3;
+
+        let mut styles = Vec::new();
+        for (index, class) in classes.iter().enumerate() {
+            let (css_prefix, shape) = match class.kind {
+                ClassKind::Success => ("success", DOT),
+                ClassKind::Rejected => ("rejected", DIAMOND),
+                ClassKind::Error => ("error", TRIANGLE),
             };
 
             // A class without operations is not drawn, and uses up no colour.
-            let member = seen[kind];
-            seen[kind] += usize::from(class.count > 0);
-            // Each kind has three colours. They are used for solid lines first, and then again for dashed
-            // ones.
-            let dashed = if member % 6 >= 3 { " dashed" } else { "" };
-            Self {
-                css: format!("{family}-{}{dashed}", member % 3),
-                shape,
-            }
-        };
+            let earlier_of_kind = classes[..index]
+                .iter()
+                .filter(|earlier| earlier.kind == class.kind && earlier.count > 0)
+                .count();
 
-        classes.iter().map(style).collect()
+            // The colours are used for solid lines first, and then again for dashed ones.
+            let colour = earlier_of_kind % COLOURS_PER_KIND;
+            let round = earlier_of_kind / COLOURS_PER_KIND;
+            let dashed = if round % 2 == 1 { " dashed" } else { "" };
+
+            styles.push(Self {
+                css: format!("{css_prefix}-{colour}{dashed}"),
+                shape,
+            });
+        }
+
+        styles
     }
 
     /// Draws the mark at a position of the page.
-    pub(super) fn mark(&self, x: f64, y: f64) -> String {
+    pub(super) fn mark(&self, Point { x, y }: Point) -> String {
         if self.shape.is_empty() {
             return String::new();
         }
@@ -250,7 +270,7 @@ impl Style {
     }
 
     /// An entry of the legend: line, mark and name.
-    pub(super) fn entry(&self, name: &str) -> String {
+    pub(super) fn legend_entry(&self, name: &str) -> String {
         format!(
             "<li><svg class=\"key\" viewBox=\"-14 -6 28 12\" aria-hidden=\"true\"><path class=\"{css} line\" d=\"M-14 0H14\"/>\
              <path class=\"{css} dot\" d=\"{}\"/></svg>{}</li>\n",
@@ -261,40 +281,48 @@ impl Style {
     }
 }
 
-/// Moves overlapping labels apart. Each label has its position as a share of the width, and in pixels from
-/// the top.
-pub(super) fn spread<T>(labels: &mut [(Point, T)], height: f64) {
-    /// The least vertical distance between two labels, in pixels.
-    const MIN_DISTANCE: f64 = 15.0;
-    /// Labels can overlap only if they are horizontally closer than this share of the width.
-    const OVERLAP_SHARE: f64 = 0.25;
+/// The name of a curve, beside its end.
+pub(super) struct CurveLabel {
+    pub(super) position: Point,
+    /// As HTML.
+    pub(super) text: String,
+}
 
-    labels.sort_by(|a, b| a.0.1.total_cmp(&b.0.1));
+/// The least vertical distance between two labels, in pixels.
+const MIN_LABEL_DISTANCE: f64 = 15.0;
+
+impl CurveLabel {
+    fn overlaps(&self, other: &Self) -> bool {
+        /// The width of a label as a share of the plot's width.
+        const WIDTH: f64 = 0.25;
+
+        let horizontal_distance = (self.position.x - other.position.x).abs();
+        let vertical_distance = (self.position.y - other.position.y).abs();
+        // The tolerance keeps a label that was just moved from overlapping by a rounding error.
+        horizontal_distance < WIDTH && vertical_distance < MIN_LABEL_DISTANCE - 1e-6
+    }
+}
+
+/// Moves overlapping labels apart vertically, within a plot of this `height`.
+pub(super) fn spread_labels(labels: &mut [CurveLabel], height: f64) {
+    labels.sort_by(|a, b| a.position.y.total_cmp(&b.position.y));
 
     for index in 1..labels.len() {
-        let (before, rest) = labels.split_at_mut(index);
-        let ((x, y), _) = &mut rest[0];
+        let (settled, unsettled) = labels.split_at_mut(index);
+        let label = &mut unsettled[0];
 
         // Each step moves the label below another one, so there are at most as many steps as labels.
-        let hidden = |y: f64| {
-            let near = before
-                .iter()
-                .filter(|((other, _), _)| (*x - other).abs() < OVERLAP_SHARE);
-            near.map(|((_, other), _)| *other)
-                .find(|other| (y - other).abs() < MIN_DISTANCE - 1e-6)
-        };
-
-        while let Some(other) = hidden(*y) {
-            *y = other + MIN_DISTANCE;
+        while let Some(other) = settled.iter().find(|other| label.overlaps(other)) {
+            label.position.y = other.position.y + MIN_LABEL_DISTANCE;
         }
     }
 
     // Labels that were pushed beyond the bottom push the others back up.
     let mut bottom = height;
-    for ((_, y), _) in labels.iter_mut().rev() {
-        if *y > bottom {
-            *y = bottom;
-            bottom -= MIN_DISTANCE;
+    for label in labels.iter_mut().rev() {
+        if label.position.y > bottom {
+            label.position.y = bottom;
+            bottom -= MIN_LABEL_DISTANCE;
         }
     }
 }

@@ -1,8 +1,8 @@
 //! The sections of the page that are tables: checks, ceilings, facts, the configuration and the machine.
 
 use super::{
-    markup::{BAR_HEAD, bar, heads, section, table},
-    text::{NONE, latency, percent, quantity, shortened},
+    markup::{BAR_HEADER, bar, header_cells, section, table},
+    text::{MISSING, latency, percent, quantity, shortened},
 };
 use crate::{Ceiling, ExtendedReport, Harness, Invariant, Report, ThresholdResult, format::separated};
 
@@ -11,26 +11,26 @@ const MAX_CHARS: usize = 1_000;
 
 /// Invariants and thresholds.
 pub(super) fn checks(report: &Report) -> String {
-    let invariants: String = report.invariants.iter().map(invariant).collect();
+    let invariants: String = report.invariants.iter().map(invariant_row).collect();
     let invariants = if invariants.is_empty() {
         "<p>None was checked.</p>\n".to_owned()
     } else {
         table(
             "Invariants",
             "plain",
-            &heads(&["result", "must hold", "figures"]),
+            &header_cells(&["result", "must hold", "figures"]),
             &invariants,
         )
     };
 
-    let about = "Conditions that a correct run must meet, checked after its last operation.";
-    let mut html = section("Invariants", about, &invariants);
+    let introduction = "Conditions that a correct run must meet, checked after its last operation.";
+    let mut html = section("Invariants", introduction, &invariants);
     if !report.thresholds.is_empty() {
-        let rows: String = report.thresholds.iter().map(threshold).collect();
+        let rows: String = report.thresholds.iter().map(threshold_row).collect();
         let thresholds = table(
             "Thresholds",
             "plain",
-            &heads(&["result", "bound", "found"]),
+            &header_cells(&["result", "bound", "found"]),
             &rows,
         );
         html += &section("Thresholds", "Limits that were set by flags.", &thresholds);
@@ -39,51 +39,51 @@ pub(super) fn checks(report: &Report) -> String {
     html
 }
 
-fn invariant(invariant: &Invariant) -> String {
-    let (tone, word) = if invariant.held {
+fn invariant_row(invariant: &Invariant) -> String {
+    let (css_class, badge) = if invariant.held {
         ("good", "held")
     } else {
         ("bad", "broken")
     };
 
-    check(
-        tone,
-        word,
+    check_row(
+        css_class,
+        badge,
         &shortened(&invariant.name, MAX_CHARS),
         &shortened(&separated(&invariant.detail), MAX_CHARS),
     )
 }
 
-/// A row for an invariant or a threshold. `tone` is the CSS class of the badge that shows `word`.
-fn check(tone: &str, word: &str, name: &str, detail: &str) -> String {
+/// A row for an invariant or a threshold. `css_class` is the CSS class of the badge that shows `badge`.
+fn check_row(css_class: &str, badge: &str, name: &str, detail: &str) -> String {
     format!(
-        "<tr><td class=\"badge\"><span class=\"{tone}\">{word}</span></td><th scope=\"row\">{name}</th>\
+        "<tr><td class=\"badge\"><span class=\"{css_class}\">{badge}</span></td><th scope=\"row\">{name}</th>\
          <td class=\"text\">{detail}</td></tr>\n"
     )
 }
 
-fn threshold(threshold: &ThresholdResult) -> String {
-    let (tone, word) = if threshold.kept {
+fn threshold_row(threshold: &ThresholdResult) -> String {
+    let (css_class, badge) = if threshold.kept {
         ("good", "kept")
     } else {
         ("bad", "crossed")
     };
 
     let found = match threshold.found {
-        Some(found) => found_figure(&threshold.text, found),
+        Some(found) => format_measured(&threshold.text, found),
         None => "this run has no such figure".to_owned(),
     };
 
-    check(
-        tone,
-        word,
+    check_row(
+        css_class,
+        badge,
         &format!("<code>{}</code>", shortened(&threshold.text, MAX_CHARS)),
         &found,
     )
 }
 
 /// Formats a figure in the unit of its threshold, which begins with the name of the metric.
-fn found_figure(text: &str, found: f64) -> String {
+fn format_measured(text: &str, found: f64) -> String {
     let metric = text.split(['<', '>']).next().unwrap_or_default().trim();
     match metric {
         "error_rate" | "rate" => percent(found),
@@ -122,25 +122,35 @@ pub(super) fn ceilings(report: &ExtendedReport) -> String {
     let mut rows = row("this run", this_run, "", "own");
     for Ceiling { name, ops_per_s } in &report.ceilings {
         let per_s = report.in_units(*ops_per_s);
-        rows += &row(&shortened(name, 200), per_s, &ratio(this_run, per_s), "rest");
+        rows += &row(
+            &shortened(name, 200),
+            per_s,
+            &share_reached(this_run, per_s),
+            "rest",
+        );
     }
 
     let rate = format!("{} a second", shortened(&report.work().unit, 40));
-    let heads = heads(&["measured", &rate]) + BAR_HEAD + &heads(&["reached by this run"]);
-    let about = "The throughput of each part alone on this machine, measured in the same run. The ratio depends less on the machine than the absolute figures.";
-    section("Ceilings", about, &table("Ceilings", "ceilings", &heads, &rows))
+    let header_cells =
+        header_cells(&["measured", &rate]) + BAR_HEADER + &header_cells(&["reached by this run"]);
+    let introduction = "The throughput of each part alone on this machine, measured in the same run. The ratio depends less on the machine than the absolute figures.";
+    section(
+        "Ceilings",
+        introduction,
+        &table("Ceilings", "ceilings", &header_cells, &rows),
+    )
 }
 
-fn ratio(this_run: f64, ceiling: f64) -> String {
+fn share_reached(this_run: f64, ceiling: f64) -> String {
     let ratio = this_run / ceiling;
     if ratio.is_finite() && ratio < 1e6 {
         format!("{ratio:.2} of it")
     } else {
-        NONE.to_owned()
+        MISSING.to_owned()
     }
 }
 
-/// Figures specific to the pattern.
+/// The facts: figures that are specific to the pattern under test.
 pub(super) fn facts(report: &Report) -> String {
     let facts = report
         .facts
@@ -175,11 +185,11 @@ pub(super) fn harness(report: &Report) -> String {
 
     match &report.service {
         Some(service) => {
-            let net = (service.mean_ns - clock_ns).max(0.0);
+            let mean_without_clock = (service.mean_ns - clock_ns).max(0.0);
             text += &format!(
                 ": the mean of {} is {} without it.",
                 latency(service.mean_ns),
-                latency(net)
+                latency(mean_without_clock)
             );
         }
         None => text.push('.'),
@@ -195,8 +205,8 @@ pub(super) fn harness(report: &Report) -> String {
     section("Cost of measuring", &text, "")
 }
 
-/// The flags and the machine.
-pub(super) fn setting(report: &Report) -> String {
+/// How the report was made, its flags, and its machine.
+pub(super) fn origin_and_setup(report: &Report) -> String {
     let machine = &report.machine;
     let summary = &report.summary;
     let cpus = machine.cpus.to_string();
@@ -204,10 +214,10 @@ pub(super) fn setting(report: &Report) -> String {
         .load
         .filter(|load| load.is_finite())
         .map(|load| format!("{load:.2}"));
-    let mut of_machine = vec![("system", machine.os.as_str()), ("CPUs", &cpus)];
+    let mut machine_pairs = vec![("system", machine.os.as_str()), ("CPUs", &cpus)];
 
-    of_machine.extend(machine.cpu.as_deref().map(|cpu| ("CPU", cpu)));
-    of_machine.extend(load.as_deref().map(|load| ("load before the run", load)));
+    machine_pairs.extend(machine.cpu.as_deref().map(|cpu| ("CPU", cpu)));
+    machine_pairs.extend(load.as_deref().map(|load| ("load before the run", load)));
     let digest = summary
         .input_digest
         .clone()
@@ -218,7 +228,7 @@ pub(super) fn setting(report: &Report) -> String {
     let machine = section_of_pairs(
         "Machine",
         "Reports from different machines are not comparable.",
-        &pairs(of_machine),
+        &pairs(machine_pairs),
     );
 
     format!(
@@ -239,11 +249,15 @@ fn origin(report: &Report) -> String {
     section_of_pairs("Made by", &command, &pairs(build))
 }
 
-fn section_of_pairs(title: &str, about: &str, list: &str) -> String {
+fn section_of_pairs(title: &str, introduction: &str, list: &str) -> String {
     if list.is_empty() {
         return String::new();
     }
-    section(title, about, &format!("<dl class=\"pairs\">\n{list}</dl>\n"))
+    section(
+        title,
+        introduction,
+        &format!("<dl class=\"pairs\">\n{list}</dl>\n"),
+    )
 }
 
 fn pairs<'a>(pairs: impl IntoIterator<Item = (&'a str, impl AsRef<str>)>) -> String {

@@ -1,11 +1,11 @@
-//! Formats figures and texts for the page. Missing and invalid figures appear as a dash.
+//! Formats figures and texts for the HTML page of a report. Missing and invalid figures appear as a dash.
 
 use crate::{ClassReport, format};
 
 /// A no-break space.
 pub(super) const NO_BREAK: &str = "\u{a0}";
 /// The dash for missing figures.
-pub(super) const NONE: &str = "\u{2013}";
+pub(super) const MISSING: &str = "\u{2013}";
 
 /// Escapes the special characters of HTML in `text`; control characters become spaces.
 pub(super) fn escape(text: &str) -> String {
@@ -17,7 +17,7 @@ pub(super) fn escape(text: &str) -> String {
             '>' => escaped.push_str("&gt;"),
             '"' => escaped.push_str("&quot;"),
             '\'' => escaped.push_str("&#39;"),
-            c if c.is_control() || is_direction(c) => escaped.push(' '),
+            c if c.is_control() || changes_text_direction(c) => escaped.push(' '),
             c => escaped.push(c),
         }
     }
@@ -26,7 +26,7 @@ pub(super) fn escape(text: &str) -> String {
 }
 
 /// Whether the character would change the direction of the text after it.
-fn is_direction(c: char) -> bool {
+fn changes_text_direction(c: char) -> bool {
     matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
@@ -38,19 +38,18 @@ pub(super) fn shortened(text: &str, max_chars: usize) -> String {
     }
 }
 
-/// Converts a count for calculations.
-#[expect(clippy::cast_precision_loss, reason = "figures are shown with a few digits")]
-pub(super) fn number(count: u64) -> f64 {
-    count as f64
-}
-
 /// Formats nanoseconds, such as `812 ns` or `1.25 us`.
 pub(super) fn latency(nanos: f64) -> String {
     if nanos.is_finite() && nanos >= 0.0 {
         with_exponent_if_huge(nanos, format::nanos)
     } else {
-        NONE.to_owned()
+        MISSING.to_owned()
     }
+}
+
+/// Formats whole nanoseconds as [`latency`] does.
+pub(super) fn latency_ns(nanos: u64) -> String {
+    latency(nanos as f64)
 }
 
 /// Formats a quantity, such as `2.38 M`.
@@ -58,7 +57,7 @@ pub(super) fn quantity(value: f64) -> String {
     if value.is_finite() && value >= 0.0 {
         with_exponent_if_huge(value, format::quantity)
     } else {
-        NONE.to_owned()
+        MISSING.to_owned()
     }
 }
 
@@ -78,11 +77,11 @@ fn with_exponent_if_huge(value: f64, show: fn(f64) -> String) -> String {
 pub(super) fn duration(seconds: f64) -> String {
     if seconds.is_finite() && (120.0..1e12).contains(&seconds) {
         // Round first, so that 60 seconds become a minute.
-        let whole = seconds.round();
-        let hours = (whole / 3600.0).floor();
-        let rest = whole % 3600.0;
-        let minutes = (rest / 60.0).floor();
-        let seconds = rest % 60.0;
+        let rounded = seconds.round();
+        let hours = (rounded / 3600.0).floor();
+        let seconds_of_hour = rounded % 3600.0;
+        let minutes = (seconds_of_hour / 60.0).floor();
+        let seconds = seconds_of_hour % 60.0;
 
         if hours > 0.0 {
             format!("{hours} h {minutes} min")
@@ -99,7 +98,7 @@ pub(super) fn duration(seconds: f64) -> String {
 pub(super) fn percent(share: f64) -> String {
     let percent = 100.0 * share;
     if !percent.is_finite() {
-        NONE.to_owned()
+        MISSING.to_owned()
     } else if percent > 0.0 && percent < 0.005 {
         "&lt; 0.01 %".to_owned()
     } else if (99.995..100.0).contains(&percent) {
@@ -113,13 +112,13 @@ pub(super) fn percent(share: f64) -> String {
 
 /// `part` as a share of `whole`; zero if both are zero.
 pub(super) fn share(part: u64, whole: u64) -> f64 {
-    number(part) / number(whole.max(1))
+    part as f64 / whole.max(1) as f64
 }
 
 /// Formats a count with its noun, such as `1 worker` or `8 workers`.
-pub(super) fn plural(count: u64, one: &str) -> String {
+pub(super) fn plural(count: u64, singular: &str) -> String {
     format!(
-        "{} {one}{}",
+        "{} {singular}{}",
         format::grouped(count),
         if count == 1 { "" } else { "s" }
     )
@@ -128,7 +127,7 @@ pub(super) fn plural(count: u64, one: &str) -> String {
 /// Names a quantile, such as `min`, `p99.9` or `max`.
 pub(super) fn quantile_name(quantile: f64) -> String {
     if !quantile.is_finite() {
-        return NONE.to_owned();
+        return MISSING.to_owned();
     }
 
     if quantile <= 0.0 {
@@ -139,24 +138,23 @@ pub(super) fn quantile_name(quantile: f64) -> String {
         return "max".to_owned();
     }
 
-    // Use as many decimals as are needed to distinguish neighbouring quantiles on an axis of nines.
-    let decimals = if nines(quantile) <= 2.0 {
-        1
-    } else {
-        nines(quantile).ceil().clamp(2.0, 12.0) as usize - 1
-    };
+    // Each further nine needs one more decimal: p99.9, p99.99.
+    let whole_nines = nines(quantile).ceil().clamp(2.0, 12.0) as usize;
+    let decimals = whole_nines - 1;
 
     let percent = format!("{:.decimals$}", 100.0 * quantile);
     format!("p{}", percent.trim_end_matches('0').trim_end_matches('.'))
 }
 
-/// The position of a quantile on an axis of nines: 0.9 is at 1, and 0.99 at 2.
+/// The number of nines of a quantile: 1 for 0.9, 2 for 0.99, and fractions in between.
 pub(super) fn nines(quantile: f64) -> f64 {
+    let nines = -(1.0 - quantile).log10();
+
     // Round off the binary error of decimal fractions, which could push a quantile over a whole number.
-    (-(1.0 - quantile).log10() * 1e6).round() / 1e6
+    (nines * 1e6).round() / 1e6
 }
 
-/// The maximum number of classes with a curve and a column of their own.
+/// The maximum number of classes of outcomes, such as `allowed`, with a curve and a column of their own.
 pub(super) const MAX_CLASSES: usize = 6;
 
 /// The indices of the most frequent classes, in the order of the report.
@@ -179,7 +177,7 @@ mod tests {
         for none in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY] {
             assert_eq!(
                 [latency(none), quantity(none), percent(none), duration(none)],
-                [NONE; 4]
+                [MISSING; 4]
             );
         }
 
@@ -223,7 +221,7 @@ mod tests {
             (12.34, "12.3\u{a0}s"),
             (179.9, "3 min 0 s"),
             (7_500.0, "2 h 5 min"),
-            (f64::MAX, NONE),
+            (f64::MAX, MISSING),
         ] {
             assert_eq!(duration(seconds), text);
         }

@@ -66,6 +66,10 @@ fn write_headline(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result
         return Ok(());
     }
 
+    write_key_figures(f, report)
+}
+
+fn write_key_figures(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
     let work = report.work();
     let rate = format!("{}/s", quantity(work.per_s));
     let seconds = report.summary.elapsed_s;

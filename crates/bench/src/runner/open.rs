@@ -174,8 +174,8 @@ impl OpenLoop {
             self.permits.add_permits(1);
 
             if due_count % DEADLINE_CHECK_INTERVAL == 0 && self.is_time_up() {
-                // The remaining operations will never start, so their number is computed from the rate instead of
-                // counted.
+                // The remaining operations will never start, so their number is computed from the rate
+                // instead of counted.
                 let planned = plan.rate * Duration::from_nanos(self.duration_nanos).as_secs_f64();
                 phase
                     .due_count

@@ -1,8 +1,8 @@
-//! Shows the progress of a run on standard error: in a terminal as a block of lines that is redrawn, and otherwise as
-//! one line each second.
+//! Shows the progress of a run on standard error: in a terminal as a block of lines that is redrawn, and
+//! otherwise as one line each second.
 //!
-//! The figures come from the [`Sampler`]. A *class* is one outcome of operations, such as `allowed`. The [`Unit`] is
-//! what the user counts, such as decisions; one operation may be a batch of many.
+//! The figures come from the [`Sampler`]. A *class* is one outcome of operations, such as `allowed`. The
+//! [`Unit`] is what the user counts, such as decisions; one operation may be a batch of many.
 
 use std::{
     io::{self, Write},

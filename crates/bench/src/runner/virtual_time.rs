@@ -8,7 +8,8 @@ use tokio::task::JoinSet;
 use super::{Buffer, Phase, Workers};
 use crate::Plan;
 
-/// Starts the one task that runs all operations of `phase`, on the workers in turn. The task returns all workers.
+/// Starts the one task that runs all operations of `phase`, on the workers in turn. The task returns all
+/// workers.
 ///
 /// The workload reads `simulated_clock`. `phase.clock` is the real clock, which times the operations.
 pub(super) fn spawn(

@@ -55,8 +55,8 @@ fn continued_fraction(a: f64, b: f64, x: f64) -> f64 {
     /// Replaces a zero that would be divided by.
     const TINY: f64 = 1e-300;
 
-    // Each step multiplies `value` by the ratio of successive numerators, and by the inverse ratio of successive
-    // denominators.
+    // Each step multiplies `value` by the ratio of successive numerators, and by the inverse ratio of
+    // successive denominators.
     let mut value = 1.0;
     let mut numerator_ratio = 1.0;
     let mut denominator_ratio = 0.0;
@@ -92,8 +92,8 @@ fn continued_fraction(a: f64, b: f64, x: f64) -> f64 {
     value
 }
 
-/// The logarithm of the gamma function of a positive number. It uses `gamma(x + 1) = x * gamma(x)` to increase the argument
-/// until Stirling's series is exact.
+/// The logarithm of the gamma function of a positive number. It uses `gamma(x + 1) = x * gamma(x)` to
+/// increase the argument until Stirling's series is exact.
 fn ln_gamma(x: f64) -> f64 {
     let mut log_of_factors = 0.0;
     let mut x = x;

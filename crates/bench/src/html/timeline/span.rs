@@ -1,6 +1,7 @@
-//! Combines samples into few enough spans of time for a plot.
+//! Combines the samples of a report's timeline into few enough spans of time for a plot, and finds the *pauses*:
+//! periods in which no operation ended.
 
-use crate::{Sample, html::text::number};
+use crate::Sample;
 
 /// The maximum number of spans: more would be narrower than a pixel on most screens.
 const MAX_SPANS: f64 = 200.0;
@@ -34,27 +35,33 @@ impl Span {
         self.max > 0
     }
 
+    fn operations(&self) -> f64 {
+        self.ops_per_s * self.seconds()
+    }
+
     /// Merges the following span into this one.
     fn extend(&mut self, next: &Self) {
-        let [operations, more] = [&*self, next].map(|span| span.ops_per_s * span.seconds());
+        let operations = self.operations();
+        let next_operations = next.operations();
+        let total_operations = operations + next_operations;
         self.to = next.to;
-        self.ops_per_s = (operations + more) / self.seconds();
+        self.ops_per_s = total_operations / self.seconds();
 
-        // Percentiles cannot be merged exactly. p50 becomes the mean of both, weighted by operations, in
-        // which `weight` is the share of `next`. p99 becomes the higher one.
-        let weight = match (self.is_timed(), next.is_timed()) {
-            (true, true) => more / (operations + more).max(f64::MIN_POSITIVE),
-            (true, false) => 0.0,
-            (false, _) => 1.0,
-        };
-
-        self.p50 = (number(self.p50) + weight * (number(next.p50) - number(self.p50))).round() as u64;
+        // Percentiles cannot be merged exactly. p50 becomes the mean of both, weighted by operations, and p99
+        // the higher one.
+        if !self.is_timed() {
+            self.p50 = next.p50;
+        } else if next.is_timed() {
+            let weight_of_next = next_operations / total_operations.max(f64::MIN_POSITIVE);
+            let difference = next.p50 as f64 - self.p50 as f64;
+            self.p50 = (self.p50 as f64 + weight_of_next * difference).round() as u64;
+        }
         self.p99 = self.p99.max(next.p99);
         self.max = self.max.max(next.max);
         self.counts.resize(self.counts.len().max(next.counts.len()), 0.0);
 
-        for (count, more) in self.counts.iter_mut().zip(&next.counts) {
-            *count += more;
+        for (count, next_count) in self.counts.iter_mut().zip(&next.counts) {
+            *count += next_count;
         }
     }
 }
@@ -62,40 +69,35 @@ impl Span {
 /// Returns the samples as spans, with neighbours merged if there are too many, and the pauses among them, the
 /// longest first. Samples that are out of order are skipped.
 pub(super) fn spans(timeline: &[Sample]) -> (Vec<Span>, Vec<Span>) {
-    // The end of the previous sample; finally the length of the run.
-    let mut before = 0.0;
-    let all = timeline
-        .iter()
-        .filter(|sample| sample.at_s.is_finite() && sample.ops_per_s.is_finite());
+    let mut all = Vec::new();
+    let mut end = 0.0;
+    for sample in timeline {
+        let is_valid = sample.at_s.is_finite() && sample.ops_per_s.is_finite();
+        if !is_valid || sample.at_s <= end {
+            continue;
+        }
 
-    let all: Vec<Span> = all
-        .filter_map(|sample| {
-            let from = before;
-            (sample.at_s > from).then(|| {
-                before = sample.at_s;
+        all.push(Span {
+            from: end,
+            to: sample.at_s,
+            ops_per_s: sample.ops_per_s.max(0.0),
+            counts: sample.counts.iter().map(|count| *count as f64).collect(),
+            p50: sample.p50_ns,
+            p99: sample.p99_ns,
+            max: sample.max_ns,
+        });
+        end = sample.at_s;
+    }
 
-                Span {
-                    from,
-                    to: sample.at_s,
-                    ops_per_s: sample.ops_per_s.max(0.0),
-                    counts: sample.counts.iter().copied().map(number).collect(),
-                    p50: sample.p50_ns,
-                    p99: sample.p99_ns,
-                    max: sample.max_ns,
-                }
-            })
-        })
-        .collect();
-
-    (merged(&all, before / MAX_SPANS), pauses(&all))
+    (merged(&all, end / MAX_SPANS), pauses(&all))
 }
 
-/// Merges neighbours until each span but the last is at least `shortest` seconds long.
-fn merged(all: &[Span], shortest: f64) -> Vec<Span> {
+/// Merges neighbours until each span but the last is at least `min_seconds` seconds long.
+fn merged(all: &[Span], min_seconds: f64) -> Vec<Span> {
     let mut spans: Vec<Span> = Vec::new();
     for next in all {
         match spans.last_mut() {
-            Some(span) if span.seconds() < shortest => span.extend(next),
+            Some(span) if span.seconds() < min_seconds => span.extend(next),
             _ => spans.push(next.clone()),
         }
     }
@@ -106,10 +108,10 @@ fn merged(all: &[Span], shortest: f64) -> Vec<Span> {
 /// The longest periods in which no operation ended. One counts only if it lasted at least ten times the mean
 /// gap between two operations.
 fn pauses(all: &[Span]) -> Vec<Span> {
-    const SHOWN: usize = 20;
+    const MAX_PAUSES: usize = 20;
 
     let seconds = all.last().map_or(0.0, |span| span.to);
-    let operations: f64 = all.iter().map(|span| span.ops_per_s * span.seconds()).sum();
+    let operations: f64 = all.iter().map(Span::operations).sum();
 
     let mut pauses: Vec<Span> = Vec::new();
     for span in all.iter().filter(|span| span.ops_per_s <= 0.0) {
@@ -119,9 +121,11 @@ fn pauses(all: &[Span]) -> Vec<Span> {
         }
     }
 
-    pauses.retain(|pause| operations > 0.0 && pause.seconds() * operations >= 10.0 * seconds);
+    // Without operations, the gap is infinite, and no pause remains.
+    let mean_gap = seconds / operations;
+    pauses.retain(|pause| pause.seconds() >= 10.0 * mean_gap);
     pauses.sort_by(|a, b| b.seconds().total_cmp(&a.seconds()));
-    pauses.truncate(SHOWN);
+    pauses.truncate(MAX_PAUSES);
     pauses
 }
 

@@ -1,7 +1,8 @@
 //! The closed loop: a worker starts its next operation when the previous one has ended.
 //!
 //! A [`Phase`] is the warm-up or the measurement. It hands out the indices of operations, of which every
-//! `sample_every`th is timed. To *settle* an operation is to let the workload check its result and name its class of outcome.
+//! `sample_every`th is timed. To *settle* an operation is to let the workload check its result and name its
+//! class of outcome.
 
 use std::{sync::Arc, time::Duration};
 
@@ -78,8 +79,8 @@ impl<W: Workload> ClosedLoop<W> {
         self.worker
     }
 
-    /// Runs the operations for `self.inputs`, the first of which has the index `first_index`; returns when they
-    /// ended.
+    /// Runs the operations for `self.inputs`, the first of which has the index `first_index`; returns when
+    /// they ended.
     async fn run_batch(&mut self, first_index: u64, started: Time) -> Time {
         let Self {
             phase,
