@@ -347,7 +347,7 @@ impl Level {
 
         let TrimmedMean {
             mean,
-            count: trimmed_count,
+            count: remaining_count,
         } = winsorize(&mut batches);
         if mean == 0.0 {
             return Err(Reason::ZeroLevel);
@@ -371,8 +371,8 @@ impl Level {
 
         Ok(Self {
             mean,
-            variance: squares / (trimmed_count * (trimmed_count - 1.0)) * variance_factor,
-            degrees_of_freedom: ((trimmed_count - 1.0) / variance_factor).max(1.0),
+            variance: squares / (remaining_count * (remaining_count - 1.0)) * variance_factor,
+            degrees_of_freedom: ((remaining_count - 1.0) / variance_factor).max(1.0),
         })
     }
 }

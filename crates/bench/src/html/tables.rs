@@ -54,7 +54,8 @@ fn invariant_row(invariant: &Invariant) -> String {
     )
 }
 
-/// A row for an invariant or a threshold. `css_class` is the CSS class of the badge that shows `badge`.
+/// A row for an invariant or a threshold. `badge` is its result, such as `held`, and `css_class` the style of
+/// that.
 fn check_row(css_class: &str, badge: &str, name: &str, detail: &str) -> String {
     format!(
         "<tr><td class=\"badge\"><span class=\"{css_class}\">{badge}</span></td><th scope=\"row\">{name}</th>\

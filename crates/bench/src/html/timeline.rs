@@ -7,10 +7,10 @@
 //! such as a failure and the recovery from it; the plots then mark these.
 
 use super::{
+    axis::{LatencyAxis, RateAxis, time_ticks},
     capitalized,
     plot::{Band, CurveLabel, HoverStrip, Plot, Point, Segment, Style, bands, spread_labels, step_line},
     text::{duration, escape, latency_ns, quantity, shortened, shown_classes},
-    time_axis::{LatencyAxis, RateAxis, time_ticks},
 };
 use crate::ExtendedReport;
 
@@ -303,12 +303,9 @@ impl Timeline<'_> {
         };
 
         // The label stands left of the pause, unless that begins in the first quarter of the plot.
-        let (time, alignment) = if pause.from > 0.25 * self.seconds {
-            (pause.from, "end")
-        } else {
-            (pause.to, "start")
-        };
-        let dx = if alignment == "end" { -6 } else { 6 };
+        let is_left = pause.from > 0.25 * self.seconds;
+        let time = if is_left { pause.from } else { pause.to };
+        let (alignment, dx) = if is_left { ("end", -6) } else { ("start", 6) };
 
         format!(
             "<text class=\"name pause-name\" x=\"{:.2}%\" dx=\"{dx}\" y=\"{:.0}\" text-anchor=\"{alignment}\">nothing ended for at least {}</text>\n",
