@@ -41,33 +41,33 @@ pub struct PreciseClock {
 struct Calibration {
     /// Added to the nanoseconds of the counter to get the time. May wrap.
     offset: AtomicU64,
-    /// A recent reading of the counter that passed the check.
-    checked: AtomicU64,
-    last: Mutex<LastComparison>,
+    /// The reading of the counter at the last comparison.
+    checked_ticks: AtomicU64,
+    last_comparison: Mutex<LastComparison>,
 }
 
 /// The state at the last comparison of the counter with the kernel's clock.
 #[derive(Clone, Copy, Debug, Default)]
 struct LastComparison {
+    /// What this clock showed, in nanoseconds; 0 before the first comparison.
     time: u64,
     kernel: u64,
 }
 
-/// The sources of time. All values except that of `counter` are nanoseconds.
-trait Sources {
-    fn counter(&self) -> u64;
-    fn nanos(&self, counter: u64) -> u64;
+/// The time-stamp counter, which counts in ticks, and the two clocks of the operating system.
+trait TimeSources {
+    fn ticks(&self) -> u64;
+    fn ticks_to_nanos(&self, ticks: u64) -> u64;
     /// Monotonic, and stops while the machine is suspended.
-    fn kernel(&self) -> u64;
-    fn wall(&self) -> u64;
+    fn kernel_nanos(&self) -> u64;
+    fn wall_nanos(&self) -> u64;
 }
 
-/// The units of the counter after which it is checked again: about a second. A reading from before the last
-/// check is checked, too.
-const CHECK_INTERVAL: u64 = 1 << 32;
+/// The ticks after which the counter is compared with the kernel's clock again: about a second.
+const CHECK_INTERVAL_TICKS: u64 = 1 << 32;
 /// A larger difference between the counter and the kernel's clock shows that the counter has restarted, or
 /// the machine was suspended.
-const TOLERANCE: u64 = 1_000_000_000;
+const TOLERANCE_NANOS: u64 = 1_000_000_000;
 
 impl PreciseClock {
     /// The shared clock of the process.
@@ -78,7 +78,7 @@ impl PreciseClock {
         let (counter, calibration) = SHARED.get_or_init(|| {
             let counter = quanta::Clock::new();
             let calibration = Calibration::default();
-            calibration.check(&Machine(&counter));
+            calibration.recalibrate(&SystemSources(&counter));
             (counter, calibration)
         });
 
@@ -98,7 +98,7 @@ impl Default for PreciseClock {
 impl Clock for PreciseClock {
     #[inline]
     fn now(&self) -> Time {
-        Time::from_nanos(self.calibration.time(&Machine(&self.counter)))
+        Time::from_nanos(self.calibration.time(&SystemSources(&self.counter)))
     }
 }
 
@@ -110,67 +110,75 @@ impl fmt::Debug for PreciseClock {
 
 impl Calibration {
     #[inline]
-    fn time(&self, sources: &impl Sources) -> u64 {
-        let counter = sources.counter();
+    fn time(&self, sources: &impl TimeSources) -> u64 {
+        let ticks = sources.ticks();
         // Loaded in this order: a thread that sees a new check also sees the matching offset.
-        let checked = self.checked.load(Ordering::Acquire);
+        let checked_ticks = self.checked_ticks.load(Ordering::Acquire);
         let offset = self.offset.load(Ordering::Relaxed);
 
-        if counter.wrapping_sub(checked) < CHECK_INTERVAL {
-            sources.nanos(counter).wrapping_add(offset)
+        // If the counter has restarted, the difference wraps to a large number.
+        if ticks.wrapping_sub(checked_ticks) < CHECK_INTERVAL_TICKS {
+            sources.ticks_to_nanos(ticks).wrapping_add(offset)
         } else {
-            self.check(sources)
+            self.recalibrate(sources)
         }
     }
 
-    /// Compares the counter with the kernel's clock, and returns the time.
+    /// Compares the counter with the kernel's clock, corrects the offset if they disagree, and returns the
+    /// time.
     #[cold]
-    fn check(&self, sources: &impl Sources) -> u64 {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        let counter = sources.counter();
-        let kernel = sources.kernel();
-        let nanos = sources.nanos(counter);
+    fn recalibrate(&self, sources: &impl TimeSources) -> u64 {
+        let mut last = self
+            .last_comparison
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let ticks = sources.ticks();
+        let kernel = sources.kernel_nanos();
+        let nanos = sources.ticks_to_nanos(ticks);
         let mut time = nanos.wrapping_add(self.offset.load(Ordering::Relaxed));
 
-        let expected = last.time.saturating_add(kernel.saturating_sub(last.kernel));
-        // This is the first check, or the counter has jumped: continue from the time of day, but never
-        // backwards.
-        if last.time == 0 || time.abs_diff(expected) > TOLERANCE {
-            time = expected.max(sources.wall());
+        let kernel_elapsed = kernel.saturating_sub(last.kernel);
+        let expected = last.time.saturating_add(kernel_elapsed);
+        let is_first_comparison = last.time == 0;
+        let has_jumped = time.abs_diff(expected) > TOLERANCE_NANOS;
+
+        if is_first_comparison || has_jumped {
+            // Continue from the time of day, but never backwards.
+            time = expected.max(sources.wall_nanos());
             self.offset.store(time.wrapping_sub(nanos), Ordering::Relaxed);
         }
 
         *last = LastComparison { time, kernel };
-        self.checked.store(counter, Ordering::Release);
+        self.checked_ticks.store(ticks, Ordering::Release);
         time
     }
 }
 
 /// The real sources of time. Tests use a fake.
-struct Machine<'a>(&'a quanta::Clock);
+struct SystemSources<'a>(&'a quanta::Clock);
 
-impl Sources for Machine<'_> {
+impl TimeSources for SystemSources<'_> {
     #[inline]
-    fn counter(&self) -> u64 {
+    fn ticks(&self) -> u64 {
         self.0.raw()
     }
 
     #[inline]
-    fn nanos(&self, counter: u64) -> u64 {
-        self.0.delta_as_nanos(0, counter)
+    fn ticks_to_nanos(&self, ticks: u64) -> u64 {
+        self.0.delta_as_nanos(0, ticks)
     }
 
     #[expect(
         clippy::disallowed_methods,
         reason = "the clock of the kernel, to compare with"
     )]
-    fn kernel(&self) -> u64 {
+    fn kernel_nanos(&self) -> u64 {
         static START: OnceLock<Instant> = OnceLock::new();
         let start = START.get_or_init(Instant::now);
         u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    fn wall(&self) -> u64 {
+    fn wall_nanos(&self) -> u64 {
         WallClock.now().as_nanos()
     }
 }
@@ -210,26 +218,26 @@ mod tests {
         wall: Cell<u64>,
     }
 
-    impl Sources for Fake {
-        fn counter(&self) -> u64 {
+    impl TimeSources for Fake {
+        fn ticks(&self) -> u64 {
             self.counter.get()
         }
 
-        fn nanos(&self, counter: u64) -> u64 {
-            counter / 2
+        fn ticks_to_nanos(&self, ticks: u64) -> u64 {
+            ticks / 2
         }
 
-        fn kernel(&self) -> u64 {
+        fn kernel_nanos(&self) -> u64 {
             self.kernel.get()
         }
 
-        fn wall(&self) -> u64 {
+        fn wall_nanos(&self) -> u64 {
             self.wall.get()
         }
     }
 
     impl Fake {
-        fn pass(&self, nanos: u64) {
+        fn advance(&self, nanos: u64) {
             self.counter.set(self.counter.get() + 2 * nanos);
             self.kernel.set(self.kernel.get() + nanos);
             self.wall.set(self.wall.get() + nanos);
@@ -237,21 +245,21 @@ mod tests {
     }
 
     const SECOND: u64 = 1_000_000_000;
-    const YEARS: u64 = 50 * 365 * 86_400 * SECOND;
+    const FIFTY_YEARS: u64 = 50 * 365 * 86_400 * SECOND;
 
     #[test]
-    fn goes_on_when_the_counter_begins_anew() {
+    fn continues_when_the_counter_restarts() {
         for uptime in [0, 3, 100_000] {
             let fake = Fake::default();
             let calibration = Calibration::default();
-            fake.wall.set(YEARS);
-            fake.pass(uptime * SECOND);
+            fake.wall.set(FIFTY_YEARS);
+            fake.advance(uptime * SECOND);
 
-            let start = calibration.check(&fake);
-            assert_eq!(start, YEARS + uptime * SECOND);
+            let start = calibration.recalibrate(&fake);
+            assert_eq!(start, FIFTY_YEARS + uptime * SECOND);
 
             for _ in 0..100 {
-                fake.pass(SECOND / 10);
+                fake.advance(SECOND / 10);
                 calibration.time(&fake);
             }
 
@@ -264,7 +272,7 @@ mod tests {
                 start + 3_610 * SECOND,
                 "up for {uptime} s"
             );
-            fake.pass(SECOND);
+            fake.advance(SECOND);
             assert_eq!(calibration.time(&fake), start + 3_611 * SECOND);
         }
     }
@@ -273,13 +281,13 @@ mod tests {
     fn setting_the_time_of_day_does_not_change_this_clock() {
         let fake = Fake::default();
         let calibration = Calibration::default();
-        fake.wall.set(YEARS);
+        fake.wall.set(FIFTY_YEARS);
 
-        let start = calibration.check(&fake);
-        for wall in [0, 2 * YEARS] {
+        let start = calibration.recalibrate(&fake);
+        for wall in [0, 2 * FIFTY_YEARS] {
             fake.wall.set(wall);
             for _ in 0..10 {
-                fake.pass(SECOND);
+                fake.advance(SECOND);
                 calibration.time(&fake);
             }
         }

@@ -27,8 +27,8 @@ impl Clock for WallClock {
     )]
     fn now(&self) -> Time {
         // A time before 1970 is treated as the epoch.
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Time::from_nanos(saturating_nanos(since))
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        Time::from_nanos(saturating_nanos(since_epoch))
     }
 }
 

@@ -186,44 +186,19 @@ impl RedisCluster {
     pub fn move_slot(&self, slot: u16, from: usize, to: usize) -> io::Result<()> {
         let source = &self.nodes[from];
         let target = &self.nodes[to];
-        let number = slot.to_string();
-        target.command(&["CLUSTER", "SETSLOT", &number, "IMPORTING", &self.ids[from]])?;
-        source.command(&["CLUSTER", "SETSLOT", &number, "MIGRATING", &self.ids[to]])?;
+        let slot = slot.to_string();
+        target.command(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &self.ids[from]])?;
+        source.command(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &self.ids[to]])?;
 
-        let host = target.addr().ip().to_string();
-        let port = target.addr().port().to_string();
-
-        loop {
-            let keys = source.command(&["CLUSTER", "GETKEYSINSLOT", &number, "3"])?;
-            if keys.items().is_empty() {
-                break;
-            }
-
-            // The empty key says that `KEYS` follows; then come the database, and a timeout in milliseconds.
-            let mut migrate: Vec<&[u8]> = vec![
-                b"MIGRATE",
-                host.as_bytes(),
-                port.as_bytes(),
-                b"",
-                b"0",
-                b"2000",
-                b"KEYS",
-            ];
-
-            migrate.extend(keys.items().iter().map(|key| match key {
-                Reply::Bytes(key) => &key[..],
-                Reply::Nothing | Reply::Integer(_) | Reply::List(_) => b"",
-            }));
-            source.command(&migrate)?;
-        }
+        migrate_keys(source, target, &slot)?;
 
         // The target has to learn of the new owner first, then the source, then the other masters.
         let others = (0..self.masters)
-            .filter(|n| ![from, to].contains(n))
+            .filter(|&n| n != from && n != to)
             .map(|n| &self.nodes[n]);
 
         for node in [target, source].into_iter().chain(others) {
-            node.command(&["CLUSTER", "SETSLOT", &number, "NODE", &self.ids[to]])?;
+            node.command(&["CLUSTER", "SETSLOT", &slot, "NODE", &self.ids[to]])?;
         }
 
         // The epoch is the version of the cluster's configuration. The next move increments it, so all
@@ -233,17 +208,9 @@ impl RedisCluster {
 
     /// Succeeds when all masters are in the same epoch.
     fn check_same_epoch(&self) -> io::Result<()> {
-        let epoch = |node: &RedisServer| {
-            let info = node.command(&["CLUSTER", "INFO"])?.text();
-            Ok(info
-                .lines()
-                .find(|line| line.starts_with("cluster_current_epoch:"))
-                .map(str::to_owned))
-        };
-
         let epochs = self.nodes[..self.masters]
             .iter()
-            .map(epoch)
+            .map(current_epoch)
             .collect::<io::Result<Vec<_>>>()?;
 
         let is_same = epochs.iter().all(|epoch| *epoch == epochs[0]);
@@ -260,16 +227,7 @@ impl RedisCluster {
     ///
     /// Returns an error if a node does not reply.
     pub fn errors(&self, code: &str) -> io::Result<u64> {
-        let start = format!("errorstat_{code}:count=");
-        let of_node = |node: &RedisServer| {
-            let info = node.command(&["INFO", "errorstats"])?.text();
-            let count = info
-                .lines()
-                .find_map(|line| line.strip_prefix(&start)?.parse::<u64>().ok());
-            Ok(count.unwrap_or(0))
-        };
-
-        self.running().map(of_node).sum()
+        self.running().map(|node| error_count(node, code)).sum()
     }
 
     fn running(&self) -> impl Iterator<Item = &RedisServer> {
@@ -283,6 +241,16 @@ impl RedisCluster {
 
     /// Makes a cluster of the separate nodes: introduces them, assigns the slots, and attaches the replicas.
     fn form_cluster(&self) -> io::Result<()> {
+        self.introduce_nodes()?;
+        self.assign_slots()?;
+        self.attach_replicas()?;
+
+        poll(TIMEOUT, || {
+            (0..self.nodes.len()).try_for_each(|n| self.check_ready(n))
+        })
+    }
+
+    fn introduce_nodes(&self) -> io::Result<()> {
         for (n, node) in self.nodes.iter().enumerate() {
             // Set distinct epochs, as `redis-cli` does. Otherwise, the nodes would resolve the conflict while
             // slots move.
@@ -305,20 +273,27 @@ impl RedisCluster {
             }
         }
 
+        Ok(())
+    }
+
+    fn assign_slots(&self) -> io::Result<()> {
         for n in 0..self.masters {
             let first = self.first_slot(n);
             let last = self.first_slot(n + 1) - 1;
             self.nodes[n].command(&["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()])?;
         }
 
+        Ok(())
+    }
+
+    fn attach_replicas(&self) -> io::Result<()> {
         for n in self.masters..self.nodes.len() {
             // A node must know its master first.
-            let follow = ["CLUSTER", "REPLICATE", &self.ids[n % self.masters]];
-            poll(TIMEOUT, || self.nodes[n].command(&follow))?;
+            let replicate = ["CLUSTER", "REPLICATE", &self.ids[n % self.masters]];
+            poll(TIMEOUT, || self.nodes[n].command(&replicate))?;
         }
 
-        let all = || (0..self.nodes.len()).try_for_each(|n| self.check_ready(n));
-        poll(TIMEOUT, all)
+        Ok(())
     }
 
     /// Succeeds when node `n` knows the master and the replicas of every slot, and has its own role.
@@ -328,13 +303,18 @@ impl RedisCluster {
         let slots = node.command(&["CLUSTER", "SLOTS"])?;
         let role = node.role()?;
 
-        // Each range lists its bounds, its master and the replicas.
-        let width = 2 + self.nodes.len() / self.masters;
-        let is_complete = slots.items().len() == self.masters
-            && slots.items().iter().all(|range| range.items().len() == width);
+        // Each range lists its first and last slot, its master and the replicas.
+        let nodes_per_range = self.nodes.len() / self.masters;
+        let ranges = slots.items();
+        let knows_all_nodes = ranges.len() == self.masters
+            && ranges
+                .iter()
+                .all(|range| range.items().len() == 2 + nodes_per_range);
 
-        let is_linked = role.is_master == (n < self.masters) && role.is_linked;
-        if info.contains("cluster_state:ok") && is_complete && is_linked {
+        let should_be_master = n < self.masters;
+        let has_its_role = role.is_master == should_be_master && role.is_linked;
+
+        if info.contains("cluster_state:ok") && knows_all_nodes && has_its_role {
             Ok(())
         } else {
             Err(io::Error::other(format!(
@@ -342,4 +322,47 @@ impl RedisCluster {
             )))
         }
     }
+}
+
+/// Moves all keys of `slot` from `source` to `target`, three at a time.
+fn migrate_keys(source: &RedisServer, target: &RedisServer, slot: &str) -> io::Result<()> {
+    let host = target.addr().ip().to_string();
+    let port = target.addr().port().to_string();
+    let database = "0";
+    let timeout_millis = "2000";
+
+    loop {
+        let keys = source.command(&["CLUSTER", "GETKEYSINSLOT", slot, "3"])?;
+        if keys.items().is_empty() {
+            return Ok(());
+        }
+
+        // The empty argument stands in place of a single key, and says that `KEYS` follows.
+        let arguments = ["MIGRATE", &host, &port, "", database, timeout_millis, "KEYS"];
+        let mut command = arguments.map(str::as_bytes).to_vec();
+        command.extend(keys.items().iter().map(|key| match key {
+            Reply::Bytes(key) => &key[..],
+            Reply::Nothing | Reply::Integer(_) | Reply::List(_) => b"",
+        }));
+        source.command(&command)?;
+    }
+}
+
+/// The line of `CLUSTER INFO` with the epoch.
+fn current_epoch(node: &RedisServer) -> io::Result<Option<String>> {
+    let info = node.command(&["CLUSTER", "INFO"])?.text();
+    let line = info
+        .lines()
+        .find(|line| line.starts_with("cluster_current_epoch:"));
+    Ok(line.map(str::to_owned))
+}
+
+/// How many errors with this code `node` has replied.
+fn error_count(node: &RedisServer, code: &str) -> io::Result<u64> {
+    let info = node.command(&["INFO", "errorstats"])?.text();
+    let prefix = format!("errorstat_{code}:count=");
+    let count = info
+        .lines()
+        .find_map(|line| line.strip_prefix(&prefix)?.parse().ok());
+    Ok(count.unwrap_or(0))
 }

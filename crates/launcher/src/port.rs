@@ -37,13 +37,13 @@ impl Port {
     ///
     /// Returns an error if all ports are taken, or if the directory for the locks cannot be written.
     pub fn lock() -> io::Result<Self> {
-        static NEXT: AtomicU16 = AtomicU16::new(0);
+        static ATTEMPTS: AtomicU16 = AtomicU16::new(0);
 
         // Consecutive pids start 97 ports apart, so processes seldom try the same ones.
         let start = process::id().wrapping_mul(97) % u32::from(PORT_COUNT);
         for _ in 0..PORT_COUNT {
-            let step = u32::from(NEXT.fetch_add(1, Ordering::Relaxed));
-            let offset = u16::try_from((start + step) % u32::from(PORT_COUNT)).unwrap_or_default();
+            let attempt = u32::from(ATTEMPTS.fetch_add(1, Ordering::Relaxed));
+            let offset = u16::try_from((start + attempt) % u32::from(PORT_COUNT)).unwrap_or_default();
             if let Some(port) = Self::try_lock(FIRST_PORT + offset)? {
                 return Ok(port);
             }
@@ -63,8 +63,8 @@ impl Port {
             .create(true)
             .append(true)
             .open(directory.join(number.to_string()))?;
-        let is_ours = flock(&lock, FlockOperation::NonBlockingLockExclusive).is_ok();
-        let is_free = is_ours && TcpListener::bind((Ipv4Addr::LOCALHOST, number)).is_ok();
+        let is_locked = flock(&lock, FlockOperation::NonBlockingLockExclusive).is_ok();
+        let is_free = is_locked && TcpListener::bind((Ipv4Addr::LOCALHOST, number)).is_ok();
 
         Ok(is_free.then_some(Self { number, _lock: lock }))
     }
@@ -99,9 +99,9 @@ mod tests {
     fn a_port_on_which_something_listens_is_not_given() {
         let port = Port::lock().unwrap();
         let number = port.number();
-        let stranger = TcpListener::bind((Ipv4Addr::LOCALHOST, number)).unwrap();
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, number)).unwrap();
         drop(port);
         assert!(Port::try_lock(number).unwrap().is_none());
-        drop(stranger);
+        drop(listener);
     }
 }

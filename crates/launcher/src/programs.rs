@@ -25,7 +25,7 @@ pub fn find(program: &str) -> Option<PathBuf> {
 #[must_use]
 pub fn is_recent(program: &Path) -> Option<bool> {
     let output = Command::new(program).arg("--version").output().ok()?;
-    version(&String::from_utf8_lossy(&output.stdout)).map(|version| version >= MIN_VERSION)
+    parse_version(&String::from_utf8_lossy(&output.stdout)).map(|version| version >= MIN_VERSION)
 }
 
 /// The directory in which `scripts/backends` stores its files: `BACKENDS_HOME`, or else one in the checkout.
@@ -38,9 +38,12 @@ pub fn backends_home() -> PathBuf {
 }
 
 /// Parses the major and minor version in the output of `--version`: `Redis server v=8.2.3 sha=..`.
-fn version(text: &str) -> Option<(u32, u32)> {
-    let mut numbers = text.split_once("v=")?.1.split(['.', ' ']).map(str::parse);
-    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
+fn parse_version(text: &str) -> Option<(u32, u32)> {
+    let (_, after_prefix) = text.split_once("v=")?;
+    let mut parts = after_prefix.split(['.', ' ']);
+    let major = parts.next()?.parse().ok()?;
+    let minor = parts.next()?.parse().ok()?;
+    Some((major, minor))
 }
 
 #[cfg(test)]
@@ -50,9 +53,9 @@ mod tests {
     #[test]
     fn versions_are_read() {
         let redis = "Redis server v=7.0.15 sha=00000000:0 malloc=jemalloc-5.3.0 bits=64";
-        assert_eq!(version(redis), Some((7, 0)));
-        assert_eq!(version("Valkey server v=9.1.2 sha=0"), Some((9, 1)));
-        assert_eq!(version("bash 5"), None);
-        assert!(version(redis) < Some(MIN_VERSION));
+        assert_eq!(parse_version(redis), Some((7, 0)));
+        assert_eq!(parse_version("Valkey server v=9.1.2 sha=0"), Some((9, 1)));
+        assert_eq!(parse_version("bash 5"), None);
+        assert!(parse_version(redis) < Some(MIN_VERSION));
     }
 }

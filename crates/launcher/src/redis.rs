@@ -11,6 +11,13 @@ use std::{
 
 use crate::{Port, Reply, Server, reply::send_command};
 
+// Indices in the reply to `ROLE`. That of a master is [role, offset, replicas], and that of a replica is
+// [role, host, port, state, offset].
+const ROLE_MASTER_OFFSET: usize = 1;
+const ROLE_MASTER_REPLICAS: usize = 2;
+const ROLE_REPLICA_STATE: usize = 3;
+const ROLE_REPLICA_OFFSET: usize = 4;
+
 /// A Redis or Valkey server that belongs to this process. It has an append-only file, so a kill and a restart
 /// lose no more than its fsync policy allows.
 ///
@@ -104,17 +111,25 @@ impl RedisServer {
     ///
     /// Returns an error if the server is unreachable.
     pub fn role(&self) -> io::Result<Role> {
-        // A master replies [role, offset, replicas]; a replica [role, host, port, state, offset].
-        let role = self.command(&["ROLE"])?;
-        let items = role.items();
+        let reply = self.command(&["ROLE"])?;
+        let items = reply.items();
+
         let is_master = items.first().is_some_and(|name| name.text() == "master");
-        let offset = items.get(if is_master { 1 } else { 4 }).and_then(Reply::integer);
-        let is_linked = is_master || items.get(3).is_some_and(|state| state.text() == "connected");
+        let is_connected = items
+            .get(ROLE_REPLICA_STATE)
+            .is_some_and(|state| state.text() == "connected");
+
+        let offset_index = if is_master {
+            ROLE_MASTER_OFFSET
+        } else {
+            ROLE_REPLICA_OFFSET
+        };
+        let offset = items.get(offset_index).and_then(Reply::integer).unwrap_or(0);
 
         Ok(Role {
             is_master,
-            is_linked,
-            offset: offset.and_then(|it| u64::try_from(it).ok()).unwrap_or(0),
+            is_linked: is_master || is_connected,
+            offset: u64::try_from(offset).unwrap_or(0),
         })
     }
 
@@ -124,11 +139,9 @@ impl RedisServer {
     ///
     /// Returns an error if the server is unreachable.
     pub fn online_replicas(&self) -> io::Result<usize> {
-        Ok(self
-            .command(&["ROLE"])?
-            .items()
-            .get(2)
-            .map_or(0, |replicas| replicas.items().len()))
+        let reply = self.command(&["ROLE"])?;
+        let replicas = reply.items().get(ROLE_MASTER_REPLICAS);
+        Ok(replicas.map_or(0, |replicas| replicas.items().len()))
     }
 
     /// Disconnects all replicas and refuses their reconnection. The replicas keep earlier writes and miss
@@ -185,24 +198,14 @@ impl RedisBuilder {
     /// Returns an error if the server does not start, or does not reply within 120 s.
     pub fn start(self) -> io::Result<RedisServer> {
         let bus = self.is_cluster_node.then(Port::lock).transpose()?;
-        let bus_port = bus
-            .as_ref()
-            .map(|port| ["--cluster-port".to_owned(), port.number().to_string()]);
 
-        let arguments = |port: u16, data: &Path| {
-            let data = data.to_string_lossy();
-            // Serve a replica at once, without the pause in which further replicas could join the same
-            // transfer.
-            let defaults =
-                format!("--bind 127.0.0.1 --port {port} --appendonly yes --repl-diskless-sync-delay 0 --dir");
-            let defaults = defaults
-                .split(' ')
-                .chain([&*data, "--save", ""])
-                .map(str::to_owned);
-            defaults
-                .chain(self.arguments)
-                .chain(bus_port.into_iter().flatten())
-                .collect()
+        let arguments = |port: u16, data_directory: &Path| {
+            let mut arguments = default_arguments(port, data_directory);
+            arguments.extend(self.arguments);
+            if let Some(bus) = &bus {
+                arguments.extend(["--cluster-port".to_owned(), bus.number().to_string()]);
+            }
+            arguments
         };
 
         Ok(RedisServer {
@@ -224,6 +227,24 @@ impl DerefMut for RedisServer {
     fn deref_mut(&mut self) -> &mut Server {
         &mut self.server
     }
+}
+
+/// The arguments of every server. Later ones override them.
+fn default_arguments(port: u16, data_directory: &Path) -> Vec<String> {
+    let port = port.to_string();
+    let data_directory = data_directory.to_string_lossy();
+
+    let settings = [
+        ["--bind", "127.0.0.1"],
+        ["--port", &port],
+        ["--appendonly", "yes"],
+        // Serve a replica at once, without the pause in which further replicas could join the same transfer.
+        ["--repl-diskless-sync-delay", "0"],
+        ["--dir", &data_directory],
+        // No periodic snapshots.
+        ["--save", ""],
+    ];
+    settings.into_iter().flatten().map(str::to_owned).collect()
 }
 
 /// Succeeds once the server replies to `PING`, which it refuses while it loads its data.

@@ -34,14 +34,14 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// A parent-death signal cannot replace the script: it fires when the thread that spawned the server ends.
 const SUPERVISOR: &str = r#"
 exec 2>>"$1"
-folder=$2
+directory=$2
 shift 2
 trap '' HUP
 exec 3<&0
 "$@" </dev/null >&2 3<&- &
 server=$!
 echo $server
-{ read -r _ <&3; kill -9 $$ $server; rm -rf "$folder"; kill -9 0; } >&2 &
+{ read -r _ <&3; kill -9 $$ $server; rm -rf "$directory"; kill -9 0; } >&2 &
 exec >&2 3<&-
 wait $server
 kill -9 0
@@ -66,7 +66,12 @@ struct Running {
     supervisor: Child,
     /// Keeps the supervisor alive, and with it the server.
     _lifeline: ChildStdin,
-    server: Pid,
+    server_pid: Pid,
+}
+
+enum Startup {
+    Ready,
+    Exited,
 }
 
 impl Server {
@@ -112,7 +117,7 @@ impl Server {
     pub fn pid(&self) -> Option<u32> {
         self.running
             .as_ref()
-            .map(|running| running.server.as_raw_nonzero().get().unsigned_abs())
+            .map(|running| running.server_pid.as_raw_nonzero().get().unsigned_abs())
     }
 
     /// The path of the server's log. It is removed with the server, unless the thread panics.
@@ -189,35 +194,39 @@ impl Server {
 
         let mut line = String::new();
         BufReader::new(stdout).read_line(&mut line)?;
-        let server = line.trim().parse().ok().and_then(Pid::from_raw);
-        let server = server.ok_or_else(|| self.error_with_log("no pid from its supervisor"))?;
+        let pid = line.trim().parse().ok().and_then(Pid::from_raw);
+        let server_pid = pid.ok_or_else(|| self.error_with_log("no pid from its supervisor"))?;
 
         self.running = Some(Running {
             supervisor,
             _lifeline: lifeline,
-            server,
+            server_pid,
+        });
+        self.wait_until_ready()
+    }
+
+    fn wait_until_ready(&mut self) -> io::Result<()> {
+        let startup = poll(TIMEOUT, || {
+            // A server that has exited will never be ready, so that ends the polling too.
+            if self.has_exited() {
+                return Ok(Startup::Exited);
+            }
+            (self.ready)(self.addr()).map(|()| Startup::Ready)
         });
 
-        let addr = self.addr();
-        let ready = self.ready;
-        // The inner error ends the polling early: a server that has exited will never be ready.
-        let started = poll(TIMEOUT, || match self.has_exited() {
-            Ok(true) => Ok(Err("it ended".to_owned())),
-            _ => ready(addr).map(Ok),
-        });
-
-        match started {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(error)) => Err(self.error_with_log(&error)),
+        match startup {
+            Ok(Startup::Ready) => Ok(()),
+            Ok(Startup::Exited) => Err(self.error_with_log("it ended")),
             Err(error) => Err(self.error_with_log(&format!("no answer within {TIMEOUT:?}: {error}"))),
         }
     }
 
-    /// Whether the process has ended.
-    fn has_exited(&mut self) -> io::Result<bool> {
-        self.running
-            .as_mut()
-            .map_or(Ok(true), |running| Ok(running.supervisor.try_wait()?.is_some()))
+    /// Whether the server is known to have ended.
+    fn has_exited(&mut self) -> bool {
+        match &mut self.running {
+            Some(running) => matches!(running.supervisor.try_wait(), Ok(Some(_))),
+            None => true,
+        }
     }
 
     fn signal(&self, signal: Signal) -> io::Result<()> {
@@ -225,31 +234,31 @@ impl Server {
             .running
             .as_ref()
             .ok_or_else(|| self.error_with_log("it is down"))?;
-        Ok(kill_process(running.server, signal)?)
+        Ok(kill_process(running.server_pid, signal)?)
     }
 
     /// Sends `signal`, and waits until the server has exited.
     fn stop_with(&mut self, signal: Signal) -> io::Result<()> {
         self.signal(signal)?;
         // The supervisor ends after it has reaped the server, so the port is free then.
-        poll(TIMEOUT, || match self.has_exited() {
-            Ok(true) => Ok(()),
-            _ => Err(()),
-        })
-        .map_err(|()| self.error_with_log(&format!("still there {TIMEOUT:?} after {signal:?}")))?;
+        let exited = poll(TIMEOUT, || if self.has_exited() { Ok(()) } else { Err(()) });
+        if exited.is_err() {
+            return Err(self.error_with_log(&format!("still there {TIMEOUT:?} after {signal:?}")));
+        }
 
         self.running = None;
         Ok(())
     }
 
     /// An error that ends with the last five lines of the log.
-    fn error_with_log(&self, what: &str) -> io::Error {
+    fn error_with_log(&self, problem: &str) -> io::Error {
         let log = fs::read_to_string(self.log()).unwrap_or_default();
-        let last: Vec<_> = log.lines().rev().take(5).collect();
-        let tail = last.into_iter().rev().collect::<Vec<_>>().join("\n  ");
+        let lines: Vec<_> = log.lines().collect();
+        let tail = lines[lines.len().saturating_sub(5)..].join("\n  ");
+
         let program = self.program.display();
         io::Error::other(format!(
-            "{program} at {}: {what}; the end of its log:\n  {tail}",
+            "{program} at {}: {problem}; the end of its log:\n  {tail}",
             self.addr()
         ))
     }
@@ -260,12 +269,12 @@ impl Drop for Server {
         // If this fails, closing the lifeline makes the supervisor clean up.
         let _ = self.kill();
         if thread::panicking() {
-            let kept = std::env::temp_dir().join(format!("launcher-{}.log", self.port.number()));
-            if fs::copy(self.log(), &kept).is_ok() {
+            let saved_log = std::env::temp_dir().join(format!("launcher-{}.log", self.port.number()));
+            if fs::copy(self.log(), &saved_log).is_ok() {
                 let note = format!(
                     "the log of {} is kept in {}\n",
                     self.program.display(),
-                    kept.display()
+                    saved_log.display()
                 );
                 let _ = io::stderr().write_all(note.as_bytes());
             }
