@@ -83,9 +83,8 @@ impl FromStr for Ack {
                 replicas: 0,
             }),
             Some(("fsync", disks)) => {
-                let (local, count) = disks
-                    .strip_prefix("local+")
-                    .map_or((false, disks), |count| (true, count));
+                let local = disks.starts_with("local+");
+                let count = disks.strip_prefix("local+").unwrap_or(disks);
                 count.parse().ok().map(|replicas| Self::Fsync { local, replicas })
             }
             Some(_) => None,

@@ -89,12 +89,16 @@ pub enum Storage {
 /// The values that patterns keep in memory, by type and name.
 #[derive(Default)]
 struct InMemory {
-    /// Each value with its generation.
-    values: HashMap<(TypeId, String), (u64, Box<dyn Any + Send>)>,
+    values: HashMap<(TypeId, String), Versioned<Box<dyn Any + Send>>>,
     /// The generation of the newest value. It distinguishes a closed value from its replacement.
     last_generation: u64,
     /// Whether the backend was closed.
     is_closed: bool,
+}
+
+struct Versioned<T> {
+    generation: u64,
+    value: T,
 }
 
 impl Backend {
@@ -173,15 +177,18 @@ impl Backend {
         static MEMORY: Storage = Storage::Memory;
         self.check_open("open")?;
         let has_directory = self.storages.iter().any(|storage| storage.name() == "disk");
-        self.choose(what, kinds)
-            .or_else(|error| if has_directory { Ok(&MEMORY) } else { Err(error) })
+
+        match self.choose(what, kinds) {
+            Err(_) if has_directory => Ok(&MEMORY),
+            result => result,
+        }
     }
 
     /// The error of [`choose`](Self::choose).
     #[cold]
     fn unsupported(&self, what: &str, kinds: &[&str]) -> Error {
         let present: Vec<_> = self.storages.iter().map(Storage::name).collect();
-        let suitable: Vec<_> = kinds.iter().map(|kind| example(kind)).collect();
+        let suitable: Vec<_> = kinds.iter().map(|kind| example_address(kind)).collect();
 
         let text = format!(
             "{} cannot hold {what}: add {}",
@@ -290,37 +297,29 @@ impl Backend {
         let found = self.lock_memory().find::<T>(name);
 
         let mut closed_generation = None;
-        if let Some((generation, value)) = found {
-            if !health(value.clone())
-                .await
-                .is_err_and(|error| error.kind() == ErrorKind::Closed)
-            {
+        if let Some(Versioned { generation, value }) = found {
+            let status = health(value.clone()).await;
+            let is_closed = status.is_err_and(|error| error.kind() == ErrorKind::Closed);
+            if !is_closed {
                 return Ok(value);
             }
 
             closed_generation = Some(generation);
         }
 
-        let made = make()?;
+        let new_value = make()?;
         let mut in_memory = self.lock_memory();
 
         // Another call may have stored a value while the lock was released. It is used, unless it is still
         // the closed one that was found above.
-        if let Some((generation, value)) = in_memory.find::<T>(name)
-            && closed_generation != Some(generation)
+        if let Some(current) = in_memory.find::<T>(name)
+            && closed_generation != Some(current.generation)
         {
-            return Ok(value);
+            return Ok(current.value);
         }
 
-        in_memory.last_generation += 1;
-        let entry = (
-            in_memory.last_generation,
-            Box::new(made.clone()) as Box<dyn Any + Send>,
-        );
-        in_memory
-            .values
-            .insert((TypeId::of::<T>(), name.to_owned()), entry);
-        Ok(made)
+        in_memory.insert(name, new_value.clone());
+        Ok(new_value)
     }
 
     fn lock_memory(&self) -> MutexGuard<'_, InMemory> {
@@ -329,9 +328,21 @@ impl Backend {
 }
 
 impl InMemory {
-    fn find<T: Clone + 'static>(&self, name: &str) -> Option<(u64, T)> {
-        let (generation, value) = self.values.get(&(TypeId::of::<T>(), name.to_owned()))?;
-        Some((*generation, value.downcast_ref::<T>()?.clone()))
+    fn find<T: Clone + 'static>(&self, name: &str) -> Option<Versioned<T>> {
+        let entry = self.values.get(&(TypeId::of::<T>(), name.to_owned()))?;
+        Some(Versioned {
+            generation: entry.generation,
+            value: entry.value.downcast_ref::<T>()?.clone(),
+        })
+    }
+
+    fn insert<T: Send + 'static>(&mut self, name: &str, value: T) {
+        self.last_generation += 1;
+        let entry: Versioned<Box<dyn Any + Send>> = Versioned {
+            generation: self.last_generation,
+            value: Box::new(value),
+        };
+        self.values.insert((TypeId::of::<T>(), name.to_owned()), entry);
     }
 }
 
@@ -455,7 +466,7 @@ async fn connect(address: Address) -> Result<Storage> {
         _ => {
             let text = format!(
                 "{} needs the feature `{kind}`, which is not enabled",
-                example(kind)
+                example_address(kind)
             );
             Err(Error::new(ErrorKind::Unsupported, kind, "open", text))
         }
@@ -463,9 +474,9 @@ async fn connect(address: Address) -> Result<Storage> {
 }
 
 /// An address of this kind, for messages.
-fn example(kind: &str) -> &'static str {
+fn example_address(kind: &str) -> &'static str {
     match kind {
-        "disk" => "a folder",
+        "disk" => "a directory",
         "redis" => "redis://..",
         "kafka" => "kafka://..",
         "scylla" => "scylla://..",
@@ -497,8 +508,8 @@ impl From<Storage> for Backend {
 }
 
 /// Implements `From<connection>` for `Backend`, for each pair of a feature and its connection.
-macro_rules! from {
-    ($($feature:literal $storage:ident)*) => {$(
+macro_rules! impl_from_connection {
+    ($($feature:literal => $storage:ident),*) => {$(
         #[cfg(feature = $feature)]
         impl From<$storage> for Backend {
             fn from(storage: $storage) -> Self {
@@ -508,7 +519,7 @@ macro_rules! from {
     )*};
 }
 
-from!("disk" Disk "redis" Redis "kafka" Kafka "scylla" Cql "postgres" Postgres);
+impl_from_connection!("disk" => Disk, "redis" => Redis, "kafka" => Kafka, "scylla" => Cql, "postgres" => Postgres);
 
 #[cfg(test)]
 mod tests {
@@ -567,7 +578,7 @@ mod tests {
         assert!(
             error
                 .to_string()
-                .contains("memory cannot hold rows: add scylla://.. or a folder"),
+                .contains("memory cannot hold rows: add scylla://.. or a directory"),
             "{error}"
         );
     }

@@ -25,78 +25,80 @@
 #[macro_export]
 macro_rules! capability {
     ($(#[$attr:meta])* pub struct $name:ident { $($properties:tt)* }) => {
-        $crate::capability! { @ [$(#[$attr])*] $name [] [] [] [] $($properties)* }
+        $crate::capability! { @next [$(#[$attr])*] $name [] [] [] [] $($properties)* }
     };
-    // The rules that begin with `@` are internal. Each takes one property from `$rest`, extends the four
-    // lists in brackets, and calls the macro again. The lists are: the fields, the arguments of `new`, the
-    // initializers in `new`, and the builder methods.
+    // The rules that begin with `@next` are internal. Each takes one property from `$remaining`, extends the
+    // four lists in brackets, and calls the macro again. The lists are: the fields, the arguments of `new`,
+    // the initializers in `new`, and the builder methods. A list that a rule does not extend is matched as
+    // one token tree. So `pub durable: bool = false,` adds the field `pub durable: bool`, no argument, the
+    // initializer `durable: false`, and the method `fn durable(self)`.
     //
     // A flag: its builder method sets it.
-    (@ $attr:tt $name:ident [$($field:tt)*] $args:tt [$($new:tt)*] [$($method:tt)*]
-        $(#[$doc:meta])* pub $property:ident: bool = false, $($rest:tt)*
+    (@next $attr:tt $name:ident [$($field:tt)*] $args:tt [$($initializer:tt)*] [$($method:tt)*]
+        $(#[$doc:meta])* pub $property:ident: bool = false, $($remaining:tt)*
     ) => {
         $crate::capability! {
-            @ $attr $name [$($field)* $(#[$doc])* pub $property: bool,] $args [$($new)* $property: false,] [
+            @next $attr $name [$($field)* $(#[$doc])* pub $property: bool,] $args [$($initializer)* $property: false,] [
                 $($method)*
                 $(#[$doc])*
                 #[must_use]
                 pub const fn $property(self) -> Self {
                     Self { $property: true, ..self }
                 }
-            ] $($rest)*
+            ] $($remaining)*
         }
     };
     // An option: its builder method takes the content.
-    (@ $attr:tt $name:ident [$($field:tt)*] $args:tt [$($new:tt)*] [$($method:tt)*]
-        $(#[$doc:meta])* pub $property:ident: Option<$type:ty> = None, $($rest:tt)*
+    (@next $attr:tt $name:ident [$($field:tt)*] $args:tt [$($initializer:tt)*] [$($method:tt)*]
+        $(#[$doc:meta])* pub $property:ident: Option<$type:ty> = None, $($remaining:tt)*
     ) => {
         $crate::capability! {
-            @ $attr $name [$($field)* $(#[$doc])* pub $property: Option<$type>,] $args [$($new)* $property: None,] [
+            @next $attr $name [$($field)* $(#[$doc])* pub $property: Option<$type>,] $args [$($initializer)* $property: None,] [
                 $($method)*
                 $(#[$doc])*
                 #[must_use]
                 pub const fn $property(self, $property: $type) -> Self {
                     Self { $property: Some($property), ..self }
                 }
-            ] $($rest)*
+            ] $($remaining)*
         }
     };
     // A constant: it has no builder method.
-    (@ $attr:tt $name:ident [$($field:tt)*] $args:tt [$($new:tt)*] [$($method:tt)*]
-        $(#[$doc:meta])* pub $property:ident: $type:ty = const $default:expr, $($rest:tt)*
+    (@next $attr:tt $name:ident [$($field:tt)*] $args:tt [$($initializer:tt)*] [$($method:tt)*]
+        $(#[$doc:meta])* pub $property:ident: $type:ty = const $default:expr, $($remaining:tt)*
     ) => {
         $crate::capability! {
-            @ $attr $name [$($field)* $(#[$doc])* pub $property: $type,] $args [$($new)* $property: $default,] [
+            @next $attr $name [$($field)* $(#[$doc])* pub $property: $type,] $args [$($initializer)* $property: $default,] [
                 $($method)*
-            ] $($rest)*
+            ] $($remaining)*
         }
     };
     // Any other default: its builder method takes the value.
-    (@ $attr:tt $name:ident [$($field:tt)*] $args:tt [$($new:tt)*] [$($method:tt)*]
-        $(#[$doc:meta])* pub $property:ident: $type:ty = $default:expr, $($rest:tt)*
+    (@next $attr:tt $name:ident [$($field:tt)*] $args:tt [$($initializer:tt)*] [$($method:tt)*]
+        $(#[$doc:meta])* pub $property:ident: $type:ty = $default:expr, $($remaining:tt)*
     ) => {
         $crate::capability! {
-            @ $attr $name [$($field)* $(#[$doc])* pub $property: $type,] $args [$($new)* $property: $default,] [
+            @next $attr $name [$($field)* $(#[$doc])* pub $property: $type,] $args [$($initializer)* $property: $default,] [
                 $($method)*
                 $(#[$doc])*
                 #[must_use]
                 pub const fn $property(self, $property: $type) -> Self {
                     Self { $property, ..self }
                 }
-            ] $($rest)*
+            ] $($remaining)*
         }
     };
     // No default: an argument of `new`.
-    (@ $attr:tt $name:ident [$($field:tt)*] [$($arg:tt)*] [$($new:tt)*] $method:tt
-        $(#[$doc:meta])* pub $property:ident: $type:ty, $($rest:tt)*
+    (@next $attr:tt $name:ident [$($field:tt)*] [$($arg:tt)*] [$($initializer:tt)*] $method:tt
+        $(#[$doc:meta])* pub $property:ident: $type:ty, $($remaining:tt)*
     ) => {
         $crate::capability! {
-            @ $attr $name [$($field)* $(#[$doc])* pub $property: $type,] [$($arg)* $property: $type,]
-            [$($new)* $property,] $method $($rest)*
+            @next $attr $name [$($field)* $(#[$doc])* pub $property: $type,] [$($arg)* $property: $type,]
+            [$($initializer)* $property,] $method $($remaining)*
         }
     };
     // No property is left: writes the struct and its methods.
-    (@ [$($attr:tt)*] $name:ident [$($field:tt)*] [$($arg:tt)*] [$($new:tt)*] [$($method:tt)*]) => {
+    (@next [$($attr:tt)*] $name:ident [$($field:tt)*] [$($arg:tt)*] [$($initializer:tt)*] [$($method:tt)*]) => {
         $($attr)*
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[non_exhaustive]
@@ -108,7 +110,7 @@ macro_rules! capability {
             /// A backend that guarantees only the contract.
             #[must_use]
             pub const fn new($($arg)*) -> Self {
-                Self { $($new)* }
+                Self { $($initializer)* }
             }
 
             $($method)*

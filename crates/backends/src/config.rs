@@ -230,7 +230,11 @@ impl Config {
     ///
     /// [`Config`](crate::ErrorKind::Config) if the URL or the value of a variable is malformed.
     pub fn parse_with_env(url: &str, env: impl Fn(&str) -> Option<String>) -> Result<Self> {
-        postgres::parse(url, &env).unwrap_or_else(|| url::parse(url))
+        match postgres::parse(url, &env) {
+            Some(result) => result,
+            // It is not a connection string of PostgreSQL.
+            None => url::parse(url),
+        }
     }
 
     /// A configuration without nodes and options.
@@ -272,7 +276,7 @@ impl Config {
     }
 }
 
-/// Settings for the connections.
+/// What the drivers read from the configuration. Each method is compiled only for the drivers that use it.
 #[cfg(any(
     feature = "redis",
     feature = "kafka",
@@ -321,7 +325,7 @@ impl Config {
         &self.nodes
     }
 
-    /// The login mechanism.
+    /// The login mechanism. `Plain` sends the password as it is, so it is the default only with TLS.
     #[cfg(feature = "kafka")]
     pub(crate) fn sasl(&self) -> Sasl {
         self.sasl.unwrap_or(if self.tls.is_some() {
@@ -408,10 +412,10 @@ impl fmt::Display for Config {
         // A Unix socket of Redis is stored as a node whose host is the path.
         if let [(socket, UNIX_SOCKET_PORT)] = &self.nodes[..] {
             write!(f, "unix://{socket}")?;
-            return self
-                .path
-                .as_ref()
-                .map_or(Ok(()), |database| write!(f, "?db={database}"));
+            if let Some(database) = &self.path {
+                write!(f, "?db={database}")?;
+            }
+            return Ok(());
         }
 
         let scheme = if self.sentinel.is_some() {
@@ -426,8 +430,9 @@ impl fmt::Display for Config {
             None => write!(f, "{scheme}://")?,
         }
 
-        for (i, (host, port)) in self.nodes.iter().enumerate() {
-            write!(f, "{}{host}:{port}", if i == 0 { "" } else { "," })?;
+        for (index, (host, port)) in self.nodes.iter().enumerate() {
+            let separator = if index == 0 { "" } else { "," };
+            write!(f, "{separator}{host}:{port}")?;
         }
 
         if let Some(sentinel) = &self.sentinel {

@@ -5,7 +5,8 @@ use std::fmt;
 
 use crate::{Backend, Error, ErrorKind, Result};
 
-/// Declares the type `Case` of a conformance suite, for its fixture and the capability of its backends.
+/// Declares the type `Case` of a conformance suite. `$fixture` is the type from which a case gets the backend
+/// under test, and `$capability` the struct of the properties in which backends differ.
 #[macro_export]
 macro_rules! conformance_case {
     ($fixture:ty, $capability:ty) => {
@@ -55,7 +56,7 @@ macro_rules! conformance_case {
 #[macro_export]
 macro_rules! cases {
     ($($name:ident $(.needs($needs:expr))?),+ $(,)?) => {
-        vec![$(Case::new(stringify!($name), |f| Box::pin($name(f)))$(.needs($needs))?),+]
+        vec![$(Case::new(stringify!($name), |fixture| Box::pin($name(fixture)))$(.needs($needs))?),+]
     };
 }
 
@@ -63,9 +64,9 @@ macro_rules! cases {
 /// every storage, a name finds its data again, different names never share data, and a closed backend opens
 /// nothing.
 ///
-/// `visit` opens the pattern under a name, leaves a trace in it, and returns how many traces it found there.
-/// It is called at most twice for a name. All names contain `unique`, which no other test may use. The case
-/// closes `backend`.
+/// `visit` opens the pattern under a name, stores a marker in it, and returns how many markers it found
+/// there. It is called at most twice for a name. All names contain `unique`, which no other test may use. The
+/// case closes `backend`.
 ///
 /// # Panics
 ///
@@ -86,8 +87,8 @@ pub async fn names_separate(
         match visit(&name).await {
             // A pattern may refuse a name whose data would collide with that of an earlier one.
             Err(error) if error.kind() == ErrorKind::Conflict && error.to_string().contains(&name) => {}
-            traces => {
-                assert_eq!(done(traces), 0, "{name:?} shares data with another name");
+            markers => {
+                assert_eq!(done(markers), 0, "{name:?} shares data with another name");
                 names.push(name);
             }
         }
@@ -97,7 +98,7 @@ pub async fn names_separate(
         assert_eq!(
             done(visit(name).await),
             1,
-            "{name:?} must find its own trace and no other"
+            "{name:?} must find its own marker and no other"
         );
     }
 

@@ -1,14 +1,20 @@
 //! Macros that make a trait with async methods usable as `dyn`.
 //!
 //! A *contract* is the trait that all backends of a pattern implement. Its methods return `impl Future`, so
-//! it is not object safe. Its *twin* is a second trait with the same methods, which return boxed futures.
+//! it is not object safe. Its *twin* is a second trait with the same methods, which return boxed futures:
+//!
+//! ```text
+//! contract:  fn load(&self, name: &str) -> impl Future<Output = u64> + Send;
+//! twin:      fn load<'a>(&'a self, name: &'a str) -> BoxFuture<'a, u64>;
+//! ```
+//!
 //! Three macros write the twin and the forwarding methods:
 //!
 //! 1. [`contract!`](crate::contract!) declares the trait, and a macro of the same name that remembers its
 //!    methods.
 //! 2. `contract_methods!` goes through these methods, and marks those that return a future as `async`.
-//! 3. `contract_method!` writes one method in the requested form: `declared`, `required`, `boxed` or
-//!    `forwarded`.
+//! 3. `contract_method!` writes one method in the requested *form*: `declared`, `required`, `boxed` or
+//!    `forwarded`. The table at `contract!` explains them.
 
 use std::pin::Pin;
 
@@ -73,119 +79,124 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 #[macro_export]
 macro_rules! contract {
     ($(#[$attr:meta])* pub trait $contract:ident $($rest:tt)*) => {
-        $crate::contract! { @ $contract [$(#[$attr])* pub trait $contract] $($rest)* }
+        $crate::contract! { @header $contract [$(#[$attr])* pub trait $contract] $($rest)* }
     };
-    (@ $contract:ident [$($head:tt)*] { $($methods:tt)* }) => {
-        $($head)* { $($methods)* }
+    // Only the methods are left: writes the trait, and the macro of the same name.
+    (@header $contract:ident [$($header:tt)*] { $($methods:tt)* }) => {
+        $($header)* { $($methods)* }
 
         macro_rules! $contract {
-            ($kind:ident) => {
-                $crate::contract_methods! { [$kind $contract []] { $($methods)* } }
+            ($form:ident) => {
+                $crate::contract_methods! { [$form $contract []] { $($methods)* } }
             };
-            ($kind:ident $bounds:tt) => {
-                $crate::contract_methods! { [$kind $contract $bounds] { $($methods)* } }
+            ($form:ident $bounds:tt) => {
+                $crate::contract_methods! { [$form $contract $bounds] { $($methods)* } }
             };
         }
     };
-    // Copies the head of the trait, up to the methods.
-    (@ $contract:ident [$($head:tt)*] $next:tt $($rest:tt)*) => {
-        $crate::contract! { @ $contract [$($head)* $next] $($rest)* }
+    // Moves the next token of the generics and bounds of the trait to `$header`.
+    (@header $contract:ident [$($header:tt)*] $next:tt $($rest:tt)*) => {
+        $crate::contract! { @header $contract [$($header)* $next] $($rest)* }
     };
 }
 
-/// Writes the methods of a [`contract!`], one after the other. `$item` is `[form contract [bounds]]`.
+/// Writes the methods of a [`contract!`], one after the other. `$context` is `[form contract [bounds]]`.
 ///
 /// The rules match, in order: the end; a method that returns a future, without and with a default body; any
 /// other method, without and with one.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! contract_methods {
-    ($item:tt {}) => {};
-    ($item:tt {
+    ($context:tt {}) => {};
+    ($context:tt {
         $(#[$attr:meta])* fn $name:ident $args:tt -> impl Future<Output = $output:ty> + Send; $($rest:tt)*
     }) => {
-        $crate::contract_method! { $item [$(#[$attr])*] async fn $name $args -> $output, ; }
-        $crate::contract_methods! { $item { $($rest)* } }
+        $crate::contract_method! { $context [$(#[$attr])*] async fn $name $args -> $output, ; }
+        $crate::contract_methods! { $context { $($rest)* } }
     };
-    ($item:tt {
+    ($context:tt {
         $(#[$attr:meta])* fn $name:ident $args:tt -> impl Future<Output = $output:ty> + Send $body:block
         $($rest:tt)*
     }) => {
-        $crate::contract_method! { $item [$(#[$attr])*] async fn $name $args -> $output, { Box::pin($body) } }
-        $crate::contract_methods! { $item { $($rest)* } }
+        $crate::contract_method! { $context [$(#[$attr])*] async fn $name $args -> $output, { Box::pin($body) } }
+        $crate::contract_methods! { $context { $($rest)* } }
     };
-    ($item:tt { $(#[$attr:meta])* fn $name:ident $args:tt -> $output:ty; $($rest:tt)* }) => {
-        $crate::contract_method! { $item [$(#[$attr])*] fn $name $args -> $output, ; }
-        $crate::contract_methods! { $item { $($rest)* } }
+    ($context:tt { $(#[$attr:meta])* fn $name:ident $args:tt -> $output:ty; $($rest:tt)* }) => {
+        $crate::contract_method! { $context [$(#[$attr])*] fn $name $args -> $output, ; }
+        $crate::contract_methods! { $context { $($rest)* } }
     };
-    ($item:tt { $(#[$attr:meta])* fn $name:ident $args:tt -> $output:ty $body:block $($rest:tt)* }) => {
-        $crate::contract_method! { $item [$(#[$attr])*] fn $name $args -> $output, $body }
-        $crate::contract_methods! { $item { $($rest)* } }
+    ($context:tt { $(#[$attr:meta])* fn $name:ident $args:tt -> $output:ty $body:block $($rest:tt)* }) => {
+        $crate::contract_method! { $context [$(#[$attr])*] fn $name $args -> $output, $body }
+        $crate::contract_methods! { $context { $($rest)* } }
     };
 }
 
-/// Writes one method of a [`contract!`] in the requested form. `$end` is `;` or the default body.
+/// Writes one method of a [`contract!`] in the requested form. `$body_or_semicolon` is `;` or the default
+/// body.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! contract_method {
     // Methods without a future keep their signature in every form.
-    ([declared $contract:ident $bounds:tt] [$($attr:tt)*] fn $name:ident $args:tt -> $output:ty, $end:tt) => {
-        $($attr)* fn $name $args -> $output $end
+    ([declared $contract:ident $bounds:tt] [$($attr:tt)*] fn $name:ident $args:tt -> $output:ty, $body_or_semicolon:tt) => {
+        $($attr)* fn $name $args -> $output $body_or_semicolon
     };
-    ([required $contract:ident $bounds:tt] [$($attr:tt)*] fn $name:ident $args:tt -> $output:ty, $end:tt) => {
+    ([required $contract:ident $bounds:tt] [$($attr:tt)*] fn $name:ident $args:tt -> $output:ty, $body_or_semicolon:tt) => {
         $($attr)* fn $name $args -> $output;
     };
     ([boxed $contract:ident $bounds:tt] $attr:tt
-        fn $name:ident(&$self:ident $(, $arg:ident: $type:ty)* $(,)?) -> $output:ty, $end:tt
+        fn $name:ident(&$self:ident $(, $arg:ident: $type:ty)* $(,)?) -> $output:ty, $body_or_semicolon:tt
     ) => {
         fn $name(&$self $(, $arg: $type)*) -> $output {
             $contract::$name($self $(, $arg)*)
         }
     };
     ([forwarded $contract:ident $bounds:tt] $attr:tt
-        fn $name:ident(&$self:ident $(, $arg:ident: $type:ty)* $(,)?) -> $output:ty, $end:tt
+        fn $name:ident(&$self:ident $(, $arg:ident: $type:ty)* $(,)?) -> $output:ty, $body_or_semicolon:tt
     ) => {
         fn $name(&$self $(, $arg: $type)*) -> $output {
             (**$self).$name($($arg),*)
         }
     };
+    // An async method is forwarded without a box of its own.
     ([forwarded $contract:ident $bounds:tt] $attr:tt
-        async fn $name:ident(&$self:ident $(, $arg:ident: $type:ty)* $(,)?) -> $output:ty, $end:tt
+        async fn $name:ident(&$self:ident $(, $arg:ident: $type:ty)* $(,)?) -> $output:ty, $body_or_semicolon:tt
     ) => {
         async fn $name(&$self $(, $arg: $type)*) -> $output {
             (**$self).$name($($arg),*).await
         }
     };
-    // The remaining forms return a boxed future, which borrows all arguments for one lifetime `'a`. The next
-    // three rules copy the arguments token by token, and write `'a` into every reference.
-    ($item:tt $attr:tt async fn $name:ident($($args:tt)*) -> $output:ty, $end:tt) => {
-        $crate::contract_method! { @borrow [$item $attr $name($($args)*) $output, $end] [] $($args)* }
+    // The remaining forms return a boxed future, which borrows all arguments for one lifetime `'a`. This rule
+    // saves the method in brackets, and starts with an empty list of rewritten arguments.
+    ($context:tt $attr:tt async fn $name:ident($($args:tt)*) -> $output:ty, $body_or_semicolon:tt) => {
+        $crate::contract_method! { @add_lifetime [$context $attr $name($($args)*) $output, $body_or_semicolon] [] $($args)* }
     };
-    (@borrow $method:tt [$($args:tt)*] & $($rest:tt)*) => {
-        $crate::contract_method! { @borrow $method [$($args)* &'a] $($rest)* }
+    // The arguments move to that list token by token: `&` becomes `&'a`, `'_` becomes `'a`, and any other
+    // token is copied.
+    (@add_lifetime $method:tt [$($args:tt)*] & $($rest:tt)*) => {
+        $crate::contract_method! { @add_lifetime $method [$($args)* &'a] $($rest)* }
     };
-    (@borrow $method:tt [$($args:tt)*] '_ $($rest:tt)*) => {
-        $crate::contract_method! { @borrow $method [$($args)* 'a] $($rest)* }
+    (@add_lifetime $method:tt [$($args:tt)*] '_ $($rest:tt)*) => {
+        $crate::contract_method! { @add_lifetime $method [$($args)* 'a] $($rest)* }
     };
-    (@borrow $method:tt [$($args:tt)*] $next:tt $($rest:tt)*) => {
-        $crate::contract_method! { @borrow $method [$($args)* $next] $($rest)* }
+    (@add_lifetime $method:tt [$($args:tt)*] $next:tt $($rest:tt)*) => {
+        $crate::contract_method! { @add_lifetime $method [$($args)* $next] $($rest)* }
     };
-    // All arguments are copied: writes the method.
-    (@borrow
-        [[declared $contract:ident [$($bounds:tt)*]] [$($attr:tt)*] $name:ident $unused:tt $output:ty, $end:tt]
+    // All arguments are rewritten: writes the method, with one rule for each form.
+    (@add_lifetime
+        [[declared $contract:ident [$($bounds:tt)*]] [$($attr:tt)*] $name:ident $original_args:tt $output:ty, $body_or_semicolon:tt]
         [$($args:tt)*]
     ) => {
-        $($attr)* fn $name<'a>($($args)*) -> BoxFuture<'a, $output> $($bounds)* $end
+        $($attr)* fn $name<'a>($($args)*) -> BoxFuture<'a, $output> $($bounds)* $body_or_semicolon
     };
-    (@borrow
-        [[required $contract:ident [$($bounds:tt)*]] [$($attr:tt)*] $name:ident $unused:tt $output:ty, $end:tt]
+    (@add_lifetime
+        [[required $contract:ident [$($bounds:tt)*]] [$($attr:tt)*] $name:ident $original_args:tt $output:ty, $body_or_semicolon:tt]
         [$($args:tt)*]
     ) => {
         $($attr)* fn $name<'a>($($args)*) -> BoxFuture<'a, $output> $($bounds)*;
     };
-    (@borrow
+    (@add_lifetime
         [[boxed $contract:ident [$($bounds:tt)*]] $attr:tt
-            $name:ident(&$self:ident $(, $arg:ident: $type:ty)* $(,)?) $output:ty, $end:tt]
+            $name:ident(&$self:ident $(, $arg:ident: $type:ty)* $(,)?) $output:ty, $body_or_semicolon:tt]
         [$($args:tt)*]
     ) => {
         fn $name<'a>($($args)*) -> BoxFuture<'a, $output> $($bounds)* {

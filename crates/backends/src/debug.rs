@@ -20,25 +20,28 @@
 /// ```
 #[macro_export]
 macro_rules! impl_debug {
+    // The input is `<K, C: Debug> Type { field, label: path }`; the generics are optional. A path is a chain
+    // of segments with dots between them, each a field, an index or a method call: `location.0`,
+    // `keys.len()`.
     ($(<$($param:ident $(: $bound:path)?),+>)? $type:ident {
-        $($name:ident $(: $($path:tt $(($($arg:tt)*))?).+)?),* $(,)?
+        $($name:ident $(: $($segment:tt $(($($arg:tt)*))?).+)?),* $(,)?
     }) => {
         impl $(<$($param $(: $bound)?),+>)? ::std::fmt::Debug for $type $(<$($param),+>)? {
             fn fmt(&self, f: &mut ::std::fmt::Formatter<'_>) -> ::std::fmt::Result {
                 f.debug_struct(stringify!($type))
                     $(.field(
                         stringify!($name),
-                        $crate::impl_debug!(@ self.$name $(=> self.$($path $(($($arg)*))?).+)?),
+                        $crate::impl_debug!(@value self.$name $(=> self.$($segment $(($($arg)*))?).+)?),
                     ))*
                     .finish_non_exhaustive()
             }
         }
     };
     // Internal rules: the value is the path if there is one, otherwise the field.
-    (@ $field:expr) => {
+    (@value $field:expr) => {
         &$field
     };
-    (@ $field:expr => $path:expr) => {
+    (@value $field:expr => $path:expr) => {
         &$path
     };
 }

@@ -9,7 +9,7 @@ use std::{
     fs,
     panic::resume_unwind,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     thread::{self, JoinHandle},
     time::Duration,
 };
@@ -56,7 +56,9 @@ const OPEN_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// # }
 /// ```
 #[derive(Clone)]
-pub struct Disk(Arc<Inner>);
+pub struct Disk {
+    inner: Arc<Inner>,
+}
 
 struct Inner {
     directory: PathBuf,
@@ -71,12 +73,16 @@ struct Writer {
     thread: JoinHandle<()>,
 }
 
-impl Writer {
-    /// Ends the thread after the writes that wait.
-    fn stop(self) -> task::JoinHandle<()> {
-        drop(self.jobs);
-        spawn_blocking(move || drop(self.thread.join()))
-    }
+/// A job whose type is erased, so that the code that runs it is compiled once.
+type Job = Box<dyn FnOnce(&Connection) -> rusqlite::Result<Output> + Send>;
+
+/// The result of a [`Job`].
+type Output = Box<dyn Any + Send>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Access {
+    ReadOnly,
+    ReadWrite,
 }
 
 impl Disk {
@@ -92,46 +98,35 @@ impl Disk {
         Self::open_path(directory.into()).await
     }
 
-    /// The body of `open`, without a type parameter. It opens the connection that writes, and starts its
-    /// thread.
+    /// The body of `open`, without a type parameter, so that it is compiled once.
     fn open_path(directory: PathBuf) -> BoxFuture<'static, Result<Self>> {
-        Box::pin(blocking(move || {
-            fs::create_dir_all(&directory).map_err(|error| {
-                let message = format!("the folder {} cannot be created: {error}", directory.display());
-                Error::new(ErrorKind::Config, BACKEND, "open", message).with_source(error)
-            })?;
+        Box::pin(blocking(move || Self::open_blocking(directory)))
+    }
 
-            let connection = connect(&directory, false).map_err(|error| {
-                disk_error("open", error).about(&directory.join(FILE).display().to_string())
-            })?;
-            let (jobs, queue) = mpsc::channel(MAX_QUEUED_WRITES);
+    /// Creates the directory, opens the connection that writes, and starts its thread.
+    fn open_blocking(directory: PathBuf) -> Result<Self> {
+        fs::create_dir_all(&directory).map_err(|error| {
+            let message = format!("the directory {} cannot be created: {error}", directory.display());
+            Error::new(ErrorKind::Config, BACKEND, "open", message).with_source(error)
+        })?;
 
-            let thread = thread::Builder::new()
-                .name("patterns-disk".to_owned())
-                .spawn(move || writer::run(connection, queue))
-                .map_err(|error| {
-                    Error::new(
-                        ErrorKind::Unavailable,
-                        BACKEND,
-                        "open",
-                        "no thread can be started",
-                    )
-                    .with_source(error)
-                })?;
+        let connection = connect(&directory, Access::ReadWrite)
+            .map_err(|error| disk_error("open", error).about(&directory.join(FILE).display().to_string()))?;
+        let writer = Writer::start(connection)?;
 
-            Ok(Self(Arc::new(Inner {
-                directory,
-                writer: Mutex::new(Some(Writer { jobs, thread })),
-                idle_readers: Mutex::default(),
-                read_permits: Semaphore::new(MAX_READERS),
-            })))
-        }))
+        let inner = Arc::new(Inner {
+            directory,
+            writer: Mutex::new(Some(writer)),
+            idle_readers: Mutex::default(),
+            read_permits: Semaphore::new(MAX_READERS),
+        });
+        Ok(Self { inner })
     }
 
     /// The directory.
     #[must_use]
     pub fn directory(&self) -> &Path {
-        &self.0.directory
+        &self.inner.directory
     }
 
     /// Checks that the file can be read. Writes nothing.
@@ -152,21 +147,11 @@ impl Disk {
     ///
     /// Cancel safe: a dropped call does not stop this.
     pub async fn close(&self) {
-        let writer = self
-            .0
-            .writer
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
-
+        let writer = self.inner.lock_writer().take();
         if let Some(writer) = writer {
             let _ = writer.stop().await;
         }
-        self.0
-            .idle_readers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clear();
+        self.inner.lock_idle_readers().clear();
     }
 
     /// Runs `job` in its own transaction, and returns once the changes are on the disk. If it fails, its
@@ -196,7 +181,7 @@ impl Disk {
     fn run_write(&self, op: &'static str, job: Job) -> BoxFuture<'_, Result<Output>> {
         Box::pin(async move {
             let (write, response) = PendingWrite::new(op, job);
-            if self.jobs(op)?.send(write).await.is_err() {
+            if self.write_queue(op)?.send(write).await.is_err() {
                 return Err(closed(op));
             }
 
@@ -233,36 +218,15 @@ impl Disk {
     fn run_read(&self, op: &'static str, job: Job) -> BoxFuture<'_, Result<Output>> {
         Box::pin(async move {
             // Fails if the directory was closed.
-            drop(self.jobs(op)?);
-            let shared = Arc::clone(&self.0);
+            drop(self.write_queue(op)?);
+            let inner = Arc::clone(&self.inner);
 
-            let Ok(_permit) = self.0.read_permits.acquire().await else {
+            let Ok(_permit) = self.inner.read_permits.acquire().await else {
                 return Err(closed(op));
             };
 
-            let read = blocking(move || {
-                let idle = shared
-                    .idle_readers
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .pop();
-                let connection = match idle {
-                    Some(connection) => connection,
-                    None => connect(&shared.directory, true)?,
-                };
-
-                let result = job(&connection);
-                shared
-                    .idle_readers
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .push(connection);
-
-                result
-            });
-
-            read.await
-                .map_err(|error| disk_error(op, error).mark_idempotent())
+            let result = blocking(move || inner.read(job)).await;
+            result.map_err(|error| disk_error(op, error).mark_idempotent())
         })
     }
 
@@ -278,26 +242,26 @@ impl Disk {
     /// errors of [`write`](Self::write).
     #[cfg(feature = "rusqlite-0_39")]
     pub async fn migrate(&self, pattern: &'static str, steps: &'static [&'static str]) -> Result<()> {
-        let known = steps.len();
-        let found = self
+        let known_steps = steps.len();
+        let applied_steps = self
             .write("migrate", move |connection| {
                 apply_migrations(connection, pattern, steps)
             })
             .await?;
-        if found <= known {
+        if applied_steps <= known_steps {
             return Ok(());
         }
 
         let message = format!(
-            "{} was written by a newer release: {pattern} has format {found} there, and {known} here",
+            "{} was written by a newer release: {pattern} has format {applied_steps} there, and {known_steps} here",
             self.directory().display()
         );
         Err(Error::new(ErrorKind::Unsupported, BACKEND, "migrate", message))
     }
 
-    /// The queue of the writing thread.
-    fn jobs(&self, op: &'static str) -> Result<mpsc::Sender<PendingWrite>> {
-        let writer = self.0.writer.lock().unwrap_or_else(PoisonError::into_inner);
+    /// The queue of the writing thread; `Closed` after `close`.
+    fn write_queue(&self, op: &'static str) -> Result<mpsc::Sender<PendingWrite>> {
+        let writer = self.inner.lock_writer();
         writer
             .as_ref()
             .map(|writer| writer.jobs.clone())
@@ -306,14 +270,52 @@ impl Disk {
 }
 
 crate::impl_debug!(Disk {
-    directory: 0.directory
+    directory: inner.directory
 });
 
-/// A job whose type is erased, so that the code that runs it is compiled once.
-type Job = Box<dyn FnOnce(&Connection) -> rusqlite::Result<Output> + Send>;
+impl Inner {
+    /// Runs `job` on an idle connection or a new one, which is idle afterwards. Blocks.
+    fn read(&self, job: Job) -> rusqlite::Result<Output> {
+        let idle = self.lock_idle_readers().pop();
+        let connection = match idle {
+            Some(connection) => connection,
+            None => connect(&self.directory, Access::ReadOnly)?,
+        };
 
-/// The result of a [`Job`].
-type Output = Box<dyn Any + Send>;
+        let result = job(&connection);
+        self.lock_idle_readers().push(connection);
+        result
+    }
+
+    fn lock_writer(&self) -> MutexGuard<'_, Option<Writer>> {
+        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn lock_idle_readers(&self) -> MutexGuard<'_, Vec<Connection>> {
+        self.idle_readers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Writer {
+    fn start(connection: Connection) -> Result<Self> {
+        let (jobs, queue) = mpsc::channel(MAX_QUEUED_WRITES);
+        let thread = thread::Builder::new()
+            .name("patterns-disk".to_owned())
+            .spawn(move || writer::run(connection, queue))
+            .map_err(|error| {
+                let message = "no thread can be started";
+                Error::new(ErrorKind::Unavailable, BACKEND, "open", message).with_source(error)
+            })?;
+
+        Ok(Self { jobs, thread })
+    }
+
+    /// Ends the thread after the writes that wait.
+    fn stop(self) -> task::JoinHandle<()> {
+        drop(self.jobs);
+        spawn_blocking(move || drop(self.thread.join()))
+    }
+}
 
 fn erase<T: Send + 'static>(job: impl FnOnce(&Connection) -> rusqlite::Result<T> + Send + 'static) -> Job {
     Box::new(|connection| Ok(Box::new(job(connection)?)))
@@ -366,15 +368,15 @@ fn apply_migrations(connection: &Connection, pattern: &str, steps: &[&str]) -> r
 }
 
 fn closed(op: &'static str) -> Error {
-    Error::new(ErrorKind::Closed, BACKEND, op, "the folder was closed")
+    Error::new(ErrorKind::Closed, BACKEND, op, "the directory was closed")
 }
 
 /// Opens the file with retries: SQLite does not wait while another process changes the journal mode, which
 /// happens in a new directory.
-fn connect(directory: &Path, is_read_only: bool) -> rusqlite::Result<Connection> {
+fn connect(directory: &Path, access: Access) -> rusqlite::Result<Connection> {
     let mut remaining = BUSY_TIMEOUT;
     loop {
-        match try_connect(directory, is_read_only) {
+        match try_connect(directory, access) {
             Err(error)
                 if error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) && !remaining.is_zero() =>
             {
@@ -386,7 +388,7 @@ fn connect(directory: &Path, is_read_only: bool) -> rusqlite::Result<Connection>
     }
 }
 
-fn try_connect(directory: &Path, is_read_only: bool) -> rusqlite::Result<Connection> {
+fn try_connect(directory: &Path, access: Access) -> rusqlite::Result<Connection> {
     let flags =
         OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(directory.join(FILE), flags)?;
@@ -405,10 +407,10 @@ fn try_connect(directory: &Path, is_read_only: bool) -> rusqlite::Result<Connect
     connection.pragma_update(None, "fullfsync", true)?;
     connection.pragma_update(None, "checkpoint_fullfsync", true)?;
 
-    // A checkpoint blocks writers, so it runs every 40 MB instead of every 4 MB.
+    // A checkpoint blocks writers, so it runs every 10,000 pages (40 MB) instead of every 1,000.
     connection.pragma_update(None, "wal_autocheckpoint", 10_000)?;
     // A negative size is in KiB: 32 MiB.
     connection.pragma_update(None, "cache_size", -32_768)?;
-    connection.pragma_update(None, "query_only", is_read_only)?;
+    connection.pragma_update(None, "query_only", access == Access::ReadOnly)?;
     Ok(connection)
 }

@@ -156,7 +156,8 @@ impl Error {
             // With the flag `-`, an `Error` displays its description, also through a wrapper that hides its
             // type. Other errors ignore the flag, so a different text shows that this is one of ours.
             let description = format!("{error:-}");
-            if description != error.to_string() {
+            let is_our_error = description != error.to_string();
+            if is_our_error {
                 return description == Self::REFUSAL;
             }
 
@@ -237,7 +238,9 @@ impl Error {
     /// Lets [`describe`](Self::describe) find an error of this kind. Call it from `Display`.
     #[doc(hidden)]
     pub fn note_displayed(kind: ErrorKind, retry_after: Option<Duration>) {
-        FIRST_DISPLAYED.set(FIRST_DISPLAYED.get().or(Some((kind, retry_after))));
+        if FIRST_DISPLAYED.get().is_none() {
+            FIRST_DISPLAYED.set(Some((kind, retry_after)));
+        }
     }
 
     /// Marks the error as that of a request which is harmless to repeat, such as a read: [`Retry::Ambiguous`]
@@ -402,10 +405,10 @@ mod tests {
     #[test]
     fn is_one_pointer_and_one_lower_case_line() {
         assert_eq!(size_of::<Error>(), size_of::<usize>());
-        let error = Error::new(ErrorKind::Timeout, "redis", "acquire", "no answer within 50 ms");
+        let error = Error::new(ErrorKind::Timeout, "redis", "acquire", "no reply within 50 ms");
         assert_eq!(
             error.to_string(),
-            "redis acquire: no answer within 50 ms (timeout)"
+            "redis acquire: no reply within 50 ms (timeout)"
         );
     }
 
@@ -437,16 +440,16 @@ mod tests {
 
     #[test]
     fn a_timeout_is_ambiguous_and_a_refusal_is_safe() {
-        let of = |kind| Error::new(kind, "redis", "acquire", "").retry();
-        assert_eq!(of(ErrorKind::Timeout), Retry::Ambiguous);
-        assert_eq!(of(ErrorKind::Overloaded), Retry::Safe);
-        assert_eq!(of(ErrorKind::Invalid), Retry::Never);
+        let retry_of = |kind| Error::new(kind, "redis", "acquire", "").retry();
+        assert_eq!(retry_of(ErrorKind::Timeout), Retry::Ambiguous);
+        assert_eq!(retry_of(ErrorKind::Overloaded), Retry::Safe);
+        assert_eq!(retry_of(ErrorKind::Invalid), Retry::Never);
     }
 
     #[test]
     fn a_read_is_never_ambiguous() {
-        let of = |kind| Error::new(kind, "redis", "load", "").mark_idempotent().retry();
-        assert_eq!(of(ErrorKind::Timeout), Retry::Safe);
-        assert_eq!(of(ErrorKind::Invalid), Retry::Never);
+        let retry_of = |kind| Error::new(kind, "redis", "load", "").mark_idempotent().retry();
+        assert_eq!(retry_of(ErrorKind::Timeout), Retry::Safe);
+        assert_eq!(retry_of(ErrorKind::Invalid), Retry::Never);
     }
 }

@@ -15,6 +15,9 @@ use crate::{
     text::{parse_count, parse_duration},
 };
 
+/// The largest count that `parse_count` accepts.
+const MAX_COUNT: u64 = 1 << 53;
+
 /// A URL is parsed or refused as a wrong configuration. Any password can be written in one, and is never
 /// shown.
 pub fn url(bytes: &[u8]) {
@@ -25,12 +28,17 @@ pub fn url(bytes: &[u8]) {
     }
 
     match Config::parse(text) {
-        Ok(config) => check_shown(text, &config),
+        Ok(config) => check_display_round_trip(text, &config),
         Err(error) => assert_eq!(error.kind(), ErrorKind::Config),
     }
 
+    check_password_is_hidden(text);
+}
+
+/// A URL with `text` in its password is displayed exactly as one with another password.
+fn check_password_is_hidden(text: &str) {
     let mut password = String::new();
-    for byte in bytes {
+    for byte in text.bytes() {
         let _ = write!(password, "%{byte:02x}");
     }
 
@@ -43,7 +51,7 @@ pub fn url(bytes: &[u8]) {
 
 /// The URL in messages names the same servers. It shows decoded text, so only a URL without escapes is
 /// compared.
-fn check_shown(url: &str, config: &Config) {
+fn check_display_round_trip(url: &str, config: &Config) {
     let displayed = config.to_string();
     if !url.contains('%') {
         assert_eq!(
@@ -71,17 +79,18 @@ pub fn number(bytes: &[u8]) {
         return;
     }
 
-    let (digits, rest) = digits.split_at(whole.len() + 3);
-    let is_whole = rest.bytes().all(|digit| digit == b'0');
-    let exact = digits
-        .parse::<u64>()
-        .ok()
-        .filter(|exact| is_whole && *exact <= 1 << 53);
+    let (integer_digits, remaining_decimals) = digits.split_at(whole.len() + 3);
+    let is_integer = remaining_decimals.bytes().all(|digit| digit == b'0');
+    let expected = match integer_digits.parse::<u64>() {
+        Ok(expected) if is_integer && expected <= MAX_COUNT => Some(expected),
+        _ => None,
+    };
 
     // Three decimals may be refused, because the point could stand before thousands.
+    let is_refused_as_ambiguous = count.is_none() && fraction.len() == 3;
     assert!(
-        count == exact || count.is_none() && fraction.len() == 3,
-        "{count:?} is not {exact:?}"
+        count == expected || is_refused_as_ambiguous,
+        "{count:?} is not {expected:?}"
     );
 }
 

@@ -77,7 +77,7 @@ pub struct Kafka {
     producer: Producer,
     /// The id of the broker that is asked to describe topics: the one that last answered a metadata request,
     /// or `ANY_BROKER` at first.
-    broker: Arc<AtomicI32>,
+    metadata_broker: Arc<AtomicI32>,
 }
 
 /// The description of a Kafka topic.
@@ -127,7 +127,7 @@ impl Kafka {
         Ok(Self {
             config: config.clone(),
             producer: Producer::new(producer_config(config))?,
-            broker: Arc::new(AtomicI32::new(queries::ANY_BROKER)),
+            metadata_broker: Arc::new(AtomicI32::new(queries::ANY_BROKER)),
         })
     }
 
@@ -202,7 +202,7 @@ impl Kafka {
     ) -> Result<Vec<Result<Option<TopicInfo>>>> {
         let producer = self.producer.driver(op)?;
         let timeout = message_timeout(&self.config);
-        let broker = Arc::clone(&self.broker);
+        let broker = Arc::clone(&self.metadata_broker);
         let result = blocking(op, move || queries::topics(&producer, &broker, &names, timeout)).await;
         let topics = result.map_err(Error::mark_idempotent)?.into_iter();
         Ok(topics
@@ -274,7 +274,8 @@ impl Kafka {
         let producer = self.producer.driver(op)?;
         let result = blocking(op, move || producer.client().fetch_metadata(None, timeout)).await;
         let metadata = result.map_err(Error::mark_idempotent)?;
-        self.broker.store(metadata.orig_broker_id(), Ordering::Relaxed);
+        self.metadata_broker
+            .store(metadata.orig_broker_id(), Ordering::Relaxed);
         Ok(metadata)
     }
 }
@@ -314,31 +315,25 @@ fn uses_scram(config: &Config) -> bool {
 }
 
 fn client_config(config: &Config) -> ClientConfig {
-    let mut client = ClientConfig::new();
+    let servers: Vec<_> = config.addresses().collect();
     // The driver refuses timeouts outside of these ranges.
-    let timeout = config
-        .effective_request_timeout()
-        .as_millis()
-        .clamp(10, 300_000)
-        .to_string();
+    let request_millis = config.effective_request_timeout().as_millis().clamp(10, 300_000);
+    let connect_millis = config.effective_connect_timeout().as_millis().max(1_000);
 
+    let mut client = ClientConfig::new();
     client
-        .set(
-            "bootstrap.servers",
-            config.addresses().collect::<Vec<_>>().join(","),
-        )
-        .set("socket.timeout.ms", timeout)
-        .set(
-            "socket.connection.setup.timeout.ms",
-            config
-                .effective_connect_timeout()
-                .as_millis()
-                .max(1_000)
-                .to_string(),
-        );
+        .set("bootstrap.servers", servers.join(","))
+        .set("socket.timeout.ms", request_millis.to_string())
+        .set("socket.connection.setup.timeout.ms", connect_millis.to_string());
 
+    set_security(&mut client, config);
+    client
+}
+
+/// Adds the settings for TLS and the login, if `config` has them.
+fn set_security(client: &mut ClientConfig, config: &Config) {
     let protocol = match (config.tls(), config.login()) {
-        (None, None) => return client,
+        (None, None) => return,
         (Some(_), None) => "ssl",
         (None, Some(_)) => "sasl_plaintext",
         (Some(_), Some(_)) => "sasl_ssl",
@@ -347,8 +342,12 @@ fn client_config(config: &Config) -> ClientConfig {
     client.set("security.protocol", protocol);
 
     if let Some(files) = config.tls() {
-        let names = ["ssl.ca.location", "ssl.certificate.location", "ssl.key.location"];
-        for (name, file) in names.into_iter().zip([&files.ca, &files.cert, &files.key]) {
+        let settings = [
+            ("ssl.ca.location", &files.ca),
+            ("ssl.certificate.location", &files.cert),
+            ("ssl.key.location", &files.key),
+        ];
+        for (name, file) in settings {
             if let Some(file) = file {
                 client.set(name, file.to_string_lossy());
             }
@@ -359,7 +358,6 @@ fn client_config(config: &Config) -> ClientConfig {
         client.set("sasl.mechanism", config.sasl().as_str());
         client.set("sasl.username", user).set("sasl.password", password);
     }
-    client
 }
 
 /// Runs blocking calls of the driver on a thread for them.
@@ -374,9 +372,10 @@ pub async fn blocking<T: Send + 'static>(
 ) -> Result<T> {
     match tokio::task::spawn_blocking(f).await {
         Ok(result) => result.map_err(|error| kafka_error(op, error)),
-        Err(ended) => {
-            Err(Error::new(ErrorKind::Closed, BACKEND, op, "the runtime is shutting down").with_source(ended))
-        }
+        Err(join_error) => Err(
+            Error::new(ErrorKind::Closed, BACKEND, op, "the runtime is shutting down")
+                .with_source(join_error),
+        ),
     }
 }
 

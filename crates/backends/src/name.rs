@@ -89,12 +89,11 @@ fn is_substitute(name: &str) -> bool {
     let Some((prefix, hash)) = name.strip_prefix('x').and_then(|rest| rest.split_once('_')) else {
         return false;
     };
-    prefix.len() <= PREFIX_LEN
-        && hash.len() == HASH_DIGITS
-        && hash.bytes().all(|byte| byte.is_ascii_hexdigit())
+    let is_hash = hash.len() == HASH_DIGITS && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
+    prefix.len() <= PREFIX_LEN && is_hash
 }
 
-/// FNV-1a with 128 bits. Without features, this crate has no dependencies.
+/// FNV-1a with 128 bits. It is written out here, so that the crate needs no dependency for it.
 fn fnv1a(text: &str) -> u128 {
     const OFFSET_BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
     const PRIME: u128 = (1 << 88) + 0x13b;

@@ -51,6 +51,7 @@ const BACKEND: &str = Scheme::Postgres.as_str();
 /// ```
 pub struct Postgres {
     config: Config,
+    /// `None` once this handle is closed.
     pool: RwLock<Option<Arc<Pool>>>,
 }
 
@@ -68,7 +69,12 @@ impl Postgres {
     /// which may be retried.
     pub async fn connect(config: &Config) -> Result<Self> {
         let postgres = Self::connect_later(config)?;
-        postgres.pool("connect")?.take("connect").await?.mark_clean();
+
+        // The first connection shows that the login works, and stays in the pool.
+        let mut connection = postgres.pool("connect")?.take("connect").await?;
+        connection.mark_clean();
+        drop(connection);
+
         Ok(postgres)
     }
 
@@ -151,7 +157,7 @@ impl Postgres {
     ///
     /// A dropped call may still be executed. Its statement is cancelled if it runs for another second.
     pub async fn query(&self, op: &'static str, sql: &str, values: &[Value<'_>]) -> Result<Vec<Row>> {
-        self.pool(op)?.query(op, &self.sql(sql), values).await
+        self.pool(op)?.query(op, &self.with_schema(sql), values).await
     }
 
     /// Runs one statement on a connection or in a transaction of the caller. `patterns.` in the statement
@@ -172,7 +178,7 @@ impl Postgres {
         values: &[Value<'_>],
     ) -> Result<Vec<Row>> {
         client
-            .query_typed(&self.sql(sql), values)
+            .query_typed(&self.with_schema(sql), values)
             .await
             .map_err(|error| postgres_error(op, error))
     }
@@ -199,8 +205,8 @@ impl Postgres {
         migrate::migrate(self, &self.pool("migrate")?, pattern, steps).await
     }
 
-    /// The statement with the schema of the URL.
-    fn sql<'a>(&self, sql: &'a str) -> Cow<'a, str> {
+    /// Replaces `patterns.` in the statement by the schema of the URL.
+    fn with_schema<'a>(&self, sql: &'a str) -> Cow<'a, str> {
         schema::rewrite(sql, self.schema())
     }
 
@@ -237,7 +243,8 @@ pub fn column<'a, T: FromSql<'a>>(op: &'static str, row: &'a Row, index: usize) 
 #[must_use]
 pub fn shard_of(key: &[u8], shards: u32) -> u32 {
     let hash = Sha256::digest(key);
-    (u32::from(hash[0]) << 16 | u32::from(hash[1]) << 8 | u32::from(hash[2])) % shards.max(1)
+    let first_three_bytes = u32::from_be_bytes([0, hash[0], hash[1], hash[2]]);
+    first_three_bytes % shards.max(1)
 }
 
 impl Clone for Postgres {

@@ -5,7 +5,6 @@
 
 use std::{
     collections::VecDeque,
-    mem,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -48,8 +47,12 @@ impl<T> Queue<T> {
         }
 
         state.waiting.push_back(job);
-        let had_worker = mem::replace(&mut state.has_worker, true);
-        Ok((!had_worker).then(|| Worker {
+        if state.has_worker {
+            return Ok(None);
+        }
+
+        state.has_worker = true;
+        Ok(Some(Worker {
             queue: Self(Arc::clone(&self.0)),
             is_finished: false,
         }))
@@ -70,17 +73,17 @@ impl<T> Default for Queue<T> {
 }
 
 impl<T> Worker<T> {
-    /// Takes the oldest jobs, at most as many as `size` returns. Returns `None` if no job waits: the worker
-    /// is then finished, and must not be used again.
-    pub fn next_batch(&mut self, size: impl FnOnce(&VecDeque<T>) -> usize) -> Option<Vec<T>> {
-        self.next_batch_or_empty(size, || false)
+    /// Takes the oldest jobs, at most as many as `batch_size` returns. Returns `None` if no job waits: the
+    /// worker is then finished, and must not be used again.
+    pub fn next_batch(&mut self, batch_size: impl FnOnce(&VecDeque<T>) -> usize) -> Option<Vec<T>> {
+        self.next_batch_or_empty(batch_size, || false)
     }
 
     /// Takes jobs as [`next_batch`](Self::next_batch) does, but returns an empty batch instead of finishing
     /// while `has_other_work` returns `true`.
     pub fn next_batch_or_empty(
         &mut self,
-        size: impl FnOnce(&VecDeque<T>) -> usize,
+        batch_size: impl FnOnce(&VecDeque<T>) -> usize,
         has_other_work: impl FnOnce() -> bool,
     ) -> Option<Vec<T>> {
         let mut state = self.queue.lock();
@@ -90,8 +93,8 @@ impl<T> Worker<T> {
             return None;
         }
 
-        let size = size(&state.waiting).min(state.waiting.len());
-        Some(state.waiting.drain(..size).collect())
+        let count = batch_size(&state.waiting).min(state.waiting.len());
+        Some(state.waiting.drain(..count).collect())
     }
 
     /// Returns jobs to the front of the queue, in their order.

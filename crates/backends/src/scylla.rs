@@ -57,21 +57,23 @@ impl Cql {
     pub async fn connect(config: &Config) -> Result<Self> {
         config.check_scheme(&[Scheme::Scylla])?;
         // Connecting takes several requests, one after the other.
-        let max_time =
+        let total_timeout =
             (config.effective_connect_timeout() + config.effective_request_timeout()).saturating_mul(4);
-        let session = timeout(max_time, session::connect(config)).await.map_err(|_| {
-            Error::new(
-                ErrorKind::Unavailable,
-                BACKEND,
-                "connect",
-                "no node answered in time",
-            )
-            .with_servers(config)
-        })?;
+        let session = timeout(total_timeout, session::connect(config))
+            .await
+            .map_err(|_| {
+                Error::new(
+                    ErrorKind::Unavailable,
+                    BACKEND,
+                    "connect",
+                    "no node replied in time",
+                )
+                .with_servers(config)
+            })?;
 
         let session =
             session.map_err(|error| error::new_session_error("connect", error).with_servers(config))?;
-        Ok(Self::with(config, LazySession::connected_to(config, session)))
+        Ok(Self::new(config, LazySession::connected_to(config, session)))
     }
 
     /// Creates a handle that connects with its first request, and retries until a node replies. This is for
@@ -83,10 +85,10 @@ impl Cql {
     /// [`Config`](crate::ErrorKind::Config) for the URL of another kind of server.
     pub fn connect_later(config: &Config) -> Result<Self> {
         config.check_scheme(&[Scheme::Scylla])?;
-        Ok(Self::with(config, LazySession::new(config)))
+        Ok(Self::new(config, LazySession::new(config)))
     }
 
-    fn with(config: &Config, lazy_session: LazySession) -> Self {
+    fn new(config: &Config, lazy_session: LazySession) -> Self {
         Self {
             config: config.clone(),
             lazy_session: RwLock::new(Some(Arc::new(lazy_session))),
@@ -102,7 +104,7 @@ impl Cql {
     /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
     /// [`Closed`](crate::ErrorKind::Closed).
     pub async fn health(&self) -> Result<()> {
-        let session = self.open("health")?.session("health").await?;
+        let session = self.lazy_session("health")?.session("health").await?;
         let read = session.query_unpaged("SELECT key FROM system.local", ()).await;
         // A read changes nothing, so it is safe to repeat.
         read.map(|_| ())
@@ -133,7 +135,7 @@ impl Cql {
     /// later](Self::connect_later) is not connected.
     #[cfg(feature = "scylla-1")]
     pub fn session(&self) -> Result<Arc<Session>> {
-        self.open("session")?.session_now("session")
+        self.lazy_session("session")?.session_now("session")
     }
 
     /// The session of the driver, after waiting for the first attempt of a handle that [connects
@@ -147,7 +149,7 @@ impl Cql {
     /// [`Unavailable`](crate::ErrorKind::Unavailable) if no node was reached.
     #[cfg(feature = "scylla-1")]
     pub async fn connected(&self, op: &'static str) -> Result<Arc<Session>> {
-        self.open(op)?.session(op).await
+        self.lazy_session(op)?.session(op).await
     }
 
     /// Creates `table` in the keyspace of the URL, if it is missing. `definition` is the text after the name
@@ -166,12 +168,7 @@ impl Cql {
     /// A dropped call may have created the table.
     #[cfg(feature = "scylla-1")]
     pub async fn table(&self, op: &'static str, table: &str, definition: &str) -> Result<String> {
-        let is_name = table.starts_with(|c: char| c.is_ascii_lowercase())
-            && table
-                .chars()
-                .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
-
-        if !is_name || table.len() > 48 {
+        if !table::is_valid_name(table) {
             let message = "the name of a table has up to 48 lower-case letters, digits and underscores";
             return Err(Error::new(ErrorKind::Invalid, BACKEND, op, message));
         }
@@ -190,11 +187,12 @@ impl Cql {
             }
         }
 
-        table::wait_until_ready(&session, op, &quoted, &self.open(op)?.schemas_disagree).await?;
+        table::wait_until_ready(&session, op, &quoted, &self.lazy_session(op)?.schemas_disagree).await?;
         Ok(quoted)
     }
 
-    fn open(&self, op: &'static str) -> Result<Arc<LazySession>> {
+    /// The state that the clones share; `Closed` once this handle is closed.
+    fn lazy_session(&self, op: &'static str) -> Result<Arc<LazySession>> {
         let lazy_session = self
             .lazy_session
             .read()

@@ -7,6 +7,9 @@ use std::time::Duration;
 #[expect(deprecated, reason = "the old path")]
 pub use crate::deprecated::two_readings;
 
+/// Up to this count, an `f64` holds every whole number exactly.
+const MAX_COUNT: u64 = 1 << 53;
+
 /// Parses a whole number. It may have `_` between any digits, commas between groups of three, and `k`, `M` or
 /// `G` at the end: `10M`, `1_000`, `1,000,000`, `2.5k`.
 ///
@@ -18,14 +21,7 @@ pub use crate::deprecated::two_readings;
 pub fn parse_count(text: &str) -> Result<u64, String> {
     let invalid = || format!("{text:?} is not a number; write it like 1000, 250k or 10M");
     let trimmed = text.trim();
-    // `zeros` is the power of ten that the suffix stands for.
-    let (number, zeros) = match trimmed.char_indices().last() {
-        Some((end, 'k' | 'K')) => (trimmed[..end].trim_end(), 3),
-        Some((end, 'm' | 'M')) => (trimmed[..end].trim_end(), 6),
-        Some((end, 'g' | 'G')) => (trimmed[..end].trim_end(), 9),
-        _ => (trimmed, 0),
-    };
-
+    let (number, zeros) = split_suffix(trimmed);
     let digits = without_separators(number).ok_or_else(invalid)?;
     if let Some(message) = describe_ambiguity(trimmed) {
         return Err(message);
@@ -39,11 +35,21 @@ pub fn parse_count(text: &str) -> Result<u64, String> {
         return Err(invalid());
     }
 
-    let count = format!("{whole}{fraction:0<zeros$}")
-        .parse()
-        .ok()
-        .filter(|count| *count <= 1_u64 << 53);
-    count.ok_or_else(|| format!("{text:?} is too large; the maximum is 2^53"))
+    let integer = format!("{whole}{fraction:0<zeros$}");
+    match integer.parse() {
+        Ok(count) if count <= MAX_COUNT => Ok(count),
+        _ => Err(format!("{text:?} is too large; the maximum is 2^53")),
+    }
+}
+
+/// Splits `2.5k` into the number and the count of zeros that the suffix stands for: `("2.5", 3)`.
+fn split_suffix(text: &str) -> (&str, usize) {
+    match text.char_indices().last() {
+        Some((end, 'k' | 'K')) => (text[..end].trim_end(), 3),
+        Some((end, 'm' | 'M')) => (text[..end].trim_end(), 6),
+        Some((end, 'g' | 'G')) => (text[..end].trim_end(), 9),
+        _ => (text, 0),
+    }
 }
 
 /// The possible meanings of a number like `1.000`, as a message that names both: the point precedes decimals
@@ -58,14 +64,14 @@ pub fn describe_ambiguity(text: &str) -> Option<String> {
     let (number, unit) = trimmed.split_at(end);
     let (whole, fraction) = number.split_once('.')?;
 
-    // The point can separate thousands only between one to three digits without a leading zero, and exactly
-    // three.
-    let is_group = fraction.len() == 3 && !fraction.contains('.');
-    if !is_group || !(1..=3).contains(&whole.len()) || whole.starts_with('0') {
+    // The point can separate thousands only if the number looks like `1.000` to `999.999`.
+    let can_be_first_group = (1..=3).contains(&whole.len()) && !whole.starts_with('0');
+    let can_be_second_group = fraction.len() == 3 && !fraction.contains('.');
+    if !can_be_first_group || !can_be_second_group {
         return None;
     }
 
-    let decimals = match fraction.trim_end_matches('0') {
+    let as_decimal = match fraction.trim_end_matches('0') {
         "" => whole.to_owned(),
         // A fourth decimal excludes the reading as thousands.
         decimals if decimals.len() == 3 => format!("{whole}.{decimals}0"),
@@ -73,7 +79,7 @@ pub fn describe_ambiguity(text: &str) -> Option<String> {
     };
 
     Some(format!(
-        "{trimmed:?} can mean {whole}{fraction}{unit} or {decimals}{unit}; write the one that you mean"
+        "{trimmed:?} can mean {whole}{fraction}{unit} or {as_decimal}{unit}; write the one that you mean"
     ))
 }
 
@@ -81,20 +87,36 @@ pub fn describe_ambiguity(text: &str) -> Option<String> {
 /// is anything but digits and a point.
 fn without_separators(number: &str) -> Option<String> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    let groups: Vec<&str> = whole.split(',').collect();
-    let digits = |group: &str| group.chars().filter(char::is_ascii_digit).count();
-    // With commas, the first group has one to three digits unless it uses `_`, and every later one has three.
-    let is_grouped = groups.len() == 1
-        || ((1..=3).contains(&digits(groups[0])) || groups[0].contains('_'))
-            && groups[1..].iter().all(|group| digits(group) == 3);
+    if !is_grouped_integer(whole) || !is_digits(fraction) {
+        return None;
+    }
+    Some(number.chars().filter(|c| !matches!(c, '_' | ',')).collect())
+}
 
-    let is_number = |part: &str| {
-        part.chars().all(|c| c.is_ascii_digit() || c == '_') && !part.starts_with('_') && !part.ends_with('_')
+/// Whether `text` is digits, with any commas only between groups of three.
+fn is_grouped_integer(text: &str) -> bool {
+    if text.split(',').any(|group| group.is_empty() || !is_digits(group)) {
+        return false;
+    }
+    let Some((first_group, later_groups)) = text.split_once(',') else {
+        return true;
     };
 
-    let is_whole = groups.iter().all(|group| is_number(group) && !group.is_empty());
-    (is_grouped && is_whole && is_number(fraction))
-        .then(|| number.chars().filter(|c| !matches!(c, '_' | ',')).collect())
+    // The first group may be longer if it has separators of its own, as in `1_000,000`.
+    let is_first_valid = (1..=3).contains(&count_digits(first_group)) || first_group.contains('_');
+    is_first_valid && later_groups.split(',').all(|group| count_digits(group) == 3)
+}
+
+/// Whether `text` has only digits, and `_` between them. It may be empty.
+fn is_digits(text: &str) -> bool {
+    if text.starts_with('_') || text.ends_with('_') {
+        return false;
+    }
+    text.chars().all(|c| c.is_ascii_digit() || c == '_')
+}
+
+fn count_digits(text: &str) -> usize {
+    text.chars().filter(char::is_ascii_digit).count()
 }
 
 /// The names of each unit of time, and its length in seconds.
@@ -120,13 +142,14 @@ const UNITS: [(&[&str], f64); 8] = [
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let invalid = || format!("{text:?} is not a duration; write it with a unit: 500us, 20ms, 1.5s, 2min, 1h");
     let trimmed = text.trim();
-    let digits = trimmed
+    let unit_start = trimmed
         .find(|c: char| !(c.is_ascii_digit() || c == '.'))
         .ok_or_else(invalid)?;
-    let (number, unit) = trimmed.split_at(digits);
+    let (number, unit) = trimmed.split_at(unit_start);
     let number: f64 = number.parse().map_err(|_| invalid())?;
+    let seconds_per_unit = unit_seconds(unit).ok_or_else(invalid)?;
 
-    Duration::try_from_secs_f64(number * unit_seconds(unit).ok_or_else(invalid)?).map_err(|_| invalid())
+    Duration::try_from_secs_f64(number * seconds_per_unit).map_err(|_| invalid())
 }
 
 /// The length of a unit of time in seconds, for any of its names: `s`, `sec`, `Seconds`.
@@ -142,14 +165,14 @@ pub fn unit_seconds(name: &str) -> Option<f64> {
 /// Whether `text` is a variant of `name`, which is in kebab case: `Token_Bucket` matches `token-bucket`.
 #[must_use]
 pub fn is_name(text: &str, name: &str) -> bool {
-    let letters = text.trim().chars().map(|c| {
+    let kebab_case = text.trim().chars().map(|c| {
         if matches!(c, '_' | ' ') {
             '-'
         } else {
             c.to_ascii_lowercase()
         }
     });
-    letters.eq(name.chars())
+    kebab_case.eq(name.chars())
 }
 
 /// Checks whether `name` can be a part of keys, topics and headers. `what` is used in the error: `a store`.

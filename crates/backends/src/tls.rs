@@ -41,13 +41,18 @@ impl ServerCertVerifier for ConfiguredNameVerifier {
                 .verify_server_cert(end_entity, intermediates, name, ocsp_response, now)
         };
 
-        verify(server_name).or_else(|error| {
-            let names = self
-                .names
-                .iter()
-                .filter(|_| matches!(server_name, ServerName::IpAddress(_)));
-            names.map(verify).find_map(Result::ok).ok_or(error)
-        })
+        let result = verify(server_name);
+        let is_ip_address = matches!(server_name, ServerName::IpAddress(_));
+        if result.is_ok() || !is_ip_address {
+            return result;
+        }
+
+        for name in &self.names {
+            if let Ok(verified) = verify(name) {
+                return Ok(verified);
+            }
+        }
+        result
     }
 
     fn verify_tls12_signature(
@@ -83,43 +88,45 @@ pub(crate) fn connector(config: &Config) -> Result<Option<TlsConnector>> {
 
 /// Checks the issuer and the name of a server's certificate.
 pub(crate) fn verifier(config: &Config, tls: &TlsFiles) -> Result<Arc<dyn ServerCertVerifier>> {
-    let invalid = |text| config_error(config, text);
-    let roots = match tls.ca.as_deref() {
-        Some(file) => {
-            let mut roots = RootCertStore::empty();
-            for certificate in certificates(file).map_err(invalid)? {
-                let added = roots.add(certificate);
-                added.map_err(|error| invalid(unusable("ca", file, &error)))?;
-            }
-            roots
-        }
-        None => {
-            let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(load_native_certs().certs);
-            roots
-        }
-    };
+    let roots = trusted_roots(tls).map_err(|text| config_error(config, text))?;
+    let provider = Arc::new(ring::default_provider());
+    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
+        .build()
+        .map_err(|error| config_error(config, error.to_string().to_lowercase()))?;
 
-    if roots.is_empty() {
-        return Err(invalid(
-            "there are no trusted certificates: name a file with ?ca=".into(),
-        ));
+    let node_hosts = config.nodes().iter().map(|(host, _)| host);
+    let names = node_hosts
+        .chain(&tls.hosts)
+        .filter_map(|host| dns_name(host))
+        .collect();
+    Ok(Arc::new(ConfiguredNameVerifier { verifier, names }))
+}
+
+/// The authorities in the file `ca`, or else those of the system.
+fn trusted_roots(tls: &TlsFiles) -> Result<RootCertStore, String> {
+    let mut roots = RootCertStore::empty();
+    if let Some(file) = &tls.ca {
+        for certificate in certificates(file)? {
+            roots
+                .add(certificate)
+                .map_err(|error| unusable_file_message("ca", file, &error))?;
+        }
+    } else {
+        roots.add_parsable_certificates(load_native_certs().certs);
     }
 
-    let provider = Arc::new(ring::default_provider());
-    let roots = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
-    let verifier = roots
-        .build()
-        .map_err(|error| invalid(error.to_string().to_lowercase()))?;
+    if roots.is_empty() {
+        return Err("there are no trusted certificates: name a file with ?ca=".into());
+    }
+    Ok(roots)
+}
 
-    let name = |host: &String| match ServerName::try_from(host.clone()) {
+/// `None` if `host` is an IP address, or is not valid.
+fn dns_name(host: &str) -> Option<ServerName<'static>> {
+    match ServerName::try_from(host.to_owned()) {
         Ok(name @ ServerName::DnsName(_)) => Some(name),
         _ => None,
-    };
-
-    let nodes = config.nodes().iter().map(|(host, _)| host);
-    let names = nodes.chain(&tls.hosts).filter_map(name).collect();
-    Ok(Arc::new(ConfiguredNameVerifier { verifier, names }))
+    }
 }
 
 /// A connector that trusts the servers that `verifier` accepts, and presents the client certificate of `tls`.
@@ -138,10 +145,10 @@ pub(crate) fn connector_with(
     let client = match (tls.cert.as_deref(), tls.key.as_deref()) {
         (Some(cert), Some(key)) => {
             let chain = certificates(cert).map_err(invalid)?;
-            let private =
-                PrivateKeyDer::from_pem_file(key).map_err(|error| invalid(unusable("key", key, &error)))?;
-            let built = builder.with_client_auth_cert(chain, private);
-            built.map_err(|error| invalid(unusable("cert", cert, &error)))?
+            let private_key = PrivateKeyDer::from_pem_file(key)
+                .map_err(|error| invalid(unusable_file_message("key", key, &error)))?;
+            let built = builder.with_client_auth_cert(chain, private_key);
+            built.map_err(|error| invalid(unusable_file_message("cert", cert, &error)))?
         }
         _ => builder.with_no_client_auth(),
     };
@@ -155,7 +162,7 @@ pub(crate) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, 
     match read {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
         Ok(_) => Err(format!("{}: holds no certificate", file.display())),
-        Err(error) => Err(unusable("certificates", file, &error)),
+        Err(error) => Err(unusable_file_message("certificates", file, &error)),
     }
 }
 
@@ -163,6 +170,6 @@ fn config_error(config: &Config, text: String) -> Error {
     Error::new(ErrorKind::Config, config.scheme().as_str(), "connect", text)
 }
 
-fn unusable(what: &str, file: &Path, error: &dyn Display) -> String {
+fn unusable_file_message(what: &str, file: &Path, error: &dyn Display) -> String {
     format!("{}: no usable {what}: {error}", file.display()).replace('\n', " ")
 }

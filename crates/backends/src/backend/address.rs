@@ -54,27 +54,34 @@ pub(crate) fn parse(text: &str, env: Env<'_>) -> Result<Vec<Address>> {
 
     if addresses.is_empty() {
         return Err(config_error(
-            "no storage is named: use memory:, a folder such as ./data, or redis://host",
+            "no storage is named: use memory:, a directory such as ./data, or redis://host",
         ));
     }
 
+    check_distinct_kinds(&addresses)?;
+    Ok(addresses)
+}
+
+/// Refuses two storages of one kind: a pattern would only ever use the first.
+fn check_distinct_kinds(addresses: &[Address]) -> Result<()> {
     for (index, address) in addresses.iter().enumerate() {
-        if addresses[..index]
-            .iter()
-            .any(|other| other.kind() == address.kind())
-        {
-            return Err(config_error(match address {
-                Address::Directory(_) => {
-                    "two folders are named, but only one can be used; write a space in a path as file:///srv/my%20data"
-                }
-                _ => {
-                    "two servers of one kind are named, but only one can be used; nodes of a cluster are separated by commas"
-                }
-            }));
+        let earlier = &addresses[..index];
+        if earlier.iter().all(|other| other.kind() != address.kind()) {
+            continue;
         }
+
+        let message = match address {
+            Address::Directory(_) => {
+                "two directories are named, but only one can be used; write a space in a path as file:///srv/my%20data"
+            }
+            _ => {
+                "two servers of one kind are named, but only one can be used; nodes of a cluster are separated by commas"
+            }
+        };
+        return Err(config_error(message));
     }
 
-    Ok(addresses)
+    Ok(())
 }
 
 /// Parses one word: `memory:`, a `file:` URL, the URL of a server, or else the path of a directory.
@@ -91,45 +98,60 @@ fn parse_one(text: &str, env: Env<'_>) -> Result<Address> {
     }
 
     if lower.starts_with("file:") {
-        let path = &text["file:".len()..];
-        let path = decode(path.strip_prefix("//").unwrap_or(path)).filter(|path| path.starts_with('/'));
-        let path =
-            path.ok_or_else(|| config_error("the URL of a folder needs an absolute path: file:///srv/data"))?;
-        return Ok(Address::Directory(path.into()));
+        return parse_file_url(&text["file:".len()..]);
     }
 
     // A path that begins like this is never taken for a URL.
-    let is_path = text.starts_with(['.', '/']);
+    let is_explicit_path = text.starts_with(['.', '/']);
     if text.contains("://") {
-        if is_path {
+        if is_explicit_path {
             return Err(config_error(
-                "the path of a folder cannot contain ://, and the URL of a server begins with a scheme such as redis://",
+                "the path of a directory cannot contain ://, and the URL of a server begins with a scheme such as redis://",
             ));
         }
         return Config::parse_with_env(text, env).map(|config| Address::Server(config.into()));
     }
 
-    // The rest of this function refuses words that are probably not meant as paths, such as `redis:6379`,
-    // `db:5432` and `~/data`.
-    let (first, rest) = lower.split_at(lower.find([':', '/']).unwrap_or(lower.len()));
-    if !is_path
-        && SERVER_WORDS.contains(&first)
-        && (rest.is_empty() || rest.starts_with(':') || rest.starts_with("//"))
-    {
-        let text = "a server is named by a URL with ://, such as redis://localhost; for a folder of this name, begin with ./";
-        return Err(config_error(&format!("{text}{first}")));
+    if !is_explicit_path {
+        check_relative_path(&lower)?;
+    }
+    Ok(Address::Directory(text.into()))
+}
+
+/// Parses what follows `file:`.
+fn parse_file_url(text: &str) -> Result<Address> {
+    let encoded_path = text.strip_prefix("//").unwrap_or(text);
+    match decode(encoded_path) {
+        Some(path) if path.starts_with('/') => Ok(Address::Directory(path.into())),
+        _ => Err(config_error(
+            "the URL of a directory needs an absolute path: file:///srv/data",
+        )),
+    }
+}
+
+/// Refuses a lower-case word that is probably not meant as a relative path, such as `redis:6379`, `db:5432`
+/// or `~/data`.
+fn check_relative_path(word: &str) -> Result<()> {
+    let prefix_len = word.find([':', '/']).unwrap_or(word.len());
+    let (prefix, suffix) = word.split_at(prefix_len);
+
+    // `redis`, `redis:6379` and `redis//host` are mistyped URLs, but `redis/data` is a path.
+    let continues_like_url = suffix.is_empty() || suffix.starts_with(':') || suffix.starts_with("//");
+    if SERVER_WORDS.contains(&prefix) && continues_like_url {
+        let text = "a server is named by a URL with ://, such as redis://localhost; for a directory of this name, begin with ./";
+        return Err(config_error(&format!("{text}{prefix}")));
     }
 
-    if !is_path && rest.starts_with(':') {
+    if suffix.starts_with(':') {
         return Err(config_error(
-            "neither a folder nor the URL of a server, such as redis://localhost:6379; a folder with a colon begins with ./",
+            "neither a directory nor the URL of a server, such as redis://localhost:6379; a directory with a colon begins with ./",
         ));
     }
 
-    if first == "~" {
+    if prefix == "~" {
         return Err(config_error("only a shell expands ~: write the absolute path"));
     }
-    Ok(Address::Directory(text.into()))
+    Ok(())
 }
 
 impl Address {
@@ -161,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn folders_and_servers_are_told_apart() {
+    fn directories_and_servers_are_distinguished() {
         let directory = |path: &str| Address::Directory(path.into());
         let server = |url: &str| Address::Server(Config::parse(url).unwrap().into());
 
@@ -196,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn typing_errors_are_told_without_secrets() {
+    fn typing_errors_are_reported_without_secrets() {
         for (text, message) in [
             ("", "no storage is named"),
             ("redis:/u:secret@h", "with ://"),
@@ -204,14 +226,14 @@ mod tests {
             ("redis//u:secret@h", "with ://"),
             ("redis", "./redis"),
             ("localhost:6379", "with ://"),
-            ("u:secret@h", "neither a folder"),
-            ("10.0.0.1:6379", "neither a folder"),
+            ("u:secret@h", "neither a directory"),
+            ("10.0.0.1:6379", "neither a directory"),
             ("./redis://u:secret@h", "cannot contain ://"),
             ("redsi://u:secret@h", "does not begin with one of"),
             ("file://data", "absolute path"),
             ("~/data", "absolute path"),
             ("redis://a password=secret", "the whole text"),
-            ("./my data", "two folders"),
+            ("./my data", "two directories"),
             ("redis://a redis-cluster://b", "two servers of one kind"),
         ] {
             let error = parse(text).unwrap_err();

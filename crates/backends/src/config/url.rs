@@ -10,10 +10,32 @@ use crate::{Error, ErrorKind, text::parse_duration};
 /// The default port of a Redis Sentinel.
 const SENTINEL_PORT: u16 = 26_379;
 
+/// What the text before `://` says.
+struct UrlScheme {
+    scheme: Scheme,
+    addressing: Addressing,
+    is_encrypted: bool,
+}
+
+/// How the URL names the server.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Addressing {
+    Direct,
+    /// By Redis Sentinels, which know the address of the master.
+    Sentinels,
+    /// By the path of a Unix socket.
+    Socket,
+}
+
 /// Parses the URL of any server but PostgreSQL.
 pub(super) fn parse(url: &str) -> crate::Result<Config> {
     let (scheme, rest) = url.split_once("://").unwrap_or((url, ""));
-    let Some((scheme, addressing, tls)) = parse_scheme(scheme) else {
+    let Some(UrlScheme {
+        scheme,
+        addressing,
+        is_encrypted,
+    }) = parse_scheme(scheme)
+    else {
         let known = Scheme::ALL
             .map(|scheme| format!("{}://", scheme.as_str()))
             .join(", ");
@@ -22,7 +44,7 @@ pub(super) fn parse(url: &str) -> crate::Result<Config> {
     };
 
     let mut config = Config::empty(scheme);
-    config.tls = tls;
+    config.tls = is_encrypted.then(TlsFiles::default);
     config.sentinel = (addressing == Addressing::Sentinels).then(Sentinel::default);
 
     match parse_after_scheme(&mut config, addressing, rest) {
@@ -66,7 +88,13 @@ fn parse_after_scheme(config: &mut Config, addressing: Addressing, text: &str) -
         set_nodes_and_path(config, location)?;
     }
 
-    if config.scheme == Scheme::Redis && addressing == Addressing::Direct && config.nodes.len() > 1 {
+    check_consistency(config, addressing)
+}
+
+/// Refuses parts of a URL that do not fit together.
+fn check_consistency(config: &Config, addressing: Addressing) -> Result<(), String> {
+    let is_single_redis = config.scheme == Scheme::Redis && addressing == Addressing::Direct;
+    if is_single_redis && config.nodes.len() > 1 {
         return Err("several hosts: a cluster is redis-cluster://, sentinels are redis-sentinel://".into());
     }
     if let Some(path) = &config.path
@@ -87,6 +115,7 @@ fn set_option(config: &mut Config, option: &str) -> Result<(), String> {
     let value = value.ok_or_else(|| format!("the option {name} has no value"))?;
 
     let scheme = config.scheme;
+    // `tls` and `sentinel` are present only if the scheme of the URL uses them.
     match (name, &mut config.tls, &mut config.sentinel) {
         ("timeout", ..) => config.request_timeout = Some(parse_timeout(name, &value)?),
         ("connect_timeout", ..) => config.connect_timeout = parse_timeout(name, &value)?,
@@ -207,56 +236,46 @@ fn is_redis(scheme: Scheme) -> bool {
     matches!(scheme, Scheme::Redis | Scheme::RedisCluster)
 }
 
-/// How the URL names the server.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Addressing {
-    Direct,
-    Sentinels,
-    Socket,
-}
+/// Parses what precedes `://`.
+fn parse_scheme(text: &str) -> Option<UrlScheme> {
+    let name = text.to_ascii_lowercase().replacen("valkey", "redis", 1);
 
-/// Parses what precedes `://`. The TLS settings are empty, and present only if the scheme is encrypted.
-fn parse_scheme(text: &str) -> Option<(Scheme, Addressing, Option<TlsFiles>)> {
-    let text = text.to_ascii_lowercase().replacen("valkey", "redis", 1);
-    if matches!(&*text, "unix" | "redis+unix") {
-        return Some((Scheme::Redis, Addressing::Socket, None));
-    }
-
-    let (text, tls) = match text.strip_prefix("rediss") {
-        Some(rest) => (format!("redis{rest}"), Some(TlsFiles::default())),
-        None => (text, None),
+    let (scheme, addressing) = match &*name {
+        "redis" | "rediss" => (Scheme::Redis, Addressing::Direct),
+        "redis-cluster" | "rediss-cluster" => (Scheme::RedisCluster, Addressing::Direct),
+        "redis-sentinel" | "rediss-sentinel" => (Scheme::Redis, Addressing::Sentinels),
+        "unix" | "redis+unix" => (Scheme::Redis, Addressing::Socket),
+        "kafka" | "kafka+ssl" => (Scheme::Kafka, Addressing::Direct),
+        "scylla" => (Scheme::Scylla, Addressing::Direct),
+        _ => return None,
     };
 
-    if text == "kafka+ssl" {
-        return Some((Scheme::Kafka, Addressing::Direct, Some(TlsFiles::default())));
-    }
-
-    if text == "redis-sentinel" {
-        return Some((Scheme::Redis, Addressing::Sentinels, tls));
-    }
-
-    let scheme = Scheme::ALL
-        .into_iter()
-        .find(|known| known.as_str() == text && *known != Scheme::Postgres)?;
-    Some((scheme, Addressing::Direct, tls))
+    Some(UrlScheme {
+        scheme,
+        addressing,
+        is_encrypted: name.starts_with("rediss") || name == "kafka+ssl",
+    })
 }
 
 /// Parses `host`, `host:port` or `[ipv6]:port`. An IPv6 address keeps its brackets.
 fn parse_node(node: &str, default_port: u16) -> Option<(String, u16)> {
-    let ipv6_end = node.rfind(']').map_or(0, |end| end + 1);
-    let (host, port) = match node[ipv6_end..].find(':') {
-        Some(colon) => (
-            &node[..ipv6_end + colon],
-            node[ipv6_end + colon + 1..].parse().ok()?,
-        ),
+    // The colons of an IPv6 address do not begin the port.
+    let ipv6_end = node.rfind(']').map_or(0, |bracket| bracket + 1);
+    let colon = node[ipv6_end..].find(':').map(|index| ipv6_end + index);
+    let (host, port) = match colon {
+        Some(colon) => (&node[..colon], node[colon + 1..].parse().ok()?),
         None => (node, default_port),
     };
 
-    let is_valid = !host.is_empty()
-        && port != 0
-        && !host.contains(['/', ' '])
-        && host.starts_with('[') == host.ends_with(']');
-    is_valid.then(|| (host.to_owned(), port))
+    (is_valid_host(host) && port != 0).then(|| (host.to_owned(), port))
+}
+
+fn is_valid_host(host: &str) -> bool {
+    if host.is_empty() || host.contains(['/', ' ']) {
+        return false;
+    }
+    // An IPv6 address has both brackets, and any other host has neither.
+    host.starts_with('[') == host.ends_with(']')
 }
 
 /// Decodes percent-encoding.
@@ -268,8 +287,10 @@ pub(crate) fn decode(text: &str) -> Option<String> {
             decoded.push(byte);
             continue;
         }
-        let mut digit = || char::from(bytes.next()?).to_digit(16);
-        decoded.push(u8::try_from(digit()? * 16 + digit()?).ok()?);
+
+        let high = char::from(bytes.next()?).to_digit(16)?;
+        let low = char::from(bytes.next()?).to_digit(16)?;
+        decoded.push(u8::try_from(high * 16 + low).ok()?);
     }
 
     String::from_utf8(decoded).ok()

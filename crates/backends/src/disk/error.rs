@@ -1,29 +1,29 @@
 //! Converts the errors of SQLite: decides their kind, and whether the call may be repeated.
 
-use rusqlite::{Error as Sqlite, ErrorCode, ffi};
+use rusqlite::{Error as SqliteError, ErrorCode, ffi};
 
 use super::BACKEND;
 use crate::{Error, ErrorKind, Retry};
 
 /// Converts an error of SQLite in operation `op`.
 #[must_use]
-pub fn disk_error(op: &'static str, error: Sqlite) -> Error {
+pub fn disk_error(op: &'static str, error: SqliteError) -> Error {
     let (kind, retry, message) = match &error {
-        Sqlite::SqliteFailure(failure, message) => {
-            let (kind, retry, what) = classify(*failure);
+        SqliteError::SqliteFailure(failure, message) => {
+            let (kind, retry, summary) = classify(*failure);
             let detail = message.as_deref().unwrap_or_default();
             let message = if detail.is_empty() {
-                what.to_owned()
+                summary.to_owned()
             } else {
-                format!("{what}: {detail}")
+                format!("{summary}: {detail}")
             };
 
             (kind, retry, message)
         }
-        Sqlite::FromSqlConversionFailure(..)
-        | Sqlite::IntegralValueOutOfRange(..)
-        | Sqlite::Utf8Error(..)
-        | Sqlite::InvalidColumnType(..) => (
+        SqliteError::FromSqlConversionFailure(..)
+        | SqliteError::IntegralValueOutOfRange(..)
+        | SqliteError::Utf8Error(..)
+        | SqliteError::InvalidColumnType(..) => (
             ErrorKind::Corrupt,
             Retry::Never,
             format!("a stored value cannot be read: {error}"),
@@ -77,10 +77,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_room_for_the_index_of_the_journal_is_a_full_disk() {
+    fn no_space_for_the_index_of_the_journal_is_a_full_disk() {
         let error = disk_error(
             "append",
-            Sqlite::SqliteFailure(ffi::Error::new(ffi::SQLITE_IOERR_SHMSIZE), None),
+            SqliteError::SqliteFailure(ffi::Error::new(ffi::SQLITE_IOERR_SHMSIZE), None),
         );
         assert!(error.to_string().contains("the disk is full"), "{error}");
         assert_eq!(error.retry(), Retry::Ambiguous);

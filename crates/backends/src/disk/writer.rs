@@ -1,8 +1,8 @@
 //! The thread that writes, by group commit: jobs that wait at the same time share one transaction and one
 //! fsync.
 //!
-//! Each job runs in a savepoint, so one that fails is rolled back alone. No caller gets its result before the
-//! commit.
+//! A job is a closure that gets the SQLite connection. Each runs in a savepoint, so one that fails is rolled
+//! back alone. No caller gets its result before the commit.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -31,6 +31,40 @@ pub(super) struct PendingWrite {
     sender: oneshot::Sender<Outcome>,
 }
 
+/// Writes until all senders of jobs are dropped.
+pub(super) fn run(mut connection: Connection, mut queue: mpsc::Receiver<PendingWrite>) {
+    let mut batch = Vec::new();
+    while let Some(write) = queue.blocking_recv() {
+        batch.push(write);
+
+        while batch.len() < MAX_BATCH
+            && let Ok(write) = queue.try_recv()
+        {
+            batch.push(write);
+        }
+
+        let commit_result = run_and_commit(&mut connection, &mut batch);
+        for write in batch.drain(..) {
+            write.respond(commit_result.as_ref().err());
+        }
+    }
+}
+
+fn run_and_commit(connection: &mut Connection, batch: &mut [PendingWrite]) -> rusqlite::Result<()> {
+    let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
+
+    for write in batch {
+        execute(&transaction, "SAVEPOINT job")?;
+        let has_succeeded = write.run_job(&transaction)?;
+        if !has_succeeded {
+            execute(&transaction, "ROLLBACK TO job")?;
+        }
+        execute(&transaction, "RELEASE job")?;
+    }
+
+    transaction.commit()
+}
+
 impl PendingWrite {
     /// Returns the write, and the receiver of its result.
     #[cfg(feature = "rusqlite-0_39")]
@@ -45,58 +79,49 @@ impl PendingWrite {
         (write, receiver)
     }
 
-    /// Runs the job, and returns whether its changes are kept. Fails if SQLite has rolled back the whole
-    /// transaction.
-    fn run(&mut self, connection: &Connection) -> rusqlite::Result<bool> {
+    /// Runs the job, stores its outcome, and returns whether it has succeeded. Fails if SQLite has rolled
+    /// back the whole transaction.
+    fn run_job(&mut self, connection: &Connection) -> rusqlite::Result<bool> {
         let Some(job) = self.job.take() else {
             return Ok(false);
         };
 
         let outcome = catch_unwind(AssertUnwindSafe(|| job(connection)));
-        let is_kept = if connection.is_autocommit() {
-            // No transaction is open any more: SQLite has aborted it, as it does if the disk is full. The
-            // reason is known only if the job has returned it.
-            Err(match &outcome {
-                Ok(Err(error))
-                    if error
-                        .sqlite_error_code()
-                        .is_some_and(|code| code != ErrorCode::Unknown) =>
-                {
-                    clone_error(error)
-                }
-                _ => rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_ABORT_ROLLBACK), None),
-            })
+        let has_succeeded = if connection.is_autocommit() {
+            // No transaction is open any more: SQLite has aborted it, as it does if the disk is full.
+            Err(abort_reason(&outcome))
         } else {
             Ok(matches!(outcome, Ok(Ok(_))))
         };
 
-        self.outcome = Some(outcome.map(|result| result.map_err(|error| disk_error(self.op, error))));
-        is_kept
+        self.outcome = Some(match outcome {
+            Ok(result) => Ok(result.map_err(|error| disk_error(self.op, error))),
+            Err(panic) => Err(panic),
+        });
+        has_succeeded
     }
 
-    /// Sends the result to the caller, once the whole transaction was `committed` or has failed.
-    fn respond(self, committed: std::result::Result<(), &rusqlite::Error>) {
-        // A panic always reaches its caller. After a commit, each job gets its own result. After a failed
-        // transaction, every job gets the error of the transaction.
-        let response = match (committed, self.outcome) {
-            (_, Some(panic @ Err(_))) => panic,
-            (Ok(()), Some(outcome)) => outcome,
-            (Err(error), outcome) => {
-                let error = disk_error(self.op, clone_error(error));
-                // A job that returned an error gets the error of the transaction too: its own may have been
-                // caused by an earlier job whose changes are now undone. Its changes were rolled back in any
-                // case, so it is safe to repeat.
-                let is_refused = matches!(outcome, Some(Ok(Err(_))));
+    /// Sends the result to the caller, once the whole transaction was committed or has failed.
+    fn respond(self, transaction_error: Option<&rusqlite::Error>) {
+        let response = match (self.outcome, transaction_error) {
+            // A panic always reaches its caller.
+            (Some(Err(panic)), _) => Err(panic),
+            // After a commit, each job gets its own result.
+            (Some(outcome), None) => outcome,
+            // After a failed transaction, every job gets the error of the transaction. That includes a job
+            // that returned an error itself, which may have been caused by changes that are now undone.
+            (outcome, Some(error)) => {
+                let mut error = disk_error(self.op, clone_error(error));
 
-                let is_safe = is_refused && error.retry() == Retry::Ambiguous;
-                Ok(Err(if is_safe {
-                    error.with_retry(Retry::Safe)
-                } else {
-                    error
-                }))
+                // A job that failed was rolled back, whether the transaction reached the disk or not.
+                let has_job_failed = matches!(outcome, Some(Ok(Err(_))));
+                if has_job_failed && error.retry() == Retry::Ambiguous {
+                    error = error.with_retry(Retry::Safe);
+                }
+                Ok(Err(error))
             }
             // Does not occur: a transaction is committed only after all its jobs have run.
-            (Ok(()), None) => return,
+            (None, None) => return,
         };
 
         // The caller may no longer wait.
@@ -104,38 +129,20 @@ impl PendingWrite {
     }
 }
 
-/// Writes until all senders of jobs are dropped.
-pub(super) fn run(mut connection: Connection, mut jobs: mpsc::Receiver<PendingWrite>) {
-    let mut batch = Vec::new();
-    while let Some(job) = jobs.blocking_recv() {
-        batch.push(job);
-
-        while batch.len() < MAX_BATCH
-            && let Ok(job) = jobs.try_recv()
-        {
-            batch.push(job);
-        }
-
-        let committed = commit(&mut connection, &mut batch);
-        for job in batch.drain(..) {
-            job.respond(committed.as_ref().copied());
-        }
-    }
+fn execute(connection: &Connection, sql: &str) -> rusqlite::Result<()> {
+    connection.prepare_cached(sql)?.execute([]).map(drop)
 }
 
-fn commit(connection: &mut Connection, batch: &mut [PendingWrite]) -> rusqlite::Result<()> {
-    let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
-    let execute = |sql| transaction.prepare_cached(sql)?.execute([]).map(|_| ());
-
-    for job in batch {
-        execute("SAVEPOINT job")?;
-        if !job.run(&transaction)? {
-            execute("ROLLBACK TO job")?;
-        }
-        execute("RELEASE job")?;
+/// Why SQLite has aborted the transaction during a job. It is known only if the job has returned it.
+fn abort_reason(job_outcome: &thread::Result<rusqlite::Result<Output>>) -> rusqlite::Error {
+    if let Ok(Err(error)) = job_outcome
+        && error
+            .sqlite_error_code()
+            .is_some_and(|code| code != ErrorCode::Unknown)
+    {
+        return clone_error(error);
     }
-
-    transaction.commit()
+    rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_ABORT_ROLLBACK), None)
 }
 
 /// A copy of the error, for another caller.

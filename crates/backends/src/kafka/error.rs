@@ -15,9 +15,9 @@ pub fn kafka_error(op: &'static str, error: KafkaError) -> Error {
 
     let (kind, retry, text) = match (&error, code) {
         (_, Some(code)) => classify(code),
-        (KafkaError::ClientConfig(_, what, key, _), _) => {
+        (KafkaError::ClientConfig(_, reason, key, _), _) => {
             // The value may be a password.
-            let text = format!("the driver refused the setting {key}: {}", what.to_lowercase());
+            let text = format!("the driver refused the setting {key}: {}", reason.to_lowercase());
             return Error::new(Kind::Config, BACKEND, op, text);
         }
         (KafkaError::ClientCreation(_), _) => {
@@ -44,7 +44,7 @@ fn classify(code: Code) -> (Kind, Retry, &'static str) {
         Code::PurgeQueue => (Kind::Closed, Retry::Safe, "closed before it was sent"),
         Code::PurgeInflight => (Kind::Closed, Retry::Ambiguous, "closed before the reply"),
         Code::MessageTimedOut | Code::OperationTimedOut | Code::TimedOutQueue | Code::RequestTimedOut => {
-            (Kind::Timeout, Retry::Ambiguous, "no answer in time")
+            (Kind::Timeout, Retry::Ambiguous, "no reply in time")
         }
         Code::Resolve => (Kind::Unavailable, Retry::Safe, "the host name is unknown"),
         Code::NotEnoughReplicas => (Kind::Unavailable, Retry::Safe, "too few replicas are in sync"),
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_setting_is_told_without_its_value() {
+    fn a_refused_setting_is_reported_without_its_value() {
         let refused = rdkafka::ClientConfig::new()
             .set("sasl.pasword", "s3cret")
             .create::<rdkafka::producer::BaseProducer>()

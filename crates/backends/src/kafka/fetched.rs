@@ -38,7 +38,9 @@ pub struct RecordBatch<C: ConsumerContext + 'static> {
 
 /// A record, or an error in its place.
 #[repr(transparent)]
-pub struct Record(rd_kafka_message_t);
+pub struct Record {
+    raw: rd_kafka_message_t,
+}
 
 #[expect(unsafe_code, reason = "the safe interface makes an event of each record")]
 impl<C: ConsumerContext + 'static> RecordQueue<C> {
@@ -105,7 +107,7 @@ unsafe impl<C: ConsumerContext + 'static> Send for RecordQueue<C> {}
 #[expect(unsafe_code, reason = "the driver counts references to its queue")]
 impl<C: ConsumerContext + 'static> Drop for RecordQueue<C> {
     fn drop(&mut self) {
-        // SAFETY: it is ours, and not used after this.
+        // SAFETY: this value owns one reference to the queue, which is not used after this.
         unsafe { rd_kafka_queue_destroy(self.queue) }
     }
 }
@@ -124,7 +126,7 @@ impl<C: ConsumerContext + 'static> fmt::Debug for RecordBatch<C> {
     }
 }
 
-#[expect(unsafe_code, reason = "the driver has the records")]
+#[expect(unsafe_code, reason = "the records are in memory of the driver")]
 impl<C: ConsumerContext + 'static> RecordBatch<C> {
     /// The records, in their order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Record> {
@@ -135,7 +137,7 @@ impl<C: ConsumerContext + 'static> RecordBatch<C> {
     }
 }
 
-#[expect(unsafe_code, reason = "the driver has the records")]
+#[expect(unsafe_code, reason = "the records are in memory of the driver")]
 impl<C: ConsumerContext + 'static> Drop for RecordBatch<C> {
     fn drop(&mut self) {
         for record in &self.records {
@@ -157,18 +159,19 @@ impl Record {
     /// The error in place of a record. It may have a topic and a partition, but no other fields.
     #[must_use]
     pub fn error(&self) -> Option<RDKafkaErrorCode> {
-        (self.0.err != RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR).then(|| self.0.err.into())
+        (self.raw.err != RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR).then(|| self.raw.err.into())
     }
 
     /// The name of its topic; empty for an error without a topic.
     #[must_use]
     pub fn topic(&self) -> &str {
-        if self.0.rkt.is_null() {
+        let topic = self.raw.rkt;
+        if topic.is_null() {
             return "";
         }
 
-        // SAFETY: it has a topic, whose name ends with a zero.
-        unsafe { CStr::from_ptr(rd_kafka_topic_name(self.0.rkt)) }
+        // SAFETY: the topic is not null, and its name is NUL-terminated.
+        unsafe { CStr::from_ptr(rd_kafka_topic_name(topic)) }
             .to_str()
             .unwrap_or_default()
     }
@@ -176,48 +179,51 @@ impl Record {
     /// Its partition, if it has a topic.
     #[must_use]
     pub fn partition(&self) -> i32 {
-        self.0.partition
+        self.raw.partition
     }
 
     /// Its offset.
     #[must_use]
     pub fn offset(&self) -> i64 {
-        self.0.offset
+        self.raw.offset
     }
 
     /// The epoch of the leader that accepted it; -1 if unknown.
     #[must_use]
     pub fn leader_epoch(&self) -> i32 {
         // SAFETY: the record is alive.
-        unsafe { rd_kafka_message_leader_epoch(&raw const self.0) }
+        unsafe { rd_kafka_message_leader_epoch(&raw const self.raw) }
     }
 
     /// Its value; empty if there is none.
     #[must_use]
     pub fn payload(&self) -> &[u8] {
-        if self.0.payload.is_null() {
+        if self.raw.payload.is_null() {
             return &[];
         }
         // SAFETY: the driver says how long it is.
-        unsafe { slice::from_raw_parts(self.0.payload.cast(), self.0.len) }
+        unsafe { slice::from_raw_parts(self.raw.payload.cast(), self.raw.len) }
     }
 
     /// Its key.
     #[must_use]
     pub fn key(&self) -> Option<&[u8]> {
+        if self.raw.key.is_null() {
+            return None;
+        }
         // SAFETY: the key is not null, and the driver says how long it is.
-        (!self.0.key.is_null()).then(|| unsafe { slice::from_raw_parts(self.0.key.cast(), self.0.key_len) })
+        Some(unsafe { slice::from_raw_parts(self.raw.key.cast(), self.raw.key_len) })
     }
 
     /// The names and values of its headers, in the order of the record.
     pub fn headers(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let mut headers = ptr::null_mut();
         // SAFETY: the driver writes the address of headers that live as long as the record.
-        let found = unsafe { rd_kafka_message_headers(&raw const self.0, &mut headers) };
+        let status = unsafe { rd_kafka_message_headers(&raw const self.raw, &mut headers) };
 
         // The number of headers is not known: the iteration ends at the first index that the driver refuses.
-        let count = if found.is_error() { 0 } else { usize::MAX };
-        (0..count).map_while(move |index| {
+        let max_index = if status.is_error() { 0 } else { usize::MAX };
+        (0..max_index).map_while(move |index| {
             let mut name = ptr::null();
             let mut value = ptr::null();
             let mut len = 0;

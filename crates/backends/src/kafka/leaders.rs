@@ -1,9 +1,12 @@
 //! Works around records that a broker loses although the driver reports them as stored.
 //!
-//! An idempotent producer numbers its requests to a partition, and has several in flight. Up to version 4.3,
-//! brokers accept any number from a producer that is new to a partition. If the first request arrives before
-//! the leader is ready, and the second one after that, the first one cannot be repeated: its number is
-//! outdated. The driver takes the second confirmation for both.
+//! An idempotent producer gives its requests to a partition sequence numbers, and has several in flight. Up
+//! to Kafka 4.3, brokers accept any number from a producer that is new to a partition. That allows this:
+//!
+//! 1. Request 1 arrives before the leader of the partition is ready, and is refused.
+//! 2. Request 2 arrives after that, and is stored.
+//! 3. Request 1 cannot be repeated, because its number is outdated.
+//! 4. The driver (librdkafka) takes the confirmation of request 2 for both.
 //!
 //! So [`wait`] delays the first record until the leaders are ready, and [`confirmed_offset`] detects a loss
 //! that happens nevertheless.
@@ -46,7 +49,12 @@ pub(super) fn wait(producer: &FutureProducer, topics: &[(String, i32)], max_wait
 
     loop {
         let remaining = deadline.saturating_duration_since(Instant::now());
-        if remaining.is_zero() || !is_not_ready(query_end_offsets(producer, &partitions, remaining)) {
+        if remaining.is_zero() {
+            return;
+        }
+
+        let reply = query_end_offsets(producer, &partitions, remaining);
+        if !lacks_leader(reply) {
             return;
         }
         thread::sleep(POLL_INTERVAL);
@@ -54,7 +62,7 @@ pub(super) fn wait(producer: &FutureProducer, topics: &[(String, i32)], max_wait
 }
 
 /// Whether the error says that a partition has no working leader yet.
-fn is_not_ready(reply: Result<(), Code>) -> bool {
+fn lacks_leader(reply: Result<(), Code>) -> bool {
     matches!(
         reply,
         Err(Code::UnknownTopicOrPartition
@@ -69,7 +77,7 @@ fn is_not_ready(reply: Result<(), Code>) -> bool {
 
 #[expect(
     unsafe_code,
-    reason = "the driver's safe interface has it for consumers alone"
+    reason = "the driver's safe interface offers this only to consumers"
 )]
 fn query_end_offsets(
     producer: &FutureProducer,
@@ -111,20 +119,20 @@ mod tests {
             .create()
             .unwrap();
 
-        let wait = |max_wait| {
+        let measure_wait = |max_wait| {
             let start = Instant::now();
             wait(&producer, &[("orders".to_owned(), 2)], max_wait);
             start.elapsed()
         };
 
         // Enough errors for all requests within that time.
-        let early = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_LEADER_FOR_PARTITION; 1_000];
-        brokers.request_errors(RDKafkaApiKey::ListOffsets, &early);
+        let errors = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_LEADER_FOR_PARTITION; 1_000];
+        brokers.request_errors(RDKafkaApiKey::ListOffsets, &errors);
         let short = Duration::from_millis(300);
-        assert!(wait(short) >= short);
+        assert!(measure_wait(short) >= short);
         brokers.clear_request_errors(RDKafkaApiKey::ListOffsets);
 
         let long = Duration::from_secs(60);
-        assert!(wait(long) < long);
+        assert!(measure_wait(long) < long);
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rdkafka::{
-    Offset, TopicPartitionList,
+    ClientConfig, Offset, TopicPartitionList,
     config::RDKafkaLogLevel,
     consumer::{BaseConsumer, Consumer as _, DefaultConsumerContext},
     error::KafkaResult,
@@ -26,6 +26,28 @@ impl Topic<'_> {
         settings: &[(&str, &str)],
         on_records: impl Fn() + Send + Sync + 'static,
     ) -> Result<RecordQueue<DefaultConsumerContext>> {
+        let config = self.reader_config(settings);
+        self.start_reader(&config, first, on_records)
+            .map_err(|error| kafka_error(self.op, error))
+    }
+
+    /// Creates a consumer, and assigns it partition 0.
+    fn start_reader(
+        &self,
+        config: &ClientConfig,
+        first: Offset,
+        on_records: impl Fn() + Send + Sync + 'static,
+    ) -> KafkaResult<RecordQueue<DefaultConsumerContext>> {
+        let mut consumer: BaseConsumer = config.create()?;
+        consumer.set_nonempty_callback(on_records);
+
+        let mut assignment = TopicPartitionList::new();
+        assignment.add_partition_offset(self.name, 0, first)?;
+        consumer.assign(&assignment)?;
+        Ok(RecordQueue::of(&Arc::new(consumer)))
+    }
+
+    fn reader_config(&self, settings: &[(&str, &str)]) -> ClientConfig {
         let mut config = self.kafka.client_config();
         config
             // The driver requires the name of a group.
@@ -45,22 +67,13 @@ impl Topic<'_> {
             .set("reconnect.backoff.max.ms", "1000")
             // Each reader prefetches up to 16 MiB, instead of 64.
             .set("queued.max.messages.kbytes", "16384")
-            // When records are taken in batches, the driver prints its log messages.
+            // When records are taken in batches, the driver prints its log messages, so they are turned off.
             .set_log_level(RDKafkaLogLevel::Emerg);
 
         for (name, value) in settings {
             config.set(*name, *value);
         }
 
-        let open = || -> KafkaResult<_> {
-            let mut consumer: BaseConsumer = config.create()?;
-            consumer.set_nonempty_callback(on_records);
-            let mut partition = TopicPartitionList::new();
-            partition.add_partition_offset(self.name, 0, first)?;
-            consumer.assign(&partition)?;
-            Ok(RecordQueue::of(&Arc::new(consumer)))
-        };
-
-        open().map_err(|error| kafka_error(self.op, error))
+        config
     }
 }

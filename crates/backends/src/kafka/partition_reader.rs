@@ -4,7 +4,7 @@
 //! The leader epoch counts the leaders that a partition has had. With it, brokers can detect that the record
 //! before an offset was lost in a failover.
 
-use std::{cmp::Ordering, mem, time::Duration};
+use std::time::Duration;
 
 use rdkafka::{
     Offset, TopicPartitionList,
@@ -15,6 +15,8 @@ use super::{
     Record,
     position::{low_watermark, set_leader_epochs},
 };
+
+const UNKNOWN_EPOCH: i32 = -1;
 
 /// Follows the records and errors that a consumer takes from one partition.
 ///
@@ -93,7 +95,7 @@ impl PartitionReader {
     /// Expects the record at `next`, whatever came before it.
     pub fn reset(&mut self, next: i64) {
         self.next = next;
-        self.leader_epoch = -1;
+        self.leader_epoch = UNKNOWN_EPOCH;
     }
 
     /// Notes an error that was taken in place of a record.
@@ -104,12 +106,16 @@ impl PartitionReader {
     /// The offset from which a failed partition has to be fetched again, for an owner that rewinds by
     /// assigning it anew. `None` if it has not failed since the last call.
     pub fn take_rewind(&mut self) -> Option<Offset> {
-        let offset = if self.next < 0 {
-            Offset::Beginning
+        if !self.has_failed {
+            return None;
+        }
+
+        self.has_failed = false;
+        if self.next < 0 {
+            Some(Offset::Beginning)
         } else {
-            Offset::Offset(self.next)
-        };
-        mem::take(&mut self.has_failed).then_some(offset)
+            Some(Offset::Offset(self.next))
+        }
     }
 
     /// Rewinds the partition if it has failed, without blocking. The driver discards what it has fetched, and
@@ -131,16 +137,19 @@ impl PartitionReader {
     /// expected offset. `low_watermark` returns the first offset that they have.
     #[inline]
     fn continuity(&self, offset: i64, low_watermark: impl FnOnce() -> Option<u64>) -> Continuity {
-        match offset.cmp(&self.next) {
-            Ordering::Less => Continuity::Replaced,
-            Ordering::Greater if self.next >= 0 => match low_watermark() {
-                Some(first_kept) if first_kept.cast_signed() > self.next => {
-                    Continuity::Deleted { first_kept }
-                }
-                _ => Continuity::Continuous,
-            },
-            Ordering::Equal | Ordering::Greater => Continuity::Continuous,
+        if offset < self.next {
+            return Continuity::Replaced;
         }
+
+        let has_gap = self.next >= 0 && offset > self.next;
+        if has_gap
+            && let Some(first_kept) = low_watermark()
+            && first_kept.cast_signed() > self.next
+        {
+            return Continuity::Deleted { first_kept };
+        }
+
+        Continuity::Continuous
     }
 }
 

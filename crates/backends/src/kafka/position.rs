@@ -60,6 +60,7 @@ pub fn set_leader_epochs(list: &mut TopicPartitionList, epochs: &[i32]) {
     }
 }
 
+/// Pointers to the elements of `list`, each a partition of a topic with its offset.
 fn elements(list: &TopicPartitionList) -> impl Iterator<Item = *mut rd_kafka_topic_partition_t> {
     let list = list.ptr();
     (0..).map_while(move |index| {

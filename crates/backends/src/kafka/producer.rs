@@ -36,14 +36,15 @@ const MIN_DRIVER_AGE: Duration = Duration::from_secs(1);
 pub struct Producer {
     config: ClientConfig,
     /// `None` once it is closed.
-    created: RwLock<Option<CreatedDriver>>,
-    /// Whether the producer was used. A client that only reads may lack the permission to send, which is not
-    /// an error.
+    current: RwLock<Option<DriverInstance>>,
+    /// Whether a failure of the driver matters: set when a record meets a failed driver, or the driver is
+    /// handed out for sending. A client that only reads may lack the permission to send, which is not an
+    /// error.
     was_used: AtomicBool,
 }
 
 #[derive(Clone)]
-struct CreatedDriver {
+struct DriverInstance {
     driver: FutureProducer,
     created_at: Instant,
 }
@@ -55,10 +56,10 @@ impl Producer {
     ///
     /// [`Config`](crate::ErrorKind::Config) for settings that the driver does not accept.
     pub fn new(config: ClientConfig) -> Result<Self> {
-        let created = RwLock::new(Some(CreatedDriver::new(&config, "connect")?));
+        let current = RwLock::new(Some(DriverInstance::new(&config, "connect")?));
         Ok(Self {
             config,
-            created,
+            current,
             was_used: AtomicBool::new(false),
         })
     }
@@ -69,10 +70,10 @@ impl Producer {
     ///
     /// [`Closed`](crate::ErrorKind::Closed).
     pub fn driver(&self, op: &'static str) -> Result<FutureProducer> {
-        let created = self.created.read().unwrap_or_else(PoisonError::into_inner);
-        created
+        let current = self.current.read().unwrap_or_else(PoisonError::into_inner);
+        current
             .as_ref()
-            .map(|created| created.driver.clone())
+            .map(|current| current.driver.clone())
             .ok_or_else(|| closed(op))
     }
 
@@ -87,20 +88,20 @@ impl Producer {
             return Ok(());
         }
         // The error is read first, so that it is reported also by the call that replaces the driver.
-        let fatal_error = fatal_error(&self.driver("health")?, "health");
+        let error = fatal_error(&self.driver("health")?, "health");
         let _ = self.replace_if_failed("health");
-        fatal_error.map_or(Ok(()), Err)
+        error.map_or(Ok(()), Err)
     }
 
     /// Accepts no more records, and returns the driver. Dropping the driver fails the records in progress,
     /// and takes a while.
     pub fn close(&self) -> Option<FutureProducer> {
-        let created = self
-            .created
+        let current = self
+            .current
             .write()
             .unwrap_or_else(PoisonError::into_inner)
             .take();
-        created.map(|created| created.driver)
+        current.map(|current| current.driver)
     }
 
     /// Replaces a driver that has failed permanently. One that is younger than `MIN_DRIVER_AGE` stays, and
@@ -110,19 +111,19 @@ impl Producer {
             return Ok(());
         }
 
-        let mut created = self.created.write().unwrap_or_else(PoisonError::into_inner);
-        let created = created.as_mut().ok_or_else(|| closed(op))?;
+        let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
+        let current = current.as_mut().ok_or_else(|| closed(op))?;
 
         // Another thread may have replaced it already.
-        let Some(fatal_error) = fatal_error(&created.driver, op) else {
+        let Some(error) = fatal_error(&current.driver, op) else {
             return Ok(());
         };
 
-        if created.created_at.elapsed() < MIN_DRIVER_AGE {
-            return Err(fatal_error);
+        if current.created_at.elapsed() < MIN_DRIVER_AGE {
+            return Err(error);
         }
 
-        let failed = mem::replace(created, CreatedDriver::new(&self.config, op)?);
+        let failed = mem::replace(current, DriverInstance::new(&self.config, op)?);
         // Drop it on a separate thread, because that takes a while.
         drop_later(failed);
         Ok(())
@@ -147,12 +148,11 @@ impl Producer {
         mut record: FutureRecord<'_, [u8], [u8]>,
     ) -> Result<DeliveryFuture> {
         loop {
-            let (error, refused) = match self.driver(op)?.send_result(record) {
+            let (error, unsent_record) = match self.driver(op)?.send_result(record) {
                 Ok(delivery) => return Ok(delivery),
-                Err(refused) => refused,
+                Err(refusal) => refusal,
             };
-
-            record = refused;
+            record = unsent_record;
 
             match error.rdkafka_error_code() {
                 Some(Code::QueueFull) => tokio::time::sleep(QUEUE_FULL_PAUSE).await,
@@ -174,7 +174,7 @@ impl Producer {
     }
 }
 
-impl CreatedDriver {
+impl DriverInstance {
     fn new(config: &ClientConfig, op: &'static str) -> Result<Self> {
         let driver = config.create().map_err(|error| kafka_error(op, error))?;
         Ok(Self {
@@ -187,8 +187,8 @@ impl CreatedDriver {
 /// A clone is another handle on the same driver, and is closed separately.
 impl Clone for Producer {
     fn clone(&self) -> Self {
-        let created = self
-            .created
+        let current = self
+            .current
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
@@ -196,7 +196,7 @@ impl Clone for Producer {
         let was_used = AtomicBool::new(self.was_used.load(Ordering::Relaxed));
         Self {
             config: self.config.clone(),
-            created: RwLock::new(created),
+            current: RwLock::new(current),
             was_used,
         }
     }
@@ -218,9 +218,9 @@ crate::impl_debug!(Producer { was_used });
 pub fn flush(driver: &FutureProducer, max_wait: Duration) -> KafkaResult<()> {
     let millis = i32::try_from(max_wait.as_millis()).unwrap_or(i32::MAX);
     // SAFETY: the client is alive.
-    let flushed = unsafe { rd_kafka_flush(driver.client().native_ptr(), millis) };
-    if flushed.is_error() {
-        Err(KafkaError::Flush(flushed.into()))
+    let code = unsafe { rd_kafka_flush(driver.client().native_ptr(), millis) };
+    if code.is_error() {
+        Err(KafkaError::Flush(code.into()))
     } else {
         Ok(())
     }

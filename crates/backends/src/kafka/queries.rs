@@ -4,7 +4,7 @@
 //! All functions block. A producer serves only as the client that sends the requests.
 
 use std::{
-    ffi::{CString, c_int},
+    ffi::{CString, NulError, c_int},
     ptr, slice,
     sync::atomic::{AtomicI32, Ordering},
     thread,
@@ -43,6 +43,9 @@ pub(super) const ANY_BROKER: i32 = -1;
 /// The pause before brokers that do not know a topic yet are queried again.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
+/// The reply to an admin request.
+type Reply = DriverBox<rd_kafka_event_t>;
+
 /// Describes these topics, whose names must be unique. `broker` is the id of the broker to query; it is
 /// replaced if that broker does not reply.
 ///
@@ -53,11 +56,7 @@ pub(super) fn topics(
     names: &[String],
     timeout: Duration,
 ) -> KafkaResult<Vec<Result<Option<TopicInfo>, Code>>> {
-    let c_names = names
-        .iter()
-        .map(|name| CString::new(&**name))
-        .collect::<Result<Vec<_>, _>>();
-    let c_names = c_names.map_err(|_| KafkaError::AdminOp(Code::InvalidTopic))?;
+    let c_names = c_strings(names).map_err(|_| KafkaError::AdminOp(Code::InvalidTopic))?;
     let deadline = Instant::now() + timeout.min(MAX_TIMEOUT);
 
     loop {
@@ -69,7 +68,7 @@ pub(super) fn topics(
             remaining.min(BROKER_TIMEOUT),
         );
 
-        let is_silent = matches!(
+        let is_unresponsive = matches!(
             reply,
             Err(KafkaError::AdminOp(
                 Code::OperationTimedOut | Code::RequestTimedOut | Code::BrokerTransportFailure
@@ -77,7 +76,7 @@ pub(super) fn topics(
         );
 
         let remaining = deadline.saturating_duration_since(Instant::now());
-        if !is_silent || remaining.is_zero() {
+        if !is_unresponsive || remaining.is_zero() {
             return parse_topics(&reply?, names);
         }
 
@@ -95,26 +94,20 @@ pub(super) fn topics(
 pub(super) fn wait_for_brokers(producer: &FutureProducer, names: &[String], max_wait: Duration) {
     let deadline = Instant::now() + max_wait;
     let remaining = || deadline.saturating_duration_since(Instant::now());
-    let Ok(mut brokers) = brokers(producer, remaining()) else {
+    let Ok(mut brokers) = broker_ids(producer, remaining()) else {
         return;
     };
 
-    let Ok(c_names) = names
-        .iter()
-        .map(|name| CString::new(&**name))
-        .collect::<Result<Vec<_>, _>>()
-    else {
+    let Ok(c_names) = c_strings(names) else {
         return;
-    };
-
-    let lacks_a_topic = |broker: &i32| {
-        let reply = describe_topics(producer, *broker, &c_names, remaining())
-            .and_then(|reply| parse_topics(&reply, names));
-        reply.is_ok_and(|topics| topics.iter().any(|topic| matches!(topic, Ok(None))))
     };
 
     loop {
-        brokers.retain(lacks_a_topic);
+        // Only brokers that report a missing topic are queried again. One that fails is not waited for.
+        brokers.retain(|&broker| {
+            let reply = describe_topics(producer, broker, &c_names, remaining());
+            reply.is_ok_and(|reply| lacks_a_topic(&reply, names))
+        });
         if brokers.is_empty() || remaining().is_zero() {
             return;
         }
@@ -122,8 +115,20 @@ pub(super) fn wait_for_brokers(producer: &FutureProducer, names: &[String], max_
     }
 }
 
+/// Whether the reply to a request for `names` says that one of these topics is unknown.
+fn lacks_a_topic(reply: &Reply, names: &[String]) -> bool {
+    let Ok(topics) = parse_topics(reply, names) else {
+        return false;
+    };
+    topics.iter().any(|topic| matches!(topic, Ok(None)))
+}
+
+fn c_strings(names: &[String]) -> Result<Vec<CString>, NulError> {
+    names.iter().map(|name| CString::new(name.as_str())).collect()
+}
+
 /// Returns the ids of all brokers that are up.
-fn brokers(producer: &FutureProducer, timeout: Duration) -> KafkaResult<Vec<i32>> {
+fn broker_ids(producer: &FutureProducer, timeout: Duration) -> KafkaResult<Vec<i32>> {
     #[expect(unsafe_code, reason = "the driver's safe interface does not have it")]
     // SAFETY: the client, the options and the queue are alive.
     let send = |client, options, queue| unsafe { rd_kafka_DescribeCluster(client, options, queue) };
@@ -137,11 +142,11 @@ fn brokers(producer: &FutureProducer, timeout: Duration) -> KafkaResult<Vec<i32>
     )?;
 
     let mut count = 0;
-    #[expect(unsafe_code, reason = "the driver has the descriptions")]
-    // SAFETY: the reply belongs to this request, since it is not an error; the driver says how many addresses
+    #[expect(unsafe_code, reason = "the reply is in memory of the driver")]
+    // SAFETY: the reply belongs to this request, since it is not an error; the driver says how many pointers
     // there are, and all that is read of them lives as long as the reply.
     unsafe {
-        let result = rd_kafka_event_DescribeCluster_result(reply.0);
+        let result = rd_kafka_event_DescribeCluster_result(reply.ptr);
         let nodes = rd_kafka_DescribeCluster_result_nodes(result, &mut count);
         if nodes.is_null() {
             return Ok(Vec::new());
@@ -154,16 +159,13 @@ fn brokers(producer: &FutureProducer, timeout: Duration) -> KafkaResult<Vec<i32>
     }
 }
 
-#[expect(unsafe_code, reason = "the driver has the descriptions")]
-fn parse_topics(
-    reply: &DriverValue<rd_kafka_event_t>,
-    names: &[String],
-) -> KafkaResult<Vec<Result<Option<TopicInfo>, Code>>> {
+#[expect(unsafe_code, reason = "the reply is in memory of the driver")]
+fn parse_topics(reply: &Reply, names: &[String]) -> KafkaResult<Vec<Result<Option<TopicInfo>, Code>>> {
     let mut count = 0;
-    // SAFETY: the reply belongs to this request, since it is not an error; the driver says how many addresses
+    // SAFETY: the reply belongs to this request, since it is not an error; the driver says how many pointers
     // there are, and all that is read of them lives as long as the reply.
     unsafe {
-        let result = rd_kafka_event_DescribeTopics_result(reply.0);
+        let result = rd_kafka_event_DescribeTopics_result(reply.ptr);
         let topics = rd_kafka_DescribeTopics_result_topics(result, &mut count);
         if topics.is_null() || count != names.len() {
             return Err(KafkaError::AdminOp(Code::BadMessage));
@@ -179,7 +181,7 @@ fn parse_topics(
 }
 
 /// Reads the description of a topic.
-#[expect(unsafe_code, reason = "the driver has the description")]
+#[expect(unsafe_code, reason = "the description is in memory of the driver")]
 fn parse_topic(topic: &rd_kafka_TopicDescription_t, name: &str) -> Result<Option<TopicInfo>, Code> {
     let mut partitions = 0;
     // SAFETY: the description is alive, and owns everything that is read from it. Without an error, the
@@ -193,11 +195,12 @@ fn parse_topic(topic: &rd_kafka_TopicDescription_t, name: &str) -> Result<Option
             };
         }
 
+        // Only the number of partitions is needed, not the returned array.
         rd_kafka_TopicDescription_partitions(topic, &mut partitions);
         let id = rd_kafka_TopicDescription_topic_id(topic);
         let high = rd_kafka_Uuid_most_significant_bits(id);
         let low = rd_kafka_Uuid_least_significant_bits(id);
-        let id = u128::from(high as u64) << 64 | u128::from(low as u64);
+        let id = (u128::from(high as u64) << 64) | u128::from(low as u64);
 
         Ok(Some(TopicInfo {
             name: name.into(),
@@ -213,15 +216,15 @@ fn describe_topics(
     broker: i32,
     names: &[CString],
     timeout: Duration,
-) -> KafkaResult<DriverValue<rd_kafka_event_t>> {
-    let mut addresses: Vec<_> = names.iter().map(|name| name.as_ptr()).collect();
+) -> KafkaResult<Reply> {
+    let mut name_pointers: Vec<_> = names.iter().map(|name| name.as_ptr()).collect();
     #[expect(unsafe_code, reason = "the driver's safe interface does not have it")]
-    // SAFETY: `addresses` contains as many pointers as its length says, each to a text that ends with a zero,
+    // SAFETY: `name_pointers` contains as many pointers as its length says, each to a NUL-terminated text,
     // and the driver copies the texts. The client, the options and the queue are alive.
     let send = |client, options, queue| unsafe {
-        let list = rd_kafka_TopicCollection_of_topic_names(addresses.as_mut_ptr(), addresses.len());
-        let list = DriverValue(list, rd_kafka_TopicCollection_destroy);
-        rd_kafka_DescribeTopics(client, list.0, options, queue);
+        let list = rd_kafka_TopicCollection_of_topic_names(name_pointers.as_mut_ptr(), name_pointers.len());
+        let list = DriverBox::new(list, rd_kafka_TopicCollection_destroy);
+        rd_kafka_DescribeTopics(client, list.ptr, options, queue);
     };
 
     request(
@@ -242,30 +245,30 @@ fn request(
     broker: i32,
     timeout: Duration,
     send: impl FnOnce(*mut rd_kafka_t, *const rd_kafka_AdminOptions_t, *mut rd_kafka_queue_t),
-) -> KafkaResult<DriverValue<rd_kafka_event_t>> {
+) -> KafkaResult<Reply> {
     let client = producer.client().native_ptr();
     let millis = timeout.as_millis().max(1) as c_int;
 
     // SAFETY: the client is alive as long as the producer, and each value is used before it is freed.
     unsafe {
         let options = rd_kafka_AdminOptions_new(client, operation);
-        let options = DriverValue(options, rd_kafka_AdminOptions_destroy);
+        let options = DriverBox::new(options, rd_kafka_AdminOptions_destroy);
 
         // The call cannot fail for these values, and there is no buffer for an error.
-        rd_kafka_AdminOptions_set_request_timeout(options.0, millis, ptr::null_mut(), 0);
+        rd_kafka_AdminOptions_set_request_timeout(options.ptr, millis, ptr::null_mut(), 0);
         if broker > ANY_BROKER {
-            rd_kafka_AdminOptions_set_broker(options.0, broker, ptr::null_mut(), 0);
+            rd_kafka_AdminOptions_set_broker(options.ptr, broker, ptr::null_mut(), 0);
         }
 
-        let queue = DriverValue(rd_kafka_queue_new(client), rd_kafka_queue_destroy);
-        send(client, options.0, queue.0);
+        let queue = DriverBox::new(rd_kafka_queue_new(client), rd_kafka_queue_destroy);
+        send(client, options.ptr, queue.ptr);
 
-        let reply = DriverValue(rd_kafka_queue_poll(queue.0, millis), rd_kafka_event_destroy);
-        if reply.0.is_null() {
+        let reply = DriverBox::new(rd_kafka_queue_poll(queue.ptr, millis), rd_kafka_event_destroy);
+        if reply.ptr.is_null() {
             return Err(KafkaError::AdminOp(Code::OperationTimedOut));
         }
 
-        let code = rd_kafka_event_error(reply.0);
+        let code = rd_kafka_event_error(reply.ptr);
         if code.is_error() {
             Err(KafkaError::AdminOp(code.into()))
         } else {
@@ -274,16 +277,25 @@ fn request(
     }
 }
 
-/// A value that the driver has allocated, with the function that frees it.
-// SAFETY: the function is the driver's for such a value, and is called once.
-struct DriverValue<T>(*mut T, unsafe extern "C" fn(*mut T));
+/// Owns a value that the driver has allocated, and frees it when dropped.
+struct DriverBox<T> {
+    ptr: *mut T,
+    /// The function of the driver that frees such a value.
+    destroy: unsafe extern "C" fn(*mut T),
+}
 
-#[expect(unsafe_code, reason = "the driver counts what it gave")]
-impl<T> Drop for DriverValue<T> {
+impl<T> DriverBox<T> {
+    fn new(ptr: *mut T, destroy: unsafe extern "C" fn(*mut T)) -> Self {
+        Self { ptr, destroy }
+    }
+}
+
+#[expect(unsafe_code, reason = "only the driver can free its values")]
+impl<T> Drop for DriverBox<T> {
     fn drop(&mut self) {
-        if !self.0.is_null() {
-            // SAFETY: it is ours, and not used after this.
-            unsafe { (self.1)(self.0) }
+        if !self.ptr.is_null() {
+            // SAFETY: the box owns the value, which is not used after this.
+            unsafe { (self.destroy)(self.ptr) }
         }
     }
 }

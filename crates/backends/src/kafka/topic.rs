@@ -21,6 +21,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a partition may take to get a leader. Other partitions can be written to meanwhile.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Stands for the number of replicas that the brokers are configured with.
+const DEFAULT_REPLICAS: i32 = -1;
+
 /// The settings of a log, which loses no record by itself.
 const KEEP_FOREVER: [(&str, &str); 3] = [
     ("retention.ms", "-1"),
@@ -70,19 +73,32 @@ impl Topic<'_> {
         let timeout = self.kafka.request_timeout();
         let deadline = Instant::now() + timeout;
 
-        // `Some` once creation was requested: `true` if this call was the one that created the topic.
-        let mut created = None;
-        let partitions = loop {
+        let mut was_created = false;
+        let partitions = match self.partitions().await? {
+            Some(partitions) => partitions,
+            None => {
+                was_created = self.create(spec).await?;
+                self.wait_until_visible(deadline).await?
+            }
+        };
+
+        // Records that are sent to a new partition too early may be lost.
+        let topics = vec![(self.name.to_owned(), partitions.cast_signed())];
+        self.kafka
+            .wait_for_leaders(topics, timeout.min(LEADER_TIMEOUT))
+            .await;
+        Ok((partitions, was_created))
+    }
+
+    /// Returns the number of partitions of a new topic. The broker that is queried may learn about the topic
+    /// later than the one that created it.
+    async fn wait_until_visible(&self, deadline: Instant) -> Result<u32> {
+        loop {
             if let Some(partitions) = self.partitions().await? {
-                break partitions;
+                return Ok(partitions);
             }
 
-            // The broker that is queried may learn about the topic later than the one that created it.
-            if created.is_none() {
-                created = Some(self.create(spec).await?);
-            } else if Instant::now() < deadline {
-                sleep(POLL_INTERVAL).await;
-            } else {
+            if Instant::now() >= deadline {
                 let error = Error::new(
                     ErrorKind::Timeout,
                     BACKEND,
@@ -91,15 +107,8 @@ impl Topic<'_> {
                 );
                 return Err(error.with_retry(Retry::Safe));
             }
-        };
-
-        // Records that are sent to a new partition too early may be lost.
-        // The pair is the name of the topic and its number of partitions.
-        let partition = (self.name.to_owned(), partitions.cast_signed());
-        self.kafka
-            .wait_for_leaders(vec![partition], timeout.min(LEADER_TIMEOUT))
-            .await;
-        Ok((partitions, created.unwrap_or_default()))
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Opens the topic as a log: with one partition, and with records that only
@@ -117,50 +126,58 @@ impl Topic<'_> {
         let limit = max_record_len.to_string();
         let settings = [&KEEP_FOREVER[..], &[(MAX_MESSAGE_BYTES, &*limit), SEGMENT_SIZE]].concat();
 
-        let (partitions, was_created) = self
-            .open(&TopicSpec {
-                partitions: 1,
-                replicas: -1,
-                settings: &settings,
-            })
-            .await?;
-
-        let name = self.name;
-        let refuse = |text| Err(Error::new(ErrorKind::Config, BACKEND, self.op, text));
+        let spec = TopicSpec {
+            partitions: 1,
+            replicas: DEFAULT_REPLICAS,
+            settings: &settings,
+        };
+        let (partitions, was_created) = self.open(&spec).await?;
 
         if partitions != 1 {
-            return refuse(format!(
+            let name = self.name;
+            return Err(self.config_error(format!(
                 "the topic {name} has {partitions} partitions, but a log of {what} needs exactly one"
-            ));
+            )));
         }
 
         if was_created {
             return Ok(());
         }
+        self.check_log_settings(what, max_record_len).await
+    }
+
+    /// Fails if an existing topic would lose records, or refuse one of `max_record_len` bytes.
+    async fn check_log_settings(&self, what: &str, max_record_len: usize) -> Result<()> {
+        let name = self.name;
+        let timeout = self.kafka.request_timeout();
 
         // A broker that does not know the topic yet would report no settings.
-        self.kafka
-            .wait_for_brokers(vec![name.to_owned()], self.kafka.request_timeout())
-            .await;
+        self.kafka.wait_for_brokers(vec![name.to_owned()], timeout).await;
+        let settings = self.settings(timeout).await?;
 
-        let settings = self.settings(self.kafka.request_timeout()).await?;
-        for (key, needed) in KEEP_FOREVER {
-            if let Some(value) = settings.get(key).filter(|value| *value != needed) {
-                return refuse(format!(
-                    "the topic {name} would lose {what}: set its {key} to {needed}, not {value}"
-                ));
+        for (key, required) in KEEP_FOREVER {
+            if let Some(value) = settings.get(key)
+                && value != required
+            {
+                return Err(self.config_error(format!(
+                    "the topic {name} would lose {what}: set its {key} to {required}, not {value}"
+                )));
             }
         }
 
-        match settings
-            .get(MAX_MESSAGE_BYTES)
-            .and_then(|value| value.parse::<usize>().ok())
+        if let Some(value) = settings.get(MAX_MESSAGE_BYTES)
+            && let Ok(limit) = value.parse::<usize>()
+            && limit < max_record_len
         {
-            Some(limit) if limit < max_record_len => refuse(format!(
+            return Err(self.config_error(format!(
                 "the topic {name} would refuse long records: set its {MAX_MESSAGE_BYTES} to {max_record_len}, not {limit}"
-            )),
-            _ => Ok(()),
+            )));
         }
+        Ok(())
+    }
+
+    fn config_error(&self, message: String) -> Error {
+        Error::new(ErrorKind::Config, BACKEND, self.op, message)
     }
 
     /// Deletes the records of a log before this offset. A dropped call may have deleted them.
@@ -171,18 +188,21 @@ impl Topic<'_> {
     /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) if the
     /// brokers do not reply.
     pub async fn delete_records_before(&self, before: u64) -> Result<()> {
-        let failed = |error| kafka_error(self.op, error);
+        let convert_error = |error| kafka_error(self.op, error);
         let (admin, options) = self.admin()?;
         let mut list = TopicPartitionList::new();
         list.add_partition_offset(self.name, 0, Offset::Offset(before.cast_signed()))
-            .map_err(failed)?;
+            .map_err(convert_error)?;
 
-        let deleted = admin.delete_records(&list, &options).await.map_err(failed)?;
+        let deleted = admin
+            .delete_records(&list, &options)
+            .await
+            .map_err(convert_error)?;
         deleted
             .elements()
             .iter()
             .try_for_each(TopicPartitionListElem::error)
-            .map_err(failed)
+            .map_err(convert_error)
     }
 
     /// The number of partitions, if the topic exists. Cancel safe.
@@ -193,30 +213,27 @@ impl Topic<'_> {
     /// [`Closed`](crate::ErrorKind::Closed); [`Config`](crate::ErrorKind::Config) if this client may not
     /// describe the topic.
     pub async fn partitions(&self) -> Result<Option<u32>> {
-        let found = self
-            .kafka
-            .topics(self.op, vec![self.name.to_owned()])
-            .await?
-            .pop()
-            .transpose()?;
+        let mut results = self.kafka.topics(self.op, vec![self.name.to_owned()]).await?;
+        let Some(result) = results.pop() else {
+            return Ok(None);
+        };
 
-        let partitions = found
-            .flatten()
-            .map_or(0, |found| found.partitions.cast_unsigned());
+        let partitions = match result? {
+            Some(topic) => topic.partitions.cast_unsigned(),
+            None => 0,
+        };
         Ok((partitions > 0).then_some(partitions))
     }
 
     /// Creates the topic. Returns `false` if another client was faster.
     async fn create(&self, spec: &TopicSpec<'_>) -> Result<bool> {
         let (admin, options) = self.admin()?;
-        let new = NewTopic::new(self.name, spec.partitions, TopicReplication::Fixed(spec.replicas));
+        let mut topic = NewTopic::new(self.name, spec.partitions, TopicReplication::Fixed(spec.replicas));
+        for (key, value) in spec.settings {
+            topic = topic.set(key, value);
+        }
 
-        let new = spec
-            .settings
-            .iter()
-            .fold(new, |new, (key, value)| new.set(key, value));
-
-        let created = admin.create_topics([&new], &options).await;
+        let created = admin.create_topics([&topic], &options).await;
         match created.map_err(|error| kafka_error(self.op, error))?.pop() {
             Some(Err((_, Code::TopicAlreadyExists))) => Ok(false),
             Some(Err((_, code))) => Err(kafka_error(self.op, KafkaError::AdminOp(code))),
@@ -234,18 +251,21 @@ impl Topic<'_> {
     pub async fn settings(&self, max_wait: Duration) -> Result<HashMap<String, String>> {
         let (admin, _) = self.admin()?;
         let options = AdminOptions::new().request_timeout(Some(max_wait.min(self.kafka.request_timeout())));
-        let described = admin
+        let results = admin
             .describe_configs([&ResourceSpecifier::Topic(self.name)], &options)
-            .await;
-        let described = described
-            .map_err(|error| kafka_error(self.op, error))?
-            .into_iter()
-            .flatten();
+            .await
+            .map_err(|error| kafka_error(self.op, error))?;
 
-        Ok(described
-            .flat_map(|described| described.entries)
-            .filter_map(|entry| Some((entry.name, entry.value?)))
-            .collect())
+        // A result that is an error is skipped.
+        let mut settings = HashMap::new();
+        for resource in results.into_iter().flatten() {
+            for entry in resource.entries {
+                if let Some(value) = entry.value {
+                    settings.insert(entry.name, value);
+                }
+            }
+        }
+        Ok(settings)
     }
 
     /// Deletes the topic. A missing topic is not an error. A dropped call may have deleted it.

@@ -24,7 +24,7 @@ use crate::BoxFuture;
 /// PgBouncer keeps a request for up to 10 s while all its connections are in use.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Where a connection leads.
+/// The address of the server that a connection leads to.
 #[derive(Clone)]
 pub(super) enum Peer {
     Tcp {
@@ -62,48 +62,48 @@ async fn send<S>(token: CancelToken, stream: S, host: &str, tls: Option<Tls>) ->
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    // With `sslmode=prefer`, the server may decline TLS.
-    let stream = ClosedByServer(stream);
+    // The plain stream is wrapped too: with `sslmode=prefer`, the server may decline TLS.
+    let stream = WaitForClose(stream);
+    let Some(mut tls) = tls else {
+        return token.cancel_query_raw(stream, NoTls).await;
+    };
 
-    match tls.map(|mut tls| MakeTlsConnect::<ClosedByServer<S>>::make_tls_connect(&mut tls, host)) {
-        Some(Ok(tls)) => token.cancel_query_raw(stream, ClosedByServerTls(tls)).await,
-        Some(Err(_)) => Ok(()),
-        None => token.cancel_query_raw(stream, NoTls).await,
-    }
+    // Cancelling is best effort: nothing is sent if TLS cannot be set up for this host.
+    let Some(connector) = MakeTlsConnect::<WaitForClose<S>>::make_tls_connect(&mut tls, host).ok() else {
+        return Ok(());
+    };
+    token.cancel_query_raw(stream, WaitForCloseTls(connector)).await
 }
 
 /// A stream whose shutdown waits until the server has closed the connection. The driver shuts it down
 /// directly after the request, which makes PgBouncer 1.18 crash.
-struct ClosedByServer<S>(S);
+struct WaitForClose<S>(S);
 
-/// Establishes TLS connections as `T` does, and wraps their streams in [`ClosedByServer`].
-struct ClosedByServerTls<T>(T);
+/// Establishes TLS connections as `T` does, and wraps their streams in [`WaitForClose`].
+struct WaitForCloseTls<T>(T);
 
-impl<S, T> TlsConnect<S> for ClosedByServerTls<T>
+impl<S, T> TlsConnect<S> for WaitForCloseTls<T>
 where
     T: TlsConnect<S>,
     T::Future: Send + 'static,
 {
-    type Stream = ClosedByServer<T::Stream>;
+    type Stream = WaitForClose<T::Stream>;
     type Error = T::Error;
     type Future = BoxFuture<'static, Result<Self::Stream, T::Error>>;
 
     fn connect(self, stream: S) -> Self::Future {
         let connecting = self.0.connect(stream);
-        Box::pin(async move { Ok(ClosedByServer(connecting.await?)) })
+        Box::pin(async move { Ok(WaitForClose(connecting.await?)) })
     }
 }
 
-impl<S: TlsStream> TlsStream for ClosedByServer<S>
-where
-    S: Unpin,
-{
+impl<S: TlsStream + Unpin> TlsStream for WaitForClose<S> {
     fn channel_binding(&self) -> ChannelBinding {
         self.0.channel_binding()
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for ClosedByServer<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for WaitForClose<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -113,7 +113,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClosedByServer<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ClosedByServer<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WaitForClose<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

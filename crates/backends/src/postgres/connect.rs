@@ -13,7 +13,7 @@ use std::{
 use tokio::{net::lookup_host, task::spawn_blocking, time::timeout};
 use tokio_postgres::{
     Config as DriverConfig,
-    config::{ChannelBinding, SslMode as DriverSslMode},
+    config::{ChannelBinding as DriverChannelBinding, SslMode as DriverSslMode},
 };
 
 use super::{
@@ -28,7 +28,7 @@ use crate::{
     Config, Error, ErrorKind, Result,
     config::{
         decode,
-        postgres::{SslMode, Target},
+        postgres::{ChannelBinding, SslMode, Target},
     },
 };
 
@@ -36,7 +36,7 @@ use crate::{
 pub(super) struct Connector {
     config: Config,
     /// The settings that all hosts share.
-    driver: DriverConfig,
+    driver_config: DriverConfig,
     hosts: Vec<Host>,
     tls: Option<Tls>,
 }
@@ -64,7 +64,7 @@ impl Connector {
 
         Ok(Self {
             config: config.clone(),
-            driver: driver_config(config),
+            driver_config: driver_config(config),
             hosts,
             tls: tls::from_config(config)?,
         })
@@ -73,7 +73,7 @@ impl Connector {
     /// Connects to the first server that suits `target_session_attrs`.
     pub(super) async fn connect(&self, op: &'static str) -> Result<Session> {
         let mut hosts: Vec<&Host> = self.hosts.iter().collect();
-        if self.config.postgres().is_balanced {
+        if self.config.postgres().shuffles_hosts {
             // Sorting by a hash with random keys shuffles the hosts.
             let random = RandomState::new();
             hosts.sort_by_cached_key(|host| random.hash_one((&host.name, host.address, host.port)));
@@ -91,10 +91,13 @@ impl Connector {
             }
         }
 
-        let timed_out = || Error::new(ErrorKind::Unavailable, BACKEND, op, "no server answered in time");
-        search
-            .fallback
-            .ok_or_else(|| search.error.unwrap_or_else(timed_out).with_servers(&self.config))
+        if let Some(session) = search.fallback {
+            return Ok(session);
+        }
+
+        // An attempt that times out records no error.
+        let timed_out = || Error::new(ErrorKind::Unavailable, BACKEND, op, "no server replied in time");
+        Err(search.error.unwrap_or_else(timed_out).with_servers(&self.config))
     }
 
     /// Tries each address of `host`, and returns the first session that ends the search. Errors and a
@@ -104,9 +107,15 @@ impl Connector {
         let (peers, password) = timeout(self.config.effective_connect_timeout(), lookups)
             .await
             .ok()?;
-        let peers = peers.map_err(|error| search.fail(error)).ok()?;
+        let peers = match peers {
+            Ok(peers) => peers,
+            Err(error) => {
+                search.record_error(error);
+                return None;
+            }
+        };
 
-        let mut driver = self.driver.clone();
+        let mut driver = self.driver_config.clone();
         if let Some(password) = password {
             driver.password(password);
         }
@@ -124,19 +133,18 @@ impl Connector {
     ) -> Option<Session> {
         for peer in peers {
             // The driver limits only the time until the host accepts the connection.
-            let Ok(opened) =
-                timeout(self.config.effective_connect_timeout(), self.log_in(driver, peer)).await
+            let Ok(login) = timeout(self.config.effective_connect_timeout(), self.log_in(driver, peer)).await
             else {
                 continue;
             };
 
-            match opened {
+            match login {
                 Ok(session) => {
-                    if let Some(session) = search.offer(op, session) {
+                    if let Some(session) = search.accept_if_suitable(op, session) {
                         return Some(session);
                     }
                 }
-                Err(error) => search.fail(connect_error(op, error)),
+                Err(error) => search.record_error(connect_error(op, error)),
             }
         }
 
@@ -182,18 +190,16 @@ impl Connector {
     /// Looks up the password in the password file, unless the URL has one. The file is read for each
     /// connection, so a password may be replaced while the service runs.
     async fn password_from_file(&self, host: &Host) -> Option<String> {
-        let path = self
-            .config
-            .postgres()
-            .passfile
-            .clone()
-            .filter(|_| self.driver.get_password().is_none())?;
+        if self.driver_config.get_password().is_some() {
+            return None;
+        }
 
+        let path = self.config.postgres().passfile.clone()?;
         let file = spawn_blocking(|| fs::read_to_string(path)).await.ok()?.ok()?;
 
         let port = host.port.to_string();
-        let database = self.driver.get_dbname()?;
-        let user = self.driver.get_user()?;
+        let database = self.driver_config.get_dbname()?;
+        let user = self.driver_config.get_user()?;
 
         let password = find_password(&file, [&host.name, &port, database, user]);
         // As in libpq, a line for `localhost` also applies to a Unix socket.
@@ -222,27 +228,34 @@ impl Connector {
 
         // The mode of the first attempt, and that of a second one if the server refuses the first for its
         // encryption.
-        let (first, second) = match tls.map(|_| self.config.postgres().ssl_mode) {
-            None | Some(SslMode::Disable) => (DriverSslMode::Disable, None),
-            Some(SslMode::Allow) => (DriverSslMode::Disable, Some(DriverSslMode::Require)),
-            Some(SslMode::Prefer) => (DriverSslMode::Prefer, Some(DriverSslMode::Disable)),
-            Some(SslMode::VerifyCa | SslMode::VerifyFull) => (DriverSslMode::Require, None),
+        let ssl_mode = if tls.is_some() {
+            self.config.postgres().ssl_mode
+        } else {
+            SslMode::Disable
+        };
+        let (first_mode, second_mode) = match ssl_mode {
+            SslMode::Disable => (DriverSslMode::Disable, None),
+            SslMode::Allow => (DriverSslMode::Disable, Some(DriverSslMode::Require)),
+            SslMode::Prefer => (DriverSslMode::Prefer, Some(DriverSslMode::Disable)),
+            SslMode::VerifyCa | SslMode::VerifyFull => (DriverSslMode::Require, None),
         };
 
-        let opened = Session::open(driver.ssl_mode(first), &peer, tls).await;
-        match (opened, second) {
-            (Err(error), Some(second)) if depends_on_encryption(&error) => {
-                match Session::open(driver.ssl_mode(second), &peer, tls).await {
-                    Err(other) if depends_on_encryption(&other) => Err(error),
-                    opened => opened,
-                }
-            }
-            (opened, _) => opened,
+        let first_error = match Session::open(driver.ssl_mode(first_mode), &peer, tls).await {
+            Err(error) if depends_on_encryption(&error) => error,
+            result => return result,
+        };
+        let Some(second_mode) = second_mode else {
+            return Err(first_error);
+        };
+
+        match Session::open(driver.ssl_mode(second_mode), &peer, tls).await {
+            Err(error) if depends_on_encryption(&error) => Err(first_error),
+            result => result,
         }
     }
 }
 
-/// What the hosts have offered so far.
+/// The state of the search for a server that suits `target`.
 struct Search {
     target: Target,
     /// A session that is used if no better one is found.
@@ -253,42 +266,43 @@ struct Search {
 impl Search {
     /// Returns `session` if its server suits the target, which ends the search. Otherwise records why it does
     /// not, or keeps the session as the fallback.
-    fn offer(&mut self, op: &'static str, session: Session) -> Option<Session> {
+    fn accept_if_suitable(&mut self, op: &'static str, session: Session) -> Option<Session> {
         let status = session.status();
         let is_usable = match self.target {
             // The default for a single host, which is used even while it is read-only.
             Target::PreferReadWrite => true,
             Target::PreferStandby => status.is_standby,
-            target => mismatch(target, status).is_none(),
+            target => target_mismatch(target, status).is_none(),
         };
 
         if is_usable {
             return Some(session);
         }
 
-        match mismatch(self.target, status) {
-            Some(text) => self.fail(Error::new(ErrorKind::Unavailable, BACKEND, op, text)),
+        match target_mismatch(self.target, status) {
+            Some(text) => self.record_error(Error::new(ErrorKind::Unavailable, BACKEND, op, text)),
             // Only `PreferStandby` gets here: the first server that is not a standby is the fallback.
-            None => self.fallback = self.fallback.take().or(Some(session)),
+            None if self.fallback.is_none() => self.fallback = Some(session),
+            None => {}
         }
         None
     }
 
     /// Keeps the error to report: the latest one, except that a `Config` error such as a refused login is
     /// never replaced.
-    fn fail(&mut self, error: Error) {
-        if self
+    fn record_error(&mut self, error: Error) {
+        let has_config_error = self
             .error
             .as_ref()
-            .is_none_or(|first| first.kind() != ErrorKind::Config)
-        {
+            .is_some_and(|error| error.kind() == ErrorKind::Config);
+        if !has_config_error {
             self.error = Some(error);
         }
     }
 }
 
 /// Why a server is not what `target` requires; `None` if it is.
-pub(super) fn mismatch(target: Target, status: Status) -> Option<&'static str> {
+pub(super) fn target_mismatch(target: Target, status: Status) -> Option<&'static str> {
     match target {
         Target::PreferReadWrite | Target::ReadWrite if status.is_read_only => {
             Some("the server is read-only; a service that only reads sets target_session_attrs=any")
@@ -314,18 +328,18 @@ fn driver_config(config: &Config) -> DriverConfig {
         driver.password(password);
     }
 
-    driver.channel_binding(match options.binds_channel {
-        Some(true) => ChannelBinding::Require,
-        Some(false) => ChannelBinding::Disable,
-        None => ChannelBinding::Prefer,
+    driver.channel_binding(match options.channel_binding {
+        ChannelBinding::Require => DriverChannelBinding::Require,
+        ChannelBinding::Disable => DriverChannelBinding::Disable,
+        ChannelBinding::Prefer => DriverChannelBinding::Prefer,
     });
 
     if let Some(name) = config.client_name() {
         driver.application_name(name);
     }
 
-    if let Some(session) = &options.session {
-        driver.options(session);
+    if let Some(session_options) = &options.session_options {
+        driver.options(session_options);
     }
 
     // Without these, a connection to a host that is gone hangs for 15 minutes.
@@ -367,7 +381,7 @@ mod tests {
 
         assert!(
             connector
-                .search_peers("connect", &connector.driver, peers, &mut search)
+                .search_peers("connect", &connector.driver_config, peers, &mut search)
                 .await
                 .is_none()
         );

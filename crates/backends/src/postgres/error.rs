@@ -15,10 +15,14 @@ use crate::{Error, ErrorKind as Kind, Retry};
 pub fn postgres_error(op: &'static str, error: DriverError) -> Error {
     let (kind, retry, text) = match error.as_db_error() {
         Some(db_error) => {
-            let (kind, retry, what) = classify(db_error);
-            (kind, retry, format!("{what}: {}", first_line(db_error.message())))
+            let (kind, retry, summary) = classify(db_error);
+            (
+                kind,
+                retry,
+                format!("{summary}: {}", first_line(db_error.message())),
+            )
         }
-        None if error.is_closed() || is_io(&error) => (
+        None if error.is_closed() || is_network_error(&error) => (
             Kind::Unavailable,
             Retry::Ambiguous,
             "the connection broke".to_owned(),
@@ -38,17 +42,19 @@ pub(super) fn connect_error(op: &'static str, error: DriverError) -> Error {
         return postgres_error(op, error).mark_idempotent();
     }
 
-    // Neither a wrong certificate nor a missing password is different next time.
-    let what = error.to_string();
-    let is_refused =
-        is_tls_refusal(&error) || what.contains("authentication") || what.contains("configuration");
+    // A wrong certificate or a missing password fails again next time. The driver does not expose the kind of
+    // an error, so it is recognized by its text.
+    let description = error.to_string();
+    let is_refused = is_tls_refusal(&error)
+        || description.contains("authentication")
+        || description.contains("configuration");
     let kind = if is_refused {
         Kind::Config
     } else {
         Kind::Unavailable
     };
 
-    let cause = cause_of(&error).unwrap_or(what);
+    let cause = cause_of(&error).unwrap_or(description);
     let text = format!("no server can be used: {cause}{}", remedy(&cause));
     Error::new(kind, BACKEND, op, text).with_source(error)
 }
@@ -59,8 +65,9 @@ pub(super) fn depends_on_encryption(error: &DriverError) -> bool {
     match error.code() {
         Some(code) => *code == SqlState::INVALID_AUTHORIZATION_SPECIFICATION,
         None => {
-            error.to_string().contains("TLS handshake")
-                && !cause_of(error).is_some_and(|cause| cause.contains("invalid peer certificate"))
+            let is_untrusted =
+                cause_of(error).is_some_and(|cause| cause.contains("invalid peer certificate"));
+            is_handshake_error(error) && !is_untrusted
         }
     }
 }
@@ -82,7 +89,8 @@ pub(super) fn is_read_only(error: &DriverError) -> bool {
 fn needs_primary(error: &DbError) -> bool {
     match *error.code() {
         SqlState::READ_ONLY_SQL_TRANSACTION => true,
-        // A standby has no unlogged tables. The name of the routine is not translated.
+        // A standby has no unlogged tables. The server's function `get_relation_info` reports that, and
+        // unlike the message, its name is not translated.
         SqlState::FEATURE_NOT_SUPPORTED | SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE => {
             error.routine() == Some("get_relation_info")
                 || error.message().contains("during recovery")
@@ -108,12 +116,16 @@ fn remedy(cause: &str) -> &'static str {
 }
 
 fn is_tls_refusal(error: &DriverError) -> bool {
-    error.to_string().contains("TLS handshake") && !is_io(error)
+    is_handshake_error(error) && !is_network_error(error)
+}
+
+fn is_handshake_error(error: &DriverError) -> bool {
+    error.to_string().contains("TLS handshake")
 }
 
 /// Whether the cause is a failure of the network. Errors of TLS are `io::Error`s too, but of the two kinds
 /// that are excluded here.
-fn is_io(error: &DriverError) -> bool {
+fn is_network_error(error: &DriverError) -> bool {
     let source = std::error::Error::source(error).and_then(|source| source.downcast_ref::<io::Error>());
     source.is_some_and(|error| {
         !matches!(
@@ -124,8 +136,23 @@ fn is_io(error: &DriverError) -> bool {
 }
 
 fn classify(error: &DbError) -> (Kind, Retry, &'static str) {
+    let (kind, retry, text) = classify_by_code(error);
+
+    // The severity `ERROR` rolls the transaction back. `FATAL` ends the connection, and may come after the
+    // commit, unless the server has not even accepted the login.
+    let is_rolled_back = matches!(error.parsed_severity(), Some(Severity::Error));
+    let is_before_login = *error.code() == SqlState::CANNOT_CONNECT_NOW;
+    let may_have_committed = !is_rolled_back && !is_before_login;
+
+    if kind == Kind::Unavailable && may_have_committed {
+        return (kind, Retry::Ambiguous, text);
+    }
+    (kind, retry, text)
+}
+
+fn classify_by_code(error: &DbError) -> (Kind, Retry, &'static str) {
     let code = error.code();
-    let (kind, retry, text) = match *code {
+    match *code {
         SqlState::T_R_SERIALIZATION_FAILURE | SqlState::T_R_DEADLOCK_DETECTED => {
             (Kind::Conflict, Retry::Safe, "another transaction came first")
         }
@@ -154,17 +181,7 @@ fn classify(error: &DbError) -> (Kind, Retry, &'static str) {
             "XX" => (Kind::Corrupt, Retry::Never, "the server failed"),
             _ => (Kind::Invalid, Retry::Never, "the statement was refused"),
         },
-    };
-
-    // The severity `ERROR` rolls the transaction back. `FATAL` ends the connection, and may come after the
-    // commit.
-    let is_error = matches!(error.parsed_severity(), Some(Severity::Error));
-    let may_have_run = !is_error && retry == Retry::Safe && kind == Kind::Unavailable;
-
-    if may_have_run && *code != SqlState::CANNOT_CONNECT_NOW {
-        return (kind, Retry::Ambiguous, text);
     }
-    (kind, retry, text)
 }
 
 fn first_line(text: &str) -> &str {

@@ -4,10 +4,12 @@
 //! A pattern has a list of steps, SQL scripts that are only ever appended to. The table `patterns.format1`
 //! records how many of them a database has. Missing ones run in one transaction, under an advisory lock.
 
-use std::{fmt::Write, sync::Arc, sync::PoisonError, time::Duration};
+use std::{fmt::Write, sync::Arc, time::Duration};
 
 use tokio::time::{sleep, timeout};
-use tokio_postgres::{Client, Error as DriverError, IsolationLevel, error::SqlState, types::Type};
+use tokio_postgres::{
+    Client, Error as DriverError, IsolationLevel, Transaction, error::SqlState, types::Type,
+};
 
 use super::{BACKEND, Postgres, column, pool::Pool, postgres_error, schema};
 use crate::{Backoff, Error, ErrorKind, Result};
@@ -34,13 +36,7 @@ pub(super) async fn migrate(
     pattern: &'static str,
     steps: &[&str],
 ) -> Result<()> {
-    let cache_key = (pattern, steps.len());
-    if pool
-        .migrated
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .contains(&cache_key)
-    {
+    if pool.is_migrated(pattern, steps.len()) {
         return Ok(());
     }
 
@@ -49,35 +45,24 @@ pub(super) async fn migrate(
 
     let mut retries_left = MAX_RETRIES;
     loop {
-        let applied = timeout(
-            MIGRATION_TIMEOUT,
-            apply(postgres, &mut connection, pattern, steps),
-        )
-        .await;
-        match applied {
-            Ok(Ok(())) => break,
-            Ok(Err(error)) if retries_left > 0 && error.code().is_some_and(is_race) => retries_left -= 1,
-            Ok(Err(error)) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
-                let what = format!(
-                    "the tables of {pattern} need the SQL of `patterns migration`, or the documented rights"
-                );
-                return Err(postgres_error("migrate", error).about(&what));
-            }
-            Ok(Err(error)) => return Err(postgres_error("migrate", error).mark_idempotent()),
-            Err(_) => {
-                let text = "another process holds the tables";
-                return Err(Error::new(ErrorKind::Unavailable, BACKEND, "migrate", text));
-            }
+        let attempt = try_migrate(postgres, &mut connection, pattern, steps);
+        let Ok(result) = timeout(MIGRATION_TIMEOUT, attempt).await else {
+            let text = "another process holds the tables";
+            return Err(Error::new(ErrorKind::Unavailable, BACKEND, "migrate", text));
+        };
+        let Err(error) = result else { break };
+
+        let has_lost_race = error.code().is_some_and(is_race);
+        if !has_lost_race || retries_left == 0 {
+            return Err(migration_error(pattern, error));
         }
 
+        retries_left -= 1;
         sleep(backoff.pause()).await;
     }
 
     connection.mark_clean();
-    pool.migrated
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .push(cache_key);
+    pool.mark_migrated(pattern, steps.len());
     Ok(())
 }
 
@@ -120,7 +105,7 @@ fn create_schema(name: &str) -> String {
 }
 
 /// Makes one attempt: checks without a lock whether steps are missing, and if so applies them.
-async fn apply(
+async fn try_migrate(
     postgres: &Postgres,
     client: &mut Client,
     pattern: &str,
@@ -128,35 +113,26 @@ async fn apply(
 ) -> Result<(), DriverError> {
     // The first transaction only reads: most services find all steps applied, and have no right to create
     // anything.
-    let transaction = client
-        .build_transaction()
-        .isolation_level(IsolationLevel::ReadCommitted)
-        .start()
-        .await?;
-
-    let counted = applied_steps(postgres, &transaction, pattern).await;
+    let transaction = begin_read_committed(client).await?;
+    let applied = applied_steps(postgres, &transaction, pattern).await;
     transaction.rollback().await?;
 
-    match counted {
-        Ok(done) if done >= steps.len() => return Ok(()),
-        Err(error)
-            if !matches!(
-                error.code(),
-                Some(&SqlState::UNDEFINED_TABLE | &SqlState::INVALID_SCHEMA_NAME)
-            ) =>
-        {
-            return Err(error);
-        }
-        _ => {}
+    match applied {
+        Ok(count) if count >= steps.len() => Ok(()),
+        Err(error) if !is_table_missing(&error) => Err(error),
+        _ => apply_missing_steps(postgres, client, pattern, steps).await,
     }
+}
 
-    // The second transaction applies the steps. Under READ COMMITTED, it sees what the last holder of the
-    // lock has committed.
-    let transaction = client
-        .build_transaction()
-        .isolation_level(IsolationLevel::ReadCommitted)
-        .start()
-        .await?;
+/// Takes the lock, applies the steps that are still missing then, and records their number.
+async fn apply_missing_steps(
+    postgres: &Postgres,
+    client: &mut Client,
+    pattern: &str,
+    steps: &[&str],
+) -> Result<(), DriverError> {
+    // Under READ COMMITTED, the transaction sees what the last holder of the lock has committed.
+    let transaction = begin_read_committed(client).await?;
 
     // The advisory lock does not work on every server that speaks this protocol, so a race is possible
     // nevertheless. A step that waits for a table blocks the statements of running services, so it gives up
@@ -168,25 +144,33 @@ async fn apply(
         .batch_execute(&create_schema(postgres.schema()))
         .await?;
     transaction
-        .batch_execute(&postgres.sql(CREATE_FORMAT_TABLE))
+        .batch_execute(&postgres.with_schema(CREATE_FORMAT_TABLE))
         .await?;
 
-    let done = applied_steps(postgres, &transaction, pattern).await?;
-    for step in steps.iter().skip(done) {
-        transaction.batch_execute(&postgres.sql(step)).await?;
+    let applied = applied_steps(postgres, &transaction, pattern).await?;
+    for step in steps.iter().skip(applied) {
+        transaction.batch_execute(&postgres.with_schema(step)).await?;
     }
 
-    let steps = i32::try_from(steps.len().max(done)).unwrap_or(i32::MAX);
+    let step_count = i32::try_from(steps.len().max(applied)).unwrap_or(i32::MAX);
     let insert = "INSERT INTO patterns.format1 VALUES ($1, $2) ON CONFLICT (pattern) DO UPDATE SET steps = EXCLUDED.steps";
 
     transaction
         .execute_typed(
-            &postgres.sql(insert),
-            &[(&pattern, Type::TEXT), (&steps, Type::INT4)],
+            &postgres.with_schema(insert),
+            &[(&pattern, Type::TEXT), (&step_count, Type::INT4)],
         )
         .await?;
 
     transaction.commit().await
+}
+
+async fn begin_read_committed(client: &mut Client) -> Result<Transaction<'_>, DriverError> {
+    client
+        .build_transaction()
+        .isolation_level(IsolationLevel::ReadCommitted)
+        .start()
+        .await
 }
 
 /// The number of steps that the database has.
@@ -195,10 +179,26 @@ async fn applied_steps(
     client: &(impl tokio_postgres::GenericClient + Sync),
     pattern: &str,
 ) -> Result<usize, DriverError> {
-    let select = postgres.sql("SELECT steps FROM patterns.format1 WHERE pattern = $1");
+    let select = postgres.with_schema("SELECT steps FROM patterns.format1 WHERE pattern = $1");
     let rows = client.query_typed(&select, &[(&pattern, Type::TEXT)]).await?;
     let steps = rows.first().and_then(|row| column::<i32>("migrate", row, 0).ok());
     Ok(steps.and_then(|steps| usize::try_from(steps).ok()).unwrap_or(0))
+}
+
+fn migration_error(pattern: &str, error: DriverError) -> Error {
+    if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) {
+        let advice =
+            format!("the tables of {pattern} need the SQL of `patterns migration`, or the documented rights");
+        return postgres_error("migrate", error).about(&advice);
+    }
+    postgres_error("migrate", error).mark_idempotent()
+}
+
+fn is_table_missing(error: &DriverError) -> bool {
+    matches!(
+        error.code(),
+        Some(&SqlState::UNDEFINED_TABLE | &SqlState::INVALID_SCHEMA_NAME)
+    )
 }
 
 /// Whether the code is one of those that a server returns if two processes create the same thing, or if a

@@ -7,19 +7,24 @@ pub(super) fn find_password(file: &str, login: [&str; 4]) -> Option<String> {
         .find_map(|line| password_in(line, login))
 }
 
+/// The password in `line`, if each of its first four fields is `*` or equals its part of `login`.
 fn password_in(line: &str, login: [&str; 4]) -> Option<String> {
-    let mut rest = line;
+    let mut remaining = line;
     for expected in login {
-        rest = match rest.strip_prefix("*:") {
-            Some(rest) => rest,
-            None => match split_field(rest) {
-                (field, Some(rest)) if field == expected => rest,
-                _ => return None,
-            },
-        };
+        if let Some(after_wildcard) = remaining.strip_prefix("*:") {
+            remaining = after_wildcard;
+            continue;
+        }
+
+        let (field, after_field) = split_field(remaining);
+        if field != expected {
+            return None;
+        }
+        remaining = after_field?;
     }
 
-    Some(split_field(rest).0)
+    let (password, _) = split_field(remaining);
+    Some(password)
 }
 
 /// The first field without its backslashes, and what follows its colon.

@@ -23,9 +23,9 @@ use tokio_postgres::{
 
 use super::{
     BACKEND,
-    connect::{Connector, mismatch},
+    connect::{Connector, target_mismatch},
     error::{is_read_only, is_serialization_failure, postgres_error},
-    session::{GRACE, Session, is_utility},
+    session::{GRACE_PERIOD, Session, is_utility},
 };
 use crate::{Backoff, Config, Error, ErrorKind, Result, config::postgres::Target};
 
@@ -53,12 +53,12 @@ pub(super) struct Pool {
     /// Reused in LIFO order, so that connections which are not needed stay unused.
     idle: Mutex<Vec<IdleSession>>,
     /// The patterns whose tables are known to be up to date, each with its number of migration steps.
-    pub(super) migrated: Mutex<Vec<(&'static str, usize)>>,
+    migrated: Mutex<Vec<(&'static str, usize)>>,
 }
 
 struct IdleSession {
     session: Session,
-    since: Instant,
+    idle_since: Instant,
 }
 
 /// A connection of the pool. It is a `tokio_postgres::Client`.
@@ -68,11 +68,17 @@ struct IdleSession {
 /// the connection. Behind a pooler such as PgBouncer, only the transaction and the statement are ended.
 pub struct Connection {
     /// Only `drop` takes it.
-    held: Option<(Session, OwnedSemaphorePermit)>,
+    lease: Option<Lease>,
     pool: Arc<Pool>,
     state: State,
     /// Whether it was opened for this caller.
     is_new: bool,
+}
+
+/// A session that is in use, and its place among the connections of the pool.
+struct Lease {
+    session: Session,
+    permit: OwnedSemaphorePermit,
 }
 
 /// What has to happen to a connection when it is dropped.
@@ -82,7 +88,7 @@ enum State {
     Clean,
     /// It may have a running statement, an open transaction or other settings.
     Dirty,
-    /// It is closed.
+    /// It must not be used again, and is closed.
     Retired,
 }
 
@@ -120,7 +126,7 @@ impl Pool {
         };
 
         Ok(Connection {
-            held: Some((session, permit)),
+            lease: Some(Lease { session, permit }),
             pool: Arc::clone(self),
             state: State::Dirty,
             is_new,
@@ -130,23 +136,27 @@ impl Pool {
     /// An idle session that still works.
     async fn reuse(&self) -> Option<Session> {
         loop {
-            let IdleSession { mut session, since } = self.idle().pop()?;
+            let IdleSession {
+                mut session,
+                idle_since,
+            } = self.lock_idle().pop()?;
             if session.client.is_closed() {
                 continue;
             }
 
-            if since.elapsed() < MAX_IDLE && session.checked_at.elapsed() < CHECK_INTERVAL {
+            if idle_since.elapsed() < MAX_IDLE && session.checked_at.elapsed() < CHECK_INTERVAL {
                 return Some(session);
             }
 
-            match timeout(GRACE, session.check()).await {
+            match timeout(GRACE_PERIOD, session.check()).await {
                 Ok(Ok(())) if self.matches_target(&session) => return Some(session),
                 Ok(_) => {}
                 Err(_) => {
                     // The server is silent. Other sessions that were idle for long would each take as long to
                     // fail, so they are dropped unchecked.
                     session.abort();
-                    self.idle().retain(|idle| idle.since.elapsed() < MAX_IDLE);
+                    self.lock_idle()
+                        .retain(|idle| idle.idle_since.elapsed() < MAX_IDLE);
                 }
             }
         }
@@ -171,15 +181,14 @@ impl Pool {
             };
 
             let mut is_worth_repeating = is_serialization_failure(&error);
-            if is_read_only(&error)
-                && matches!(
-                    self.target,
-                    Target::PreferReadWrite | Target::ReadWrite | Target::Primary
-                )
-            {
-                // The name of the host may lead to the primary by now.
+            let needs_writes = matches!(
+                self.target,
+                Target::PreferReadWrite | Target::ReadWrite | Target::Primary
+            );
+            if needs_writes && is_read_only(&error) {
+                // An old connection may lead to a former primary, and the name of the host to the new one.
                 is_worth_repeating = !connection.is_new;
-                connection.retire_with_idle();
+                connection.retire_and_close_idle();
             }
 
             if !is_worth_repeating || started.elapsed() >= self.request_timeout {
@@ -204,16 +213,17 @@ impl Pool {
             problem = self.take(op).await?.check(op).await?;
         }
 
-        problem.map_or(Ok(()), |text| {
-            Err(Error::new(ErrorKind::Unavailable, BACKEND, op, text))
-        })
+        match problem {
+            Some(text) => Err(Error::new(ErrorKind::Unavailable, BACKEND, op, text)),
+            None => Ok(()),
+        }
     }
 
     /// Resets a dirty session and returns it to the pool. Closes a retired session, and one whose reset
     /// fails. The permit is held until then.
     async fn recycle(self: Arc<Self>, mut session: Session, state: State, _permit: OwnedSemaphorePermit) {
         if state == State::Dirty {
-            match timeout(GRACE, session.reset()).await {
+            match timeout(GRACE_PERIOD, session.reset()).await {
                 Ok(Ok(())) if self.matches_target(&session) => return self.put_back(session),
                 Ok(_) => {}
                 Err(_) => session.cancel(),
@@ -225,18 +235,29 @@ impl Pool {
         session.close(self.connect_timeout.min(CHECK_INTERVAL)).await;
     }
 
+    /// Whether the database is known to have the first `steps` migration steps of `pattern`.
+    pub(super) fn is_migrated(&self, pattern: &'static str, steps: usize) -> bool {
+        let migrated = self.migrated.lock().unwrap_or_else(PoisonError::into_inner);
+        migrated.contains(&(pattern, steps))
+    }
+
+    pub(super) fn mark_migrated(&self, pattern: &'static str, steps: usize) {
+        let mut migrated = self.migrated.lock().unwrap_or_else(PoisonError::into_inner);
+        migrated.push((pattern, steps));
+    }
+
     fn put_back(&self, session: Session) {
-        self.idle().push(IdleSession {
+        self.lock_idle().push(IdleSession {
             session,
-            since: Instant::now(),
+            idle_since: Instant::now(),
         });
     }
 
     fn matches_target(&self, session: &Session) -> bool {
-        mismatch(self.target, session.status()).is_none()
+        target_mismatch(self.target, session.status()).is_none()
     }
 
-    fn idle(&self) -> MutexGuard<'_, Vec<IdleSession>> {
+    fn lock_idle(&self) -> MutexGuard<'_, Vec<IdleSession>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -255,45 +276,40 @@ impl Connection {
         sql: &str,
         values: &[Value<'_>],
     ) -> Result<Result<Vec<Row>, DriverError>> {
-        let Some((session, _)) = &self.held else {
+        let Some(Lease { session, .. }) = &self.lease else {
             unreachable!("only `drop` takes the session")
         };
 
-        let mut reply = pin!(session.query(sql, values));
+        let mut query = pin!(session.query(sql, values));
+        let mut reply = timeout(self.pool.request_timeout, &mut query).await.ok();
 
-        let (reply, is_cancelled) = match timeout(self.pool.request_timeout, &mut reply).await {
-            Ok(reply) => (Some(reply), false),
-            Err(_) => {
-                // A statement that waits for a lock would otherwise be executed some time later.
-                self.state = State::Retired;
-                session.cancel();
-                (timeout(GRACE, reply).await.ok(), true)
-            }
+        let is_cancelled = reply.is_none();
+        if is_cancelled {
+            // A statement that waits for a lock would otherwise be executed some time later.
+            self.state = State::Retired;
+            session.cancel();
+            reply = timeout(GRACE_PERIOD, query).await.ok();
+        }
+        let Some(reply) = reply else {
+            return Err(no_reply_in_time(op));
         };
 
-        let ambiguous = |text| Err(Error::new(ErrorKind::Timeout, BACKEND, op, text));
-        match reply {
-            None => ambiguous("no answer in time"),
-            Some(Ok(_)) if session.has_skipped_replication() => {
-                self.state = State::Retired;
-                ambiguous("committed, but no synchronous standby has confirmed it")
-            }
-            // A cancel also ends the wait for the standbys, and the statement succeeds. A proxy may have
-            // dropped the warning.
-            Some(Ok(_)) if is_cancelled => ambiguous("no answer in time"),
-            Some(reply) => {
-                // Unless the default is READ COMMITTED, `Session::query` wraps the statement in a
-                // transaction, which an error may have left open.
-                let has_ended = reply.is_ok() || session.status().is_read_committed;
-                let is_conflict = reply.as_ref().is_err_and(is_serialization_failure);
-
-                // After a conflict, the reset finds out whether the default isolation level has changed.
-                if has_ended && !is_cancelled && !is_conflict && !is_utility(sql) {
-                    self.state = State::Clean;
-                }
-                Ok(reply)
-            }
+        if reply.is_ok() && session.has_skipped_replication() {
+            self.state = State::Retired;
+            let text = "committed, but no synchronous standby has confirmed it";
+            return Err(Error::new(ErrorKind::Timeout, BACKEND, op, text));
         }
+
+        // A cancel also ends the wait for the standbys, and the statement succeeds. The server warns of that,
+        // but a proxy may have dropped the warning.
+        if reply.is_ok() && is_cancelled {
+            return Err(no_reply_in_time(op));
+        }
+
+        if !is_cancelled && is_clean_after(session, sql, &reply) {
+            self.state = State::Clean;
+        }
+        Ok(reply)
     }
 
     /// Reads the status of the server, and returns why it does not suit the URL.
@@ -301,12 +317,12 @@ impl Connection {
         let request_timeout = self.pool.request_timeout;
         match timeout(request_timeout, self.session_mut().check()).await {
             Ok(checked) => checked.map_err(|error| postgres_error(op, error))?,
-            Err(_) => return Err(Error::new(ErrorKind::Timeout, BACKEND, op, "no answer in time")),
+            Err(_) => return Err(no_reply_in_time(op)),
         }
 
-        let problem = mismatch(self.pool.target, self.session().status());
+        let problem = target_mismatch(self.pool.target, self.session().status());
         match problem {
-            Some(_) => self.retire_with_idle(),
+            Some(_) => self.retire_and_close_idle(),
             None => self.mark_clean(),
         }
 
@@ -315,24 +331,32 @@ impl Connection {
 
     /// Closes this connection when it is dropped, and the idle ones now, which probably lead to the same
     /// server.
-    fn retire_with_idle(&mut self) {
+    fn retire_and_close_idle(&mut self) {
         self.state = State::Retired;
-        let idle = mem::take(&mut *self.pool.idle());
+        let idle = mem::take(&mut *self.pool.lock_idle());
         drop(idle);
     }
 
     fn session(&self) -> &Session {
-        &self.held.as_ref().expect("only `drop` takes the session").0
+        &self
+            .lease
+            .as_ref()
+            .expect("only `drop` takes the session")
+            .session
     }
 
     fn session_mut(&mut self) -> &mut Session {
-        &mut self.held.as_mut().expect("only `drop` takes the session").0
+        &mut self
+            .lease
+            .as_mut()
+            .expect("only `drop` takes the session")
+            .session
     }
 }
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        let Some((session, permit)) = self.held.take() else {
+        let Some(Lease { session, permit }) = self.lease.take() else {
             return;
         };
 
@@ -365,3 +389,24 @@ impl DerefMut for Connection {
 }
 
 crate::impl_debug!(Connection {});
+
+/// Whether `session` needs no reset after `sql` has ended with `reply`.
+fn is_clean_after(session: &Session, sql: &str, reply: &Result<Vec<Row>, DriverError>) -> bool {
+    // Such a statement, `SET` for example, may have changed the session.
+    if is_utility(sql) {
+        return false;
+    }
+
+    match reply {
+        Ok(_) => true,
+        // After a conflict, the reset finds out whether the default isolation level has changed.
+        Err(error) if is_serialization_failure(error) => false,
+        // Unless the default is READ COMMITTED, `Session::query` wraps the statement in a transaction, which
+        // an error may have left open.
+        Err(_) => session.status().is_read_committed,
+    }
+}
+
+fn no_reply_in_time(op: &'static str) -> Error {
+    Error::new(ErrorKind::Timeout, BACKEND, op, "no reply in time")
+}

@@ -20,7 +20,7 @@ use tokio::{
 };
 use tokio_postgres::{
     AsyncMessage, Client, Config as DriverConfig, Connection, Error, NoTls, Row, SimpleQueryMessage,
-    config::SslMode,
+    config::SslMode, error::SqlState,
 };
 
 use super::{
@@ -30,14 +30,14 @@ use super::{
 };
 
 /// How long to wait for the end of a cancelled statement, or for the check of a connection.
-pub(super) const GRACE: Duration = Duration::from_secs(1);
+pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Begins our transactions. Their statements lock a row first and then read, which needs a new snapshot for
 /// each statement.
 const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
 
 /// The columns of [`Status`].
-const STATUS: &str = "current_setting('transaction_read_only'), pg_is_in_recovery(), \
+const STATUS_COLUMNS: &str = "current_setting('transaction_read_only'), pg_is_in_recovery(), \
                       current_setting('default_transaction_isolation')";
 
 /// An SQL expression that is true if no pooler stands between. The driver sets `client_encoding` in its
@@ -53,7 +53,9 @@ pub(super) struct Session {
     pub(super) client: Client,
     /// Reads and writes the socket.
     task: JoinHandle<()>,
+    /// The runtime of `task`. The pool resets the session there.
     pub(super) runtime: Handle,
+    /// Where a cancel request has to go, and how it is encrypted.
     peer: Peer,
     tls: Option<Tls>,
     /// Whether no pooler stands between.
@@ -77,12 +79,16 @@ pub(super) struct Status {
 
 impl Session {
     pub(super) async fn open(driver: &DriverConfig, peer: &Peer, tls: Option<&Tls>) -> Result<Self, Error> {
-        let tls = tls.filter(|_| driver.get_ssl_mode() != SslMode::Disable).cloned();
+        let tls = if driver.get_ssl_mode() == SslMode::Disable {
+            None
+        } else {
+            tls.cloned()
+        };
         let skipped_replication = Arc::default();
 
         let (client, task) = match tls.clone() {
-            Some(tls) => spawn(driver.connect(tls).await?, &skipped_replication),
-            None => spawn(driver.connect(NoTls).await?, &skipped_replication),
+            Some(tls) => spawn_io_task(driver.connect(tls).await?, &skipped_replication),
+            None => spawn_io_task(driver.connect(NoTls).await?, &skipped_replication),
         };
 
         let mut session = Self {
@@ -98,7 +104,7 @@ impl Session {
         };
 
         session
-            .read_status(&format!("{BEGIN}; SELECT {STATUS}, {IS_DIRECT}; COMMIT"))
+            .read_status(&format!("{BEGIN}; SELECT {STATUS_COLUMNS}, {IS_DIRECT}; COMMIT"))
             .await?;
         Ok(session)
     }
@@ -109,7 +115,7 @@ impl Session {
 
     /// Reads the status again.
     pub(super) async fn check(&mut self) -> Result<(), Error> {
-        self.read_status(&format!("{BEGIN}; SELECT {STATUS}; COMMIT"))
+        self.read_status(&format!("{BEGIN}; SELECT {STATUS_COLUMNS}; COMMIT"))
             .await
     }
 
@@ -121,14 +127,15 @@ impl Session {
         // `ROLLBACK` ends a transaction that the user left open. The `BEGIN` before it avoids a warning in
         // the server's log if there is none.
         self.read_status(&format!(
-            "BEGIN; ROLLBACK; {BEGIN}; {reset} SELECT {STATUS}; COMMIT"
+            "BEGIN; ROLLBACK; {BEGIN}; {reset} SELECT {STATUS_COLUMNS}; COMMIT"
         ))
         .await?;
         self.skipped_replication.store(false, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Runs `script`, whose last row has the columns of [`STATUS`], and optionally [`IS_DIRECT`] after them.
+    /// Runs `script`, whose last row has the columns of [`STATUS_COLUMNS`], and optionally [`IS_DIRECT`]
+    /// after them.
     async fn read_status(&mut self, script: &str) -> Result<(), Error> {
         let messages = self.client.simple_query(script).await?;
         let row = messages.iter().rev().find_map(|message| match message {
@@ -143,7 +150,10 @@ impl Session {
             is_read_committed: column(2) == Some("read committed"),
         };
 
-        self.is_direct |= column(3) == Some("t");
+        // Only the first script of a session has this column.
+        if column(3) == Some("t") {
+            self.is_direct = true;
+        }
         self.checked_at = Instant::now();
         Ok(())
     }
@@ -165,7 +175,9 @@ impl Session {
             self.client.query_typed(sql, values),
             self.client.batch_execute("COMMIT"),
         );
-        rows.and_then(|rows| committed.map(|()| rows))
+        let rows = rows?;
+        committed?;
+        Ok(rows)
     }
 
     /// Whether a commit has returned without the confirmation of the synchronous standbys.
@@ -183,14 +195,20 @@ impl Session {
     /// that waits for a lock does not notice a closed socket: it would stay, and execute its statement later.
     pub(super) async fn close(mut self, max_wait: Duration) {
         let started = Instant::now();
-        // The check is answered only after the running statement has ended.
-        while timeout(GRACE, self.client.check_connection()).await.is_err() && started.elapsed() < max_wait {
+        loop {
+            // The server replies to the check only after the running statement has ended.
+            let has_ended = timeout(GRACE_PERIOD, self.client.check_connection())
+                .await
+                .is_ok();
+            if has_ended || started.elapsed() >= max_wait {
+                break;
+            }
             self.cancel();
         }
 
         // Without a client, the task says goodbye to the server and ends.
         drop(self.client);
-        if timeout(GRACE, &mut self.task).await.is_err() {
+        if timeout(GRACE_PERIOD, &mut self.task).await.is_err() {
             self.task.abort();
         }
     }
@@ -208,19 +226,19 @@ pub(super) fn is_utility(sql: &str) -> bool {
         "SELECT", "WITH", "INSERT", "UPDATE", "DELETE", "MERGE", "VALUES", "TABLE", "DO",
     ];
 
-    let word = sql
+    let first_word = sql
         .trim_start()
         .split(|c: char| !c.is_ascii_alphabetic())
         .next()
         .unwrap_or_default();
-    !word.is_empty()
-        && !ROW_STATEMENTS
-            .iter()
-            .any(|other| other.eq_ignore_ascii_case(word))
+    let is_row_statement = ROW_STATEMENTS
+        .iter()
+        .any(|keyword| keyword.eq_ignore_ascii_case(first_word));
+    !first_word.is_empty() && !is_row_statement
 }
 
 /// Starts the task that drives the connection, and that watches for the warning about skipped replication.
-fn spawn<S, T>(
+fn spawn_io_task<S, T>(
     (client, mut connection): (Client, Connection<S, T>),
     skipped_replication: &Arc<AtomicBool>,
 ) -> (Client, JoinHandle<()>)
@@ -232,10 +250,10 @@ where
     let task = tokio::spawn(async move {
         while let Some(Ok(message)) = poll_fn(|context| connection.poll_message(context)).await {
             // The warning has no code of its own, and its text is translated. So it is recognized by the
-            // source file of the server that raises it. `00000` is the code of a mere notice.
+            // source file of the server that raises it. A mere notice has the code of success.
             if let AsyncMessage::Notice(notice) = message
                 && notice.file() == Some("syncrep.c")
-                && notice.code().code() != "00000"
+                && *notice.code() != SqlState::SUCCESSFUL_COMPLETION
             {
                 skipped_replication.store(true, Ordering::Relaxed);
             }

@@ -23,10 +23,10 @@ pub(super) type Tls = tokio_postgres::NoTls;
 /// The TLS settings of `config`. Reads the files that it names.
 #[cfg(not(feature = "postgres-tls"))]
 pub(super) fn from_config(config: &Config) -> Result<Option<Tls>> {
-    use crate::config::postgres::SslMode;
+    use crate::config::postgres::{ChannelBinding, SslMode};
 
     let options = config.postgres();
-    if options.ssl_mode <= SslMode::Prefer && options.binds_channel != Some(true) {
+    if options.ssl_mode <= SslMode::Prefer && options.channel_binding != ChannelBinding::Require {
         return Ok(None);
     }
 
@@ -68,7 +68,11 @@ mod with_rustls {
     #[derive(Clone)]
     pub(crate) struct Tls(pub(crate) TlsConnector);
 
-    pub(crate) struct HostConnector(TlsConnector, ServerName<'static>);
+    /// Makes the handshake with one server.
+    pub(crate) struct HostConnector {
+        connector: TlsConnector,
+        server_name: ServerName<'static>,
+    }
 
     pub(crate) struct EncryptedStream<S>(Box<client::TlsStream<S>>);
 
@@ -83,11 +87,12 @@ mod with_rustls {
         type Error = io::Error;
 
         fn make_tls_connect(&mut self, host: &str) -> io::Result<HostConnector> {
-            let name = ServerName::try_from(host.to_owned());
-            Ok(HostConnector(
-                self.0.clone(),
-                name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?,
-            ))
+            let server_name = ServerName::try_from(host.to_owned())
+                .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+            Ok(HostConnector {
+                connector: self.0.clone(),
+                server_name,
+            })
         }
     }
 
@@ -97,15 +102,22 @@ mod with_rustls {
         type Future = BoxFuture<'static, io::Result<EncryptedStream<S>>>;
 
         fn connect(self, socket: S) -> Self::Future {
-            Box::pin(async move { Ok(EncryptedStream(Box::new(self.0.connect(self.1, socket).await?))) })
+            Box::pin(async move {
+                let stream = self.connector.connect(self.server_name, socket).await?;
+                Ok(EncryptedStream(Box::new(stream)))
+            })
         }
     }
 
     impl<S: Transport> TlsStream for EncryptedStream<S> {
         fn channel_binding(&self) -> ChannelBinding {
-            let certificates = self.0.get_ref().1.peer_certificates();
-            let certificate_digest = certificates.and_then(|chain| certificate_digest(chain.first()?));
-            certificate_digest.map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
+            let (_, connection) = self.0.get_ref();
+            let server_certificate = connection.peer_certificates().and_then(|chain| chain.first());
+
+            match server_certificate.and_then(|certificate| certificate_digest(certificate)) {
+                Some(digest) => ChannelBinding::tls_server_end_point(digest),
+                None => ChannelBinding::none(),
+            }
         }
     }
 
@@ -113,8 +125,8 @@ mod with_rustls {
     /// (RFC 5929, section 4.1).
     fn certificate_digest(certificate: &[u8]) -> Option<Vec<u8>> {
         let algorithm: &Algorithm = match Certificate::parse(certificate)?.signature_oid()? {
-            // The last bytes of the object identifier: `1.1.n` is RSA, `4.1` and `4.3.n` are ECDSA. SHA-1 is
-            // replaced by SHA-256.
+            // The last bytes of the object identifier: `1.1.n` is RSA, `4.1` and `4.3.n` are ECDSA. `1.1.5`
+            // and `4.1` use SHA-1, for which the RFC prescribes SHA-256.
             [.., 1, 1, 5 | 11] | [.., 4, 1] | [.., 4, 3, 2] => &SHA256,
             [.., 1, 1, 12] | [.., 4, 3, 3] => &SHA384,
             [.., 1, 1, 13] | [.., 4, 3, 4] => &SHA512,

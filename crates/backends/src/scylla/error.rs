@@ -58,7 +58,7 @@ fn classify(error: &ExecutionError) -> (Kind, Retry, &'static str) {
         }
         ExecutionError::PrepareError(_) => (Kind::Unavailable, Retry::Safe, "the statement was not prepared"),
         ExecutionError::LastAttemptError(attempt) => classify_attempt(attempt),
-        ExecutionError::RequestTimeout(_) => (Kind::Timeout, Retry::Ambiguous, "no answer in time"),
+        ExecutionError::RequestTimeout(_) => (Kind::Timeout, Retry::Ambiguous, "no reply in time"),
         ExecutionError::UseKeyspaceError(_) => (Kind::Invalid, Retry::Never, "the keyspace cannot be used"),
         ExecutionError::SchemaAgreementError(_) => (
             Kind::Unavailable,
@@ -85,7 +85,7 @@ fn classify_attempt(error: &RequestAttemptError) -> (Kind, Retry, &'static str) 
         RequestAttemptError::BrokenConnectionError(_) => {
             (Kind::Unavailable, Retry::Ambiguous, "the connection broke")
         }
-        _ => (Kind::Corrupt, Retry::Ambiguous, "the answer cannot be understood"),
+        _ => (Kind::Corrupt, Retry::Ambiguous, "the reply cannot be understood"),
     }
 }
 
@@ -106,7 +106,7 @@ fn classify_db(error: &DbError) -> (Kind, Retry, &'static str) {
             (
                 Kind::Timeout,
                 Retry::Ambiguous,
-                "the replicas did not answer in time",
+                "the replicas did not reply in time",
             )
         }
         DbError::AlreadyExists { .. } => (Kind::Conflict, Retry::Never, "the keyspace or table exists"),

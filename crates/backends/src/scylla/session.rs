@@ -13,7 +13,7 @@ use std::{
 
 use scylla::{
     client::{execution_profile::ExecutionProfile, session::Session, session_builder::SessionBuilder},
-    errors::NewSessionError,
+    errors::{NewSessionError, UseKeyspaceError},
     policies::load_balancing::DefaultPolicy,
 };
 use tokio::{
@@ -37,7 +37,7 @@ pub(super) struct LazySession {
     config: Config,
     session: OnceLock<Arc<Session>>,
     /// The state of the task that connects. Callers watch it to wait for the first attempt.
-    attempts: watch::Sender<ConnectState>,
+    connect_state: watch::Sender<ConnectState>,
     /// Whether an earlier wait for schema agreement between the nodes timed out.
     #[cfg(feature = "scylla-1")]
     pub(super) schemas_disagree: AtomicBool,
@@ -46,7 +46,7 @@ pub(super) struct LazySession {
 #[derive(Default)]
 struct ConnectState {
     /// Whether the task that connects is running.
-    is_trying: bool,
+    is_connecting: bool,
     /// Why the last attempt failed.
     last_error: Option<(ErrorKind, &'static str)>,
 }
@@ -56,7 +56,7 @@ impl LazySession {
         Self {
             config: config.clone(),
             session: OnceLock::new(),
-            attempts: watch::Sender::default(),
+            connect_state: watch::Sender::default(),
             #[cfg(feature = "scylla-1")]
             schemas_disagree: AtomicBool::new(false),
         }
@@ -76,20 +76,22 @@ impl LazySession {
             return Ok(Arc::clone(session));
         }
 
-        let mut attempts = self.attempts.subscribe();
+        let mut state_changes = self.connect_state.subscribe();
         self.connect_in_background();
 
         // The sender exists for as long as `self`, so this cannot fail.
-        let first = attempts.wait_for(|attempts| !attempts.is_trying || attempts.last_error.is_some());
-        if timeout(self.config.effective_request_timeout(), first)
+        let first_attempt =
+            state_changes.wait_for(|state| !state.is_connecting || state.last_error.is_some());
+        if timeout(self.config.effective_request_timeout(), first_attempt)
             .await
             .is_err()
         {
             // With a frozen node, an attempt of the driver takes a minute. Later callers do not have to wait
             // for it as well.
-            let last_error = (ErrorKind::Unavailable, "no node has answered yet");
-            self.attempts
-                .send_modify(|attempts| _ = attempts.last_error.get_or_insert(last_error));
+            let last_error = (ErrorKind::Unavailable, "no node has replied yet");
+            self.connect_state.send_modify(|state| {
+                state.last_error.get_or_insert(last_error);
+            });
         }
 
         self.session_now(op)
@@ -102,7 +104,7 @@ impl LazySession {
         }
 
         self.connect_in_background();
-        let last_error = self.attempts.borrow().last_error;
+        let last_error = self.connect_state.borrow().last_error;
         let (kind, text) = last_error.unwrap_or((ErrorKind::Unavailable, "no node was reached yet"));
         Err(Error::new(kind, BACKEND, op, text))
     }
@@ -113,24 +115,30 @@ impl LazySession {
             return;
         };
 
-        if self
-            .attempts
-            .send_if_modified(|attempts| !mem::replace(&mut attempts.is_trying, true))
-        {
-            runtime.spawn(connect_until_success(ConnectGuard(Arc::downgrade(self))));
+        let is_first_caller = self.connect_state.send_if_modified(|state| {
+            let was_connecting = mem::replace(&mut state.is_connecting, true);
+            !was_connecting
+        });
+
+        if is_first_caller {
+            runtime.spawn(connect_until_success(ConnectGuard {
+                lazy_session: Arc::downgrade(self),
+            }));
         }
     }
 }
 
 /// Reports the end of the task, also if the runtime drops it. The next request then starts a new one.
-struct ConnectGuard(Weak<LazySession>);
+struct ConnectGuard {
+    lazy_session: Weak<LazySession>,
+}
 
 impl Drop for ConnectGuard {
     fn drop(&mut self) {
-        if let Some(lazy_session) = self.0.upgrade() {
+        if let Some(lazy_session) = self.lazy_session.upgrade() {
             lazy_session
-                .attempts
-                .send_modify(|attempts| attempts.is_trying = false);
+                .connect_state
+                .send_modify(|state| state.is_connecting = false);
         }
     }
 }
@@ -140,12 +148,16 @@ async fn connect_until_success(guard: ConnectGuard) {
     loop {
         // The task ends once all handles of the connection are dropped, so it holds none during an attempt or
         // a pause.
-        let Some(config) = guard.0.upgrade().map(|lazy_session| lazy_session.config.clone()) else {
+        let Some(config) = guard
+            .lazy_session
+            .upgrade()
+            .map(|lazy_session| lazy_session.config.clone())
+        else {
             return;
         };
 
         let result = connect(&config).await;
-        let Some(lazy_session) = guard.0.upgrade() else {
+        let Some(lazy_session) = guard.lazy_session.upgrade() else {
             return;
         };
 
@@ -156,8 +168,8 @@ async fn connect_until_success(guard: ConnectGuard) {
             }
             Err(error) => {
                 lazy_session
-                    .attempts
-                    .send_modify(|attempts| attempts.last_error = Some(classify_session(&error)));
+                    .connect_state
+                    .send_modify(|state| state.last_error = Some(classify_session(&error)));
             }
         }
 
@@ -186,18 +198,26 @@ pub(super) async fn connect(config: &Config) -> Result<Session, NewSessionError>
 
     let session = builder.build().await?;
     if let Some(keyspace) = config.path() {
-        // `true` makes the name case-sensitive. It is tried as written, and then in lower case.
-        let used = match session.use_keyspace(keyspace, true).await {
-            Err(_) if keyspace.bytes().any(|byte| byte.is_ascii_uppercase()) => {
-                session.use_keyspace(keyspace.to_lowercase(), true).await
-            }
-            used => used,
-        };
-
-        used.map_err(NewSessionError::UseKeyspaceError)?;
+        use_keyspace(&session, keyspace)
+            .await
+            .map_err(NewSessionError::UseKeyspaceError)?;
     }
 
     Ok(session)
+}
+
+/// Tries the name as it is written, and then in lower case.
+async fn use_keyspace(session: &Session, keyspace: &str) -> Result<(), UseKeyspaceError> {
+    let is_case_sensitive = true;
+    let result = session.use_keyspace(keyspace, is_case_sensitive).await;
+
+    let has_upper_case = keyspace.bytes().any(|byte| byte.is_ascii_uppercase());
+    if result.is_err() && has_upper_case {
+        return session
+            .use_keyspace(keyspace.to_lowercase(), is_case_sensitive)
+            .await;
+    }
+    result
 }
 
 #[cfg(test)]

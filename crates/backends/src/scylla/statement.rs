@@ -8,7 +8,7 @@ use scylla::{
     response::query_result::QueryResult,
     serialize::row::SerializeRow,
     statement::{Consistency, SerialConsistency, Statement, prepared::PreparedStatement},
-    value::{CqlValue, Row},
+    value::Row,
 };
 
 use super::{BACKEND, Cql, cql_error};
@@ -18,6 +18,7 @@ use crate::{Error, ErrorKind, Result, Retry};
 /// as a lightweight transaction.
 ///
 /// # Errors
+///
 /// [`Invalid`](crate::ErrorKind::Invalid) for a statement that the node refuses;
 /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout).
 ///
@@ -138,12 +139,15 @@ pub fn rows<T>(op: &'static str, result: Result<QueryResult, ExecutionError>) ->
 where
     T: for<'frame, 'metadata> DeserializeRow<'frame, 'metadata>,
 {
-    let rows = result.map_err(|error| cql_error(op, error).mark_idempotent())?;
-    let rows = rows
+    let reply = result.map_err(|error| cql_error(op, error).mark_idempotent())?;
+    let untyped_rows = reply
         .into_rows_result()
         .map_err(|error| unexpected_reply(op, error))?;
-    let rows = rows.rows::<T>().map_err(|error| unexpected_reply(op, error))?;
-    rows.collect::<Result<_, _>>()
+    let typed_rows = untyped_rows
+        .rows::<T>()
+        .map_err(|error| unexpected_reply(op, error))?;
+    typed_rows
+        .collect::<Result<_, _>>()
         .map_err(|error| unexpected_reply(op, error))
 }
 
@@ -159,17 +163,16 @@ fn unexpected_reply(op: &'static str, error: impl std::error::Error + Send + Syn
 /// The errors of the driver. They are ambiguous if there were too few replicas for the last phase: the
 /// remaining ones may have applied the transaction.
 pub fn was_applied(op: &'static str, result: Result<QueryResult, ExecutionError>) -> Result<bool> {
-    let rows = result
-        .map_err(|error| ambiguous_if_unavailable(cql_error(op, error)))?
-        .into_rows_result();
+    let reply = result.map_err(|error| ambiguous_if_unavailable(cql_error(op, error)))?;
+    applied_column(reply).ok_or_else(|| Error::unexpected_reply(BACKEND, op))
+}
 
-    // The columns after the first one differ between servers.
-    let row: Option<Row> = rows.ok().and_then(|rows| rows.first_row().ok());
-    let first = row.and_then(|row| row.columns.into_iter().next().flatten());
-    first
-        .as_ref()
-        .and_then(CqlValue::as_boolean)
-        .ok_or_else(|| Error::unexpected_reply(BACKEND, op))
+/// The first column of the first row. The other columns differ between servers, so the row is read untyped.
+fn applied_column(reply: QueryResult) -> Option<bool> {
+    let rows = reply.into_rows_result().ok()?;
+    let row: Row = rows.first_row().ok()?;
+    let value = row.columns.first()?.as_ref()?;
+    value.as_boolean()
 }
 
 fn ambiguous_if_unavailable(error: Error) -> Error {

@@ -21,6 +21,8 @@ use tokio::time::{Instant, sleep};
 use super::{BACKEND, cql_error};
 use crate::{Error, ErrorKind, Result};
 
+/// The longest name of a table in CQL.
+const MAX_NAME_LEN: usize = 48;
 /// How long the nodes may take to create a table, which takes longer than other requests.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the nodes may take to agree on a new table.
@@ -28,11 +30,22 @@ const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between two checks for that.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// Whether `name` begins with a lower-case letter, has only those, digits and underscores, and is not too
+/// long.
+pub(super) fn is_valid_name(name: &str) -> bool {
+    let has_valid_characters = name.starts_with(|c: char| c.is_ascii_lowercase())
+        && name.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '_'));
+    has_valid_characters && name.len() <= MAX_NAME_LEN
+}
+
 /// Whether the driver's metadata contains `table` in the keyspace of the session.
 pub(super) fn exists(session: &Session, table: &str) -> bool {
-    let keyspace = session.get_keyspace();
-    let state = session.get_cluster_state();
-    let keyspace = keyspace.and_then(|keyspace| state.get_keyspace(&*keyspace));
+    let Some(keyspace_name) = session.get_keyspace() else {
+        return false;
+    };
+
+    let cluster = session.get_cluster_state();
+    let keyspace = cluster.get_keyspace(&*keyspace_name);
     keyspace.is_some_and(|keyspace| keyspace.tables.contains_key(table))
 }
 
@@ -42,7 +55,7 @@ pub(super) fn exists(session: &Session, table: &str) -> bool {
 /// and the rows under the other are lost.
 pub(super) async fn create(session: &Session, statement: String) -> Result<(), ExecutionError> {
     let mut statement = Statement::new(statement);
-    statement.set_load_balancing_policy(Some(Arc::new(SameOrder)));
+    statement.set_load_balancing_policy(Some(Arc::new(NodesById)));
     statement.set_request_timeout(Some(CREATE_TIMEOUT));
     session.query_unpaged(statement, ()).await.map(drop)
 }
@@ -55,30 +68,43 @@ pub(super) async fn create(session: &Session, statement: String) -> Result<(), E
 pub(super) async fn wait_until_ready(
     session: &Session,
     op: &'static str,
-    quoted: &str,
+    quoted_name: &str,
     schemas_disagree: &AtomicBool,
 ) -> Result<()> {
     let deadline = Instant::now() + AGREEMENT_TIMEOUT;
-    let select = format!("SELECT * FROM {quoted}");
+    let select = format!("SELECT * FROM {quoted_name}");
 
     loop {
         let is_expired = Instant::now() >= deadline;
         match session.prepare(&*select).await {
-            Ok(_) if schemas_disagree.load(Ordering::Relaxed) => return Ok(()),
-            // `Ok(None)` means that the nodes disagree. A check that fails is no reason to wait.
-            Ok(_) if !matches!(session.check_schema_agreement().await, Ok(None)) => return Ok(()),
-            Ok(_) if is_expired => {
-                schemas_disagree.store(true, Ordering::Relaxed);
-                return Ok(());
+            Ok(_) => {
+                if schemas_disagree.load(Ordering::Relaxed) || !reports_disagreement(session).await {
+                    return Ok(());
+                }
+                if is_expired {
+                    schemas_disagree.store(true, Ordering::Relaxed);
+                    return Ok(());
+                }
             }
-            Err(error) if !is_table_not_ready(&error) => return Err(cql_error(op, error)),
-            Err(error) if is_expired => {
-                let message = format!("no node accepts statements on the table {quoted} yet");
-                return Err(Error::new(ErrorKind::Unavailable, BACKEND, op, message).with_source(error));
+            Err(error) => {
+                if !is_table_not_ready(&error) {
+                    return Err(cql_error(op, error));
+                }
+                if is_expired {
+                    let message = format!("no node accepts statements on the table {quoted_name} yet");
+                    return Err(Error::new(ErrorKind::Unavailable, BACKEND, op, message).with_source(error));
+                }
             }
-            _ => sleep(POLL_INTERVAL).await,
         }
+
+        sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Whether the nodes report different versions of the schema. A check that fails is no reason to wait.
+async fn reports_disagreement(session: &Session) -> bool {
+    let agreed_version = session.check_schema_agreement().await;
+    matches!(agreed_version, Ok(None))
 }
 
 /// Whether the error belongs to a table that Cassandra is still creating: first the table is unknown, then
@@ -96,9 +122,9 @@ fn is_table_not_ready(error: &PrepareError) -> bool {
 
 /// Orders the nodes by their ids, so that all processes have the same order.
 #[derive(Debug)]
-struct SameOrder;
+struct NodesById;
 
-impl SameOrder {
+impl NodesById {
     fn nodes(cluster: &ClusterState) -> Vec<NodeRef<'_>> {
         let mut nodes: Vec<_> = cluster.get_nodes_info().iter().collect();
         nodes.sort_unstable_by_key(|node| node.host_id);
@@ -106,7 +132,7 @@ impl SameOrder {
     }
 }
 
-impl LoadBalancingPolicy for SameOrder {
+impl LoadBalancingPolicy for NodesById {
     fn pick<'a>(
         &'a self,
         _: &'a RoutingInfo<'_>,
@@ -120,6 +146,6 @@ impl LoadBalancingPolicy for SameOrder {
     }
 
     fn name(&self) -> String {
-        "SameOrder".to_owned()
+        "NodesById".to_owned()
     }
 }

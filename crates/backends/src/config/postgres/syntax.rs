@@ -25,12 +25,12 @@ pub(super) fn parse_keyword_string(text: &str) -> Result<Pairs, String> {
             .unwrap_or(rest.len());
 
         let (name, after_name) = rest.split_at(end);
-        let Some(after_sign) = skip_spaces(after_name).strip_prefix('=') else {
+        let Some(after_equals) = skip_spaces(after_name).strip_prefix('=') else {
             return Err("a word is not keyword=value: put a value with spaces in single quotes".into());
         };
 
-        let keyword = keyword(name, follows_password(&pairs))?;
-        let (value, after_value) = split_value(skip_spaces(after_sign))?;
+        let keyword = find_keyword(name, follows_password(&pairs))?;
+        let (value, after_value) = split_value(skip_spaces(after_equals))?;
         pairs.push((keyword, value));
         rest = skip_spaces(after_value);
     }
@@ -65,34 +65,47 @@ pub(super) fn parse_url(text: &str) -> Result<Pairs, String> {
         }
     }
 
+    pairs.extend(parse_query(query)?);
+    Ok(pairs)
+}
+
+/// Parses what follows the `?` of a URL.
+fn parse_query(query: &str) -> Result<Pairs, String> {
     let mut options = Pairs::new();
+
     for option in query.split('&').filter(|option| !option.is_empty()) {
+        let (name, value) = match option.split_once('=') {
+            Some((name, value)) => (name, Some(value)),
+            None => (option, None),
+        };
+
         // An unescaped `?` or `&` in a password makes the rest of it look like an option. The name of such an
         // option must not appear in an error.
         let may_be_secret = query.contains('@') || follows_password(&options);
-        let (name, value) = option
-            .split_once('=')
-            .map_or((option, None), |(name, value)| (name, Some(value)));
-        let keyword = keyword(&decode(name).unwrap_or_default(), may_be_secret)?;
+        let keyword = find_keyword(&decode(name).unwrap_or_default(), may_be_secret)?;
+
         let value = value.ok_or_else(|| format!("the option {keyword} has no value"))?;
         options.push((keyword, decode_value(keyword, value)?));
     }
 
-    pairs.append(&mut options);
-    Ok(pairs)
+    Ok(options)
 }
 
 /// Splits what follows `postgres://` into `user:password`, which may be empty, and the text after the `@`.
 fn split_login(text: &str) -> (&str, &str) {
     let (before_query, query) = text.split_once('?').unwrap_or((text, ""));
-    let mut end = before_query.rfind('@');
+    let mut at_sign = before_query.rfind('@');
 
-    // A question mark that no option follows belongs to a password.
-    if end.is_none() && !is_keyword_string(query) {
-        end = text.split('/').next().and_then(|authority| authority.find('@'));
+    // A question mark that no option follows belongs to a password, so the `@` may come after it.
+    if at_sign.is_none() && !is_keyword_string(query) {
+        let before_path = text.split('/').next().unwrap_or_default();
+        at_sign = before_path.find('@');
     }
 
-    end.map_or(("", text), |end| (&text[..end], &text[end + 1..]))
+    match at_sign {
+        Some(index) => (&text[..index], &text[index + 1..]),
+        None => ("", text),
+    }
 }
 
 /// Splits `a:1,[::1],b:2` into the lists `a,::1,b` and `1,,2`.
@@ -103,7 +116,7 @@ fn split_hosts(text: &str) -> Result<(String, String), String> {
     for node in text.split(',') {
         let parts = match node.strip_prefix('[') {
             Some(bracketed) => split_ipv6(bracketed),
-            None => node.split_once(':').or(Some((node, ""))),
+            None => Some(node.split_once(':').unwrap_or((node, ""))),
         };
 
         let (host, port) = parts.ok_or("an IPv6 address is written as [::1] or [::1]:5432")?;
@@ -114,6 +127,7 @@ fn split_hosts(text: &str) -> Result<(String, String), String> {
     Ok((hosts.join(","), ports.join(",")))
 }
 
+/// Splits what follows the `[` of `[::1]:5432` into the address and the port, which may be empty.
 fn split_ipv6(text: &str) -> Option<(&str, &str)> {
     let (host, rest) = text.split_once(']').filter(|(host, _)| !host.is_empty())?;
     let port = if rest.is_empty() {
@@ -128,8 +142,7 @@ fn split_ipv6(text: &str) -> Option<(&str, &str)> {
 /// The value at the start of `text` without its quotes and backslashes, and what follows it.
 fn split_value(text: &str) -> Result<(String, &str), String> {
     let is_quoted = text.starts_with('\'');
-    let mut characters = text[usize::from(is_quoted)..].chars();
-
+    let mut characters = text.strip_prefix('\'').unwrap_or(text).chars();
     let mut value = String::new();
 
     loop {
@@ -147,7 +160,7 @@ fn split_value(text: &str) -> Result<(String, &str), String> {
 }
 
 /// Looks up a keyword. If it is unknown, the error quotes `name`, unless that may be a part of a password.
-fn keyword(name: &str, may_be_secret: bool) -> Result<&'static str, String> {
+fn find_keyword(name: &str, may_be_secret: bool) -> Result<&'static str, String> {
     keywords::find(name).ok_or_else(|| {
         let known = "the options are those of libpq, timeout, schema, max_connections and server_name";
         if may_be_secret {

@@ -15,7 +15,7 @@ const EXTENSIONS: u8 = 0xa3;
 const COMMON_NAME: &[u8] = &[0x55, 4, 3];
 const SUBJECT_ALT_NAME: &[u8] = &[0x55, 29, 17];
 
-/// Names and algorithms are the contents of their DER elements.
+/// A certificate, as slices of its encoding. Names and algorithms are without their tag and length.
 pub(super) struct Certificate<'a> {
     /// The bytes that the issuer has signed.
     pub(super) signed: &'a [u8],
@@ -38,10 +38,10 @@ pub(super) struct PublicKey<'a> {
 
 impl<'a> Certificate<'a> {
     pub(super) fn parse(der: &'a [u8]) -> Option<Self> {
-        let mut parts = Elements(Elements(der).expect(SEQUENCE)?.content);
-        let signed = parts.expect(SEQUENCE)?;
-        let signature_algorithm = parts.expect(SEQUENCE)?.content;
-        let signature = parts.bits()?;
+        let mut parts = Elements(Elements(der).next_with_tag(SEQUENCE)?.content);
+        let signed = parts.next_with_tag(SEQUENCE)?;
+        let signature_algorithm = parts.next_with_tag(SEQUENCE)?.content;
+        let signature = parts.next_bit_string()?;
 
         // The serial number comes first, or after the version.
         let mut fields = Elements(signed.content);
@@ -51,29 +51,29 @@ impl<'a> Certificate<'a> {
         }
 
         // The signed part repeats the algorithm of the signature, and the two have to agree.
-        if fields.expect(SEQUENCE)?.content != signature_algorithm {
+        if fields.next_with_tag(SEQUENCE)?.content != signature_algorithm {
             return None;
         }
 
-        let issuer = fields.expect(SEQUENCE)?.content;
-        let validity = fields.expect(SEQUENCE)?.content;
-        let subject = fields.expect(SEQUENCE)?.content;
-        let key_info = fields.expect(SEQUENCE)?;
+        let issuer = fields.next_with_tag(SEQUENCE)?.content;
+        let validity = fields.next_with_tag(SEQUENCE)?.content;
+        let subject = fields.next_with_tag(SEQUENCE)?.content;
+        let key_info = fields.next_with_tag(SEQUENCE)?;
 
         let extensions = match fields.find(|field| field.tag == EXTENSIONS) {
-            Some(field) => Elements(field.content).expect(SEQUENCE)?.content,
+            Some(field) => Elements(field.content).next_with_tag(SEQUENCE)?.content,
             None => &[],
         };
 
         Some(Self {
-            signed: signed.whole,
+            signed: signed.encoded,
             signature_algorithm,
             signature,
             is_version_1,
             issuer,
             validity,
             subject,
-            key_info: key_info.whole,
+            key_info: key_info.encoded,
             key: PublicKey::parse(key_info.content)?,
             extensions,
         })
@@ -98,7 +98,7 @@ impl<'a> Certificate<'a> {
     pub(super) fn signature_oid(&self) -> Option<&'a [u8]> {
         Some(
             Elements(self.signature_algorithm)
-                .expect(OBJECT_IDENTIFIER)?
+                .next_with_tag(OBJECT_IDENTIFIER)?
                 .content,
         )
     }
@@ -109,8 +109,8 @@ impl<'a> PublicKey<'a> {
     pub(super) fn parse(content: &'a [u8]) -> Option<Self> {
         let mut fields = Elements(content);
         Some(Self {
-            algorithm: fields.expect(SEQUENCE)?.content,
-            bytes: fields.bits()?,
+            algorithm: fields.next_with_tag(SEQUENCE)?.content,
+            bytes: fields.next_bit_string()?,
         })
     }
 }
@@ -121,17 +121,18 @@ pub(super) struct Elements<'a>(pub(super) &'a [u8]);
 pub(super) struct Element<'a> {
     tag: u8,
     pub(super) content: &'a [u8],
-    pub(super) whole: &'a [u8],
+    /// Tag, length and content.
+    pub(super) encoded: &'a [u8],
 }
 
 impl<'a> Elements<'a> {
-    fn expect(&mut self, tag: u8) -> Option<Element<'a>> {
+    fn next_with_tag(&mut self, tag: u8) -> Option<Element<'a>> {
         self.next().filter(|element| element.tag == tag)
     }
 
     /// Reads a bit string of whole bytes. Its first byte counts the unused bits at the end, and has to be 0.
-    fn bits(&mut self) -> Option<&'a [u8]> {
-        self.expect(BIT_STRING)?.content.strip_prefix(&[0])
+    fn next_bit_string(&mut self) -> Option<&'a [u8]> {
+        self.next_with_tag(BIT_STRING)?.content.strip_prefix(&[0])
     }
 }
 
@@ -139,30 +140,44 @@ impl<'a> Iterator for Elements<'a> {
     type Item = Element<'a>;
 
     fn next(&mut self) -> Option<Element<'a>> {
-        let (&[tag, first], mut rest) = self.0.split_first_chunk()?;
-        let mut length = usize::from(first);
-        // The long form: the low seven bits give the number of bytes that hold the length.
-        if first >= 0x80 {
-            let bytes;
-            (bytes, rest) = rest.split_at_checked(length & 0x7f)?;
-            length = bytes.iter().try_fold(0_usize, |sum, byte| {
-                sum.checked_mul(256)?.checked_add((*byte).into())
-            })?;
-        }
+        let (&tag, after_tag) = self.0.split_first()?;
+        let (length, after_length) = split_length(after_tag)?;
+        let (content, after_element) = after_length.split_at_checked(length)?;
 
-        let (content, rest) = rest.split_at_checked(length)?;
-        let whole = &self.0[..self.0.len() - rest.len()];
-        self.0 = rest;
-        Some(Element { tag, content, whole })
+        let encoded = &self.0[..self.0.len() - after_element.len()];
+        self.0 = after_element;
+        Some(Element {
+            tag,
+            content,
+            encoded,
+        })
     }
+}
+
+/// Reads the length of an element, and returns it with the bytes that follow it.
+fn split_length(bytes: &[u8]) -> Option<(usize, &[u8])> {
+    const LONG_FORM: u8 = 0x80;
+
+    let (&first, after_first) = bytes.split_first()?;
+    if first < LONG_FORM {
+        return Some((first.into(), after_first));
+    }
+
+    // In the long form, the low seven bits count the bytes of a big-endian length.
+    let (length_bytes, after_length) = after_first.split_at_checked((first - LONG_FORM).into())?;
+    let mut length = 0_usize;
+    for &byte in length_bytes {
+        length = length.checked_mul(256)?.checked_add(byte.into())?;
+    }
+    Some((length, after_length))
 }
 
 /// What follows the object identifier in an attribute or an extension, if that is `oid`.
 fn value_of<'a>(oid: &[u8], element: &Element<'a>) -> Option<&'a [u8]> {
     let mut fields = Elements(element.content);
-    fields
-        .expect(OBJECT_IDENTIFIER)
-        .filter(|found| found.content == oid)?;
+    if fields.next_with_tag(OBJECT_IDENTIFIER)?.content != oid {
+        return None;
+    }
     Some(fields.next()?.content)
 }
 
@@ -177,27 +192,39 @@ fn unix_time(element: &Element<'_>) -> Option<i64> {
         .map(|pair| i64::from((pair[0] - b'0') * 10 + pair[1] - b'0'))
         .collect();
 
-    let (year, rest) = match (element.tag, &pairs[..]) {
-        (UTC_TIME, [year, rest @ ..]) => (if *year < 50 { 2000 + year } else { 1900 + year }, rest),
-        (GENERALIZED_TIME, [century, year, rest @ ..]) => (century * 100 + year, rest),
+    let (year, after_year) = match (element.tag, &pairs[..]) {
+        // A year of two digits is between 1950 and 2049.
+        (UTC_TIME, [year @ ..50, after_year @ ..]) => (2000 + year, after_year),
+        (UTC_TIME, [year, after_year @ ..]) => (1900 + year, after_year),
+        (GENERALIZED_TIME, [century, year, after_year @ ..]) => (century * 100 + year, after_year),
         _ => return None,
     };
-
-    let &[month, day, hour, minute, second] = rest else {
+    let &[month, day, hour, minute, second] = after_year else {
         return None;
     };
 
-    // In a year that begins in March, the leap day is the last one.
-    let (year, month) = if month <= 2 {
+    let hours = days_since_1970(year, month, day) * 24 + hour;
+    let minutes = hours * 60 + minute;
+    Some(minutes * 60 + second)
+}
+
+/// The days from 1970-01-01 to a date of the Gregorian calendar.
+fn days_since_1970(year: i64, month: i64, day: i64) -> i64 {
+    const DAYS_FROM_MARCH_OF_YEAR_0_TO_1970: i64 = 719_468;
+
+    // Years are counted from March, so that a leap day is the last day of its year.
+    let (year, months_since_march) = if month <= 2 {
         (year - 1, month + 9)
     } else {
         (year, month - 3)
     };
 
-    // `(153 * month + 2) / 5` counts the days from 1 March to the month. The constant moves day 0 to
-    // 1970-01-01.
-    let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 719_469;
-    Some(((days * 24 + hour) * 60 + minute) * 60 + second)
+    let leap_days = year / 4 - year / 100 + year / 400;
+    // From March on, the lengths of the months repeat every five months or 153 days: 31, 30, 31, 30, 31.
+    let days_before_month = (153 * months_since_march + 2) / 5;
+    let day_of_year = days_before_month + day - 1;
+
+    365 * year + leap_days + day_of_year - DAYS_FROM_MARCH_OF_YEAR_0_TO_1970
 }
 
 #[cfg(test)]

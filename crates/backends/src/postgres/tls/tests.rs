@@ -53,7 +53,7 @@ fn version_1(der: &[u8], issuer: &KeyPair) -> Vec<u8> {
     let certificate = Certificate::parse(der).unwrap();
     let fields = Elements(Elements(certificate.signed).next().unwrap().content);
     // Skips the version, and keeps the six fields from the serial number to the public key.
-    let fields: Vec<&[u8]> = fields.skip(1).take(6).map(|field| field.whole).collect();
+    let fields: Vec<&[u8]> = fields.skip(1).take(6).map(|field| field.encoded).collect();
 
     // 0x30 is the tag of a sequence, and 0x03 that of a bit string, whose first byte counts its unused bits.
     let signed = der_element(0x30, &fields.concat());

@@ -44,10 +44,11 @@ impl Verifier {
         let mode = config.postgres().ssl_mode;
         let checks_issuer = mode >= SslMode::VerifyCa || files.ca.is_some();
 
-        let trusted = files.ca.as_deref().map(tls::certificates).transpose();
-        let trusted =
-            trusted.map_err(|text| crate::Error::new(ErrorKind::Config, BACKEND, "connect", text))?;
-        let trusted = trusted.unwrap_or_default();
+        let trusted = match &files.ca {
+            Some(file) => tls::certificates(file)
+                .map_err(|text| crate::Error::new(ErrorKind::Config, BACKEND, "connect", text))?,
+            None => Vec::new(),
+        };
         let mut trusted_roots = RootCertStore::empty();
         trusted_roots.add_parsable_certificates(trusted.iter().cloned());
 
@@ -69,7 +70,8 @@ impl Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
-        // A self-signed certificate is marked as an authority, which the web does not allow for a server.
+        // A certificate that is in the file itself needs no issuer. `webpki` refuses a self-signed one if it
+        // is marked as an authority.
         if self.trusted.iter().any(|trusted| trusted[..] == der[..]) {
             return verify_validity(certificate, now);
         }
@@ -87,20 +89,31 @@ impl Verifier {
             );
         }
 
-        // rustls cannot parse version 1, so the signature is checked here, directly against a trusted root.
-        let algorithms = self.algorithms.all.iter().copied();
-        let algorithms: Vec<_> = algorithms
-            .filter(|algorithm| *algorithm.signature_alg_id() == *certificate.signature_algorithm)
-            .collect();
-        let is_signed = (self.trusted_roots.roots.iter())
-            .filter(|root| *root.subject == *certificate.issuer && root.name_constraints.is_none())
-            .filter_map(|root| PublicKey::parse(&root.subject_public_key_info))
-            .any(|key| is_signed_by(&key, &algorithms, certificate.signed, certificate.signature));
-
-        if !is_signed {
+        if !self.is_signed_by_trusted_root(certificate) {
             return Err(CertificateError::UnknownIssuer.into());
         }
         verify_validity(certificate, now)
+    }
+
+    /// Checks the signature of a certificate of version 1, which rustls cannot parse. Intermediate
+    /// certificates are not used.
+    fn is_signed_by_trusted_root(&self, certificate: &Certificate<'_>) -> bool {
+        let mut algorithms = self.algorithms.all.to_vec();
+        algorithms.retain(|algorithm| *algorithm.signature_alg_id() == *certificate.signature_algorithm);
+
+        for root in &self.trusted_roots.roots {
+            // Nothing here could enforce name constraints, so a root that has them is skipped.
+            if *root.subject != *certificate.issuer || root.name_constraints.is_some() {
+                continue;
+            }
+
+            if let Some(key) = PublicKey::parse(&root.subject_public_key_info)
+                && is_signed_by(&key, &algorithms, certificate.signed, certificate.signature)
+            {
+                return true;
+            }
+        }
+        false
     }
 
     /// Checks that the certificate is for `name`: by its alternative names, or by its common name if it has
@@ -115,7 +128,8 @@ impl Verifier {
             return verify_server_name(&ParsedCertificate::try_from(der)?, name);
         }
 
-        // rustls applies the constraints of an authority only to alternative names.
+        // rustls applies the name constraints of an authority only to alternative names. A common name would
+        // escape them, so it is not accepted if any authority has constraints.
         let is_constrained = self
             .trusted_roots
             .roots
@@ -160,23 +174,20 @@ impl ServerCertVerifier for Verifier {
         &self,
         message: &[u8],
         cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         // rustls cannot take the key from a certificate of version 1, so such a signature is checked here.
         let Some(certificate) = Certificate::parse(cert).filter(|certificate| certificate.is_version_1)
         else {
-            return crypto::verify_tls12_signature(message, cert, dss, &self.algorithms);
+            return crypto::verify_tls12_signature(message, cert, signature, &self.algorithms);
         };
 
-        let mut schemes = self
-            .algorithms
-            .mapping
-            .iter()
-            .filter(|(scheme, _)| *scheme == dss.scheme);
-
-        if schemes.any(|(_, algorithms)| is_signed_by(&certificate.key, algorithms, message, dss.signature()))
-        {
-            return Ok(HandshakeSignatureValid::assertion());
+        for (scheme, algorithms) in self.algorithms.mapping {
+            if *scheme == signature.scheme
+                && is_signed_by(&certificate.key, algorithms, message, signature.signature())
+            {
+                return Ok(HandshakeSignatureValid::assertion());
+            }
         }
         Err(CertificateError::BadSignature.into())
     }
@@ -185,13 +196,16 @@ impl ServerCertVerifier for Verifier {
         &self,
         message: &[u8],
         cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         match Certificate::parse(cert).filter(|certificate| certificate.is_version_1) {
-            Some(Certificate { key_info, .. }) => {
-                crypto::verify_tls13_signature_with_raw_key(message, &key_info.into(), dss, &self.algorithms)
-            }
-            None => crypto::verify_tls13_signature(message, cert, dss, &self.algorithms),
+            Some(Certificate { key_info, .. }) => crypto::verify_tls13_signature_with_raw_key(
+                message,
+                &key_info.into(),
+                signature,
+                &self.algorithms,
+            ),
+            None => crypto::verify_tls13_signature(message, cert, signature, &self.algorithms),
         }
     }
 
@@ -201,10 +215,10 @@ impl ServerCertVerifier for Verifier {
 }
 
 fn verify_validity(certificate: &Certificate<'_>, now: UnixTime) -> Result<(), Error> {
-    let (first, last) = certificate.validity().ok_or(CertificateError::BadEncoding)?;
+    let (not_before, not_after) = certificate.validity().ok_or(CertificateError::BadEncoding)?;
     match i64::try_from(now.as_secs()).unwrap_or(i64::MAX) {
-        now if now < first => Err(CertificateError::NotValidYet.into()),
-        now if now > last => Err(CertificateError::Expired.into()),
+        now if now < not_before => Err(CertificateError::NotValidYet.into()),
+        now if now > not_after => Err(CertificateError::Expired.into()),
         _ => Ok(()),
     }
 }
@@ -229,7 +243,7 @@ fn is_name_of(common_name: &str, name: &ServerName<'_>) -> bool {
         (ServerName::DnsName(name), Some(domain)) => name
             .as_ref()
             .split_once('.')
-            .is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain)),
+            .is_some_and(|(_, parent_domain)| parent_domain.eq_ignore_ascii_case(domain)),
         _ => false,
     }
 }
