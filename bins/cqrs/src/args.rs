@@ -41,7 +41,7 @@ pub(crate) struct ShopArgs {
     #[arg(long, value_name = "DISTRIBUTION", default_value = "uniform")]
     pub(crate) distribution: KeyDistribution,
     /// Number of event logs, in memory and on a server; with one, all events have one order
-    #[arg(long, value_name = "N", default_value_t = Memory::SHARDS, value_parser = clap::value_parser!(u32).range(1..=i64::from(Checkpoint::MOST_SHARDS)), conflicts_with = "folder")]
+    #[arg(long, value_name = "N", default_value_t = Memory::SHARDS, value_parser = clap::value_parser!(u32).range(1..=i64::from(Checkpoint::MAX_SHARDS)), conflicts_with = "folder")]
     pub(crate) shards: u32,
     /// Rebuild the read models at this interval, while commands continue
     #[arg(long, value_name = "TIME", value_parser = interval)]
@@ -64,31 +64,26 @@ fn interval(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Returns whether this build has the backend of a Cargo feature.
+fn is_built_in(feature: &str) -> bool {
+    feature == "redis"
+        || (feature == "scylla" && cfg!(feature = "scylla"))
+        || (feature == "postgres" && cfg!(feature = "postgres"))
+}
+
 impl crate::Args {
     /// Fails if the flags contradict each other.
     pub(crate) fn check(&self) -> Result<(), String> {
         self.run.check()?;
 
-        let Self {
-            shop: ShopArgs {
-                backend, folder, url, ..
-            },
-            ..
-        } = self;
-
+        let ShopArgs {
+            backend, folder, url, ..
+        } = &self.shop;
         if *backend != Backend::Memory && folder.is_some() {
             return Err(format!("--folder does not go with --backend {backend}"));
         }
 
-        let features = [
-            ("redis", true),
-            ("scylla", cfg!(feature = "scylla")),
-            ("postgres", cfg!(feature = "postgres")),
-        ];
-
-        backend.check(url.as_deref(), "cqrs", |feature| {
-            features.contains(&(feature, true))
-        })?;
+        backend.check(url.as_deref(), "cqrs", is_built_in)?;
 
         if self.shop.feed.is_some() && !cfg!(feature = "kafka") {
             let command = "cargo run --release --bin cqrs --features kafka -- --feed URL";

@@ -17,7 +17,7 @@ pub(crate) struct BareBalances {
 }
 
 impl BareBalances {
-    pub(crate) fn of(keys: &Keys) -> Self {
+    pub(crate) fn new(keys: &Keys) -> Self {
         Self {
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
             keys: keys.clone(),

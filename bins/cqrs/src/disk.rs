@@ -26,10 +26,10 @@ impl Part for Rows {
 }
 
 /// Measures the ceiling of the disk in a temporary directory next to the events.
-pub(crate) fn ceiling(runtime: &Runtime, folder: &Path, config: &Config) -> anyhow::Result<Ceiling> {
-    let folder = folder.join("ceiling");
+pub(crate) fn ceiling(runtime: &Runtime, directory: &Path, config: &Config) -> anyhow::Result<Ceiling> {
+    let directory = directory.join("ceiling");
     let disk = runtime.block_on(async {
-        let disk = Disk::open(&folder).await?;
+        let disk = Disk::open(&directory).await?;
         disk.migrate(
             "ceiling",
             &["CREATE TABLE rows (id INTEGER PRIMARY KEY, row BLOB NOT NULL) STRICT"],
@@ -41,6 +41,6 @@ pub(crate) fn ceiling(runtime: &Runtime, folder: &Path, config: &Config) -> anyh
 
     let ceiling = binkit::alone(config, "bare rows in the same folder", Rows(disk.clone()));
     runtime.block_on(disk.close());
-    fs::remove_dir_all(&folder).with_context(|| folder.display().to_string())?;
+    fs::remove_dir_all(&directory).with_context(|| directory.display().to_string())?;
     ceiling
 }

@@ -38,7 +38,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         let ceiling = binkit::alone(
             &settings.config,
             "balances in a table, without events",
-            BareBalances::of(&settings.keys),
+            BareBalances::new(&settings.keys),
         )?;
         return settings.measure(&Memory::with_shards(args.shop.shards), ceiling, &Vec::new);
     };

@@ -67,7 +67,7 @@ impl Tally {
     }
 
     /// The number of orders that were placed, and neither shipped nor cancelled.
-    pub(crate) fn open(&self) -> u64 {
+    pub(crate) fn open_orders(&self) -> u64 {
         let count = |step: Step| {
             self.products
                 .iter()
@@ -165,13 +165,13 @@ impl LogReader {
 impl Oracle {
     /// Continues from the existing events.
     pub(crate) fn new(tally: &Tally, accounts: u64) -> Self {
-        let known = |account: usize| tally.accounts.get(account).copied().unwrap_or(0);
+        let balance_of = |account: usize| tally.accounts.get(account).copied().unwrap_or(0);
         let steps = |product: &Product| product.steps.map(AtomicU64::new);
 
         Self {
             events: AtomicU64::new(tally.events),
             accounts: (0..tally.accounts.len().max(accounts as usize))
-                .map(|n| AtomicI64::new(known(n)))
+                .map(|account| AtomicI64::new(balance_of(account)))
                 .collect(),
             products: tally.products.iter().map(steps).collect(),
             cents: tally
@@ -183,14 +183,14 @@ impl Oracle {
     }
 
     /// Counts an acknowledged command on an account.
-    pub(crate) fn account(&self, account: u64, event: AccountEvent) {
+    pub(crate) fn record_account_event(&self, account: u64, event: AccountEvent) {
         self.events.fetch_add(1, Ordering::Relaxed);
         self.accounts[account as usize].fetch_add(event.change(), Ordering::Relaxed);
     }
 
     /// Counts an acknowledged step of an order.
-    pub(crate) fn order(&self, order: u64, step: Step) {
-        let Item { product, cents } = Item::of(order);
+    pub(crate) fn record_order_step(&self, order: u64, step: Step) {
+        let Item { product, cents } = Item::of_order(order);
         let product = usize::from(product);
         self.events.fetch_add(1, Ordering::Relaxed);
         self.products[product][step as usize].fetch_add(1, Ordering::Relaxed);

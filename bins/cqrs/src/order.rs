@@ -43,7 +43,7 @@ pub(crate) struct Item {
 }
 
 impl Item {
-    pub(crate) fn of(order: u64) -> Self {
+    pub(crate) fn of_order(order: u64) -> Self {
         let mut rng = Rng::new(order, 0);
         Self {
             product: rng.below(PRODUCTS as u64) as u16,
@@ -80,13 +80,13 @@ impl Event for OrderEvent {
             .into_iter()
             .find(|step| step.name() == name && version == 1);
 
-        let (Some(step), &[a, b, c, d, e, f]) = (step, payload) else {
+        let (Some(step), &[p0, p1, c0, c1, c2, c3]) = (step, payload) else {
             return Err(EventError::unknown(name, version));
         };
 
         let item = Item {
-            product: u16::from_le_bytes([a, b]),
-            cents: u32::from_le_bytes([c, d, e, f]),
+            product: u16::from_le_bytes([p0, p1]),
+            cents: u32::from_le_bytes([c0, c1, c2, c3]),
         };
         Ok(Self { step, item })
     }
@@ -119,7 +119,7 @@ fn an_order_goes_its_way() {
 
     let event = |step| OrderEvent {
         step,
-        item: Item::of(7),
+        item: Item::of_order(7),
     };
 
     let given = |steps: &[Step]| Scenario::<Order>::given(steps.iter().copied().map(event));

@@ -90,7 +90,7 @@ impl Default for Sales {
 }
 
 impl Sales {
-    pub(crate) fn open(&self) -> u64 {
+    pub(crate) fn open_orders(&self) -> u64 {
         self.open.len() as u64
     }
 }

@@ -10,35 +10,35 @@ use parking_lot::Mutex;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rebuild {
     pub(crate) events: u64,
-    pub(crate) took: Duration,
+    pub(crate) duration: Duration,
 }
 
 /// The results of all rebuilds in a run, for its report.
 #[derive(Debug, Default)]
 pub(crate) struct Rebuilds {
-    pub(crate) done: Mutex<Vec<Rebuild>>,
+    pub(crate) completed: Mutex<Vec<Rebuild>>,
     /// The last error.
-    pub(crate) failed: Mutex<Option<String>>,
+    pub(crate) last_error: Mutex<Option<String>>,
 }
 
 impl Rebuilds {
     /// Rebuilds `view` once.
-    pub(crate) async fn rebuild<P: Projection>(&self, view: &View<P>, fresh: P) {
+    pub(crate) async fn rebuild<P: Projection>(&self, view: &View<P>, empty_model: P) {
         let clock = PreciseClock::new();
         let start = clock.now();
 
-        match view.rebuild(fresh).await {
-            Ok(events) => self.done.lock().push(Rebuild {
+        match view.rebuild(empty_model).await {
+            Ok(events) => self.completed.lock().push(Rebuild {
                 events,
-                took: clock.now().since(start),
+                duration: clock.now().since(start),
             }),
-            Err(error) => *self.failed.lock() = Some(error.to_string()),
+            Err(error) => *self.last_error.lock() = Some(error.to_string()),
         }
     }
 }
 
 impl Rebuild {
-    pub(crate) fn per_s(&self) -> f64 {
-        self.events as f64 / self.took.as_secs_f64().max(f64::MIN_POSITIVE)
+    pub(crate) fn events_per_second(&self) -> f64 {
+        self.events as f64 / self.duration.as_secs_f64().max(f64::MIN_POSITIVE)
     }
 }

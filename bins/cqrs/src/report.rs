@@ -21,23 +21,24 @@ pub(crate) fn add<S>(shop: &RunState<S>, rebuilds: &Rebuilds, report: &mut Repor
     report.add_fact("events stored", stored);
     report.add_fact(
         "read models after the last command",
-        format!("behind for {:.1} ms", 1e3 * end.caught_up.as_secs_f64()),
+        format!("behind for {:.1} ms", 1e3 * end.catch_up_time.as_secs_f64()),
     );
 
-    let done = rebuilds.done.lock();
-    if let Some(failed) = &*rebuilds.failed.lock() {
-        report.add_fact("rebuild failed", failed);
+    let completed = rebuilds.completed.lock();
+    if let Some(last_error) = &*rebuilds.last_error.lock() {
+        report.add_fact("rebuild failed", last_error);
     }
 
-    let mut rates: Vec<f64> = done.iter().map(Rebuild::per_s).collect();
+    let mut rates: Vec<f64> = completed.iter().map(Rebuild::events_per_second).collect();
     rates.sort_unstable_by(f64::total_cmp);
 
-    if let (Some(slowest), Some(events)) = (rates.first(), done.iter().map(|rebuild| rebuild.events).max()) {
+    let max_events = completed.iter().map(|rebuild| rebuild.events).max();
+    if let (Some(slowest), Some(max_events)) = (rates.first(), max_events) {
         let median = rates[rates.len() / 2];
         let value = format!(
             "{} of up to {} events; {} events/s at the median, at least {}/s",
             rates.len(),
-            grouped(events),
+            grouped(max_events),
             quantity(median),
             quantity(*slowest)
         );

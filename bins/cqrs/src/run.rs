@@ -27,14 +27,15 @@ pub(crate) struct RunSettings<'a> {
 }
 
 impl RunSettings<'_> {
-    /// Runs the benchmark on a disk or a server. `memory` returns the memory of the server after the run.
+    /// Runs the benchmark on a disk or a server. `server_memory` returns the memory of the server after the
+    /// run.
     pub(crate) fn measure_stored(
         &self,
         store: impl EventStore + 'static,
         ceiling: Ceiling,
-        memory: &dyn Fn() -> Vec<Fact>,
+        server_memory: &dyn Fn() -> Vec<Fact>,
     ) -> anyhow::Result<ExitStatus> {
-        self.measure(&(Arc::new(store) as Arc<dyn DynStore>), ceiling, memory)
+        self.measure(&(Arc::new(store) as Arc<dyn DynStore>), ceiling, server_memory)
     }
 
     /// Runs the benchmark on `store`, with read models that follow it directly or over Kafka.
@@ -42,19 +43,19 @@ impl RunSettings<'_> {
         &self,
         store: &S,
         ceiling: Ceiling,
-        memory: &dyn Fn() -> Vec<Fact>,
+        server_memory: &dyn Fn() -> Vec<Fact>,
     ) -> anyhow::Result<ExitStatus> {
         #[cfg(feature = "kafka")]
         if let Some(url) = &self.args.shop.feed {
             let relayed = self
                 .runtime
                 .block_on(crate::kafka::RelayedFeed::begin(url, store))?;
-            let status = self.measure_with_feed(store, &relayed.feed, ceiling, memory);
+            let status = self.measure_with_feed(store, &relayed.feed, ceiling, server_memory);
             self.runtime.block_on(relayed.end())?;
             return status;
         }
 
-        self.measure_with_feed(store, store, ceiling, memory)
+        self.measure_with_feed(store, store, ceiling, server_memory)
     }
 
     /// Runs the benchmark with read models that follow `feed`.
@@ -63,7 +64,7 @@ impl RunSettings<'_> {
         store: &S,
         feed: &(impl Feed + Clone + 'static),
         ceiling: Ceiling,
-        memory: &dyn Fn() -> Vec<Fact>,
+        server_memory: &dyn Fn() -> Vec<Fact>,
     ) -> anyhow::Result<ExitStatus> {
         let shop = Arc::new(self.runtime.block_on(self.open(store, feed))?);
         let rebuilds = Arc::new(Rebuilds::default());
@@ -84,15 +85,15 @@ impl RunSettings<'_> {
             })
         });
 
-        let complete = |report: &mut Report| {
+        let complete_report = |report: &mut Report| {
             self.args.describe(report);
             report.ceilings.push(ceiling);
             report::add(&shop, &rebuilds, report);
-            report.facts.extend(memory());
+            report.facts.extend(server_memory());
         };
 
         let workload = ShopWorkload(Arc::clone(&shop));
-        let status = binkit::drive("cqrs", &self.run, &self.config, workload, complete);
+        let status = binkit::drive("cqrs", &self.run, &self.config, workload, complete_report);
 
         if let Some(rebuilding) = rebuilding {
             rebuilding.abort();
@@ -107,7 +108,7 @@ impl RunSettings<'_> {
     ) -> anyhow::Result<RunState<S>> {
         let shop = &self.args.shop;
         // The run continues from the events of earlier runs.
-        let before = Logs::read(store).await?;
+        let existing = Logs::read(store).await?;
 
         Ok(RunState {
             store: store.clone(),
@@ -117,9 +118,9 @@ impl RunSettings<'_> {
             sales: View::follow(feed, Sales::default()),
             keys: self.keys.clone(),
             // This exceeds the number of earlier orders, since each of them has an event.
-            first_order: before.tally.events,
-            oracle: Oracle::new(&before.tally, shop.accounts),
-            read_back: shop.read_back,
+            first_order: existing.tally.events,
+            oracle: Oracle::new(&existing.tally, shop.accounts),
+            read_back_every: shop.read_back,
             reads: Stage::new(1).map_err(anyhow::Error::from_boxed)?,
             stale: AtomicU64::new(0),
             end: Mutex::default(),

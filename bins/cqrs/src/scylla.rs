@@ -35,7 +35,10 @@ pub(crate) fn drive(settings: &RunSettings<'_>) -> anyhow::Result<ExitStatus> {
 }
 
 /// Rows of the size of an event, each written separately.
-struct Rows(Arc<Session>, PreparedStatement);
+struct Rows {
+    session: Arc<Session>,
+    insert: PreparedStatement,
+}
 
 impl Part for Rows {
     type Input = i64;
@@ -45,8 +48,8 @@ impl Part for Rows {
     }
 
     async fn op(&self, key: &i64) -> bool {
-        self.0
-            .execute_unpaged(&self.1, (key, &[0_u8; 32][..]))
+        self.session
+            .execute_unpaged(&self.insert, (key, &[0_u8; 32][..]))
             .await
             .is_ok()
     }
@@ -62,7 +65,7 @@ fn ceiling(settings: &RunSettings<'_>, cql: &Cql) -> anyhow::Result<Ceiling> {
             .prepare(format!("INSERT INTO {table} (key, row) VALUES (?, ?)"))
             .await?;
 
-        anyhow::Ok(Rows(session, insert))
+        anyhow::Ok(Rows { session, insert })
     })?;
 
     binkit::alone(&settings.config, "bare INSERT on the same server", rows)

@@ -42,7 +42,7 @@ pub(crate) struct RunState<S> {
     pub(crate) first_order: u64,
     pub(crate) oracle: Oracle,
     /// A client reads back every Nth of its commands on accounts.
-    pub(crate) read_back: u64,
+    pub(crate) read_back_every: u64,
     pub(crate) reads: Stage,
     /// The number of reads that did not show the write that they waited for.
     pub(crate) stale: AtomicU64,
@@ -55,14 +55,13 @@ pub(crate) struct FinalState {
     pub(crate) streams: usize,
     pub(crate) events: u64,
     /// How long the read models took to catch up.
-    pub(crate) caught_up: Duration,
+    pub(crate) catch_up_time: Duration,
 }
 
 pub(crate) struct Client {
     /// A buffer for the key of the current command.
     key: String,
-    /// The number of commands on accounts.
-    count: u64,
+    account_commands: u64,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
@@ -81,7 +80,7 @@ pub(crate) enum Input {
 pub(crate) enum Output {
     Done,
     /// The command was accepted without an event.
-    Nothing,
+    NoEvents,
     Refused,
     Failed(Error),
 }
@@ -94,7 +93,7 @@ const FAILED: u8 = 2;
 impl<S: EventStore + Clone + 'static> RunState<S> {
     /// Reads the account from its read model after a command, and counts it as stale if the command is
     /// missing.
-    async fn read_back(&self, account: u64, done: &CommandResult<AccountEvent>) -> Result<(), Error> {
+    async fn read_back(&self, account: u64, result: &CommandResult<AccountEvent>) -> Result<(), Error> {
         let version = |balances: &Balances| {
             balances
                 .accounts
@@ -104,10 +103,13 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
 
         let read = self
             .reads
-            .time(self.balances.read_after(done.position, CATCH_UP_TIMEOUT, version))
+            .time(
+                self.balances
+                    .read_after(result.position, CATCH_UP_TIMEOUT, version),
+            )
             .await?;
 
-        if read.is_none_or(|read| read < done.version) {
+        if read.is_none_or(|read| read < result.version) {
             self.stale.fetch_add(1, Ordering::Relaxed);
         }
         Ok(())
@@ -121,77 +123,81 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
         self.balances.wait(logs.end.clone(), CATCH_UP_TIMEOUT).await?;
         self.sales.wait(logs.end.clone(), CATCH_UP_TIMEOUT).await?;
 
-        let caught_up = clock.now().since(start);
+        let catch_up_time = clock.now().since(start);
         let acknowledged_tally = self.oracle.tally();
         let stored = &logs.tally;
 
         // An interrupted command may have been executed without a response.
-        let was_interrupted_in_flight = run.interrupted && stored.events != acknowledged_tally.events;
-        let is_stored = if was_interrupted_in_flight {
-            stored.events > acknowledged_tally.events
+        let may_have_unacknowledged = run.interrupted && stored.events != acknowledged_tally.events;
+        let (matches_store, expected) = if may_have_unacknowledged {
+            (stored.events > acknowledged_tally.events, stored)
         } else {
-            *stored == acknowledged_tally
+            (*stored == acknowledged_tally, &acknowledged_tally)
         };
-
-        let expected = if was_interrupted_in_flight {
-            stored
-        } else {
-            &acknowledged_tally
-        };
-        let balances = self
-            .balances
-            .read(|balances| balances.accounts.iter().map(|balance| balance.cents).collect());
-        let (products, open) = self.sales.read(|sales| (sales.products.clone(), sales.open()));
-        let found = Tally::new(balances, products, expected.events);
-        // A read model parks a stream whose event it cannot apply.
-        let parked = self.balances.parked().len() + self.sales.parked().len();
-        let stale = self.stale.load(Ordering::Relaxed);
 
         *self.end.lock() = FinalState {
             streams: logs.streams,
             events: stored.events,
-            caught_up,
+            catch_up_time,
         };
 
         let acknowledged = grouped(acknowledged_tally.events);
         let stored_count = grouped(stored.events);
-        let order = logs
+        let ordering = logs
             .fault
             .as_deref()
             .unwrap_or("each stream in order, each log without a gap");
+        let storage = Invariant::new(
+            "what was acknowledged is stored, and nothing else",
+            matches_store && logs.fault.is_none(),
+            format!("{acknowledged} events acknowledged, {stored_count} stored; {ordering}"),
+        );
 
-        let wrong = count_differences(&expected.accounts, &found.accounts);
-        let differs = count_differences(&expected.products, &found.products);
+        let stale = self.stale.load(Ordering::Relaxed);
+        let freshness = Invariant::new(
+            "no read missed the write that it waited for",
+            stale == 0,
+            format!("{} stale reads", grouped(stale)),
+        );
 
-        Ok(vec![
-            Invariant::new(
-                "what was acknowledged is stored, and nothing else",
-                is_stored && logs.fault.is_none(),
-                format!("{acknowledged} events acknowledged, {stored_count} stored; {order}"),
+        let [accounts, orders] = self.check_read_models(expected);
+        Ok(vec![storage, accounts, orders, freshness])
+    }
+
+    /// Compares the read models of accounts and of orders with `expected`.
+    fn check_read_models(&self, expected: &Tally) -> [Invariant; 2] {
+        let balances = self
+            .balances
+            .read(|balances| balances.accounts.iter().map(|balance| balance.cents).collect());
+        let (products, open_orders) = self
+            .sales
+            .read(|sales| (sales.products.clone(), sales.open_orders()));
+        let found = Tally::new(balances, products, expected.events);
+
+        // A read model parks a stream whose event it cannot apply.
+        let parked = self.balances.parked().len() + self.sales.parked().len();
+        let wrong_accounts = count_differences(&expected.accounts, &found.accounts);
+        let accounts = Invariant::new(
+            "the read model of accounts equals the oracle",
+            found.accounts == expected.accounts && parked == 0,
+            format!(
+                "{} accounts, {wrong_accounts} differ, {parked} streams parked",
+                grouped(found.accounts.len() as u64)
             ),
-            Invariant::new(
-                "the read model of accounts equals the oracle",
-                found.accounts == expected.accounts && parked == 0,
-                format!(
-                    "{} accounts, {wrong} differ, {parked} streams parked",
-                    grouped(found.accounts.len() as u64)
-                ),
+        );
+
+        let wrong_products = count_differences(&expected.products, &found.products);
+        let orders = Invariant::new(
+            "the read model of orders equals the oracle",
+            found.products == expected.products && open_orders == expected.open_orders(),
+            format!(
+                "{} products, {wrong_products} differ; {} orders in progress",
+                found.products.len(),
+                grouped(open_orders)
             ),
-            Invariant::new(
-                "the read model of orders equals the oracle",
-                found.products == expected.products && open == expected.open(),
-                format!(
-                    "{} products, {differs} differ; {} orders in progress",
-                    found.products.len(),
-                    grouped(open)
-                ),
-            ),
-            Invariant::new(
-                "no read missed the write that it waited for",
-                stale == 0,
-                format!("{} stale reads", grouped(stale)),
-            ),
-        ])
+        );
+
+        [accounts, orders]
     }
 }
 
@@ -224,7 +230,7 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
     async fn worker(&self, _id: usize) -> Result<Client, BoxError> {
         Ok(Client {
             key: String::new(),
-            count: 0,
+            account_commands: 0,
         })
     }
 
@@ -233,7 +239,7 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
         // Commands 6 to 9 of each ten are steps 0 to 3. One order in eight is cancelled instead of shipped.
         if let Some(step) = (index % 10).checked_sub(6) {
             let order = self.0.first_order + index / 10;
-            let is_cancelled = Item::of(order).cents.is_multiple_of(8);
+            let is_cancelled = Item::of_order(order).cents.is_multiple_of(8);
             let step = if step == 3 && is_cancelled {
                 Step::Cancel
             } else {
@@ -244,13 +250,13 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
         }
 
         let account = self.0.keys.choose(rng);
-        let amount = rng.next_u64();
+        let random = rng.next_u64();
 
         Input::Account {
             account,
-            cents: (amount as u32) % 10_000 + 1,
+            cents: (random as u32) % 10_000 + 1,
             // The top four bits make nine of sixteen commands deposits, so that balances grow slowly.
-            is_deposit: amount >> 60 < 9,
+            is_deposit: random >> 60 < 9,
         }
     }
 
@@ -270,22 +276,22 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
                     AccountCommand::Withdraw(cents)
                 };
 
-                let done = match shop.accounts.execute(&client.key, command).await {
-                    Ok(done) => done,
-                    Err(error) => return Output::of(error),
+                let result = match shop.accounts.execute(&client.key, command).await {
+                    Ok(result) => result,
+                    Err(error) => return Output::from_error(error),
                 };
 
-                client.count += 1;
+                client.account_commands += 1;
 
-                if client.count.is_multiple_of(shop.read_back)
-                    && let Err(error) = shop.read_back(account, &done).await
+                if client.account_commands.is_multiple_of(shop.read_back_every)
+                    && let Err(error) = shop.read_back(account, &result).await
                 {
                     shop.stale.fetch_add(1, Ordering::Relaxed);
                     return Output::Failed(error);
                 }
 
-                if done.events.is_empty() {
-                    Output::Nothing
+                if result.events.is_empty() {
+                    Output::NoEvents
                 } else {
                     Output::Done
                 }
@@ -294,12 +300,12 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
                 decimal_key::write(&mut client.key, order);
                 let command = OrderEvent {
                     step,
-                    item: Item::of(order),
+                    item: Item::of_order(order),
                 };
 
                 match shop.orders.execute(&client.key, command).await {
                     Ok(_) => Output::Done,
-                    Err(error) => Output::of(error),
+                    Err(error) => Output::from_error(error),
                 }
             }
         }
@@ -312,23 +318,21 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
                     Input::Account {
                         account,
                         cents,
-                        is_deposit: true,
+                        is_deposit,
                     } => {
-                        self.0.oracle.account(account, AccountEvent::Deposited(cents));
+                        let event = if is_deposit {
+                            AccountEvent::Deposited(cents)
+                        } else {
+                            AccountEvent::Withdrawn(cents)
+                        };
+                        self.0.oracle.record_account_event(account, event);
                     }
-                    Input::Account {
-                        account,
-                        cents,
-                        is_deposit: false,
-                    } => {
-                        self.0.oracle.account(account, AccountEvent::Withdrawn(cents));
-                    }
-                    Input::Order { order, step } => self.0.oracle.order(order, step),
+                    Input::Order { order, step } => self.0.oracle.record_order_step(order, step),
                 }
 
                 Outcome::Class(DONE)
             }
-            Output::Nothing => Outcome::Class(DONE),
+            Output::NoEvents => Outcome::Class(DONE),
             Output::Refused => Outcome::Class(REFUSED),
             Output::Failed(error) => Outcome::Error(FAILED, error.to_string().into()),
         }
@@ -348,14 +352,14 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
             Measurement::time(
                 "read_model_lag",
                 "lag of the read models",
-                self.0.end.lock().caught_up,
+                self.0.end.lock().catch_up_time,
             ),
         ]
     }
 }
 
 impl Output {
-    fn of<E>(error: CommandError<E>) -> Self {
+    fn from_error<E>(error: CommandError<E>) -> Self {
         match error {
             CommandError::Failed(error) => Self::Failed(error),
             _ => Self::Refused,

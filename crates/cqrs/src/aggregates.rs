@@ -24,6 +24,9 @@ use loaded::LoadedState;
 use snapshots::Snapshots;
 use state_cache::StateCache;
 
+/// How many events are requested at a time while a state is loaded.
+const EVENTS_PER_READ: usize = 1_024;
+
 /// All aggregates of one type, by their keys. Clones share the loaded states.
 ///
 /// The state of an aggregate stays in memory with its version, so the cost of a command does not depend on
@@ -179,26 +182,23 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
         let mut response = if inner.is_immediate {
             inner.execute_immediately(key, &command, id, self.metadata.as_deref().unwrap_or_default())
         } else {
-            match inner.enqueue(key, command, id, self.metadata.clone())?.await {
+            let receiver = inner.enqueue(key, command, id, self.metadata.clone())?;
+            match receiver.await {
                 Ok(Ok(response)) => response,
                 Ok(Err(panic)) => resume_unwind(panic),
-                Err(_) => {
-                    let text = "the task that executes the commands of this aggregate has ended";
-                    let error = Error::new(ErrorKind::Closed, inner.backend, "execute", text);
-                    Err(error.with_retry(Retry::Ambiguous).into())
-                }
+                Err(_) => Err(inner.task_has_ended().into()),
             }
         };
 
         // The store reports only where a repeated command ended, so its events are read here.
-        if let (Ok(done), Some(id)) = (&mut response, id)
-            && done.repeated
+        if let (Ok(result), Some(id)) = (&mut response, id)
+            && result.repeated
         {
-            done.events = inner.events_of(key, id, done.version).await?;
+            result.events = inner.read_command_with_retries(key, id, result.version).await?;
         }
 
         let outcome = match &response {
-            Ok(done) if done.repeated => "repeated",
+            Ok(result) if result.repeated => "repeated",
             Ok(_) => "ok",
             Err(CommandError::Refused(_)) => "refused",
             Err(CommandError::Failed(error)) => error.kind().as_str(),
@@ -222,19 +222,26 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
         let mut loaded = inner.states.copy(&stream).unwrap_or_default();
         inner.load(&stream, &mut loaded).await?;
 
-        let LoadedState { state, at, .. } = loaded;
+        let LoadedState {
+            state, last_event, ..
+        } = loaded;
         Ok(Current {
             state,
-            version: at.version,
-            position: at.position,
+            version: last_event.version,
+            position: last_event.position,
         })
     }
 }
 
 impl<A: Aggregate, S: EventStore> Inner<A, S> {
+    fn task_has_ended(&self) -> Error {
+        let text = "the task that executes the commands of this aggregate has ended";
+        Error::new(ErrorKind::Closed, self.backend, "execute", text).with_retry(Retry::Ambiguous)
+    }
+
     /// Returns the events of a command that was done before, and ended at the version `last`. Repeats reads
     /// that fail, like an append whose outcome is unknown.
-    async fn events_of(&self, key: &str, id: CommandId, last: u64) -> Result<Vec<A::Event>> {
+    async fn read_command_with_retries(&self, key: &str, id: CommandId, last: u64) -> Result<Vec<A::Event>> {
         let mut backoff = task::BACKOFF;
         for _ in 0..task::MAX_RETRIES_IN_DOUBT {
             match self.read_command(key, id, last).await {
@@ -257,9 +264,12 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
 
         let mut events = Vec::new();
         // `read` returns the events after a version.
-        let mut before = first.saturating_sub(1);
-        while before < last {
-            let batch = self.store.read(&stream, before, (last - before) as usize).await?;
+        let mut after_version = first.saturating_sub(1);
+        while after_version < last {
+            let batch = self
+                .store
+                .read(&stream, after_version, (last - after_version) as usize)
+                .await?;
             let Some(end) = batch.last().map(|event| event.version()) else {
                 break;
             };
@@ -271,7 +281,7 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
                 })?);
             }
 
-            before = end;
+            after_version = end;
         }
 
         Ok(events)
@@ -280,21 +290,25 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
     /// Applies the events of the store that `loaded` lacks, and returns whether there were any. If the store
     /// has lost events that the state includes, rebuilds the state from the remaining ones.
     async fn load(&self, stream: &StreamId, loaded: &mut LoadedState<A>) -> Result<bool> {
-        let before = loaded.at.version;
-        if before == 0
+        let version_before = loaded.last_event.version;
+        if version_before == 0
             && let Some(snapshots) = &self.snapshots
         {
             snapshots.load(stream, loaded).await;
         }
 
-        let mut is_from_start = loaded.at.version == 0;
+        let mut is_from_start = loaded.last_event.version == 0;
         loop {
-            let batch = match self.store.read(stream, loaded.at.version, 1_024).await {
+            let batch = match self
+                .store
+                .read(stream, loaded.last_event.version, EVENTS_PER_READ)
+                .await
+            {
                 // The stream is shorter than the state, so the store has lost events.
                 Err(error) if error.kind() == ErrorKind::Corrupt && !is_from_start => {
                     // Only the revision of the snapshot is kept, so that the next one can overwrite it.
                     *loaded = LoadedState {
-                        revision: loaded.revision,
+                        snapshot_revision: loaded.snapshot_revision,
                         ..LoadedState::default()
                     };
                     is_from_start = true;
@@ -303,9 +317,9 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
                 read => read?,
             };
 
-            loaded.read(&batch)?;
+            loaded.apply_batch(&batch)?;
             if batch.is_end() || batch.is_empty() {
-                return Ok(loaded.at.version != before);
+                return Ok(loaded.last_event.version != version_before);
             }
         }
     }

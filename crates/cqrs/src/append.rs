@@ -123,15 +123,15 @@ impl NewEvents {
             return Err(Error::new(ErrorKind::Invalid, "event", "append", text));
         }
 
-        let count = self.events.len();
-        let bytes = self.payload.len();
+        let events_before = self.events.len();
+        let payload_before = self.payload.len();
         let metadata_range = self.metadata.len()..self.metadata.len() + metadata.len();
 
         // After an error, the events that were added before it are removed again.
-        if let Err(why) = self.encode_events(events, command, &metadata_range) {
-            self.events.truncate(count);
-            self.payload.truncate(bytes);
-            return Err(Error::new(ErrorKind::Invalid, "event", "append", why));
+        if let Err(reason) = self.encode_events(events, command, &metadata_range) {
+            self.events.truncate(events_before);
+            self.payload.truncate(payload_before);
+            return Err(Error::new(ErrorKind::Invalid, "event", "append", reason));
         }
 
         self.metadata.extend_from_slice(metadata);
@@ -203,8 +203,8 @@ impl NewEvents {
         {
             // Stores check the ids in order. This one comes second, so a repetition is reported under the id
             // of the command itself.
-            self.commands
-                .push((command.of_first_event(), self.events.len() - events.len() + 1));
+            let up_to_first_event = self.events.len() - events.len() + 1;
+            self.commands.push((command.of_first_event(), up_to_first_event));
         }
 
         Ok(())
@@ -260,17 +260,21 @@ impl NewEvents {
     /// The approximate size of the events when they are stored together, in bytes.
     #[cfg(feature = "scylla")]
     pub(crate) fn stored_bytes(&self) -> usize {
-        // The sizes are those of `scylla/stored_append.rs`: 9 bytes for the head of an event, 9 for the
-        // marker of the metadata, 4 for each length of metadata, and 20 for a command.
-        let kinds: usize = self.events.iter().map(|event| 9 + event.kind.name().len()).sum();
-        let lengths = if self.has_metadata() {
-            9 + 4 * self.events.len()
-        } else {
-            0
-        };
+        // The sizes are those of `scylla/stored_append.rs`.
+        const EVENT_HEADER: usize = 9;
+        const METADATA_MARKER: usize = 9;
+        const METADATA_LENGTH: usize = 4;
+        const COMMAND: usize = 20;
 
-        let metadata: usize = self.raw_metadata().map(<[u8]>::len).sum();
-        self.payload.len() + kinds + lengths + metadata + 20 * self.commands.len()
+        let mut bytes = self.payload.len() + COMMAND * self.commands.len();
+        for event in &self.events {
+            bytes += EVENT_HEADER + event.kind.name().len() + event.metadata.len();
+        }
+        if self.has_metadata() {
+            bytes += METADATA_MARKER + METADATA_LENGTH * self.events.len();
+        }
+
+        bytes
     }
 
     pub(crate) fn clear(&mut self) {
@@ -282,19 +286,15 @@ impl NewEvents {
 
     /// Returns an id by which the whole append can be found. Gives the last command an id if it has none.
     pub(crate) fn ensure_id(&mut self) -> CommandId {
-        match self
-            .commands
-            .iter()
-            .rev()
-            .find(|(_, count)| *count == self.events.len())
-        {
-            Some((command, _)) => *command,
-            None => {
-                let command = CommandId::unique();
-                self.commands.push((command, self.events.len()));
-                command
-            }
+        let event_count = self.events.len();
+        let last_command = self.commands.iter().rfind(|(_, end)| *end == event_count);
+        if let Some((command, _)) = last_command {
+            return *command;
         }
+
+        let command = CommandId::unique();
+        self.commands.push((command, event_count));
+        command
     }
 }
 

@@ -26,15 +26,18 @@ pub(crate) struct PendingAppend {
 pub(crate) type AppendQueue = Queue<PendingAppend>;
 pub(crate) type AppendWorker = Worker<PendingAppend>;
 
-/// Adds an append to the queue of a shard, and waits for its response. Calls `spawn` if no task executes the
-/// appends.
+/// Adds an append to the queue of a shard, and waits for its response. Calls `spawn_worker` if no task
+/// executes the appends.
 pub(crate) async fn append(
     backend: &'static str,
-    (shard, queue): (u32, &AppendQueue),
-    (stream, expected, events): (&StreamId, u64, &NewEvents),
-    spawn: impl FnOnce(AppendWorker),
+    shard: u32,
+    queue: &AppendQueue,
+    stream: &StreamId,
+    expected: u64,
+    events: &NewEvents,
+    spawn_worker: impl FnOnce(AppendWorker),
 ) -> Response {
-    let (response, reply) = oneshot::channel();
+    let (response, receiver) = oneshot::channel();
     let job = PendingAppend {
         stream: stream.clone(),
         expected,
@@ -43,7 +46,7 @@ pub(crate) async fn append(
     };
 
     match queue.push(job, MAX_WAITING) {
-        Ok(Some(worker)) => spawn(worker),
+        Ok(Some(worker)) => spawn_worker(worker),
         Ok(None) => {}
         Err(Full) => {
             let text = format!("{MAX_WAITING} appends wait for shard {shard}");
@@ -51,7 +54,7 @@ pub(crate) async fn append(
         }
     }
 
-    reply
+    receiver
         .await
         .unwrap_or_else(|_| Err(abandoned(backend, "append").into()))
 }
@@ -60,7 +63,7 @@ pub(crate) async fn append(
 pub(crate) fn fail(jobs: Vec<PendingAppend>, backend: &'static str, error: &Error) {
     let text = error.to_string();
     for job in jobs {
-        let again = Error::new(error.kind(), backend, "append", &*text).with_retry(error.retry());
-        let _ = job.response.send(Err(again.into()));
+        let copy = Error::new(error.kind(), backend, "append", &*text).with_retry(error.retry());
+        let _ = job.response.send(Err(copy.into()));
     }
 }

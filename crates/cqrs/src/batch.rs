@@ -33,11 +33,11 @@ pub struct Recorded<'a> {
 /// Many events: their records, and the names and payloads in one buffer.
 #[derive(Default)]
 pub(crate) struct Chunk {
-    /// The number in the log to which `Record::number` is added.
+    /// The number in the log to which `Record::from_base` is added.
     base: u64,
     records: Vec<Record>,
     /// For each event in turn: the name of its stream, its payload, and its metadata.
-    text: Vec<u8>,
+    data: Vec<u8>,
     /// A short list, since a service has few kinds of events.
     kinds: Vec<Kind>,
     /// The length of the metadata of each event, up to the last event that has some. Apart from the records,
@@ -50,15 +50,15 @@ pub(crate) struct Chunk {
 pub(crate) struct Record {
     pub(crate) version: u64,
     /// The number of the event, relative to the base.
-    number: u32,
-    /// The end of the text of this event, which is the name of its stream, its payload and its metadata.
+    from_base: u32,
+    /// The end of the data of this event, which is the name of its stream, its payload and its metadata.
     end: u32,
     /// For the in-memory log: the distance to the previous event of the stream; 0 for the first.
-    pub(crate) back: u32,
+    pub(crate) previous_distance: u32,
     /// The length of the name of the stream.
-    name: u16,
+    stream_len: u16,
     /// An index into the kinds of the chunk.
-    kind: u16,
+    kind_index: u16,
 }
 
 impl Batch {
@@ -146,9 +146,9 @@ impl Batch {
     pub(crate) fn after(&self, number: u64) -> Self {
         let first = self.get(0).map_or(0, |event| event.position().number);
         // How many events of this batch have a number up to `number`.
-        let passed = (number + 1).saturating_sub(first).min(self.len() as u64) as usize;
+        let skipped = (number + 1).saturating_sub(first).min(self.len() as u64) as usize;
         Self {
-            range: self.range.start + passed..self.range.end,
+            range: self.range.start + skipped..self.range.end,
             ..self.clone()
         }
     }
@@ -168,7 +168,7 @@ pub struct BatchBuilder {
 
 impl BatchBuilder {
     /// The size at which a batch is full, in bytes.
-    pub(crate) const FULL: usize = 8 << 20;
+    pub(crate) const MAX_BYTES: usize = 8 << 20;
 
     /// Adds an event. Returns `false` if the batch is full: build it, and start the next one with this event.
     #[must_use]
@@ -200,28 +200,23 @@ impl BatchBuilder {
             chunk.base = number;
         }
 
-        let fits = chunk.text.len() < Self::FULL && u16::try_from(stream.len()).is_ok();
-        match u32::try_from(number - chunk.base) {
-            Ok(from_base) if fits => {
-                let at = EventPosition {
-                    from_base,
-                    version,
-                    back: 0,
-                };
-
-                chunk.push(
-                    at,
-                    stream.as_bytes(),
-                    kind,
-                    || Kind::stored(kind.0, kind.1),
-                    payload,
-                    metadata,
-                );
-
-                true
-            }
-            _ => false,
+        let Ok(from_base) = u32::try_from(number - chunk.base) else {
+            return false;
+        };
+        let is_name_too_long = stream.len() > usize::from(u16::MAX);
+        if chunk.data.len() >= Self::MAX_BYTES || is_name_too_long {
+            return false;
         }
+
+        let position = EventPosition {
+            from_base,
+            version,
+            previous_distance: 0,
+        };
+        let (kind_name, kind_version) = kind;
+        let new_kind = || Kind::stored(kind_name, kind_version);
+        chunk.push(position, stream.as_bytes(), kind, new_kind, payload, metadata);
+        true
     }
 
     /// Adds at most `limit` events of another batch, and returns how many fitted.
@@ -249,6 +244,18 @@ impl BatchBuilder {
         self.push_with_metadata(position.number, event.stream(), version, kind, payload, metadata)
     }
 
+    /// Builds a batch after which there may be more events.
+    #[cfg(any(feature = "disk", feature = "kafka", feature = "postgres", feature = "scylla"))]
+    pub(crate) fn build_partial(self) -> Batch {
+        self.build(false)
+    }
+
+    /// Builds a batch that has reached the end of what could be read.
+    #[cfg(any(feature = "disk", feature = "scylla"))]
+    pub(crate) fn build_to_end(self) -> Batch {
+        self.build(true)
+    }
+
     /// Builds the batch. `is_end` says whether it reached the end of what could be read.
     #[must_use]
     pub fn build(self, is_end: bool) -> Batch {
@@ -263,20 +270,20 @@ pub(crate) struct EventPosition {
     /// The number of the event, relative to the base of the chunk.
     pub(crate) from_base: u32,
     pub(crate) version: u64,
-    /// See `Record::back`.
-    pub(crate) back: u32,
+    /// See `Record::previous_distance`.
+    pub(crate) previous_distance: u32,
 }
 
 impl Chunk {
     /// An empty chunk with capacity for this many records and bytes.
     pub(crate) fn with_capacity(base: u64, records: usize, bytes: usize) -> Self {
         let records = Vec::with_capacity(records);
-        let text = Vec::with_capacity(bytes);
+        let data = Vec::with_capacity(bytes);
 
         Self {
             base,
             records,
-            text,
+            data,
             ..Self::default()
         }
     }
@@ -286,55 +293,55 @@ impl Chunk {
     }
 
     pub(crate) const fn bytes(&self) -> usize {
-        self.text.len()
+        self.data.len()
     }
 
     pub(crate) fn record(&self, index: usize) -> &Record {
         &self.records[index]
     }
 
-    /// Adds an event. `new` creates the kind if the chunk does not contain it yet.
+    /// Adds an event. `new_kind` creates the kind if the chunk does not contain it yet.
     pub(crate) fn push(
         &mut self,
         position: EventPosition,
         stream: &[u8],
-        kind: (&str, u32),
-        new: impl FnOnce() -> Kind,
+        (kind_name, kind_version): (&str, u32),
+        new_kind: impl FnOnce() -> Kind,
         payload: &[u8],
         metadata: &[u8],
     ) {
         let known = self
             .kinds
             .iter()
-            .position(|known| known.version() == kind.1 && known.name() == kind.0);
-        let kind = known.unwrap_or_else(|| {
-            self.kinds.push(new());
+            .position(|known| known.version() == kind_version && known.name() == kind_name);
+        let kind_index = known.unwrap_or_else(|| {
+            self.kinds.push(new_kind());
             self.kinds.len() - 1
         });
 
-        self.text.extend_from_slice(stream);
-        self.text.extend_from_slice(payload);
+        self.data.extend_from_slice(stream);
+        self.data.extend_from_slice(payload);
 
         if !metadata.is_empty() {
-            self.text.extend_from_slice(metadata);
+            self.data.extend_from_slice(metadata);
             self.metadata_lengths.resize(self.records.len(), 0);
             self.metadata_lengths.push(metadata.len() as u32);
         }
 
         self.records.push(Record {
             version: position.version,
-            number: position.from_base,
-            end: self.text.len() as u32,
-            back: position.back,
-            name: stream.len() as u16,
-            kind: kind as u16,
+            from_base: position.from_base,
+            end: self.data.len() as u32,
+            previous_distance: position.previous_distance,
+            stream_len: stream.len() as u16,
+            kind_index: kind_index as u16,
         });
     }
 
     /// Copies some of the events.
-    pub(crate) fn part(&self, range: Range<usize>) -> Self {
-        let from = self.start(range.start);
-        let to = self.start(range.end);
+    pub(crate) fn copy_range(&self, range: Range<usize>) -> Self {
+        let from = self.data_start(range.start);
+        let to = self.data_start(range.end);
 
         let metadata_lengths = self
             .metadata_lengths
@@ -352,7 +359,7 @@ impl Chunk {
         Self {
             base: self.base,
             records,
-            text: self.text[from..to].to_vec(),
+            data: self.data[from..to].to_vec(),
             kinds: self.kinds.clone(),
             metadata_lengths,
         }
@@ -360,29 +367,29 @@ impl Chunk {
 
     pub(crate) fn recorded(&self, shard: u32, index: usize) -> Recorded<'_> {
         let record = &self.records[index];
-        let text = &self.text[self.start(index)..record.end as usize];
+        let data = &self.data[self.data_start(index)..record.end as usize];
         let metadata_length = self
             .metadata_lengths
             .get(index)
             .map_or(0, |length| *length as usize);
-        let (text, metadata) = text.split_at(text.len() - metadata_length);
-        let (stream, payload) = text.split_at(usize::from(record.name));
+        let (data, metadata) = data.split_at(data.len() - metadata_length);
+        let (stream, payload) = data.split_at(usize::from(record.stream_len));
 
         Recorded {
             position: Position {
                 shard,
-                number: self.base + u64::from(record.number),
+                number: self.base + u64::from(record.from_base),
             },
             version: record.version,
             stream,
-            kind: &self.kinds[usize::from(record.kind)],
+            kind: &self.kinds[usize::from(record.kind_index)],
             payload,
             metadata,
         }
     }
 
-    /// The start of the text of an event.
-    fn start(&self, index: usize) -> usize {
+    /// The start of the data of an event.
+    fn data_start(&self, index: usize) -> usize {
         index
             .checked_sub(1)
             .map_or(0, |before| self.records[before].end as usize)
@@ -399,19 +406,21 @@ impl<'a> Recorded<'a> {
     /// The name of the stream, such as `account-alice`.
     #[must_use]
     pub fn stream(&self) -> &'a str {
-        text(self.stream)
+        as_utf8(self.stream)
     }
 
     /// The category of the stream, such as `account`.
     #[must_use]
     pub fn category(&self) -> &'a str {
-        text(self.parts().0)
+        let (category, _) = self.category_and_key();
+        as_utf8(category)
     }
 
     /// The key of the stream, such as `alice`.
     #[must_use]
     pub fn key(&self) -> &'a str {
-        text(self.parts().1)
+        let (_, key) = self.category_and_key();
+        as_utf8(key)
     }
 
     /// The version of the stream with this event, from 1.
@@ -456,16 +465,17 @@ impl<'a> Recorded<'a> {
         read_event(self.kind.name(), self.kind.version(), self.payload)
     }
 
-    fn parts(&self) -> (&'a [u8], &'a [u8]) {
+    fn category_and_key(&self) -> (&'a [u8], &'a [u8]) {
         let dash = self.stream.iter().position(|byte| *byte == b'-');
-        dash.map_or((self.stream, &[]), |dash| {
-            (&self.stream[..dash], &self.stream[dash + 1..])
-        })
+        match dash {
+            Some(dash) => (&self.stream[..dash], &self.stream[dash + 1..]),
+            None => (self.stream, &[]),
+        }
     }
 }
 
 /// The bytes come from a `str`.
-fn text(bytes: &[u8]) -> &str {
+fn as_utf8(bytes: &[u8]) -> &str {
     str::from_utf8(bytes).unwrap_or_default()
 }
 

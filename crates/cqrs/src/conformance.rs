@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backends::conformance::{done, kind_of};
+use backends::conformance::{done as expect_ok, kind_of as error_kind};
 
 use crate::{
     AppendError, Appended, Batch, BoxFuture, Capability, CommandId, DynCheckpointStore, DynStore, Event,
@@ -78,45 +78,54 @@ impl Fixture {
 
     /// Appends strings as events, and panics if that fails.
     async fn append(&self, stream: &str, expected: u64, texts: &[&str]) -> Appended {
-        done(
+        expect_ok(
             self.store
-                .append(&id(stream), expected, &new_events(texts, None))
+                .append(&stream_id(stream), expected, &new_events(texts, None))
                 .await,
         )
     }
 
     /// Returns the strings of a stream.
     async fn texts(&self, stream: &str) -> Vec<String> {
-        texts(&done(self.store.read(&id(stream), 0, 1_000).await))
+        texts(&expect_ok(self.store.read(&stream_id(stream), 0, 1_000).await))
     }
 
-    /// Returns the events of all logs, by shard, each as its number, its stream and its version.
-    async fn logs(&self) -> Vec<Vec<(u64, String, u64)>> {
+    /// Returns the events of all logs, by shard.
+    async fn logs(&self) -> Vec<Vec<LogEntry>> {
         let mut logs = Vec::new();
         for shard in 0..self.store.capability().shards {
-            let mut log: Vec<(u64, String, u64)> = Vec::new();
-            loop {
-                let after = log.last().map_or(0, |last| last.0);
-                let batch = done(self.store.read_shard(shard, after, 1_000).await);
-                log.extend(batch.iter().map(|event| {
-                    assert_eq!(event.position().shard, shard);
-                    (
-                        event.position().number,
-                        event.stream().to_owned(),
-                        event.version(),
-                    )
-                }));
-
-                if batch.is_empty() {
-                    break;
-                }
-            }
-
-            logs.push(log);
+            logs.push(self.log(shard).await);
         }
-
         logs
     }
+
+    async fn log(&self, shard: u32) -> Vec<LogEntry> {
+        let mut log: Vec<LogEntry> = Vec::new();
+        loop {
+            let after = log.last().map_or(0, |last| last.number);
+            let batch = expect_ok(self.store.read_shard(shard, after, 1_000).await);
+            if batch.is_empty() {
+                return log;
+            }
+
+            for event in batch.iter() {
+                assert_eq!(event.position().shard, shard);
+                log.push(LogEntry {
+                    number: event.position().number,
+                    stream: event.stream().to_owned(),
+                    version: event.version(),
+                });
+            }
+        }
+    }
+}
+
+/// An event as a log lists it.
+#[derive(Clone)]
+struct LogEntry {
+    number: u64,
+    stream: String,
+    version: u64,
 }
 
 backends::impl_debug!(Fixture { store });
@@ -146,24 +155,27 @@ impl Event for Text {
 }
 
 /// The stream with this key in the category `case`.
-fn id(stream: &str) -> StreamId {
-    done(StreamId::new("case", stream))
+fn stream_id(stream: &str) -> StreamId {
+    expect_ok(StreamId::new("case", stream))
 }
 
 /// Encodes strings as the events of one command.
 fn new_events(texts: &[&str], command: Option<CommandId>) -> NewEvents {
     let texts: Vec<Text> = texts.iter().map(|text| Text((*text).to_owned())).collect();
     let mut events = NewEvents::new();
-    done(events.add(&texts, command));
+    expect_ok(events.add(&texts, command));
     events
 }
 
 fn texts(batch: &Batch) -> Vec<String> {
-    batch.iter().map(|event| done(event.decode::<Text>()).0).collect()
+    batch
+        .iter()
+        .map(|event| expect_ok(event.decode::<Text>()).0)
+        .collect()
 }
 
 /// Returns the version of the stream in a conflict, and panics on any other result.
-fn conflict(result: Result<Appended, AppendError>) -> u64 {
+fn expect_conflict(result: Result<Appended, AppendError>) -> u64 {
     match result {
         Err(AppendError::Conflict { version }) => version,
         other => panic!("expected a conflict, got {other:?}"),
@@ -171,7 +183,7 @@ fn conflict(result: Result<Appended, AppendError>) -> u64 {
 }
 
 /// Returns the command and its first result if it was repeated, and panics on any other result.
-fn repeated(result: Result<Appended, AppendError>) -> (CommandId, Appended) {
+fn expect_repeated(result: Result<Appended, AppendError>) -> (CommandId, Appended) {
     match result {
         Err(AppendError::Repeated { command, first }) => (command, first),
         other => panic!("expected a repetition, got {other:?}"),

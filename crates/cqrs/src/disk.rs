@@ -50,7 +50,7 @@ struct Inner {
     /// The id of the log of this store in the tables.
     log: i64,
     /// The number of the last known event; 0 for none.
-    head: Mutex<u64>,
+    last_number: Mutex<u64>,
     notifier: Notifier,
     is_closed: AtomicBool,
 }
@@ -69,17 +69,19 @@ impl DiskStore {
         disk.migrate("cqrs-metadata", sql::METADATA_MIGRATIONS).await?;
         let owned = name.to_owned();
         let log = disk
-            .write("open", move |connection| sql::log(connection, &owned))
+            .write("open", move |connection| {
+                sql::find_or_create_log(connection, &owned)
+            })
             .await?;
-        let head = disk
-            .read("open", move |connection| sql::head(connection, log))
+        let last_number = disk
+            .read("open", move |connection| sql::last_number(connection, log))
             .await?;
 
         Ok(Self(Arc::new(Inner {
             disk: disk.clone(),
             name: name.into(),
             log,
-            head: Mutex::new(head),
+            last_number: Mutex::new(last_number),
             notifier: Notifier::default(),
             is_closed: AtomicBool::new(false),
         })))
@@ -113,7 +115,7 @@ impl DiskStore {
         format!("{}/{name}", self.0.log)
     }
 
-    fn check(&self, op: &'static str) -> Result<()> {
+    fn ensure_open(&self, op: &'static str) -> Result<()> {
         if self.0.is_closed.load(Ordering::Acquire) {
             Err(closed(BACKEND, op))
         } else {
@@ -123,19 +125,19 @@ impl DiskStore {
 
     /// Records that an event of this number exists, and wakes waiting readers.
     fn observe(&self, number: u64) {
-        let mut head = self.0.head.lock();
-        *head = number.max(*head);
-        drop(head);
+        let mut last_number = self.0.last_number.lock();
+        *last_number = number.max(*last_number);
+        drop(last_number);
         self.0.notifier.notify();
     }
 
     /// Runs `read` with a connection and the id of the log, unless the store is closed.
-    async fn read_by<T: Send + 'static>(
+    async fn query<T: Send + 'static>(
         &self,
         op: &'static str,
         read: impl FnOnce(&Connection, i64) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T> {
-        self.check(op)?;
+        self.ensure_open(op)?;
         let log = self.0.log;
         self.0
             .disk
@@ -155,12 +157,12 @@ impl Feed for DiskStore {
     }
 
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
-        self.check("read")?;
+        self.ensure_open("read")?;
         if shard > 0 || limit == 0 {
             return Ok(Batch::empty(shard));
         }
 
-        self.read_by("read", move |connection, log| {
+        self.query("read", move |connection, log| {
             sql::read_log(connection, log, after, limit)
         })
         .await
@@ -170,24 +172,27 @@ impl Feed for DiskStore {
     async fn news(&self, seen: &Checkpoint) -> Result<()> {
         let seen = seen.at(0);
         loop {
-            let is_ready = || self.check("news").map(|()| *self.0.head.lock() > seen);
+            let is_ready = || {
+                self.ensure_open("news")
+                    .map(|()| *self.0.last_number.lock() > seen)
+            };
             if let Ok(found) = timeout(POLL_INTERVAL, self.0.notifier.until_true(is_ready)).await {
                 return found;
             }
-            let head = self.read_by("news", sql::head).await?;
-            self.observe(head);
+            let last_number = self.query("news", sql::last_number).await?;
+            self.observe(last_number);
         }
     }
 
     async fn health(&self) -> Result<()> {
-        self.check("health")?;
+        self.ensure_open("health")?;
         self.0.disk.health().await
     }
 
     /// The directory stays open for its other users.
     async fn close(&self) -> Result<()> {
         self.0.is_closed.store(true, Ordering::Release);
-        // Only wakes the waiting readers: 0 does not change the head.
+        // Only wakes the waiting readers: 0 does not change the last number.
         self.observe(0);
         Ok(())
     }
@@ -200,7 +205,7 @@ impl EventStore for DiskStore {
         expected: u64,
         events: &NewEvents,
     ) -> Result<Appended, AppendError> {
-        self.check("append")?;
+        self.ensure_open("append")?;
         let log = self.0.log;
         let stream = stream.clone();
         let events = events.clone();
@@ -215,7 +220,7 @@ impl EventStore for DiskStore {
 
     async fn read(&self, stream: &StreamId, after: u64, limit: usize) -> Result<Batch> {
         let stream = stream.clone();
-        self.read_by("read", move |connection, log| {
+        self.query("read", move |connection, log| {
             sql::read(connection, log, stream.as_str(), after, limit)
         })
         .await
@@ -223,9 +228,9 @@ impl EventStore for DiskStore {
 
     async fn find(&self, stream: &StreamId, command: CommandId) -> Result<Option<Appended>> {
         let stream = stream.clone();
-        self.read_by("find", move |connection, log| {
-            match sql::stream(connection, log, stream.as_str())? {
-                Some(found) => sql::command(connection, found.stream, command),
+        self.query("find", move |connection, log| {
+            match sql::find_stream(connection, log, stream.as_str())? {
+                Some(found) => sql::find_command(connection, found.id, command),
                 None => Ok(None),
             }
         })
@@ -240,12 +245,12 @@ impl EventStore for DiskStore {
 impl CheckpointStore for DiskStore {
     async fn load(&self, name: &str) -> Result<Option<Register>> {
         let name = self.register(name);
-        self.read_by("load", move |connection, _| sql::load(connection, &name))
+        self.query("load", move |connection, _| sql::load(connection, &name))
             .await
     }
 
     async fn save(&self, name: &str, revision: u64, value: Vec<u8>) -> Result<u64> {
-        self.check("save")?;
+        self.ensure_open("save")?;
         let register = self.register(name);
         let save = move |connection: &Connection| sql::save(connection, &register, revision, &value);
 

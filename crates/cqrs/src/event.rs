@@ -86,20 +86,21 @@ pub struct Upcast {
 ///
 /// The errors of the upcasts and of [`Event::decode`].
 pub fn read_event<E: Event>(name: &str, version: u32, payload: &[u8]) -> Result<E, EventError> {
-    let step = |from: (&str, u32)| E::UPCASTS.iter().find(|upcast| upcast.from == from);
-    let Some(mut upcast) = step((name, version)) else {
+    let upcast_from = |from: (&str, u32)| E::UPCASTS.iter().find(|upcast| upcast.from == from);
+    let Some(mut upcast) = upcast_from((name, version)) else {
         return E::decode(name, version, payload);
     };
 
     let mut payload = (upcast.change)(payload)?;
     // The limit also ends upcasts that form a cycle.
     for _ in 1..E::UPCASTS.len() {
-        let Some(next) = step(upcast.to) else { break };
+        let Some(next) = upcast_from(upcast.to) else { break };
         payload = (next.change)(&payload)?;
         upcast = next;
     }
 
-    E::decode(upcast.to.0, upcast.to.1, &payload)
+    let (name, version) = upcast.to;
+    E::decode(name, version, &payload)
 }
 
 /// Why an event cannot be read or applied.

@@ -1,8 +1,8 @@
 //! The common part of all readers of a log: they follow it in the background, report their progress, and let
 //! callers wait for it.
 //!
-//! A background task reads batches from each shard of a feed, and hands them to the *target*, an
-//! [`EventSink`]: a view, a reactor or SQL tables. The target keeps the [`Progress`]. If it cannot apply
+//! A background task reads batches from each shard of a feed, and hands them to the *sink*, an
+//! [`EventSink`]: a view, a reactor or SQL tables. The sink keeps the [`Progress`]. If it cannot apply
 //! an event, it *parks* the stream of that event, and continues with the others. Parked streams are
 //! retried in *rounds*: once after the start, and at each [`Follower::replay`].
 
@@ -33,7 +33,7 @@ use crate::{
 };
 
 /// The maximum number of events that are read and applied together.
-pub(crate) const BATCH: usize = 1_024;
+pub(crate) const BATCH_SIZE: usize = 1_024;
 /// The number of shards that are read at the same time if reads take time.
 pub(crate) const CONCURRENCY: usize = 16;
 /// How long a reader that is up to date lets events accumulate while no caller waits for it.
@@ -48,14 +48,14 @@ pub(crate) trait EventSink: Send + Sync + 'static {
 
     /// Applies the events that `Progress::admits` accepts in this pass, and stores the progress with the
     /// results, atomically.
-    fn take<'a>(&'a self, pass: Pass, batch: &'a Batch) -> BoxFuture<'a, Result<()>>;
+    fn apply<'a>(&'a self, pass: Pass, batch: &'a Batch) -> BoxFuture<'a, Result<()>>;
 
     /// Begins another round for parked streams.
     fn begin_round(&self) -> Pass;
 
     /// A reactor retries its parked streams by itself: it begins a round, and returns its number. Other
-    /// targets return `None`, and the follower offers them the events again.
-    fn retry(&self) -> Option<u64> {
+    /// sinks return `None`, and the follower offers them the events again.
+    fn request_round(&self) -> Option<u64> {
         None
     }
 
@@ -76,22 +76,22 @@ pub(crate) trait EventSink: Send + Sync + 'static {
 pub struct Follower {
     shared: Arc<Inner>,
     /// Stops the reader with the last clone.
-    _task: Arc<Task>,
+    _task: Arc<AbortOnDrop>,
 }
 
 struct Inner {
     name: Box<str>,
     feed: Arc<dyn DynFeed>,
-    target: Arc<dyn EventSink>,
-    /// Hold this lock to change the target.
+    sink: Arc<dyn EventSink>,
+    /// Hold this lock to change the sink.
     pause_lock: AsyncMutex<()>,
-    /// Notifies callers of the progress of the target.
-    reached: Notifier,
+    /// Notifies callers of the progress of the sink.
+    progress_changed: Notifier,
     /// Notified when a caller waits.
     caller_waits: Notify,
     /// Why the last pass failed, if it did.
     last_error: Mutex<Option<Arc<str>>>,
-    /// Digests of the last events that the target has seen, which reveal a store that has lost events. It is
+    /// Digests of the last events that the sink has seen, which reveal a store that has lost events. It is
     /// replaced together with the model of a view.
     history: Mutex<Arc<History>>,
     /// When to retry the streams that were parked before the start.
@@ -101,13 +101,13 @@ struct Inner {
     /// Whether a pass over all shards has once reached their ends.
     has_caught_up: AtomicBool,
     /// Whether the background task has ended, because the store was closed.
-    is_over: AtomicBool,
+    has_stopped: AtomicBool,
 }
 
 /// Aborts the task when dropped.
-pub(crate) struct Task(pub(crate) AbortHandle);
+pub(crate) struct AbortOnDrop(pub(crate) AbortHandle);
 
-impl Drop for Task {
+impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -135,30 +135,30 @@ impl Follower {
     pub(crate) fn start(
         name: &str,
         feed: Arc<dyn DynFeed>,
-        target: Arc<dyn EventSink>,
+        sink: Arc<dyn EventSink>,
         retry_parked_after: Duration,
     ) -> Self {
-        telemetry::begin(name);
+        telemetry::register_counters(name);
 
         let shared = Arc::new(Inner {
             name: name.into(),
             feed,
-            target,
+            sink,
             pause_lock: AsyncMutex::new(()),
-            reached: Notifier::default(),
+            progress_changed: Notifier::default(),
             caller_waits: Notify::new(),
             last_error: Mutex::default(),
             history: Mutex::default(),
             retry_parked_at: Instant::now() + retry_parked_after,
             has_retried_parked: AtomicBool::new(false),
             has_caught_up: AtomicBool::new(false),
-            is_over: AtomicBool::new(false),
+            has_stopped: AtomicBool::new(false),
         });
 
         let task = tokio::spawn(Arc::clone(&shared).run());
         Self {
             shared,
-            _task: Arc::new(Task(task.abort_handle())),
+            _task: Arc::new(AbortOnDrop(task.abort_handle())),
         }
     }
 
@@ -183,41 +183,24 @@ impl Follower {
         shared.check_history()?;
 
         if !shared.covers(&goal) {
-            let reached = shared.reached.until(|| {
-                // Ends the pause of `linger`.
-                shared.caller_waits.notify_one();
-                let is_over = shared.is_over.load(Ordering::Acquire);
-
-                if shared.covers(&goal) {
-                    Some(Ok(()))
-                } else if is_over {
-                    Some(Err(shared.error(ErrorKind::Closed, "the store was closed")))
-                } else {
-                    shared.check_history().err().map(Err)
-                }
-            });
-
+            let reached = shared.progress_changed.until(|| shared.poll_checkpoint(&goal));
             timeout(within, reached)
                 .await
                 .unwrap_or_else(|_| Err(shared.timeout_error(&goal, within)))?;
         }
 
-        if shared.with_progress(|progress| progress.parked().is_empty()) {
+        if !shared.has_parked() {
             return Ok(());
         }
 
         // The checkpoint has passed the goal, but the event itself may wait in a parked stream.
-        let events = shared.streams_at(&goal).await?;
-        let settled = shared.reached.until(|| {
-            let has_retried_parked = shared.has_retried_parked.load(Ordering::Acquire);
-            let settled = shared.with_progress(|progress| progress.settled(&goal, &events));
-            // Until the streams that were parked before the start have been retried, their state is not
-            // final. Only the success of a single write is reported before that.
-            settled.filter(|settled| has_retried_parked || goal.is_single_write() && settled.is_ok())
-        });
+        let goal_streams = shared.streams_at(&goal).await?;
+        let applied = shared
+            .progress_changed
+            .until(|| shared.poll_parked(&goal, &goal_streams));
 
-        match timeout(within.saturating_sub(start.elapsed()), settled).await {
-            Ok(settled) => settled.map_err(|why| shared.error(ErrorKind::Corrupt, &why)),
+        match timeout(within.saturating_sub(start.elapsed()), applied).await {
+            Ok(result) => result.map_err(|reason| shared.error(ErrorKind::Corrupt, &reason)),
             Err(_) => Err(shared.timeout_error(&goal, within)),
         }
     }
@@ -233,28 +216,11 @@ impl Follower {
     /// [`Closed`](crate::ErrorKind::Closed) if the store was closed.
     pub async fn ready(&self, within: Duration) -> Result<()> {
         let shared = &*self.shared;
-        let caught_up = shared.reached.until(|| {
-            // Pairs with the fence in `Inner::pass`: either this sees `has_caught_up`, or the reader sees the
-            // waiting caller.
-            fence(Ordering::SeqCst);
+        let caught_up = shared.progress_changed.until(|| shared.poll_caught_up());
 
-            if shared.has_caught_up.load(Ordering::Acquire) {
-                Some(Ok(()))
-            } else {
-                let is_over = shared.is_over.load(Ordering::Acquire);
-                is_over.then(|| Err(shared.error(ErrorKind::Closed, "the store was closed")))
-            }
-        });
-
-        timeout(within, caught_up).await.unwrap_or_else(|_| {
-            let last_error = shared
-                .last_error()
-                .map_or_else(String::new, |last_error| format!("; {last_error}"));
-            let text = format!("has not caught up after {within:?}{last_error}");
-            Err(shared
-                .error(ErrorKind::Timeout, &text)
-                .with_retry(backends::Retry::Safe))
-        })
+        timeout(within, caught_up)
+            .await
+            .unwrap_or_else(|_| Err(shared.timeout_with_cause(format!("has not caught up after {within:?}"))))
     }
 
     /// Returns the state of this reader.
@@ -303,16 +269,8 @@ impl Follower {
     /// The errors of the store.
     pub async fn replay(&self) -> Result<usize> {
         let shared = &*self.shared;
-        if let Some(round) = shared.target.retry() {
-            let tried = || {
-                let is_over = shared.is_over.load(Ordering::Acquire);
-                (is_over || shared.with_progress(|progress| progress.is_tried(round))).then_some(is_over)
-            };
-
-            // `tried` yields `true` if the store was closed, and `false` when the round is complete.
-            if shared.reached.until(tried).await {
-                return Err(shared.error(ErrorKind::Closed, "the store was closed"));
-            }
+        if let Some(round) = shared.sink.request_round() {
+            shared.progress_changed.until(|| shared.poll_round(round)).await?;
         } else {
             shared.offer_parked().await?;
         }
@@ -325,18 +283,76 @@ impl Follower {
         self.shared.pause_lock.lock().await
     }
 
-    /// Continues with the history of a new target. Call it after the target was replaced.
+    /// Continues with the history of a new sink. Call it after the sink was replaced.
     pub(crate) fn set_history(&self, history: History) {
         *self.shared.history.lock() = Arc::new(history);
     }
 
-    /// Notifies waiting callers that the target was changed by others than the reader.
+    /// Notifies waiting callers that the sink was changed by others than the reader.
     pub(crate) fn notify(&self) {
-        self.shared.reached.notify();
+        self.shared.progress_changed.notify();
     }
 }
 
 impl Inner {
+    /// The result for a caller that waits until the checkpoint covers `goal`; `None` while it has to wait.
+    fn poll_checkpoint(&self, goal: &Checkpoint) -> Option<Result<()>> {
+        // Ends the pause of `linger`.
+        self.caller_waits.notify_one();
+        let has_stopped = self.has_stopped.load(Ordering::Acquire);
+
+        if self.covers(goal) {
+            return Some(Ok(()));
+        }
+        if has_stopped {
+            return Some(Err(self.closed_error()));
+        }
+        if let Err(error) = self.check_history() {
+            return Some(Err(error));
+        }
+        None
+    }
+
+    /// The result for a caller whose `goal` may be in a parked stream; `None` while it has to wait.
+    fn poll_parked(
+        &self,
+        goal: &Checkpoint,
+        goal_streams: &[(Position, String)],
+    ) -> Option<Result<(), String>> {
+        let has_retried_parked = self.has_retried_parked.load(Ordering::Acquire);
+        let result = self.with_progress(|progress| progress.wait_result(goal, goal_streams))?;
+
+        // Until the streams that were parked before the start have been retried, their state is not final.
+        // Only the success of a single write is reported before that.
+        let is_single_success = goal.is_single_write() && result.is_ok();
+        (has_retried_parked || is_single_success).then_some(result)
+    }
+
+    /// The result for a caller of `Follower::ready`; `None` while it has to wait.
+    fn poll_caught_up(&self) -> Option<Result<()>> {
+        // Pairs with the fence in `apply_new_events`: either this sees `has_caught_up`, or the reader sees
+        // the waiting caller.
+        fence(Ordering::SeqCst);
+
+        if self.has_caught_up.load(Ordering::Acquire) {
+            return Some(Ok(()));
+        }
+        if self.has_stopped.load(Ordering::Acquire) {
+            return Some(Err(self.closed_error()));
+        }
+        None
+    }
+
+    /// The result for a caller that waits for the end of `round`; `None` while it has to wait.
+    fn poll_round(&self, round: u64) -> Option<Result<()>> {
+        if self.has_stopped.load(Ordering::Acquire) {
+            return Some(Err(self.closed_error()));
+        }
+
+        let is_complete = self.with_progress(|progress| progress.is_round_complete(round));
+        is_complete.then_some(Ok(()))
+    }
+
     /// The background task: follows the feed until it is closed, and backs off after errors.
     async fn run(self: Arc<Self>) {
         let mut backoff = BACKOFF;
@@ -351,14 +367,14 @@ impl Inner {
                 Err(error) => {
                     telemetry::held_up(&self.name, &error);
                     *self.last_error.lock() = Some(error.to_string().into());
-                    self.reached.notify();
+                    self.progress_changed.notify();
                     sleep(backoff.pause()).await;
                 }
             }
         }
 
-        self.is_over.store(true, Ordering::Release);
-        self.reached.notify();
+        self.has_stopped.store(true, Ordering::Release);
+        self.progress_changed.notify();
     }
 
     /// Applies the new events, and waits until there may be more to do.
@@ -370,7 +386,7 @@ impl Inner {
         }
 
         let seen = self.with_progress(|progress| progress.seen().clone());
-        let other_work = select(self.target.work_ready(), Box::pin(self.retry_parked_due()));
+        let other_work = select(self.sink.work_ready(), Box::pin(self.sleep_until_first_round()));
         match select(self.feed.news(&seen), other_work).await {
             Either::Left((result, _)) => result,
             Either::Right(_) => Ok(()),
@@ -378,7 +394,7 @@ impl Inner {
     }
 
     /// Returns when the streams that were parked before the start are to be retried.
-    async fn retry_parked_due(&self) {
+    async fn sleep_until_first_round(&self) {
         if self.has_retried_parked.load(Ordering::Acquire) {
             pending::<()>().await;
         }
@@ -388,108 +404,132 @@ impl Inner {
     /// Offers the events of parked streams again.
     async fn offer_parked(&self) -> Result<()> {
         let _paused = self.pause_lock.lock().await;
-        let pass = self.target.begin_round();
+        let pass = self.sink.begin_round();
 
-        let (first, seen) = self.with_progress(|progress| {
+        let (first_parked, seen) = self.with_progress(|progress| {
             (
                 first_per_shard(progress.parked().values()),
                 progress.seen().clone(),
             )
         });
-        for Position { shard, number } in first {
+        for Position { shard, number } in first_parked {
             let mut after = number - 1;
             while after < seen.at(shard) {
-                let batch = self.feed.read_shard(shard, after, BATCH).await?;
+                let batch = self.feed.read_shard(shard, after, BATCH_SIZE).await?;
                 let Some(last) = batch.last() else { break };
                 after = last.position().number;
-                self.target.take(pass, &batch).await?;
+                self.sink.apply(pass, &batch).await?;
             }
         }
 
-        self.reached.notify();
+        self.progress_changed.notify();
         Ok(())
     }
 
-    /// Applies the new events of each shard, and returns their number.
+    /// Works on the parked streams, and then on the new events. Returns the number of events that were read.
     async fn pass(&self) -> Result<usize> {
+        let parked_events = self.advance_parked().await?;
+        let new_events = self.apply_new_events().await?;
+        Ok(parked_events + new_events)
+    }
+
+    /// Begins the one round that follows the start when it is time, and lets a reactor work on its parked
+    /// streams. Returns the number of events that the reactor has read for them.
+    async fn advance_parked(&self) -> Result<usize> {
+        let has_parked = self.has_parked();
+        // Without parked streams, that round counts as done at once.
+        let is_first_round = !self.has_retried_parked.load(Ordering::Acquire)
+            && (!has_parked || Instant::now() >= self.retry_parked_at);
+
+        // This release may be able to apply events that an earlier one has parked.
+        if is_first_round && has_parked {
+            let reactor_round = self.sink.request_round();
+            if reactor_round.is_none() {
+                self.offer_parked().await?;
+            }
+        }
+
+        let events_read = {
+            let _paused = self.pause_lock.lock().await;
+            self.sink.resume_waiting().await?
+        };
+
+        if is_first_round {
+            self.has_retried_parked.store(true, Ordering::Release);
+        }
+
+        self.progress_changed.notify();
+        Ok(events_read)
+    }
+
+    /// Applies one batch of each shard, and returns the number of events.
+    async fn apply_new_events(&self) -> Result<usize> {
         let Capability {
             shards, immediate, ..
         } = self.feed.capability();
         let concurrency = if immediate { 1 } else { CONCURRENCY };
-        let is_parked = self.with_progress(|progress| !progress.parked().is_empty());
-        // Whether to do the one round that follows the start. Without parked streams, it counts as done at
-        // once.
-        let is_due = !self.has_retried_parked.load(Ordering::Acquire)
-            && (!is_parked || Instant::now() >= self.retry_parked_at);
 
-        // This release may be able to apply events that an earlier one has parked. `retry` begins the round
-        // of a reactor.
-        if is_due && is_parked && self.target.retry().is_none() {
-            self.offer_parked().await?;
-        }
-
-        let mut applied = {
-            let _paused = self.pause_lock.lock().await;
-            self.target.resume_waiting().await?
-        };
-
-        if is_due {
-            self.has_retried_parked.store(true, Ordering::Release);
-        }
-
-        self.reached.notify();
+        let mut applied = 0;
         let mut is_behind = false;
         for first in (0..shards).step_by(concurrency) {
-            let all = first..shards.min(first + concurrency as u32);
-            // A rebuild replaces the target before the history. Reading them in the opposite order ensures
-            // that a new history is never used with the positions of the old target.
+            let group = first..shards.min(first + concurrency as u32);
+            // A rebuild replaces the sink before the history. Reading them in the opposite order ensures
+            // that a new history is never used with the positions of the old sink.
             let history = Arc::clone(&self.history.lock());
             let seen = self.with_progress(|progress| progress.seen().clone());
 
-            let reads = all.map(|shard| history.read(&*self.feed, shard, seen.at(shard), BATCH));
+            let reads = group.map(|shard| history.read(&*self.feed, shard, seen.at(shard), BATCH_SIZE));
             for batch in join_all(reads).await {
                 let batch = batch?;
-                is_behind |= !batch.is_empty() && !batch.is_end();
-
-                if !batch.is_empty() {
-                    // The lock is released between batches for other users. Events that were applied
-                    // meanwhile are not applied again.
-                    let _paused = self.pause_lock.lock().await;
-                    self.target.take(Pass::Next, &batch).await?;
-                    applied += batch.len();
-                    self.reached.notify();
+                if batch.is_empty() {
+                    continue;
                 }
+                is_behind |= !batch.is_end();
+
+                // The lock is released between batches for other users. Events that were applied meanwhile
+                // are not applied again.
+                let _paused = self.pause_lock.lock().await;
+                self.sink.apply(Pass::New, &batch).await?;
+                applied += batch.len();
+                self.progress_changed.notify();
             }
         }
 
         if !is_behind && !self.has_caught_up.swap(true, Ordering::AcqRel) {
-            // Pairs with the fence in `Follower::ready`.
+            // Pairs with the fence in `poll_caught_up`.
             fence(Ordering::SeqCst);
-            self.reached.notify();
+            self.progress_changed.notify();
         }
         Ok(applied)
     }
 
     /// Waits for more events: waking once for many costs writers less than waking for each.
     async fn linger(&self, applied: usize) {
-        if applied < BATCH && !self.reached.is_awaited() {
+        if applied < BATCH_SIZE && !self.progress_changed.is_awaited() {
             let _ = timeout(LINGER, self.caller_waits.notified()).await;
         }
     }
 
-    /// Calls `inspect` with the progress of the target, under its lock.
+    /// Calls `inspect` with the progress of the sink, under its lock.
     fn with_progress<T>(&self, mut inspect: impl FnMut(&Progress) -> T) -> T {
-        let mut seen = None;
-        self.target
-            .read_progress(&mut |progress| seen = Some(inspect(progress)));
-        seen.unwrap_or_else(|| inspect(&Progress::default()))
+        let mut output = None;
+        self.sink
+            .read_progress(&mut |progress| output = Some(inspect(progress)));
+        output.unwrap_or_else(|| inspect(&Progress::default()))
     }
 
     /// Fails if the store has lost events that this reader has seen. New events then reuse their positions,
     /// so the checkpoint would wrongly cover them.
     fn check_history(&self) -> Result<()> {
         let loss = self.history.lock().loss();
-        loss.map_or(Ok(()), |why| Err(self.error(ErrorKind::Corrupt, &why)))
+        match loss {
+            Some(reason) => Err(self.error(ErrorKind::Corrupt, &reason)),
+            None => Ok(()),
+        }
+    }
+
+    fn has_parked(&self) -> bool {
+        self.with_progress(|progress| !progress.parked().is_empty())
     }
 
     fn covers(&self, goal: &Checkpoint) -> bool {
@@ -498,18 +538,24 @@ impl Inner {
 
     /// The streams of the events at `goal` itself, if a parked stream may be among them.
     async fn streams_at(&self, goal: &Checkpoint) -> Result<Vec<(Position, String)>> {
-        let first = self.with_progress(|progress| first_per_shard(progress.parked().values()));
-        // Whether a stream of the same shard is parked at or before `at`.
-        let is_behind = |at: &Position| {
-            first
-                .iter()
-                .any(|first| first.shard == at.shard && first.number <= at.number)
-        };
+        let first_parked = self.with_progress(|progress| first_per_shard(progress.parked().values()));
 
         let mut streams = Vec::new();
-        for at in goal.positions().filter(is_behind) {
-            let batch = self.feed.read_shard(at.shard, at.number - 1, 1).await?;
-            streams.extend(batch.last().map(|event| (at, event.stream().to_owned())));
+        for position in goal.positions() {
+            let may_be_parked = first_parked
+                .iter()
+                .any(|parked| parked.shard == position.shard && parked.number <= position.number);
+            if !may_be_parked {
+                continue;
+            }
+
+            let batch = self
+                .feed
+                .read_shard(position.shard, position.number - 1, 1)
+                .await?;
+            if let Some(event) = batch.last() {
+                streams.push((position, event.stream().to_owned()));
+            }
         }
 
         Ok(streams)
@@ -529,12 +575,20 @@ impl Inner {
                 .sum()
         });
 
-        let last_error = self
-            .last_error()
-            .map_or_else(String::new, |last_error| format!("; {last_error}"));
-        let text = format!("still {behind} events behind after {within:?}{last_error}");
+        self.timeout_with_cause(format!("still {behind} events behind after {within:?}"))
+    }
+
+    /// A timeout with this text, followed by the error that delays the reader, if there is one.
+    fn timeout_with_cause(&self, mut text: String) -> Error {
+        if let Some(cause) = self.last_error() {
+            text = format!("{text}; {cause}");
+        }
         self.error(ErrorKind::Timeout, &text)
             .with_retry(backends::Retry::Safe)
+    }
+
+    fn closed_error(&self) -> Error {
+        self.error(ErrorKind::Closed, "the store was closed")
     }
 
     fn error(&self, kind: ErrorKind, text: &str) -> Error {

@@ -76,18 +76,20 @@ impl History {
             return Ok(batch);
         };
 
-        let known = match self.shards.lock().get(&shard) {
+        let remembered = match self.shards.lock().get(&shard) {
             Some(tail) if tail.server == server => return Ok(batch),
-            known => known.cloned(),
+            remembered => remembered.cloned(),
         };
 
         // A reader that resumes from a checkpoint takes the events before it as they are now.
-        let end = known.as_ref().map_or(after, |tail| tail.end);
-        let length = known.as_ref().map_or(WINDOW, |tail| tail.digests.len());
+        let (end, length) = match &remembered {
+            Some(tail) => (tail.end, tail.digests.len()),
+            None => (after, WINDOW),
+        };
 
-        let found = Tail::read(feed, shard, server, end, length).await?;
+        let current = Tail::read(feed, shard, server, end, length).await?;
 
-        if known.is_some_and(|known| known.digests != found.digests) {
+        if remembered.is_some_and(|remembered| remembered.digests != current.digests) {
             let text = format!(
                 "the log of shard {shard} has other events up to {end} than were seen: the server has lost events"
             );
@@ -100,7 +102,7 @@ impl History {
             ));
         }
 
-        self.shards.lock().insert(shard, found);
+        self.shards.lock().insert(shard, current);
         Ok(batch)
     }
 }
@@ -168,7 +170,7 @@ impl Tail {
 
 fn digest(event: &Recorded<'_>) -> u64 {
     let payload = event.payload();
-    let start = &payload[..payload.len().min(MAX_HASHED)];
+    let payload_prefix = &payload[..payload.len().min(MAX_HASHED)];
 
     let mut hasher = DefaultHasher::new();
     (
@@ -176,7 +178,7 @@ fn digest(event: &Recorded<'_>) -> u64 {
         event.version(),
         event.kind().name(),
         payload.len(),
-        start,
+        payload_prefix,
     )
         .hash(&mut hasher);
 

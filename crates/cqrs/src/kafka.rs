@@ -7,9 +7,12 @@
 //! before the first record of an event, all earlier events are stored. Some events are stored repeatedly. A
 //! reader takes an event if it is the next one, and skips all others.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
 use backends::{
@@ -23,7 +26,7 @@ use rdkafka::{
 };
 use tokio::time::timeout;
 
-use crate::{Batch, Capability, Checkpoint, Feed, follower::Task, memory::closed};
+use crate::{Batch, Capability, Checkpoint, Feed, follower::AbortOnDrop, memory::closed};
 
 mod history;
 mod partition;
@@ -66,7 +69,7 @@ struct Inner {
     history: Arc<History>,
     is_closed: AtomicBool,
     /// Fills `tail`. It is aborted with the last clone.
-    _task: Task,
+    _task: AbortOnDrop,
 }
 
 impl KafkaFeed {
@@ -79,14 +82,12 @@ impl KafkaFeed {
     /// [`Unavailable`](crate::ErrorKind::Unavailable) if the topic does not exist, because no relay has
     /// created it; the errors of the brokers.
     pub async fn open(kafka: Kafka, topic: &str) -> Result<Self> {
-        let Some(shards) = Topic {
+        let lookup = Topic {
             kafka: &kafka,
             op: "open",
             name: topic,
-        }
-        .partitions()
-        .await?
-        else {
+        };
+        let Some(shards) = lookup.partitions().await? else {
             let text = format!("there is no topic {topic}: no relay has created it yet");
             return Err(Error::new(ErrorKind::Unavailable, BACKEND, "open", text));
         };
@@ -98,49 +99,22 @@ impl KafkaFeed {
         let consumer: KafkaResult<StreamConsumer> = config.clone().set("fetch.wait.max.ms", "500").create();
         let consumer = consumer.map_err(|error| kafka_error("open", error))?;
         let consumer = Arc::new(consumer);
-        let name = topic.to_owned();
-        let blocking_consumer = Arc::clone(&consumer);
-
-        // For each partition: its first offset, and the offset after its last record.
-        let ends: Vec<(i64, i64)> = blocking(move || {
-            let ends = (0..shards.cast_signed())
-                .map(|shard| blocking_consumer.fetch_watermarks(&name, shard, request_timeout));
-            ends.collect::<KafkaResult<_>>()
-                .map_err(|error| kafka_error("open", error).mark_idempotent())
-        })
-        .await?;
 
         // The consumer starts a few records before the end, which tell it the last event of each shard.
-        let starts = || ends.iter().map(|(low, high)| *low.max(&(high - TAIL_RECORDS)));
-        let mut partitions = TopicPartitionList::new();
-        for (shard, start) in (0..).zip(starts()) {
-            let added = partitions.add_partition_offset(topic, shard, Offset::Offset(start));
-            added.map_err(|error| kafka_error("open", error))?;
-        }
+        let watermarks = fetch_watermarks(Arc::clone(&consumer), topic, shards, request_timeout).await?;
+        let start_offsets: Vec<i64> = watermarks
+            .iter()
+            .map(|&(low, high)| low.max(high - TAIL_RECORDS))
+            .collect();
+        let end_offsets: Vec<i64> = watermarks.iter().map(|&(_, high)| high).collect();
+        assign(&consumer, topic, &start_offsets).map_err(|error| kafka_error("open", error))?;
 
-        consumer
-            .assign(&partitions)
-            .map_err(|error| kafka_error("open", error))?;
+        let tail = Arc::new(Tail::new(start_offsets.into_iter()));
+        let task_tail = Arc::clone(&tail);
+        let task = tokio::spawn(async move { task_tail.follow(&consumer).await });
+        let task = AbortOnDrop(task.abort_handle());
 
-        let tail = Arc::new(Tail::new(starts()));
-        let following = Arc::clone(&tail);
-        let task = Task(tokio::spawn(async move { following.follow(&consumer).await }).abort_handle());
-
-        // From here on, the ends of the logs are known.
-        let highs: Vec<_> = ends.iter().map(|(_, high)| *high).collect();
-        let is_there = || tail.has_passed(&highs).then_some(());
-
-        let late = || {
-            Error::new(
-                ErrorKind::Timeout,
-                BACKEND,
-                "open",
-                "the brokers sent no record in time",
-            )
-        };
-
-        let passed = timeout(request_timeout, tail.notifier.until(is_there)).await;
-        passed.map_err(|_| tail.take_fault().unwrap_or_else(late).mark_idempotent())?;
+        wait_until_read(&tail, &end_offsets, request_timeout).await?;
         let history = Arc::new(History::new(config, topic, request_timeout));
 
         Ok(Self(Arc::new(Inner {
@@ -153,8 +127,48 @@ impl KafkaFeed {
     }
 }
 
+/// Returns for each partition its first offset, and the offset after its last record.
+async fn fetch_watermarks(
+    consumer: Arc<StreamConsumer>,
+    topic: &str,
+    partitions: u32,
+    request_timeout: Duration,
+) -> Result<Vec<(i64, i64)>> {
+    let topic = topic.to_owned();
+    blocking(move || {
+        (0..partitions.cast_signed())
+            .map(|partition| consumer.fetch_watermarks(&topic, partition, request_timeout))
+            .collect::<KafkaResult<_>>()
+            .map_err(|error| kafka_error("open", error).mark_idempotent())
+    })
+    .await
+}
+
+/// Lets the consumer read each partition from its offset on.
+fn assign(consumer: &StreamConsumer, topic: &str, offsets: &[i64]) -> KafkaResult<()> {
+    let mut partitions = TopicPartitionList::new();
+    for (partition, offset) in (0..).zip(offsets) {
+        partitions.add_partition_offset(topic, partition, Offset::Offset(*offset))?;
+    }
+    consumer.assign(&partitions)
+}
+
+/// Waits until `tail` has read all records before `offsets`, and so knows the ends of the logs.
+async fn wait_until_read(tail: &Tail, offsets: &[i64], time_limit: Duration) -> Result<()> {
+    let read = tail.notifier.until(|| tail.has_passed(offsets).then_some(()));
+    if timeout(time_limit, read).await.is_ok() {
+        return Ok(());
+    }
+
+    let text = "the brokers sent no record in time";
+    let error = tail
+        .take_error()
+        .unwrap_or_else(|| Error::new(ErrorKind::Timeout, BACKEND, "open", text));
+    Err(error.mark_idempotent())
+}
+
 impl Inner {
-    fn check(&self, op: &'static str) -> Result<()> {
+    fn ensure_open(&self, op: &'static str) -> Result<()> {
         if self.is_closed.load(Ordering::Acquire) {
             Err(closed(BACKEND, op))
         } else {
@@ -175,58 +189,58 @@ impl Feed for KafkaFeed {
     /// but events.
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
         let inner = &*self.0;
-        inner.check("read")?;
+        inner.ensure_open("read")?;
 
         if shard >= inner.tail.shards() || limit == 0 {
             return Ok(Batch::empty(shard));
         }
 
-        let known = match inner.tail.read(shard, after, limit)? {
-            Lookup::Here(batch) => return Ok(batch),
+        let first_cached = match inner.tail.read(shard, after, limit)? {
+            Lookup::Cached(batch) => return Ok(batch),
             // The requested events are older than `number`, the first one in memory.
             Lookup::Before(number) => number,
         };
 
-        let gone = || {
+        let deleted = || {
             let text = format!("the brokers have deleted events of shard {shard} after {after}");
             Error::new(ErrorKind::Corrupt, BACKEND, "read", text)
         };
 
         inner
             .history
-            .read(shard, after, limit, known)
+            .read(shard, after, limit, first_cached)
             .await?
-            .ok_or_else(gone)
+            .ok_or_else(deleted)
     }
 
     /// Waits until there are events that `seen` does not cover.
     async fn news(&self, seen: &Checkpoint) -> Result<()> {
         let inner = &*self.0;
         let is_ready = || {
-            let fault = inner.tail.take_fault();
-            if let Err(error) = inner.check("news") {
-                return Some(Err(error));
-            }
+            // Takes the lock before the check of `is_closed`; `close` relies on that.
+            let consumer_error = inner.tail.take_error();
+            inner.ensure_open("news")?;
 
-            fault
-                .map(Err)
-                .or_else(|| inner.tail.has_new_events(seen).then_some(Ok(())))
+            match consumer_error {
+                Some(error) => Err(error),
+                None => Ok(inner.tail.has_new_events(seen)),
+            }
         };
 
-        inner.tail.notifier.until(is_ready).await
+        inner.tail.notifier.until_true(is_ready).await
     }
 
     async fn health(&self) -> Result<()> {
-        self.0.check("health")?;
+        self.0.ensure_open("health")?;
         self.0.kafka.health().await
     }
 
     /// The connection stays open for its other users.
     async fn close(&self) -> Result<()> {
         self.0.is_closed.store(true, Ordering::Release);
-        // `take_fault` is called only for its lock. Waiting readers take that lock before they check
+        // `take_error` is called only for its lock. Waiting readers take that lock before they check
         // `is_closed`. So either they see the change, or this call wakes them.
-        drop(self.0.tail.take_fault());
+        drop(self.0.tail.take_error());
         self.0.tail.notifier.notify();
         Ok(())
     }

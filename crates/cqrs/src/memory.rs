@@ -138,14 +138,15 @@ impl Memory {
         // Hash tables use the lowest and the highest bits, so the shard is chosen by others.
         let shards = self.0.shards.len() as u64;
         // Takes bits 16 to 47, and scales them to `0..shards` without a division.
-        let shard = (((stream.hash() >> 16) & 0xffff_ffff) * shards) >> 32;
+        let middle_bits = (stream.hash() >> 16) & 0xffff_ffff;
+        let shard = (middle_bits * shards) >> 32;
         &self.0.shards[shard as usize].0
     }
 
     /// Returns whether there are events that `seen` does not cover.
     fn has_new_events(&self, seen: &Checkpoint) -> Result<bool> {
         for (number, CachePadded(shard)) in (0..).zip(&self.0.shards) {
-            if shard.lock().head()? > seen.at(number) {
+            if shard.lock().last_number()? > seen.at(number) {
                 return Ok(true);
             }
         }
@@ -262,17 +263,17 @@ pub(crate) fn closed(backend: &'static str, op: &'static str) -> Error {
     Error::new(ErrorKind::Closed, backend, op, "the store was closed")
 }
 
-/// Returns the end of a command within an append of `of` events that ends at `last`. `count` is the number of
-/// events of the append up to the last one of the command.
-pub(crate) fn command_end(last: Appended, of: usize, count: usize) -> Appended {
-    let after = (of - count) as u64;
+/// Returns the end of a command within an append of `event_count` events that ends at `last`.
+/// `command_events` is the number of events of the append up to the last one of the command.
+pub(crate) fn command_end(last: Appended, event_count: usize, command_events: usize) -> Appended {
+    let later_events = (event_count - command_events) as u64;
     let Position { shard, number } = last.position;
 
     Appended {
-        version: last.version - after,
+        version: last.version - later_events,
         position: Position {
             shard,
-            number: number - after,
+            number: number - later_events,
         },
     }
 }

@@ -29,19 +29,19 @@ impl Notifier {
 
     /// Waits until `check` returns a result. Cancel safe.
     pub(crate) async fn until<T>(&self, mut check: impl FnMut() -> Option<T> + Send) -> T {
-        if let Some(found) = check() {
-            return found;
+        if let Some(result) = check() {
+            return result;
         }
 
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        let _gone = WaitGuard(&self.waiting);
+        let _guard = WaitGuard(&self.waiting);
 
         let mut notified = pin!(self.notify.notified());
         loop {
             // Registers before the check, so that a change right after the check is not missed.
             notified.as_mut().enable();
-            if let Some(found) = check() {
-                return found;
+            if let Some(result) = check() {
+                return result;
             }
             notified.as_mut().await;
             notified.set(self.notify.notified());

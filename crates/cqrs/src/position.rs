@@ -130,10 +130,11 @@ impl fmt::Display for Position {
 
 impl fmt::Display for Checkpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.positions().enumerate().try_for_each(|(i, position)| {
-            let comma = if i == 0 { "" } else { "," };
-            write!(f, "{comma}{position}")
-        })
+        for (index, position) in self.positions().enumerate() {
+            let comma = if index == 0 { "" } else { "," };
+            write!(f, "{comma}{position}")?;
+        }
+        Ok(())
     }
 }
 

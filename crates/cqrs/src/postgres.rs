@@ -38,7 +38,7 @@ use append_batch::{AppendBatch, run_appends};
 
 const BACKEND: &str = "postgres";
 /// Identifies a run of a server. It changes with every restart and every failover.
-const SERVER: &str = "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint";
+const SERVER_RUN_ID: &str = "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint";
 
 /// The tables and functions. Released entries never change.
 const MIGRATIONS: &[&str] = &[
@@ -73,7 +73,7 @@ struct Inner {
     queues: Box<[AppendQueue]>,
     /// The number of the last known event of each shard.
     ends: ShardEnds,
-    /// The values of [`SERVER`] when the store was opened, and when the ends were last read.
+    /// The values of [`SERVER_RUN_ID`] when the store was opened, and when the ends were last read.
     first_server: u64,
     last_server: AtomicU64,
     notifier: Notifier,
@@ -110,7 +110,7 @@ impl PostgresStore {
         postgres.migrate("cqrs-metadata", METADATA_MIGRATIONS).await?;
 
         let values: [Value<'_>; 2] = [(&name, Type::TEXT), (&shards.cast_signed(), Type::INT4)];
-        let sql = format!("SELECT store, shards, {SERVER} FROM patterns.event_store1($1, $2)");
+        let sql = format!("SELECT store, shards, {SERVER_RUN_ID} FROM patterns.event_store1($1, $2)");
         let rows = postgres
             .query("open", &sql, &values)
             .await
@@ -196,7 +196,7 @@ impl PostgresStore {
         events: &NewEvents,
     ) -> Result<Appended, AppendError> {
         let inner = &*self.0;
-        inner.check("append")?;
+        inner.ensure_open("append")?;
         let shard = inner.shard_of(stream);
         let mut batch = AppendBatch::new(shard);
         batch.add(stream, expected, events)?;
@@ -241,7 +241,7 @@ impl PostgresStore {
     /// If the future is dropped, roll the transaction back.
     #[cfg(feature = "tokio-postgres-0_7")]
     pub async fn lock_in(&self, tx: &(impl GenericClient + Sync), streams: &[&StreamId]) -> Result<()> {
-        self.0.check("lock")?;
+        self.0.ensure_open("lock")?;
         let streams: Vec<&str> = streams.iter().map(|stream| stream.as_str()).collect();
         let values: [Value<'_>; 2] = [(&self.name(), Type::TEXT), (&streams, Type::TEXT_ARRAY)];
 
@@ -270,7 +270,7 @@ impl PostgresStore {
         revision: u64,
         value: &[u8],
     ) -> Result<u64> {
-        self.0.check("save")?;
+        self.0.ensure_open("save")?;
 
         let values: [Value<'_>; 4] = [
             (&self.0.store, Type::INT4),
@@ -278,12 +278,17 @@ impl PostgresStore {
             (&revision.cast_signed(), Type::INT8),
             (&value, Type::BYTEA),
         ];
-        saved(name, &self.0.postgres.query_in(tx, "save", SAVE, &values).await?)
+        let rows = self
+            .0
+            .postgres
+            .query_in(tx, "save", SAVE_REGISTER, &values)
+            .await?;
+        parse_new_revision(name, &rows)
     }
 }
 
 impl Inner {
-    fn check(&self, op: &'static str) -> Result<()> {
+    fn ensure_open(&self, op: &'static str) -> Result<()> {
         if self.is_closed.load(Ordering::Acquire) {
             Err(closed(BACKEND, op))
         } else {
@@ -314,7 +319,7 @@ impl Feed for PostgresStore {
 
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
         let inner = &*self.0;
-        inner.check("read")?;
+        inner.ensure_open("read")?;
         if shard as usize >= inner.queues.len() || limit == 0 {
             return Ok(Batch::empty(shard));
         }
@@ -328,7 +333,7 @@ impl Feed for PostgresStore {
         let server = inner.last_server.load(Ordering::Relaxed);
 
         let is_ready = || {
-            inner.check("news")?;
+            inner.ensure_open("news")?;
             Ok(inner.ends.has_new_events(seen) || inner.last_server.load(Ordering::Relaxed) != server)
         };
 
@@ -340,7 +345,7 @@ impl Feed for PostgresStore {
     }
 
     async fn health(&self) -> Result<()> {
-        self.0.check("health")?;
+        self.0.ensure_open("health")?;
         self.0.postgres.health().await
     }
 
@@ -360,12 +365,12 @@ impl EventStore for PostgresStore {
         events: &NewEvents,
     ) -> Result<Appended, AppendError> {
         let inner = &self.0;
-        inner.check("append")?;
+        inner.ensure_open("append")?;
         AppendBatch::check(stream, events)?;
 
         let shard = inner.shard_of(stream);
-        let queue = (shard, &inner.queues[shard as usize]);
-        append_queue::append(BACKEND, queue, (stream, expected, events), |worker| {
+        let queue = &inner.queues[shard as usize];
+        append_queue::append(BACKEND, shard, queue, stream, expected, events, |worker| {
             tokio::spawn(run_appends(Arc::clone(inner), shard, worker));
         })
         .await
@@ -373,7 +378,7 @@ impl EventStore for PostgresStore {
 
     async fn read(&self, stream: &StreamId, after: u64, limit: usize) -> Result<Batch> {
         let inner = &*self.0;
-        inner.check("read")?;
+        inner.ensure_open("read")?;
         if limit == 0 {
             return Ok(Batch::empty(inner.shard_of(stream)));
         }
@@ -382,7 +387,7 @@ impl EventStore for PostgresStore {
 
     async fn find(&self, stream: &StreamId, command: CommandId) -> Result<Option<Appended>> {
         let inner = &*self.0;
-        inner.check("find")?;
+        inner.ensure_open("find")?;
 
         let values: [Value<'_>; 3] = [
             (&inner.store, Type::INT4),
@@ -398,7 +403,7 @@ impl EventStore for PostgresStore {
             .map_err(Error::mark_idempotent)?;
 
         rows.first()
-            .map(|row| appended("find", row, 0, inner.shard_of(stream)))
+            .map(|row| parse_appended("find", row, 0, inner.shard_of(stream)))
             .transpose()
     }
 
@@ -410,21 +415,16 @@ impl EventStore for PostgresStore {
 impl CheckpointStore for PostgresStore {
     async fn load(&self, name: &str) -> Result<Option<Register>> {
         let inner = &*self.0;
-        inner.check("load")?;
+        inner.ensure_open("load")?;
         let values: [Value<'_>; 2] = [(&inner.store, Type::INT4), (&name, Type::TEXT)];
 
-        loaded(
-            &inner
-                .postgres
-                .query("load", LOAD, &values)
-                .await
-                .map_err(Error::mark_idempotent)?,
-        )
+        let rows = inner.postgres.query("load", LOAD_REGISTER, &values).await;
+        parse_register(&rows.map_err(Error::mark_idempotent)?)
     }
 
     async fn save(&self, name: &str, revision: u64, value: Vec<u8>) -> Result<u64> {
         let inner = &*self.0;
-        inner.check("save")?;
+        inner.ensure_open("save")?;
 
         let values: [Value<'_>; 4] = [
             (&inner.store, Type::INT4),
@@ -432,15 +432,16 @@ impl CheckpointStore for PostgresStore {
             (&revision.cast_signed(), Type::INT8),
             (&value, Type::BYTEA),
         ];
-        saved(name, &inner.postgres.query("save", SAVE, &values).await?)
+        parse_new_revision(name, &inner.postgres.query("save", SAVE_REGISTER, &values).await?)
     }
 }
 
-const LOAD: &str = "SELECT revision, value FROM patterns.event_registers1 WHERE store = $1 AND name = $2";
-const SAVE: &str = "SELECT patterns.event_save1($1, $2, $3, $4)";
+const LOAD_REGISTER: &str =
+    "SELECT revision, value FROM patterns.event_registers1 WHERE store = $1 AND name = $2";
+const SAVE_REGISTER: &str = "SELECT patterns.event_save1($1, $2, $3, $4)";
 
-/// The register that `LOAD` has found.
-fn loaded(rows: &[Row]) -> Result<Option<Register>> {
+/// The register that `LOAD_REGISTER` has found.
+fn parse_register(rows: &[Row]) -> Result<Option<Register>> {
     let Some(row) = rows.first() else { return Ok(None) };
     let revision = column::<i64>("load", row, 0)?.cast_unsigned();
     Ok(Some(Register {
@@ -450,7 +451,7 @@ fn loaded(rows: &[Row]) -> Result<Option<Register>> {
 }
 
 /// The new revision, or the error for the one that was found instead.
-fn saved(name: &str, rows: &[Row]) -> Result<u64> {
+fn parse_new_revision(name: &str, rows: &[Row]) -> Result<u64> {
     let row = rows
         .first()
         .ok_or_else(|| Error::unexpected_reply(BACKEND, "save"))?;
@@ -464,7 +465,7 @@ fn saved(name: &str, rows: &[Row]) -> Result<u64> {
 }
 
 /// Reads a version from this column, and a number from the next.
-fn appended(op: &'static str, row: &Row, index: usize, shard: u32) -> Result<Appended> {
+fn parse_appended(op: &'static str, row: &Row, index: usize, shard: u32) -> Result<Appended> {
     let number = |index| column::<i64>(op, row, index).map(i64::cast_unsigned);
     Ok(Appended {
         version: number(index)?,

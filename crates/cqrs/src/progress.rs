@@ -7,10 +7,10 @@
 //! The two kinds of readers retry differently:
 //!
 //! - A read model (a view, or SQL tables) calls `park` after a failure. In a round, it is offered the log
-//!   again (`Pass::Again`). Its parked streams are always in the state `ParkedUntil::Replay`.
-//! - A reactor retries single events in tasks, and calls `record_result`. A round moves its streams from
-//!   `Replay` to `Trial`. After a success, a stream is in `CatchUp`, and gets the events that it has missed
-//!   in `Pass::Late`.
+//!   again (`Pass::Round`). Its parked streams are always in the state `ParkedUntil::Replay`.
+//! - A reactor retries single events in tasks, and calls `record_success` or `record_failure`. A round moves
+//!   its streams from `Replay` to `Trial`. After a success, a stream is in `CatchUp`, and gets the events
+//!   that it has missed in `Pass::Missed`.
 //!
 //! In the stored form, numbers are little-endian, and the sizes in parentheses are bytes. A text follows its
 //! length (4).
@@ -46,11 +46,11 @@ pub(crate) struct Progress {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parked {
     position: Position,
-    why: Box<str>,
+    reason: Box<str>,
     /// The round of the last failure.
     round: u64,
     /// Not stored: after a restart, each stream is retried once.
-    wait: ParkedUntil,
+    until: ParkedUntil,
 }
 
 /// What a stream waits for.
@@ -70,11 +70,11 @@ pub(crate) enum ParkedUntil {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pass {
     /// New events.
-    Next,
+    New,
     /// The events of parked streams, in this round.
-    Again(u64),
+    Round(u64),
     /// The events of streams that catch up.
-    Late,
+    Missed,
 }
 
 /// The error for a stream that fails while [`MAX_PARKED`] are parked.
@@ -91,16 +91,30 @@ impl Parked {
     /// Why the event failed.
     #[must_use]
     pub fn reason(&self) -> &str {
-        &self.why
+        &self.reason
     }
 
-    pub(crate) const fn wait(&self) -> ParkedUntil {
-        self.wait
+    pub(crate) const fn until(&self) -> ParkedUntil {
+        self.until
+    }
+
+    /// Returns whether an event of this stream with this number is still to be applied.
+    const fn holds_back(&self, number: u64) -> bool {
+        self.position.number <= number
+    }
+
+    /// Returns whether the last attempt has failed, in `round` or a later one.
+    const fn has_failed_since(&self, round: u64) -> bool {
+        matches!(self.until, ParkedUntil::Replay | ParkedUntil::Retry) && self.round >= round
+    }
+
+    fn is_catching_up_in(&self, shard: u32) -> bool {
+        self.until == ParkedUntil::CatchUp && self.position.shard == shard
     }
 
     /// Returns whether only a replay or another start retries the stream.
     pub(crate) const fn is_given_up(&self) -> bool {
-        matches!(self.wait, ParkedUntil::Replay | ParkedUntil::Trial)
+        matches!(self.until, ParkedUntil::Replay | ParkedUntil::Trial)
     }
 }
 
@@ -128,7 +142,7 @@ impl Progress {
         let mut failing = self
             .parked
             .iter()
-            .filter(|(_, parked)| parked.wait == ParkedUntil::Retry);
+            .filter(|(_, parked)| parked.until == ParkedUntil::Retry);
         let (stream, parked) = failing.next()?;
 
         Some(match failing.count() {
@@ -137,101 +151,106 @@ impl Progress {
         })
     }
 
-    /// Says whether a caller that waits for `goal` is done, once the checkpoint has passed it. `events` are
-    /// the streams of the events at the exact positions of `goal`.
+    /// Says whether a caller that waits for `goal` is done, once the checkpoint has passed it. `goal_streams`
+    /// are the streams of the events at the exact positions of `goal`.
     ///
     /// - `Some(Ok(()))`: the caller is done.
-    /// - `Some(Err(why))`: one of these events is in a stream that has failed permanently.
+    /// - `Some(Err(reason))`: one of these events is in a stream that has failed permanently.
     /// - `None`: a stream that matters is still being retried, or catches up.
-    pub(crate) fn settled(
+    pub(crate) fn wait_result(
         &self,
         goal: &Checkpoint,
-        events: &[(Position, String)],
+        goal_streams: &[(Position, String)],
     ) -> Option<Result<(), String>> {
-        for (at, stream) in events {
+        for (position, stream) in goal_streams {
             if let Some(parked) = self.parked.get(stream.as_str())
-                && parked.position.number <= at.number
+                && parked.holds_back(position.number)
             {
-                return (parked.wait == ParkedUntil::Replay).then(|| Err(format!("{stream} {parked}")));
+                return match parked.until {
+                    ParkedUntil::Replay => Some(Err(format!("{stream} {parked}"))),
+                    ParkedUntil::Trial | ParkedUntil::Retry | ParkedUntil::CatchUp => None,
+                };
             }
         }
 
-        // The checkpoint may stand for any write up to its positions, so every waiting stream before them
-        // counts.
-        let is_open = |parked: &Parked| {
-            let Position { shard, number } = parked.position;
-            matches!(parked.wait, ParkedUntil::Retry | ParkedUntil::CatchUp) && number <= goal.at(shard)
-        };
-        (goal.is_single_write() || !self.parked.values().any(is_open)).then_some(Ok(()))
+        if goal.is_single_write() {
+            return Some(Ok(()));
+        }
+
+        // The goal may stand for any write up to its positions, so every stream that is still retried or
+        // catches up before them counts.
+        for parked in self.parked.values() {
+            if !parked.is_given_up() && parked.holds_back(goal.at(parked.position.shard)) {
+                return None;
+            }
+        }
+
+        Some(Ok(()))
     }
 
     /// Starts the round `round`, in which each parked stream is retried once.
     pub(crate) fn begin_trial(&mut self, round: u64) {
         self.round = round;
         for parked in self.parked.values_mut() {
-            if parked.wait == ParkedUntil::Replay {
-                parked.wait = ParkedUntil::Trial;
+            if parked.until == ParkedUntil::Replay {
+                parked.until = ParkedUntil::Trial;
             }
         }
     }
 
     /// Returns whether every waiting stream has failed in this round, or in a later one.
-    pub(crate) fn is_tried(&self, round: u64) -> bool {
-        let has_failed = |parked: &Parked| matches!(parked.wait, ParkedUntil::Replay | ParkedUntil::Retry);
-        self.round >= round
-            && self
-                .parked
-                .values()
-                .all(|parked| has_failed(parked) && parked.round >= round)
+    pub(crate) fn is_round_complete(&self, round: u64) -> bool {
+        self.round >= round && self.parked.values().all(|parked| parked.has_failed_since(round))
     }
 
-    /// Records that a reactor has handled a stream up to, but not including, `next`. `failed` has the reason
-    /// and the new state if the event at `next` failed. Otherwise a parked stream begins to catch up.
-    pub(crate) fn record_result(
+    /// Records that a reactor has handled a stream up to, but not including, `next`. A parked stream begins
+    /// to catch up.
+    pub(crate) fn record_success(&mut self, stream: &str, next: Position) {
+        if let Some(parked) = self.parked.get_mut(stream) {
+            parked.position = next;
+            parked.until = ParkedUntil::CatchUp;
+            self.remove_caught_up();
+        }
+    }
+
+    /// Parks a stream of a reactor at the event that has failed.
+    pub(crate) fn record_failure(
         &mut self,
         stream: &str,
-        next: Position,
-        failed: Option<(&str, ParkedUntil)>,
+        position: Position,
+        reason: &str,
+        until: ParkedUntil,
     ) {
-        if let Some((why, wait)) = failed {
-            let parked = Parked {
-                position: next,
-                why: why.into(),
-                round: self.round,
-                wait,
-            };
-            self.parked.insert(stream.into(), parked);
-        } else if let Some(parked) = self.parked.get_mut(stream) {
-            parked.position = next;
-            parked.wait = ParkedUntil::CatchUp;
-            self.release();
-        }
+        let parked = Parked {
+            position,
+            reason: reason.into(),
+            round: self.round,
+            until,
+        };
+        self.parked.insert(stream.into(), parked);
     }
 
     /// The first event of a shard that streams need to catch up.
     pub(crate) fn catch_up_from(&self, shard: u32) -> Option<u64> {
-        let is_next =
-            |parked: &&Parked| parked.wait == ParkedUntil::CatchUp && parked.position.shard == shard;
-
         self.parked
             .values()
-            .filter(is_next)
+            .filter(|parked| parked.is_catching_up_in(shard))
             .map(|parked| parked.position.number)
             .min()
     }
 
     /// Removes the streams that have caught up.
-    fn release(&mut self) {
-        let Self { seen, parked, .. } = self;
-        parked.retain(|_, Parked { position, wait, .. }| {
-            *wait != ParkedUntil::CatchUp || position.number <= seen.at(position.shard)
+    fn remove_caught_up(&mut self) {
+        self.parked.retain(|_, parked| {
+            let has_missed_events = parked.holds_back(self.seen.at(parked.position.shard));
+            parked.until != ParkedUntil::CatchUp || has_missed_events
         });
     }
 
     /// Begins another round for parked streams.
     pub(crate) const fn begin_round(&mut self) -> Pass {
         self.round += 1;
-        Pass::Again(self.round)
+        Pass::Round(self.round)
     }
 
     /// Returns whether an event is to be applied now.
@@ -240,26 +259,33 @@ impl Progress {
         let is_seen = number <= self.seen.at(shard);
 
         match pass {
-            Pass::Next => !is_seen && (self.parked.is_empty() || !self.parked.contains_key(event.stream())),
-            Pass::Again(round) => {
-                let parked = self.parked.get(event.stream());
+            Pass::New => !is_seen && (self.parked.is_empty() || !self.parked.contains_key(event.stream())),
+            // A stream that has failed again in this round gets no further events.
+            Pass::Round(round) => {
                 is_seen
-                    // A stream that has failed again in this round gets no further events.
-                    && parked.is_some_and(|parked| parked.round < round && parked.position.number <= number)
+                    && self
+                        .holding_back(event)
+                        .is_some_and(|parked| parked.round < round)
             }
-            Pass::Late => {
-                let parked = self.parked.get(event.stream());
-                let is_next =
-                    |parked: &Parked| parked.wait == ParkedUntil::CatchUp && parked.position.number <= number;
-                is_seen && parked.is_some_and(is_next)
+            Pass::Missed => {
+                is_seen
+                    && self
+                        .holding_back(event)
+                        .is_some_and(|parked| parked.until == ParkedUntil::CatchUp)
             }
         }
     }
 
-    /// Records that an admitted event was applied. Only a parked stream moves here: `end` moves the
+    /// The stream of `event`, if it is parked at or before that event.
+    fn holding_back(&self, event: &Recorded<'_>) -> Option<&Parked> {
+        let parked = self.parked.get(event.stream())?;
+        parked.holds_back(event.position().number).then_some(parked)
+    }
+
+    /// Records that an admitted event was applied. Only a parked stream moves here: `finish_batch` moves the
     /// checkpoint.
-    pub(crate) fn applied(&mut self, pass: Pass, event: &Recorded<'_>) {
-        if let Pass::Again(_) = pass
+    pub(crate) fn record_applied(&mut self, pass: Pass, event: &Recorded<'_>) {
+        if let Pass::Round(_) = pass
             && let Some(parked) = self.parked.get_mut(event.stream())
         {
             parked.position.number = event.position().number + 1;
@@ -271,7 +297,7 @@ impl Progress {
         &mut self,
         pass: Pass,
         event: &Recorded<'_>,
-        why: &EventError,
+        reason: &EventError,
     ) -> Result<(), TooManyParked> {
         let stream = event.stream();
         let position = event.position();
@@ -285,16 +311,16 @@ impl Progress {
             return Err(TooManyParked);
         }
 
-        if let Pass::Again(round) = pass {
+        if let Pass::Round(round) = pass {
             self.round = self.round.max(round);
         }
 
-        let why = why.to_string().into();
+        let reason = reason.to_string().into();
         let parked = Parked {
             position,
-            why,
+            reason,
             round: self.round,
-            wait: ParkedUntil::Replay,
+            until: ParkedUntil::Replay,
         };
 
         self.parked.insert(stream.into(), parked);
@@ -303,23 +329,23 @@ impl Progress {
 
     /// Records that everything up to `last` was offered. When a round has reached the checkpoint of the
     /// shard, removes the streams that did not fail again.
-    pub(crate) fn end(&mut self, pass: Pass, last: Position) {
+    pub(crate) fn finish_batch(&mut self, pass: Pass, last: Position) {
         match pass {
-            Pass::Next => self.seen.advance(last),
-            Pass::Again(round) => {
+            Pass::New => self.seen.advance(last),
+            Pass::Round(round) => {
                 if last.number >= self.seen.at(last.shard) {
                     self.parked
                         .retain(|_, parked| parked.position.shard != last.shard || parked.round >= round);
                 }
             }
             // The streams that catch up in this shard have now been offered everything up to `last`.
-            Pass::Late => {
+            Pass::Missed => {
                 for parked in self.parked.values_mut() {
-                    if parked.wait == ParkedUntil::CatchUp && parked.position.shard == last.shard {
+                    if parked.is_catching_up_in(last.shard) {
                         parked.position.number = parked.position.number.max(last.number + 1);
                     }
                 }
-                self.release();
+                self.remove_caught_up();
             }
         }
     }
@@ -328,21 +354,14 @@ impl Progress {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![FORMAT];
         bytes.extend(self.round.to_le_bytes());
-        let text = self.seen.to_string();
-        put(&mut bytes, &text);
+        put_text(&mut bytes, &self.seen.to_string());
 
-        for (
-            stream,
-            Parked {
-                position, why, round, ..
-            },
-        ) in &self.parked
-        {
-            put(&mut bytes, stream);
-            put(&mut bytes, why);
-            bytes.extend(position.shard.to_le_bytes());
-            bytes.extend(position.number.to_le_bytes());
-            bytes.extend(round.to_le_bytes());
+        for (stream, parked) in &self.parked {
+            put_text(&mut bytes, stream);
+            put_text(&mut bytes, &parked.reason);
+            bytes.extend(parked.position.shard.to_le_bytes());
+            bytes.extend(parked.position.number.to_le_bytes());
+            bytes.extend(parked.round.to_le_bytes());
         }
 
         bytes
@@ -357,7 +376,7 @@ impl Progress {
         let mut parked = BTreeMap::new();
         while !bytes.is_empty() {
             let stream = take_text(&mut bytes)?.into();
-            let why = take_text(&mut bytes)?.into();
+            let reason = take_text(&mut bytes)?.into();
             let shard = take(&mut bytes).map(u32::from_le_bytes)?;
             let number = take(&mut bytes).map(u64::from_le_bytes)?;
             let round = take(&mut bytes).map(u64::from_le_bytes)?;
@@ -367,9 +386,9 @@ impl Progress {
                 stream,
                 Parked {
                     position,
-                    why,
+                    reason,
                     round,
-                    wait: ParkedUntil::Replay,
+                    until: ParkedUntil::Replay,
                 },
             );
         }
@@ -380,18 +399,18 @@ impl Progress {
 
 /// The first position in each shard.
 pub(crate) fn first_per_shard<'a>(parked: impl Iterator<Item = &'a Parked>) -> Vec<Position> {
-    let mut first = Vec::<Position>::new();
-    for at in parked.map(Parked::position) {
-        match first.iter_mut().find(|first| first.shard == at.shard) {
-            Some(first) => first.number = first.number.min(at.number),
-            None => first.push(at),
+    let mut firsts = Vec::<Position>::new();
+    for position in parked.map(Parked::position) {
+        match firsts.iter_mut().find(|first| first.shard == position.shard) {
+            Some(first) => first.number = first.number.min(position.number),
+            None => firsts.push(position),
         }
     }
 
-    first
+    firsts
 }
 
-fn put(bytes: &mut Vec<u8>, text: &str) {
+fn put_text(bytes: &mut Vec<u8>, text: &str) {
     bytes.extend((text.len() as u32).to_le_bytes());
     bytes.extend(text.as_bytes());
 }
@@ -403,7 +422,7 @@ fn take_text<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
 
 impl fmt::Display for Parked {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "waits since the event at {}: {}", self.position, self.why)
+        write!(f, "waits since the event at {}: {}", self.position, self.reason)
     }
 }
 
@@ -443,22 +462,22 @@ mod tests {
                         continue;
                     }
 
-                    if fails && !(heals && pass != Pass::Next) {
+                    if fails && !(heals && pass != Pass::New) {
                         progress.park(pass, &event, &EventError::new("bad")).unwrap();
                     } else {
                         applied.push(number);
-                        progress.applied(pass, &event);
+                        progress.record_applied(pass, &event);
                     }
                 }
 
-                progress.end(pass, batch.last().unwrap().position());
+                progress.finish_batch(pass, batch.last().unwrap().position());
                 *progress = Progress::decode(&progress.encode()).unwrap();
             }
         };
 
-        offer(&mut progress, Pass::Next);
+        offer(&mut progress, Pass::New);
         // An event is applied only once, however often it is offered.
-        offer(&mut progress, Pass::Next);
+        offer(&mut progress, Pass::New);
 
         for _ in 0..rounds {
             let pass = progress.begin_round();
@@ -476,8 +495,8 @@ mod tests {
         ) {
             let (applied, progress) = read(&events, batch, rounds);
             for stream in 0..5 {
-                let own = (1_u64..).zip(&events).filter(|(_, event)| event.0 == stream);
-                let good = own.take_while(|(_, (_, fails, heals))| !fails || *heals && rounds > 0);
+                let in_stream = (1_u64..).zip(&events).filter(|(_, event)| event.0 == stream);
+                let good = in_stream.take_while(|(_, (_, fails, heals))| !fails || *heals && rounds > 0);
                 let expected: Vec<u64> = good.map(|(number, _)| number).collect();
                 let of_stream = |number: &u64| events[*number as usize - 1].0 == stream;
                 let found: Vec<u64> = applied.iter().copied().filter(of_stream).collect();

@@ -139,19 +139,19 @@ impl Reactor {
 
 impl StoredProgress {
     async fn load(checkpoints: &Arc<dyn DynCheckpointStore>, register: &str) -> Result<Self> {
-        match checkpoints.load(register).await? {
-            None => Ok(Self::default()),
-            Some(found) => match Progress::decode(&found.value) {
-                Some(progress) => Ok(Self {
-                    progress,
-                    revision: found.revision,
-                }),
-                None => {
-                    let text = format!("{register} holds no progress that this release can read");
-                    Err(Error::new(ErrorKind::Corrupt, "reactor", "load", text))
-                }
-            },
-        }
+        let Some(stored) = checkpoints.load(register).await? else {
+            return Ok(Self::default());
+        };
+
+        let Some(progress) = Progress::decode(&stored.value) else {
+            let text = format!("{register} holds no progress that this release can read");
+            return Err(Error::new(ErrorKind::Corrupt, "reactor", "load", text));
+        };
+
+        Ok(Self {
+            progress,
+            revision: stored.revision,
+        })
     }
 }
 

@@ -64,10 +64,10 @@ struct Inner {
     redis: Arc<Redis>,
     name: Box<str>,
     keys: Keys,
-    append: Script,
-    log: Script,
-    read: Script,
-    save: Script,
+    append_script: Script,
+    log_script: Script,
+    read_script: Script,
+    save_script: Script,
     /// The number of the last known event of each log, and which events are known to be small.
     ends: ShardEnds,
     notifier: Notifier,
@@ -104,28 +104,28 @@ impl RedisStore {
 
         // The name is part of the hash tag `{..}` of the keys, so it must not contain braces.
         check_store(backend, name, shards)?;
-        let head = Keys::head(name);
+        let count_key = Keys::shard_count(name);
 
-        let mut found = shards_of(&redis, &head).await?;
-        if found.is_none() {
+        let mut stored_shards = read_shard_count(&redis, &count_key).await?;
+        if stored_shards.is_none() {
             // If several processes create the store, one of them succeeds.
-            let begin = query(&redis, "open", cmd("SET").arg(&head).arg(shards).arg("NX")).await;
-            begin.map_err(Error::mark_idempotent)?;
-            found = shards_of(&redis, &head).await?;
+            let created = query(&redis, "open", cmd("SET").arg(&count_key).arg(shards).arg("NX")).await;
+            created.map_err(Error::mark_idempotent)?;
+            stored_shards = read_shard_count(&redis, &count_key).await?;
         }
 
         let keys = Keys::new(
             name,
-            found.ok_or_else(|| Error::unexpected_reply(backend, "open"))?,
+            stored_shards.ok_or_else(|| Error::unexpected_reply(backend, "open"))?,
         );
         Ok(Self(Arc::new(Inner {
             name: name.into(),
             ends: ShardEnds::new(keys.shards()),
             keys,
-            append: Script::new("append", include_str!("redis/lua/append.lua")),
-            log: Script::new("read", include_str!("redis/lua/log.lua")),
-            read: Script::new("read", include_str!("redis/lua/read.lua")),
-            save: Script::new("save", include_str!("redis/lua/save.lua")),
+            append_script: Script::new("append", include_str!("redis/lua/append.lua")),
+            log_script: Script::new("read", include_str!("redis/lua/log.lua")),
+            read_script: Script::new("read", include_str!("redis/lua/read.lua")),
+            save_script: Script::new("save", include_str!("redis/lua/save.lua")),
             notifier: Notifier::default(),
             is_closed: AtomicBool::new(false),
             redis,
@@ -147,16 +147,20 @@ impl RedisStore {
         let mut scan = inner.redis.scan(format!("{{{}:", inner.name).as_bytes()).await?;
         while let Some(keys) = scan.next().await? {
             let mut unlink = Commands::with_capacity(keys.len());
-            for key in keys.iter().filter(|key| inner.keys.has(key)) {
+            for key in keys.iter().filter(|key| inner.keys.contains(key)) {
                 unlink.push(cmd("UNLINK").arg(key));
             }
             let unlinked = inner.redis.connection()?.send("remove", &unlink).await;
             unlinked.into_iter().try_for_each(|unlinked| unlinked.map(drop))?;
         }
 
-        query(&inner.redis, "remove", cmd("UNLINK").arg(Keys::head(&inner.name)))
-            .await
-            .map(drop)
+        query(
+            &inner.redis,
+            "remove",
+            cmd("UNLINK").arg(Keys::shard_count(&inner.name)),
+        )
+        .await
+        .map(drop)
     }
 }
 
@@ -165,7 +169,7 @@ impl Inner {
         self.redis.backend()
     }
 
-    fn check(&self, op: &'static str) -> Result<()> {
+    fn ensure_open(&self, op: &'static str) -> Result<()> {
         if self.is_closed.load(Ordering::Acquire) {
             Err(closed(self.backend(), op))
         } else {
@@ -178,7 +182,7 @@ impl Inner {
     }
 
     /// The error for a log or a stream that is shorter than before.
-    fn lost(&self, what: fmt::Arguments<'_>, end: u64, after: u64) -> Error {
+    fn lost_events(&self, what: fmt::Arguments<'_>, end: u64, after: u64) -> Error {
         let text = format!("{what} ends at {end}, and {after} was seen: the server has lost events");
         Error::new(ErrorKind::Corrupt, self.backend(), "read", text)
     }
@@ -188,38 +192,38 @@ impl Inner {
     async fn read_log(&self, shard: u32, after: u64, limit: u64) -> Result<[Value; 2]> {
         let log = &self.keys.logs()[shard as usize];
         // Plain commands are faster, but only the script can limit the size of a reply with large events.
-        let Some(safe_read_count) = self.ends.safe_read_count(shard, after) else {
-            let reply = self
-                .log
-                .run(&self.redis, &[log], &(after, limit, BatchBuilder::FULL))
-                .await;
-            return reply::pair(reply.map_err(Error::mark_idempotent)?)
-                .ok_or_else(|| self.unexpected_reply("read"));
-        };
+        match self.ends.safe_read_count(shard, after) {
+            Some(safe_count) => self.read_small_events(shard, after, limit.min(safe_count)).await,
+            None => {
+                let arguments = (after, limit, BatchBuilder::MAX_BYTES);
+                let reply = self
+                    .log_script
+                    .run(&self.redis, &[log], &arguments)
+                    .await
+                    .map_err(Error::mark_idempotent)?;
+                reply::pair(reply).ok_or_else(|| self.unexpected_reply("read"))
+            }
+        }
+    }
 
+    /// Reads like `read_log`, by plain commands, and notes which events are small.
+    async fn read_small_events(&self, shard: u32, after: u64, limit: u64) -> Result<[Value; 2]> {
+        let log = &self.keys.logs()[shard as usize];
         let mut read = Commands::with_capacity(3);
         // The length is read first, so that events which arrive meanwhile do not count as small.
         read.push(cmd("XLEN").arg(log))
             .push(cmd("GET").arg(self.keys.large(shard)));
 
         let first = format!("{}-0", after.saturating_add(1));
-        read.push(
-            cmd("XRANGE")
-                .arg(log)
-                .arg(first)
-                .arg("+")
-                .arg("COUNT")
-                .arg(limit.min(safe_read_count)),
-        );
+        read.push(cmd("XRANGE").arg(log).arg(first).arg("+").arg("COUNT").arg(limit));
 
-        let replies = self.redis.connection()?.send("read", &read).await;
-        let replies = replies
-            .into_iter()
-            .map(|reply| Ok(reply.map_err(Error::mark_idempotent)?.into_value()));
-        let replies: Result<Vec<Value>> = replies.collect();
+        let mut replies = Vec::with_capacity(3);
+        for reply in self.redis.connection()?.send("read", &read).await {
+            replies.push(reply.map_err(Error::mark_idempotent)?.into_value());
+        }
 
-        let [end, large, entries] = replies?.try_into().map_err(|_| self.unexpected_reply("read"))?;
-        if let (Some(large), Some(end)) = (reply::stored(&large), number(&end)) {
+        let [end, large, entries] = replies.try_into().map_err(|_| self.unexpected_reply("read"))?;
+        if let (Some(large), Some(end)) = (reply::number_or_zero(&large), number(&end)) {
             self.ends.set_small_range(shard, large, end);
         }
         Ok([end, entries])
@@ -227,17 +231,20 @@ impl Inner {
 
     /// Reads the ends of the logs from the server.
     async fn refresh_ends(&self) -> Result<()> {
-        let before = self.ends.all();
-        let mut lengths = Commands::with_capacity(before.len());
+        let ends_at_request = self.ends.all();
+        let mut lengths = Commands::with_capacity(ends_at_request.len());
         for log in self.keys.logs() {
             lengths.push(cmd("XLEN").arg(log));
         }
 
         let replies = self.redis.connection()?.send("news", &lengths).await;
-        for (shard, (reply, before)) in (0..).zip(replies.into_iter().zip(before)) {
-            let head = number(&reply.map_err(Error::mark_idempotent)?.into_value());
-            self.ends
-                .apply_reply(shard, before, head.ok_or_else(|| self.unexpected_reply("news"))?);
+        for (shard, (reply, end_at_request)) in (0..).zip(replies.into_iter().zip(ends_at_request)) {
+            let end = number(&reply.map_err(Error::mark_idempotent)?.into_value());
+            self.ends.apply_reply(
+                shard,
+                end_at_request,
+                end.ok_or_else(|| self.unexpected_reply("news"))?,
+            );
         }
 
         self.notifier.notify();
@@ -255,7 +262,7 @@ impl Feed for RedisStore {
 
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
         let inner = &*self.0;
-        inner.check("read")?;
+        inner.ensure_open("read")?;
 
         if shard >= inner.keys.shards() || limit == 0 {
             return Ok(Batch::empty(shard));
@@ -263,15 +270,15 @@ impl Feed for RedisStore {
 
         // By the end that was known before the request, `apply_reply` tells a stale reply from a log that has
         // shrunk.
-        let before = inner.ends.at(shard);
-        let [end, entries] = inner.read_log(shard, after, limit.min(MAX_READ) as u64).await?;
-        let Some((head, batch)) = reply::log(&end, &entries, shard, after) else {
+        let end_at_request = inner.ends.at(shard);
+        let [length, entries] = inner.read_log(shard, after, limit.min(MAX_READ) as u64).await?;
+        let Some((end, batch)) = reply::log(&length, &entries, shard, after) else {
             return Err(inner.unexpected_reply("read"));
         };
 
-        inner.ends.apply_reply(shard, before, head);
-        if after > head {
-            return Err(inner.lost(format_args!("the log of shard {shard}"), head, after));
+        inner.ends.apply_reply(shard, end_at_request, end);
+        if after > end {
+            return Err(inner.lost_events(format_args!("the log of shard {shard}"), end, after));
         }
         Ok(batch)
     }
@@ -279,7 +286,11 @@ impl Feed for RedisStore {
     /// Waits until there are events that `seen` does not cover.
     async fn news(&self, seen: &Checkpoint) -> Result<()> {
         let inner = &*self.0;
-        let is_ready = || inner.check("news").map(|()| inner.ends.has_new_events(seen));
+        let is_ready = || {
+            inner
+                .ensure_open("news")
+                .map(|()| inner.ends.has_new_events(seen))
+        };
 
         inner
             .ends
@@ -289,7 +300,7 @@ impl Feed for RedisStore {
     }
 
     async fn health(&self) -> Result<()> {
-        self.0.check("health")?;
+        self.0.ensure_open("health")?;
         self.0.redis.health().await
     }
 
@@ -309,7 +320,7 @@ impl EventStore for RedisStore {
         events: &NewEvents,
     ) -> Result<Appended, AppendError> {
         let inner = &*self.0;
-        inner.check("append")?;
+        inner.ensure_open("append")?;
         let stream = stream.as_str();
         let shard = inner.keys.shard(stream);
         let log = &inner.keys.logs()[shard as usize];
@@ -321,21 +332,17 @@ impl EventStore for RedisStore {
             &inner.keys.large(shard),
         ];
 
-        let reply = inner
-            .append
-            .run(
-                &inner.redis,
-                &keys,
-                &Arguments {
-                    stream,
-                    expected,
-                    events,
-                },
-            )
-            .await?;
+        let arguments = AppendArguments {
+            stream,
+            expected,
+            events,
+        };
+        let reply = inner.append_script.run(&inner.redis, &keys, &arguments).await?;
 
+        // The script has run, so the events may have been appended.
+        let unreadable_reply = || inner.unexpected_reply("append").with_retry(Retry::Ambiguous);
         match reply::append(&reply, shard) {
-            Some(Append::Done(appended)) => {
+            Some(Append::Appended(appended)) => {
                 inner.ends.observe(shard, appended.position.number);
                 inner.notifier.notify();
                 Ok(appended)
@@ -343,21 +350,15 @@ impl EventStore for RedisStore {
             Some(Append::Conflict(version)) => Err(AppendError::Conflict { version }),
             Some(Append::Repeated(index, first)) => match events.commands().nth(index) {
                 Some((command, _)) => Err(AppendError::Repeated { command, first }),
-                None => Err(inner
-                    .unexpected_reply("append")
-                    .with_retry(Retry::Ambiguous)
-                    .into()),
+                None => Err(unreadable_reply().into()),
             },
-            None => Err(inner
-                .unexpected_reply("append")
-                .with_retry(Retry::Ambiguous)
-                .into()),
+            None => Err(unreadable_reply().into()),
         }
     }
 
     async fn read(&self, stream: &StreamId, after: u64, limit: usize) -> Result<Batch> {
         let inner = &*self.0;
-        inner.check("read")?;
+        inner.ensure_open("read")?;
         let name = stream.as_str();
         let shard = inner.keys.shard(name);
 
@@ -366,18 +367,18 @@ impl EventStore for RedisStore {
         }
 
         let keys = [&inner.keys.logs()[shard as usize], &inner.keys.numbers(name)];
-        let wanted = (after, limit.min(MAX_READ), BatchBuilder::FULL);
+        let arguments = (after, limit.min(MAX_READ), BatchBuilder::MAX_BYTES);
 
         let reply = inner
-            .read
-            .run(&inner.redis, &keys, &wanted)
+            .read_script
+            .run(&inner.redis, &keys, &arguments)
             .await
             .map_err(Error::mark_idempotent)?;
 
         let [end, entries] = reply::pair(reply).ok_or_else(|| inner.unexpected_reply("read"))?;
         match reply::stream(&end, &entries, shard, after) {
             Some((version, _)) if after > version => {
-                Err(inner.lost(format_args!("the stream {stream}"), version, after))
+                Err(inner.lost_events(format_args!("the stream {stream}"), version, after))
             }
             Some((_, batch)) => Ok(batch),
             None => Err(inner.unexpected_reply("read")),
@@ -386,15 +387,15 @@ impl EventStore for RedisStore {
 
     async fn find(&self, stream: &StreamId, command: CommandId) -> Result<Option<Appended>> {
         let inner = &*self.0;
-        inner.check("find")?;
+        inner.ensure_open("find")?;
         let stream = stream.as_str();
         let mut find = cmd("HGET");
-        find.arg(inner.keys.commands(stream)).arg(digits(command));
+        find.arg(inner.keys.commands(stream)).arg(hex_id(command));
 
         let reply = query(&inner.redis, "find", &find)
             .await
             .map_err(Error::mark_idempotent)?;
-        found(inner.backend(), "find", &reply, |reply| {
+        parse_optional(inner.backend(), "find", &reply, |reply| {
             reply::command(reply, inner.keys.shard(stream))
         })
     }
@@ -407,21 +408,21 @@ impl EventStore for RedisStore {
 impl CheckpointStore for RedisStore {
     async fn load(&self, name: &str) -> Result<Option<Register>> {
         let inner = &*self.0;
-        inner.check("load")?;
+        inner.ensure_open("load")?;
         let mut load = cmd("HMGET");
         load.arg(inner.keys.register(name)).arg("r").arg("v");
         let reply = query(&inner.redis, "load", &load)
             .await
             .map_err(Error::mark_idempotent)?;
-        found(inner.backend(), "load", &reply, reply::register)
+        parse_optional(inner.backend(), "load", &reply, reply::register)
     }
 
     async fn save(&self, name: &str, revision: u64, value: Vec<u8>) -> Result<u64> {
         let inner = &*self.0;
-        inner.check("save")?;
+        inner.ensure_open("save")?;
         let arguments = (revision, value);
         let reply = inner
-            .save
+            .save_script
             .run(&inner.redis, &[inner.keys.register(name)], &arguments)
             .await?;
         let saved = reply::saved(&reply)
@@ -432,13 +433,13 @@ impl CheckpointStore for RedisStore {
 }
 
 /// The arguments of `append.lua`.
-struct Arguments<'a> {
+struct AppendArguments<'a> {
     stream: &'a str,
     expected: u64,
     events: &'a NewEvents,
 }
 
-impl ToRedisArgs for Arguments<'_> {
+impl ToRedisArgs for AppendArguments<'_> {
     fn write_redis_args<W: ?Sized + RedisWrite>(&self, out: &mut W) {
         let Self {
             stream,
@@ -451,7 +452,7 @@ impl ToRedisArgs for Arguments<'_> {
         out.write_arg_fmt(events.commands().count());
 
         for (command, count) in events.commands() {
-            out.write_arg_fmt(digits(command));
+            out.write_arg_fmt(hex_id(command));
             out.write_arg_fmt(count);
         }
 
@@ -465,25 +466,25 @@ impl ToRedisArgs for Arguments<'_> {
 }
 
 /// The id of a command as it is stored: 32 hexadecimal digits.
-fn digits(command: CommandId) -> String {
+fn hex_id(command: CommandId) -> String {
     format!("{:032x}", command.0)
 }
 
-async fn shards_of(redis: &Redis, head: &str) -> Result<Option<u32>> {
-    let reply = query(redis, "open", cmd("GET").arg(head))
+async fn read_shard_count(redis: &Redis, key: &str) -> Result<Option<u32>> {
+    let reply = query(redis, "open", cmd("GET").arg(key))
         .await
         .map_err(Error::mark_idempotent)?;
-    found(redis.backend(), "open", &reply, reply::shards)
+    parse_optional(redis.backend(), "open", &reply, reply::shards)
 }
 
 /// Parses a reply with `read`; `None` if the key or the fields do not exist.
-fn found<T>(
+fn parse_optional<T>(
     backend: &'static str,
     op: &'static str,
     reply: &Value,
     read: impl FnOnce(&Value) -> Option<T>,
 ) -> Result<Option<T>> {
-    if reply::is_nothing(reply) {
+    if reply::is_missing(reply) {
         return Ok(None);
     }
     read(reply)

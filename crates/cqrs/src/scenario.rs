@@ -44,7 +44,7 @@ pub struct Scenario<A> {
 #[must_use = "a scenario ends with what must come of it"]
 pub struct Outcome<A: Aggregate> {
     state: A,
-    decided: Result<Vec<A::Event>, A::Error>,
+    decision: Result<Vec<A::Event>, A::Error>,
 }
 
 impl<A: Aggregate> Scenario<A>
@@ -73,11 +73,11 @@ where
     )]
     pub fn when(self, command: A::Command) -> Outcome<A> {
         let mut state = self.state;
-        let decided = state.handle(&command);
-        for event in decided.iter().flatten() {
+        let decision = state.handle(&command);
+        for event in decision.iter().flatten() {
             state.apply(event);
         }
-        Outcome { state, decided }
+        Outcome { state, decision }
     }
 }
 
@@ -94,7 +94,7 @@ where
     #[track_caller]
     pub fn then(self, events: impl IntoIterator<Item = A::Event>) {
         let expected: Vec<_> = events.into_iter().collect();
-        match &self.decided {
+        match &self.decision {
             Ok(events) => {
                 assert_eq!(*events, expected, "other events than expected");
                 for event in events {
@@ -119,7 +119,7 @@ where
     where
         A::Error: PartialEq,
     {
-        match &self.decided {
+        match &self.decision {
             Ok(events) => panic!("expected a refusal, {error:?}, and there are events: {events:?}"),
             Err(found) => assert_eq!(*found, error, "refused for another reason"),
         }
@@ -147,13 +147,13 @@ where
 fn assert_round_trip<E: crate::Event + Debug + PartialEq>(event: &E) {
     let mut payload = Vec::new();
     let kind = event.kind();
-    let read = event
+    let decoded = event
         .encode(&mut payload)
         .and_then(|()| read_event::<E>(kind.name(), kind.version(), &payload));
 
-    match read {
-        Ok(read) => assert_eq!(
-            read, *event,
+    match decoded {
+        Ok(decoded) => assert_eq!(
+            decoded, *event,
             "an event comes back from its stored form as another"
         ),
         Err(error) => panic!("{event:?} does not come back from its stored form: {error}"),

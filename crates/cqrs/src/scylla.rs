@@ -191,7 +191,7 @@ impl CqlStore {
 }
 
 impl Inner {
-    fn check(&self, op: &'static str) -> Result<()> {
+    fn ensure_open(&self, op: &'static str) -> Result<()> {
         if self.is_closed.load(Ordering::Acquire) {
             Err(closed(BACKEND, op))
         } else {
@@ -228,7 +228,7 @@ impl Inner {
         // A writer may have died before it published its end, so some polls read the logs themselves.
         if self.ends.should_scan_logs() {
             let ends = (0..self.shards.len() as u32).map(async |shard| {
-                let end = self.tables.end(shard, self.ends.at(shard)).await?;
+                let end = self.tables.find_log_end(shard, self.ends.at(shard)).await?;
                 self.ends.observe(shard, end);
                 Ok::<_, Error>(())
             });
@@ -255,7 +255,7 @@ impl Inner {
         let values = (tables.store, ENDS, EMPTY, i64::from(shard), end, EMPTY, timestamp);
         let _ = tables
             .cql
-            .write("append", &tables.statements.renew_entry, values)
+            .write("append", &tables.statements.add_entry_with_timestamp, values)
             .await;
     }
 
@@ -265,7 +265,7 @@ impl Inner {
         let state = &self.shards[shard as usize];
         let indexed = || state.indexed.load(Ordering::Acquire);
 
-        let end = self.tables.end(shard, indexed()).await?;
+        let end = self.tables.find_log_end(shard, indexed()).await?;
         if end > indexed() {
             let mut writer = state.writer.lock().await;
             // Another caller may have caught up while this one waited for the lock.
@@ -284,12 +284,16 @@ impl Inner {
         shard: u32,
         read: impl Fn(u64) -> F,
     ) -> Result<T> {
-        let known = self.shards[shard as usize].indexed.load(Ordering::Acquire);
+        let indexed_before = self.shards[shard as usize].indexed.load(Ordering::Acquire);
         // There are rarely new events, so the check and the read run at the same time, and the read is
         // repeated if necessary.
-        let (end, found) = join(self.complete_index(shard), read(known)).await;
-        let end = end?;
-        if end == known { found } else { read(end).await }
+        let (indexed_now, result) = join(self.complete_index(shard), read(indexed_before)).await;
+        let indexed_now = indexed_now?;
+        if indexed_now == indexed_before {
+            result
+        } else {
+            read(indexed_now).await
+        }
     }
 }
 
@@ -303,7 +307,7 @@ impl Feed for CqlStore {
 
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
         let inner = &*self.0;
-        inner.check("read")?;
+        inner.ensure_open("read")?;
 
         if shard as usize >= inner.shards.len() || limit == 0 {
             return Ok(Batch::empty(shard));
@@ -326,7 +330,11 @@ impl Feed for CqlStore {
     /// Waits until there are events that `seen` does not cover.
     async fn news(&self, seen: &Checkpoint) -> Result<()> {
         let inner = &*self.0;
-        let is_ready = || inner.check("news").map(|()| inner.ends.has_new_events(seen));
+        let is_ready = || {
+            inner
+                .ensure_open("news")
+                .map(|()| inner.ends.has_new_events(seen))
+        };
 
         inner
             .ends
@@ -336,7 +344,7 @@ impl Feed for CqlStore {
     }
 
     async fn health(&self) -> Result<()> {
-        self.0.check("health")?;
+        self.0.ensure_open("health")?;
         self.0.cql.health().await
     }
 
@@ -356,11 +364,11 @@ impl EventStore for CqlStore {
         events: &NewEvents,
     ) -> Result<Appended, AppendError> {
         let inner = &self.0;
-        inner.check("append")?;
+        inner.ensure_open("append")?;
 
         let shard = inner.shard_of(stream);
-        let queue = (shard, &inner.shards[shard as usize].queue);
-        append_queue::append(BACKEND, queue, (stream, expected, events), |worker| {
+        let queue = &inner.shards[shard as usize].queue;
+        append_queue::append(BACKEND, shard, queue, stream, expected, events, |worker| {
             tokio::spawn(run_appends(Arc::clone(inner), shard, worker));
         })
         .await
@@ -368,28 +376,31 @@ impl EventStore for CqlStore {
 
     async fn read(&self, stream: &StreamId, after: u64, limit: usize) -> Result<Batch> {
         let inner = &*self.0;
-        inner.check("read")?;
+        inner.ensure_open("read")?;
         let shard = inner.shard_of(stream);
 
         if limit == 0 {
             return Ok(Batch::empty(shard));
         }
 
-        let source = (shard, stream.as_str());
         inner
-            .query_index(shard, |end| inner.tables.read_stream(source, after, limit, end))
+            .query_index(shard, |end| {
+                inner
+                    .tables
+                    .read_stream(shard, stream.as_str(), after, limit, end)
+            })
             .await
     }
 
     async fn find(&self, stream: &StreamId, command: CommandId) -> Result<Option<Appended>> {
         let inner = &*self.0;
-        inner.check("find")?;
+        inner.ensure_open("find")?;
         let shard = inner.shard_of(stream);
         let found = inner
             .query_index(shard, |_| inner.tables.command(stream.as_str(), command))
             .await?;
 
-        Ok(found.map(|last| last.of_shard(shard)))
+        Ok(found.map(|last| last.to_appended(shard)))
     }
 
     fn registers(&self) -> Option<Arc<dyn DynCheckpointStore>> {
@@ -399,14 +410,14 @@ impl EventStore for CqlStore {
 
 impl CheckpointStore for CqlStore {
     async fn load(&self, name: &str) -> Result<Option<Register>> {
-        self.0.check("load")?;
+        self.0.ensure_open("load")?;
         Ok(registers::load(&self.0.tables, name)
             .await?
-            .map(|(register, _)| register))
+            .map(|row| row.register))
     }
 
     async fn save(&self, name: &str, revision: u64, value: Vec<u8>) -> Result<u64> {
-        self.0.check("save")?;
+        self.0.ensure_open("save")?;
         registers::save(&self.0.tables, name, revision, value).await
     }
 }

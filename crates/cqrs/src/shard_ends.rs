@@ -4,6 +4,8 @@
 //! A waiting reader compares its checkpoint with these ends, so most waits need no request. An end moves
 //! back if the server has lost events.
 
+use std::ops::Range;
+
 use parking_lot::Mutex;
 
 use crate::{Checkpoint, throttle::Throttle};
@@ -16,17 +18,17 @@ pub(crate) struct ShardEnds {
     pub(crate) throttle: Throttle,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct ShardEnd {
     number: u64,
     /// Whether the log is shorter than before, because the server has lost events.
     has_shrunk: bool,
-    /// The events after the first number, up to and including the second, are known to be small.
+    /// The events that are known to be small, by their index in the log, which is their number minus 1.
     #[cfg_attr(
         not(feature = "redis"),
         expect(dead_code, reason = "only Redis reads by the number of events")
     )]
-    small: (u64, u64),
+    small: Range<u64>,
 }
 
 /// How many events are read at a time if their size is unknown, since all may be large.
@@ -46,51 +48,56 @@ impl ShardEnds {
     }
 
     pub(crate) fn all(&self) -> Vec<u64> {
-        self.known.lock().iter().map(|head| head.number).collect()
+        self.known.lock().iter().map(|end| end.number).collect()
     }
 
     /// Records that an event of this number exists.
     pub(crate) fn observe(&self, shard: u32, number: u64) {
-        let head = &mut self.known.lock()[shard as usize];
-        head.number = head.number.max(number);
+        let end = &mut self.known.lock()[shard as usize];
+        end.number = end.number.max(number);
     }
 
-    /// Records the end `number` that the server has reported. `before` was the known end when the request was
-    /// sent. A lower `number` means lost events only if the known end is still `before`; otherwise the reply
-    /// may just be stale.
-    pub(crate) fn apply_reply(&self, shard: u32, before: u64, number: u64) {
-        let head = &mut self.known.lock()[shard as usize];
-        if number > head.number {
-            head.number = number;
-        } else if number < head.number && head.number == before {
-            *head = ShardEnd {
+    /// Records the end `number` that the server has reported. `end_at_request` was the known end when the
+    /// request was sent. A lower `number` means lost events only if the known end is still `end_at_request`;
+    /// otherwise the reply may just be stale.
+    pub(crate) fn apply_reply(&self, shard: u32, end_at_request: u64, number: u64) {
+        let end = &mut self.known.lock()[shard as usize];
+        if number > end.number {
+            end.number = number;
+        } else if number < end.number && end.number == end_at_request {
+            *end = ShardEnd {
                 number,
                 has_shrunk: true,
-                small: (0, 0),
+                small: 0..0,
             };
         }
     }
 
-    /// Records that no event after `large` and up to `number` has more than 8 KiB. 1,024 such events fit into
-    /// a reply.
+    /// Records that no event after `last_large` and up to `number` has more than 8 KiB. 1,024 such events fit
+    /// into a reply.
     #[cfg(feature = "redis")]
-    pub(crate) fn set_small_range(&self, shard: u32, large: u64, number: u64) {
-        self.known.lock()[shard as usize].small = (large, number);
+    pub(crate) fn set_small_range(&self, shard: u32, last_large: u64, number: u64) {
+        self.known.lock()[shard as usize].small = last_large..number;
     }
 
     /// How many events after `after` can be read without exceeding the size of a reply; `None` if there may
     /// be a large one.
     #[cfg(feature = "redis")]
     pub(crate) fn safe_read_count(&self, shard: u32, after: u64) -> Option<u64> {
-        let (large, number) = self.known.lock()[shard as usize].small;
-        (after >= large).then(|| number.saturating_sub(after) + UNKNOWN_SIZE_COUNT)
+        let small = self.known.lock()[shard as usize].small.clone();
+        if after < small.start {
+            return None;
+        }
+
+        Some(small.end.saturating_sub(after) + UNKNOWN_SIZE_COUNT)
     }
 
     /// Returns whether a reader at `seen` lacks events, or has seen events that were lost.
     pub(crate) fn has_new_events(&self, seen: &Checkpoint) -> bool {
-        (0..).zip(&**self.known.lock()).any(|(shard, head)| {
+        (0..).zip(&**self.known.lock()).any(|(shard, end)| {
             let seen = seen.at(shard);
-            head.number > seen || head.has_shrunk && head.number < seen
+            let has_seen_lost_events = end.has_shrunk && end.number < seen;
+            end.number > seen || has_seen_lost_events
         })
     }
 }

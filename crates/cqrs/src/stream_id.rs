@@ -31,14 +31,14 @@ struct Name {
     /// in the low half.
     slot: AtomicU64,
     /// The length of the category in bytes.
-    category: u16,
+    category_len: u16,
     text: Text,
 }
 
 enum Text {
     /// The length, and the bytes.
-    Short(u8, [u8; MAX_INLINE_LEN]),
-    Long(Box<[u8]>),
+    Inline(u8, [u8; MAX_INLINE_LEN]),
+    Heap(Box<[u8]>),
 }
 
 impl StreamId {
@@ -52,58 +52,55 @@ impl StreamId {
     /// [`Invalid`](crate::ErrorKind::Invalid) if one of them is empty, if the category contains a `-`, or if
     /// the name is longer than [`MAX_BYTES`](Self::MAX_BYTES).
     pub fn new(category: &str, key: &str) -> Result<Self> {
+        let invalid = |text: String| Err(Error::new(ErrorKind::Invalid, "stream", "name", text));
         let length = category.len() + 1 + key.len();
-        let why = if category.is_empty() || key.is_empty() {
-            "a stream has a category and a key, and one of them is empty".to_owned()
-        } else if category.contains('-') {
-            format!("the category {category:?} has a -, which ends it")
-        } else if length > Self::MAX_BYTES {
-            format!(
-                "the name of a stream has {length} bytes: at most {}",
-                Self::MAX_BYTES
-            )
-        } else {
-            let text = Text::new([category.as_bytes(), b"-", key.as_bytes()], length);
-            let hash = hash(category, key);
 
-            return Ok(Self(Arc::new(Name {
-                hash,
-                slot: AtomicU64::new(0),
-                category: category.len() as u16,
-                text,
-            })));
-        };
+        if category.is_empty() || key.is_empty() {
+            return invalid("a stream has a category and a key, and one of them is empty".to_owned());
+        }
+        if category.contains('-') {
+            return invalid(format!("the category {category:?} has a -, which ends it"));
+        }
+        if length > Self::MAX_BYTES {
+            let max = Self::MAX_BYTES;
+            return invalid(format!("the name of a stream has {length} bytes: at most {max}"));
+        }
 
-        Err(Error::new(ErrorKind::Invalid, "stream", "name", why))
+        Ok(Self(Arc::new(Name {
+            hash: hash(category, key),
+            slot: AtomicU64::new(0),
+            category_len: category.len() as u16,
+            text: Text::new([category.as_bytes(), b"-", key.as_bytes()], length),
+        })))
     }
 
     /// The whole name, such as `account-alice`.
     #[must_use]
     pub fn as_str(&self) -> &str {
-        text(self.as_bytes())
+        as_utf8(self.as_bytes())
     }
 
     /// The part before the first `-`, such as `account`.
     #[must_use]
     pub fn category(&self) -> &str {
-        text(&self.as_bytes()[..usize::from(self.0.category)])
+        as_utf8(&self.as_bytes()[..usize::from(self.0.category_len)])
     }
 
     /// The part after the first `-`, such as `alice`.
     #[must_use]
     pub fn key(&self) -> &str {
-        text(self.key_bytes())
+        as_utf8(self.key_bytes())
     }
 
     pub(crate) fn as_bytes(&self) -> &[u8] {
         match &self.0.text {
-            Text::Short(length, bytes) => &bytes[..usize::from(*length)],
-            Text::Long(bytes) => bytes,
+            Text::Inline(length, bytes) => &bytes[..usize::from(*length)],
+            Text::Heap(bytes) => bytes,
         }
     }
 
     pub(crate) fn key_bytes(&self) -> &[u8] {
-        &self.as_bytes()[usize::from(self.0.category) + 1..]
+        &self.as_bytes()[usize::from(self.0.category_len) + 1..]
     }
 
     pub(crate) fn hash(&self) -> u64 {
@@ -113,14 +110,15 @@ impl StreamId {
     /// Returns the index of the stream in the store with this tag, unless another store has replaced it.
     pub(crate) fn cached_index(&self, tag: u32) -> Option<u32> {
         let slot = self.0.slot.load(Ordering::Relaxed);
-        (slot >> 32 == u64::from(tag)).then_some(slot as u32)
+        let cached_tag = (slot >> 32) as u32;
+        let index = slot as u32;
+        (cached_tag == tag).then_some(index)
     }
 
     /// Stores the index of the stream in the store with this tag. Tags begin at 1.
-    pub(crate) fn cache_index(&self, tag: u32, slot: u32) {
-        self.0
-            .slot
-            .store(u64::from(tag) << 32 | u64::from(slot), Ordering::Relaxed);
+    pub(crate) fn cache_index(&self, tag: u32, index: u32) {
+        let slot = u64::from(tag) << 32 | u64::from(index);
+        self.0.slot.store(slot, Ordering::Relaxed);
     }
 }
 
@@ -135,30 +133,30 @@ pub(crate) fn hash_of<T: Hash>(value: &T) -> u64 {
 }
 
 /// The bytes come from a `str`.
-fn text(bytes: &[u8]) -> &str {
+fn as_utf8(bytes: &[u8]) -> &str {
     str::from_utf8(bytes).unwrap_or_default()
 }
 
 impl Text {
     fn new(parts: [&[u8]; 3], length: usize) -> Self {
         if length > MAX_INLINE_LEN {
-            return Self::Long(parts.concat().into());
+            return Self::Heap(parts.concat().into());
         }
 
         let mut bytes = [0; MAX_INLINE_LEN];
-        let mut at = 0;
+        let mut offset = 0;
         for part in parts {
-            bytes[at..at + part.len()].copy_from_slice(part);
-            at += part.len();
+            bytes[offset..offset + part.len()].copy_from_slice(part);
+            offset += part.len();
         }
 
-        Self::Short(length as u8, bytes)
+        Self::Inline(length as u8, bytes)
     }
 }
 
 impl PartialEq for StreamId {
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0) || self.0.hash == other.0.hash && self.as_bytes() == other.as_bytes()
+        Arc::ptr_eq(&self.0, &other.0) || (self.0.hash == other.0.hash && self.as_bytes() == other.as_bytes())
     }
 }
 

@@ -18,7 +18,7 @@ pub(crate) fn command(backend: &'static str, outcome: &'static str) {
 }
 
 /// Makes the counters of a reader visible before its first failure.
-pub(crate) fn begin(reader: &str) {
+pub(crate) fn register_counters(reader: &str) {
     #[cfg(feature = "metrics")]
     for metric in ["patterns.cqrs.parked", "patterns.cqrs.held_up"] {
         backends::telemetry::kit::count(metric, &[("reader", reader)], 0);

@@ -34,22 +34,22 @@ impl Throttle {
     /// the logs from the server. Fails if either does.
     ///
     /// Cancel safe if `poll_server` is.
-    pub(crate) async fn until<A: Future<Output = Result<()>>>(
+    pub(crate) async fn until<PollFuture: Future<Output = Result<()>>>(
         &self,
         notifier: &Notifier,
         is_ready: impl Fn() -> Result<bool> + Send + Sync,
-        poll_server: impl Fn() -> A,
+        poll_server: impl Fn() -> PollFuture,
     ) -> Result<()> {
         while !is_ready()? {
-            if self.is_due()
+            if self.try_claim_poll()
                 && let Err(error) = poll_server().await
             {
-                self.failed();
+                self.release_claim();
                 return Err(error);
             }
 
-            if let Ok(found) = timeout(POLL_INTERVAL, notifier.until_true(&is_ready)).await {
-                return found;
+            if let Ok(result) = timeout(POLL_INTERVAL, notifier.until_true(&is_ready)).await {
+                return result;
             }
         }
 
@@ -57,21 +57,23 @@ impl Throttle {
     }
 
     /// Returns whether it is time to poll the server. The caller that gets `true` polls for all others.
-    pub(crate) fn is_due(&self) -> bool {
-        let pause = POLL_INTERVAL.as_micros() as u64;
-        // Adding `pause` makes a `last_poll` of 0 due even right after the origin.
-        let now = self.origin.elapsed().as_micros() as u64 + pause;
+    fn try_claim_poll(&self) -> bool {
+        let interval = POLL_INTERVAL.as_micros() as u64;
+        // Adding `interval` makes a `last_poll` of 0 due even right after the origin.
+        let now = self.origin.elapsed().as_micros() as u64 + interval;
 
         let last_poll = self.last_poll.load(Ordering::Relaxed);
-        now >= last_poll + pause
-            && self
-                .last_poll
-                .compare_exchange(last_poll, now, Ordering::Relaxed, Ordering::Relaxed)
-                .is_ok()
+        if now < last_poll + interval {
+            return false;
+        }
+
+        self.last_poll
+            .compare_exchange(last_poll, now, Ordering::Relaxed, Ordering::Relaxed)
+            .is_ok()
     }
 
     /// Lets the next caller poll at once, because the request has failed.
-    pub(crate) fn failed(&self) {
+    fn release_claim(&self) {
         self.last_poll.store(0, Ordering::Relaxed);
     }
 }

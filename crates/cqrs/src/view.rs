@@ -21,7 +21,7 @@ use tokio::sync::Mutex;
 
 use crate::{
     Batch, BoxFuture, Checkpoint, DynFeed, EventError, Feed, Follower, Recorded,
-    follower::{BATCH, EventSink},
+    follower::{BATCH_SIZE, EventSink},
     history::History,
     progress::{MAX_PARKED, Pass, Progress, TooManyParked},
     telemetry,
@@ -64,7 +64,7 @@ pub trait Projection: Send + Sync + 'static {
 /// }
 /// ```
 pub struct View<P> {
-    live: Arc<Inner<P>>,
+    inner: Arc<Inner<P>>,
     follower: Follower,
 }
 
@@ -82,7 +82,7 @@ struct Model<P> {
 }
 
 /// When the new model of a rebuild is at most this many events behind, the old one is paused for the switch.
-const MAX_LAG_AT_SWITCH: u64 = 8 * BATCH as u64;
+const MAX_LAG_AT_SWITCH: u64 = 8 * BATCH_SIZE as u64;
 
 impl<P: Projection> View<P> {
     /// Builds the model from all events of `store`, and follows the store. Needs a Tokio runtime.
@@ -91,7 +91,7 @@ impl<P: Projection> View<P> {
         let feed: Arc<dyn DynFeed> = Arc::new(store.clone());
         let name = type_name::<P>().rsplit("::").next().unwrap_or("view");
 
-        let live = Arc::new(Inner {
+        let inner = Arc::new(Inner {
             name: name.into(),
             feed: Arc::clone(&feed),
             model: RwLock::new(Model {
@@ -101,16 +101,16 @@ impl<P: Projection> View<P> {
             rebuilding: Mutex::new(()),
         });
 
-        let target: Arc<dyn EventSink> = Arc::<Inner<P>>::clone(&live);
+        let sink: Arc<dyn EventSink> = Arc::<Inner<P>>::clone(&inner);
         Self {
-            follower: Follower::start(name, feed, target, Duration::ZERO),
-            live,
+            follower: Follower::start(name, feed, sink, Duration::ZERO),
+            inner,
         }
     }
 
     /// Reads the current model. Events wait until `read` returns, so keep it short.
     pub fn read<T>(&self, read: impl FnOnce(&P) -> T) -> T {
-        read(&self.live.model.read().projection)
+        read(&self.inner.model.read().projection)
     }
 
     /// Reads the model after it has seen `goal`: the position of a write, or a [`Checkpoint`] of several.
@@ -143,67 +143,85 @@ impl<P: Projection> View<P> {
     /// The errors of the store; [`Overloaded`](crate::ErrorKind::Overloaded) if too many streams would be
     /// parked.
     pub async fn rebuild(&self, projection: P) -> Result<u64> {
-        let live = &*self.live;
-        let _rebuilding = live.rebuilding.lock().await;
-        let mut next = Model {
+        let inner = &*self.inner;
+        let _rebuilding = inner.rebuilding.lock().await;
+        let mut new_model = Model {
             projection,
             progress: Progress::default(),
         };
         let history = History::default();
+        self.approach_live_model(&mut new_model, &history).await?;
+
+        // The old model stands still while the new one applies the last events and replaces it.
+        let pause_guard = self.follower.pause().await;
+        while new_model.lag(&inner.model.read().progress) > 0 {
+            let has_events = inner.apply_next_batches(&mut new_model, &history).await?;
+            if !has_events {
+                break;
+            }
+        }
+
+        let count = new_model.progress.seen().total();
+        let old_model = mem::replace(&mut *inner.model.write(), new_model);
+        self.follower.set_history(history);
+        drop(pause_guard);
+        self.follower.notify();
+        // Freeing the old model may take long, so it comes last.
+        drop(old_model);
+        Ok(count)
+    }
+
+    /// Applies events to `new_model` until it is at most `MAX_LAG_AT_SWITCH` behind the model that serves
+    /// readers.
+    async fn approach_live_model(&self, new_model: &mut Model<P>, history: &History) -> Result<()> {
+        let inner = &*self.inner;
         let mut previous_lag = u64::MAX;
 
         let mut paused_batches = 0;
         loop {
-            let lag = next.lag(&live.model.read().progress);
+            let lag = new_model.lag(&inner.model.read().progress);
+            if lag <= MAX_LAG_AT_SWITCH {
+                break;
+            }
+
             // If the store has lost events, the new model ends before the old one.
-            if lag <= MAX_LAG_AT_SWITCH || !live.catch_up(&mut next, &history).await? {
+            let has_events = inner.apply_next_batches(new_model, history).await?;
+            if !has_events {
                 break;
             }
 
             // Where events arrive as fast as they are applied, the new model would never catch up. The old
             // one then pauses for more and more batches.
-            paused_batches = if lag < previous_lag {
-                paused_batches
-            } else {
-                2 * paused_batches + 1
-            };
+            if lag >= previous_lag {
+                paused_batches = 2 * paused_batches + 1;
+            }
             previous_lag = lag;
 
             if paused_batches > 0 {
                 let _paused = self.follower.pause().await;
                 for _ in 0..paused_batches {
-                    live.catch_up(&mut next, &history).await?;
+                    inner.apply_next_batches(new_model, history).await?;
                 }
             }
         }
 
-        // The old model stands still while the new one applies the last events and replaces it.
-        let pause_guard = self.follower.pause().await;
-        while next.lag(&live.model.read().progress) > 0 && live.catch_up(&mut next, &history).await? {}
-        let count = next.progress.seen().total();
-        let before = mem::replace(&mut *live.model.write(), next);
-        self.follower.set_history(history);
-        drop(pause_guard);
-        self.follower.notify();
-        // Freeing the old model may take long, so it comes last.
-        drop(before);
-        Ok(count)
+        Ok(())
     }
 }
 
 impl<P: Projection> Inner<P> {
     /// Applies one batch of each shard. Returns whether there were any events.
-    async fn catch_up(&self, model: &mut Model<P>, history: &History) -> Result<bool> {
-        let mut has_moved = false;
+    async fn apply_next_batches(&self, model: &mut Model<P>, history: &History) -> Result<bool> {
+        let mut has_events = false;
         for shard in 0..self.feed.capability().shards {
             let after = model.progress.seen().at(shard);
-            let batch = history.read(&*self.feed, shard, after, BATCH).await?;
-            model.apply_batch(&self.name, Pass::Next, &batch)?;
-            has_moved |= !batch.is_empty();
+            let batch = history.read(&*self.feed, shard, after, BATCH_SIZE).await?;
+            model.apply_batch(&self.name, Pass::New, &batch)?;
+            has_events |= !batch.is_empty();
         }
 
         tokio::task::yield_now().await;
-        Ok(has_moved)
+        Ok(has_events)
     }
 }
 
@@ -217,19 +235,19 @@ impl<P: Projection> Model<P> {
 
             let applied = catch_unwind(AssertUnwindSafe(|| projection.apply(&event)));
             match applied.unwrap_or_else(|_| Err(EventError::new("the projection panicked"))) {
-                Ok(()) => progress.applied(pass, &event),
-                Err(why) => {
+                Ok(()) => progress.record_applied(pass, &event),
+                Err(reason) => {
                     // 1 is the number of the attempt.
-                    telemetry::parked(name, &event, 1, &why);
+                    telemetry::parked(name, &event, 1, &reason);
                     progress
-                        .park(pass, &event, &why)
+                        .park(pass, &event, &reason)
                         .map_err(|TooManyParked| too_many_parked(name))?;
                 }
             }
         }
 
         if let Some(last) = batch.last() {
-            progress.end(pass, last.position());
+            progress.finish_batch(pass, last.position());
         }
         Ok(())
     }
@@ -256,7 +274,7 @@ impl<P: Projection> EventSink for Inner<P> {
         inspect(&self.model.read().progress);
     }
 
-    fn take<'a>(&'a self, pass: Pass, batch: &'a Batch) -> BoxFuture<'a, Result<()>> {
+    fn apply<'a>(&'a self, pass: Pass, batch: &'a Batch) -> BoxFuture<'a, Result<()>> {
         Box::pin(ready(self.model.write().apply_batch(&self.name, pass, batch)))
     }
 
@@ -276,7 +294,7 @@ impl<P> Deref for View<P> {
 impl<P> Clone for View<P> {
     fn clone(&self) -> Self {
         Self {
-            live: Arc::clone(&self.live),
+            inner: Arc::clone(&self.inner),
             follower: self.follower.clone(),
         }
     }

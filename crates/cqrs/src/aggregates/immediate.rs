@@ -57,7 +57,7 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
                     let was_stale = self.load_immediately(stream, loaded)?;
                     if !was_stale {
                         let events = decision.map_err(CommandError::Refused)?;
-                        return Ok(CommandResult::new(events, loaded.at));
+                        return Ok(CommandResult::new(events, loaded.last_event));
                     }
                 }
             }
@@ -81,14 +81,14 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
             state.apply(event);
         }
 
-        let expected = loaded.at.version;
+        let expected = loaded.last_event.version;
         let append = self.store.append(stream, expected, encoded);
         let appended = poll_once(append).unwrap_or_else(|| Err(self.not_immediate().into()))?;
         loaded.state = state;
-        loaded.at = appended;
+        loaded.last_event = appended;
 
         if let Some(snapshots) = &self.snapshots
-            && snapshots.is_due(expected, appended.version)
+            && snapshots.is_interval_crossed(expected, appended.version)
         {
             poll_once(snapshots.save(stream, loaded));
         }

@@ -14,22 +14,27 @@ use crate::{Aggregate, Appended, Batch};
 pub(super) struct LoadedState<A> {
     pub(super) state: A,
     /// The last event that the state includes.
-    pub(super) at: Appended,
+    pub(super) last_event: Appended,
     /// The revision of the stored snapshot, which the write of the next one has to name; 0 if none is known.
-    pub(super) revision: u64,
+    pub(super) snapshot_revision: u64,
 }
 
 impl<A: Aggregate> LoadedState<A> {
     /// Applies the next events of the stream. After an error, the state is empty, and is rebuilt from all
     /// events the next time.
-    pub(super) fn read(&mut self, batch: &Batch) -> Result<()> {
+    pub(super) fn apply_batch(&mut self, batch: &Batch) -> Result<()> {
         let Some(last) = batch.last() else { return Ok(()) };
         let mut state = mem::take(&mut self.state);
-        self.at = Appended::default();
+        self.last_event = Appended::default();
 
         for event in batch.iter() {
-            let corrupt = |why: &dyn Display| {
-                Error::new(ErrorKind::Corrupt, "event", "read", format!("{event:?}: {why}"))
+            let corrupt = |reason: &dyn Display| {
+                Error::new(
+                    ErrorKind::Corrupt,
+                    "event",
+                    "read",
+                    format!("{event:?}: {reason}"),
+                )
             };
 
             let decoded = event
@@ -40,7 +45,7 @@ impl<A: Aggregate> LoadedState<A> {
         }
 
         self.state = state;
-        self.at = Appended {
+        self.last_event = Appended {
             version: last.version(),
             position: last.position(),
         };

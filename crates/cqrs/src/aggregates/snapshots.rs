@@ -17,14 +17,14 @@ const FORMAT: u8 = 1;
 pub(super) struct Snapshots<A> {
     checkpoints: Arc<dyn DynCheckpointStore>,
     /// The number of events between two snapshots.
-    every: u64,
+    interval: u64,
     schema: u32,
     encode: fn(&A, &mut Vec<u8>) -> Result<(), EventError>,
     decode: fn(&[u8]) -> Result<A, EventError>,
 }
 
 impl<A: Aggregate> Snapshots<A> {
-    pub(super) fn new(checkpoints: Arc<dyn DynCheckpointStore>, every: u64) -> Self
+    pub(super) fn new(checkpoints: Arc<dyn DynCheckpointStore>, interval: u64) -> Self
     where
         A: Snapshot,
     {
@@ -34,7 +34,7 @@ impl<A: Aggregate> Snapshots<A> {
 
         Self {
             checkpoints,
-            every: every.max(1),
+            interval: interval.max(1),
             schema,
             encode,
             decode,
@@ -42,31 +42,31 @@ impl<A: Aggregate> Snapshots<A> {
     }
 
     /// Returns whether the append passed a multiple of the interval.
-    pub(super) const fn is_due(&self, before: u64, after: u64) -> bool {
-        before / self.every != after / self.every
+    pub(super) const fn is_interval_crossed(&self, version_before: u64, version_after: u64) -> bool {
+        version_before / self.interval != version_after / self.interval
     }
 
     /// Loads the snapshot of a stream, if there is a valid one.
     pub(super) async fn load(&self, stream: &StreamId, loaded: &mut LoadedState<A>) {
-        let Ok(Some(register)) = self.checkpoints.load(&name(stream)).await else {
+        let Ok(Some(register)) = self.checkpoints.load(&register_name(stream)).await else {
             return;
         };
 
-        if let Some((state, at)) = self.read(&register.value) {
+        if let Some((state, last_event)) = self.parse(&register.value) {
             *loaded = LoadedState {
                 state,
-                at,
-                revision: register.revision,
+                last_event,
+                snapshot_revision: register.revision,
             };
         } else {
             // The snapshot is unusable, but its revision is needed to overwrite it.
-            loaded.revision = register.revision;
+            loaded.snapshot_revision = register.revision;
         }
     }
 
     /// Stores a state. Snapshots are a cache, so errors are ignored.
     pub(super) async fn save(&self, stream: &StreamId, loaded: &mut LoadedState<A>) {
-        let Appended { version, position } = loaded.at;
+        let Appended { version, position } = loaded.last_event;
         let mut value = vec![FORMAT];
         value.extend(self.schema.to_le_bytes());
         value.extend(version.to_le_bytes());
@@ -77,20 +77,24 @@ impl<A: Aggregate> Snapshots<A> {
             return;
         }
 
-        let name = name(stream);
-        match self.checkpoints.save(&name, loaded.revision, value).await {
-            Ok(revision) => loaded.revision = revision,
+        let name = register_name(stream);
+        match self
+            .checkpoints
+            .save(&name, loaded.snapshot_revision, value)
+            .await
+        {
+            Ok(revision) => loaded.snapshot_revision = revision,
             // Another handle has written the register. The next snapshot replaces its value.
             Err(error) if error.kind() == ErrorKind::Conflict => {
                 if let Ok(Some(register)) = self.checkpoints.load(&name).await {
-                    loaded.revision = register.revision;
+                    loaded.snapshot_revision = register.revision;
                 }
             }
             Err(_) => {}
         }
     }
 
-    fn read(&self, value: &[u8]) -> Option<(A, Appended)> {
+    fn parse(&self, value: &[u8]) -> Option<(A, Appended)> {
         let value = value
             .strip_prefix(&[FORMAT])?
             .strip_prefix(&self.schema.to_le_bytes())?;
@@ -102,14 +106,14 @@ impl<A: Aggregate> Snapshots<A> {
             number: u64::from_le_bytes(*number),
         };
 
-        let at = Appended {
+        let last_event = Appended {
             version: u64::from_le_bytes(*version),
             position,
         };
-        Some(((self.decode)(value).ok()?, at))
+        Some(((self.decode)(value).ok()?, last_event))
     }
 }
 
-fn name(stream: &StreamId) -> String {
+fn register_name(stream: &StreamId) -> String {
     format!("snapshot/{stream}")
 }

@@ -80,11 +80,16 @@ impl<A: Aggregate> StateCache<A> {
         key: &str,
     ) -> Result<(&'a mut Entry<A>, &'a mut NewEvents)> {
         let Shard { table, events } = shard;
-        if table.len() >= self.shard_capacity && table.find(hash, |entry| entry.is_of(hash, key)).is_none() {
+        if table.len() >= self.shard_capacity && table.find(hash, |entry| entry.has_key(hash, key)).is_none()
+        {
             evict(table, self.shard_capacity);
         }
 
-        let entry = match table.entry(hash, |entry| entry.is_of(hash, key), |entry| entry.stream.hash()) {
+        let entry = match table.entry(
+            hash,
+            |entry| entry.has_key(hash, key),
+            |entry| entry.stream.hash(),
+        ) {
             hash_table::Entry::Occupied(entry) => entry.into_mut(),
             hash_table::Entry::Vacant(slot) => {
                 let stream = StreamId::new(A::CATEGORY, key)?;
@@ -115,7 +120,11 @@ impl<A: Aggregate> Shard<A> {
 }
 
 impl<A: Aggregate> Entry<A> {
-    fn is_of(&self, hash: u64, key: &str) -> bool {
+    fn has_task(&self) -> bool {
+        self.waiting.is_some()
+    }
+
+    fn has_key(&self, hash: u64, key: &str) -> bool {
         self.stream.hash() == hash && self.stream.key_bytes() == key.as_bytes()
     }
 }
@@ -128,14 +137,17 @@ pub(super) fn key_hash<A: Aggregate>(key: &str) -> u64 {
 /// Removes the entries that were not used since the last call, and every second one if that is not enough.
 /// Keeps those with a task.
 fn evict<A: Aggregate>(table: &mut HashTable<Box<Entry<A>>>, shard_capacity: usize) {
-    table.retain(|entry| std::mem::take(&mut entry.is_used) || entry.waiting.is_some());
+    table.retain(|entry| {
+        let was_used = std::mem::replace(&mut entry.is_used, false);
+        was_used || entry.has_task()
+    });
 
     // Less than an eighth of the capacity is free.
     if table.len() > shard_capacity - shard_capacity / 8 {
-        let mut stays = false;
+        let mut keep_this_one = false;
         table.retain(|entry| {
-            stays = !stays;
-            stays || entry.waiting.is_some()
+            keep_this_one = !keep_this_one;
+            keep_this_one || entry.has_task()
         });
     }
 }

@@ -29,6 +29,8 @@ use crate::{
 const MAX_BATCH: usize = 256;
 /// The maximum number of commands that wait for one aggregate.
 const MAX_WAITING: usize = 16_384;
+/// How many retries after conflicts follow without a pause.
+const IMMEDIATE_RETRIES: u32 = 2;
 /// The pauses after a conflict, and between attempts at an append whose outcome is unknown.
 pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(500));
 /// How often an append with an unknown outcome is repeated: for about 5 s.
@@ -68,7 +70,17 @@ struct Round<A: Aggregate> {
     /// The state after the events; `None` if there are none.
     state: Option<A>,
     /// Commands with the same id as one of the round, for the next round.
-    later: Vec<QueuedCommand<A>>,
+    deferred: Vec<QueuedCommand<A>>,
+}
+
+/// How a round has ended, with the commands that still have no response.
+enum RoundOutcome<A: Aggregate> {
+    /// The commands go into the next round.
+    Continue(Vec<QueuedCommand<A>>),
+    /// The state was out of date. The commands go into the next round, which counts as a retry.
+    Stale(Vec<QueuedCommand<A>>),
+    /// The commands fail with this error.
+    Failed(Vec<QueuedCommand<A>>, Error),
 }
 
 impl<A: Aggregate, S: EventStore + 'static> Inner<A, S> {
@@ -80,7 +92,7 @@ impl<A: Aggregate, S: EventStore + 'static> Inner<A, S> {
         id: Option<CommandId>,
         metadata: Option<Arc<[u8]>>,
     ) -> Result<oneshot::Receiver<thread::Result<Response<A>>>> {
-        let (response, reply) = oneshot::channel();
+        let (response, receiver) = oneshot::channel();
         let job = QueuedCommand {
             command,
             id,
@@ -113,20 +125,20 @@ impl<A: Aggregate, S: EventStore + 'static> Inner<A, S> {
             }
         }
 
-        Ok(reply)
+        Ok(receiver)
     }
 }
 
 impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
     async fn run(mut self) {
-        while let Some(jobs) = self.next() {
+        while let Some(jobs) = self.take_jobs() {
             self.serve(jobs).await;
         }
     }
 
     /// Takes the commands that have arrived meanwhile. If there are none, puts the state back into the cache
     /// and ends.
-    fn next(&mut self) -> Option<Vec<QueuedCommand<A>>> {
+    fn take_jobs(&mut self) -> Option<Vec<QueuedCommand<A>>> {
         let mut shard = self.inner.states.lock(self.stream.hash());
         let entry = shard.find(&self.stream)?;
 
@@ -144,7 +156,7 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
 
     /// Executes commands in rounds until each has its response.
     async fn serve(&mut self, mut jobs: Vec<QueuedCommand<A>>) {
-        if self.loaded.at.version == 0
+        if self.loaded.last_event.version == 0
             && let Err(error) = self.load().await
         {
             return fail(jobs, &error);
@@ -153,76 +165,92 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
         let mut conflicts = 0;
         let mut backoff = BACKOFF;
         while !jobs.is_empty() {
-            let mut round = self.decide(jobs);
+            let round = self.decide(jobs);
             if round.decided.is_empty() {
                 return;
             }
 
-            // `Ok(None)` if the round has no events.
-            let result = if round.events.is_empty() {
-                Ok(None)
+            let outcome = if round.events.is_empty() {
+                self.confirm_round(round).await
             } else {
-                self.append(&mut round.events).await.map(Some)
+                self.commit_round(round).await
             };
 
-            match result {
-                Ok(Some(appended)) => {
-                    let before = self.loaded.at.version;
-                    if let Some(state) = round.state.take() {
-                        self.loaded.state = state;
-                        self.loaded.at = appended;
+            match outcome {
+                RoundOutcome::Continue(remaining) => jobs = remaining,
+                RoundOutcome::Failed(remaining, error) => return fail(remaining, &error),
+                RoundOutcome::Stale(remaining) => {
+                    jobs = remaining;
+                    conflicts += 1;
+                    if conflicts > self.inner.retries {
+                        return fail(jobs, &self.inner.too_many_conflicts());
                     }
 
-                    jobs = self.respond_to_round(round, before, appended).await;
-
-                    if let Some(snapshots) = &self.inner.snapshots
-                        && snapshots.is_due(before, appended.version)
-                    {
-                        snapshots.save(&self.stream, &mut self.loaded).await;
-                    }
-
-                    continue;
-                }
-                // Nothing was written, so only a read can show whether the state is current.
-                Ok(None) => match self.load().await {
-                    // There were no new events, so the decisions stand.
-                    Ok(false) => {
-                        let at = self.loaded.at;
-                        jobs = self.respond_to_round(round, at.version, at).await;
-                        continue;
-                    }
-                    Ok(true) => jobs = round.undecided(),
-                    Err(error) => return fail(round.undecided(), &error),
-                },
-                // Nothing was appended. The repeated command gets its first result, and the others are
-                // decided again.
-                Err(AppendError::Repeated { command, first }) => {
-                    jobs = round.undecided();
-                    if let Some(index) = jobs.iter().position(|job| job.id == Some(command)) {
-                        jobs.remove(index).respond(Ok(CommandResult::repeated(first)));
-                        continue;
+                    // Backing off lets competing writers take turns.
+                    if conflicts > IMMEDIATE_RETRIES {
+                        sleep(backoff.pause()).await;
                     }
                 }
-                Err(AppendError::Conflict { .. }) => {
-                    jobs = round.undecided();
-                    if let Err(error) = self.load().await {
-                        return fail(jobs, &error);
-                    }
-                }
-                Err(AppendError::Failed(error)) => return fail(round.undecided(), &error),
-            }
-
-            // The state was out of date.
-            conflicts += 1;
-            if conflicts > self.inner.retries {
-                return fail(jobs, &self.inner.too_many_conflicts());
-            }
-
-            // The first retries follow at once. Later ones back off, so that competing writers take turns.
-            if conflicts > 2 {
-                sleep(backoff.pause()).await;
             }
         }
+    }
+
+    /// Appends the events of a round, and responds to its commands if that succeeds.
+    async fn commit_round(&mut self, mut round: Round<A>) -> RoundOutcome<A> {
+        let appended = match self.append(&mut round.events).await {
+            Ok(appended) => appended,
+            Err(error) => return self.recover(round.into_jobs(), error).await,
+        };
+
+        let version_before = self.loaded.last_event.version;
+        if let Some(state) = round.state.take() {
+            self.loaded.state = state;
+            self.loaded.last_event = appended;
+        }
+
+        let deferred = self.respond_to_round(round, version_before, appended).await;
+
+        if let Some(snapshots) = &self.inner.snapshots
+            && snapshots.is_interval_crossed(version_before, appended.version)
+        {
+            snapshots.save(&self.stream, &mut self.loaded).await;
+        }
+
+        RoundOutcome::Continue(deferred)
+    }
+
+    /// Decides what becomes of the commands of a round whose append has failed.
+    async fn recover(&mut self, mut jobs: Vec<QueuedCommand<A>>, error: AppendError) -> RoundOutcome<A> {
+        match error {
+            // The repeated command gets its first result, and the others are decided again.
+            AppendError::Repeated { command, first } => {
+                let Some(index) = jobs.iter().position(|job| job.id == Some(command)) else {
+                    return RoundOutcome::Stale(jobs);
+                };
+                jobs.remove(index).respond(Ok(CommandResult::repeated(first)));
+                RoundOutcome::Continue(jobs)
+            }
+            AppendError::Conflict { .. } => match self.load().await {
+                Ok(_) => RoundOutcome::Stale(jobs),
+                Err(error) => RoundOutcome::Failed(jobs, error),
+            },
+            AppendError::Failed(error) => RoundOutcome::Failed(jobs, error),
+        }
+    }
+
+    /// Responds to a round without events if its state is current. No append checks that, so a read has to.
+    async fn confirm_round(&mut self, round: Round<A>) -> RoundOutcome<A> {
+        let was_stale = match self.load().await {
+            Ok(was_stale) => was_stale,
+            Err(error) => return RoundOutcome::Failed(round.into_jobs(), error),
+        };
+
+        if was_stale {
+            return RoundOutcome::Stale(round.into_jobs());
+        }
+
+        let last = self.loaded.last_event;
+        RoundOutcome::Continue(self.respond_to_round(round, last.version, last).await)
     }
 
     /// Decides the commands one after the other. Each sees the events of those before it.
@@ -231,7 +259,7 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
             decided: Vec::new(),
             events: NewEvents::new(),
             state: None,
-            later: Vec::new(),
+            deferred: Vec::new(),
         };
 
         for job in jobs {
@@ -241,41 +269,43 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
             }
 
             if job.id.is_some() && round.decided.iter().any(|other| other.job.id == job.id) {
-                round.later.push(job);
+                round.deferred.push(job);
                 continue;
             }
 
             let state = round.state.as_ref().unwrap_or(&self.loaded.state);
             match catch_unwind(AssertUnwindSafe(|| state.handle(&job.command))) {
                 Err(panic) => _ = job.response.send(Err(panic)),
-                Ok(Ok(events)) if !events.is_empty() => {
-                    let state = round.state.get_or_insert_with(|| self.loaded.state.clone());
-                    let applied = catch_unwind(AssertUnwindSafe(|| {
-                        for event in &events {
-                            state.apply(event);
-                        }
-                    }));
-                    let metadata = job.metadata.as_deref().unwrap_or_default();
-
-                    // Events that the state cannot apply are not stored.
-                    match applied.map(|()| round.events.add_command(&events, job.id, metadata)) {
-                        Ok(Ok(())) => {
-                            round.push(job, Ok(events));
-                            continue;
-                        }
-                        Ok(Err(error)) => job.respond(Err(error.into())),
-                        Err(panic) => _ = job.response.send(Err(panic)),
-                    }
-
-                    // The state may include some of the rejected events, so it is rebuilt without them.
-                    round.state = self.state_after(&round.decided);
-                }
+                Ok(Ok(events)) if !events.is_empty() => self.add_events(&mut round, job, events),
                 // A refusal, or nothing to do.
                 Ok(decision) => round.push(job, decision),
             }
         }
 
         round
+    }
+
+    /// Adds the events of `job` to the round. If they cannot be applied or encoded, fails that job alone.
+    fn add_events(&self, round: &mut Round<A>, job: QueuedCommand<A>, events: Vec<A::Event>) {
+        let state = round.state.get_or_insert_with(|| self.loaded.state.clone());
+        let applied = catch_unwind(AssertUnwindSafe(|| {
+            for event in &events {
+                state.apply(event);
+            }
+        }));
+
+        if let Err(panic) = applied {
+            let _ = job.response.send(Err(panic));
+        } else {
+            let metadata = job.metadata.as_deref().unwrap_or_default();
+            match round.events.add_command(&events, job.id, metadata) {
+                Ok(()) => return round.push(job, Ok(events)),
+                Err(error) => job.respond(Err(error.into())),
+            }
+        }
+
+        // The state may include some of the rejected events, so it is rebuilt without them.
+        round.state = self.state_after(&round.decided);
     }
 
     /// The state after the decided commands; `None` if they have no events.
@@ -294,9 +324,14 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
         Some(state)
     }
 
-    /// Responds to the decided commands. `before` is the version of the stream before the round, and `last`
-    /// its last event after it. Returns the commands for the next round.
-    async fn respond_to_round(&self, round: Round<A>, before: u64, last: Appended) -> Vec<QueuedCommand<A>> {
+    /// Responds to the decided commands. `version_before` is the version of the stream before the round, and
+    /// `last` its last event after it. Returns the commands for the next round.
+    async fn respond_to_round(
+        &self,
+        round: Round<A>,
+        version_before: u64,
+        last: Appended,
+    ) -> Vec<QueuedCommand<A>> {
         for Decided {
             job,
             decision,
@@ -305,32 +340,34 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
         {
             // The append has checked the ids of commands with events. The others have to be looked up.
             let has_events = decision.as_ref().is_ok_and(|events| !events.is_empty());
-            let earlier = match job.id {
+            let earlier_execution = match job.id {
                 Some(id) if !has_events => self.inner.store.find(&self.stream, id).await,
                 _ => Ok(None),
             };
 
-            let at = Appended {
-                version: before + event_count as u64,
+            let command_end = Appended {
+                version: version_before + event_count as u64,
                 ..last
             };
-            job.respond(match (earlier, decision) {
-                (Err(error), _) => Err(error.into()),
-                (Ok(Some(first)), _) => Ok(CommandResult::repeated(first)),
-                (Ok(None), Ok(events)) => Ok(CommandResult::new(events, at)),
-                (Ok(None), Err(refusal)) => Err(CommandError::Refused(refusal)),
-            });
+            let response = match earlier_execution {
+                Err(error) => Err(error.into()),
+                Ok(Some(first)) => Ok(CommandResult::repeated(first)),
+                Ok(None) => decision
+                    .map(|events| CommandResult::new(events, command_end))
+                    .map_err(CommandError::Refused),
+            };
+            job.respond(response);
         }
 
-        round.later
+        round.deferred
     }
 
     /// Appends the events. If the outcome is unknown, repeats the append until it is known.
     async fn append(&self, events: &mut NewEvents) -> Result<Appended, AppendError> {
         let store = &self.inner.store;
-        let expected = self.loaded.at.version;
+        let expected = self.loaded.last_event.version;
         let id = events.ensure_id();
-        let end = expected + events.len() as u64;
+        let version_after = expected + events.len() as u64;
         // Whether an earlier attempt may have succeeded. If so, a search for `id` tells.
         let mut in_doubt = false;
 
@@ -340,11 +377,11 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
                 Err(AppendError::Failed(error)) if in_doubt || error.retry() == Retry::Ambiguous => error,
                 // The conflict may be with an earlier attempt at this append.
                 Err(other) if in_doubt => match store.find(&self.stream, id).await {
-                    Ok(Some(found)) if found.version == end => return Ok(found),
+                    Ok(Some(found)) if found.version == version_after => return Ok(found),
                     Ok(_) => return Err(other),
                     Err(error) => error,
                 },
-                settled => return settled,
+                result => return result,
             };
 
             in_doubt = true;
@@ -398,11 +435,11 @@ impl<A: Aggregate> Round<A> {
     }
 
     /// Returns all commands of the round, to be decided again.
-    fn undecided(self) -> Vec<QueuedCommand<A>> {
+    fn into_jobs(self) -> Vec<QueuedCommand<A>> {
         self.decided
             .into_iter()
             .map(|decided| decided.job)
-            .chain(self.later)
+            .chain(self.deferred)
             .collect()
     }
 }

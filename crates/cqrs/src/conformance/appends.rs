@@ -1,9 +1,9 @@
 //! Appended events are complete, and are at the returned positions.
 //!
-//! These are conformance cases. `f.store` and `f.other` are two handles on one store, as two processes
-//! would have them. `done` unwraps a result.
+//! These are conformance cases. `fixture.store` and `fixture.other` are two handles on one store, as two
+//! processes would have them.
 
-use super::{Case, Fixture, Text, conflict, done, id, new_events, texts};
+use super::{Case, Fixture, Text, expect_conflict, expect_ok, new_events, stream_id, texts};
 use crate::NewEvents;
 
 pub(super) fn cases() -> Vec<Case> {
@@ -21,10 +21,10 @@ pub(super) fn cases() -> Vec<Case> {
     ]
 }
 
-async fn what_is_appended_is_read_as_it_was(f: Fixture) {
+async fn what_is_appended_is_read_as_it_was(fixture: Fixture) {
     let all = ["", "a", "-", "\0 and \u{1f980}", "it's \"quoted\""];
-    f.append("a", 0, &all).await;
-    let batch = done(f.store.read(&id("a"), 0, 100).await);
+    fixture.append("a", 0, &all).await;
+    let batch = expect_ok(fixture.store.read(&stream_id("a"), 0, 100).await);
     assert_eq!(texts(&batch), all);
 
     for event in batch.iter() {
@@ -36,71 +36,95 @@ async fn what_is_appended_is_read_as_it_was(f: Fixture) {
     }
 }
 
-async fn versions_count_from_one(f: Fixture) {
-    assert_eq!(f.append("a", 0, &["1"]).await.version, 1);
-    assert_eq!(f.append("a", 1, &["2", "3"]).await.version, 3);
-    assert_eq!(f.append("b", 0, &["1"]).await.version, 1);
+async fn versions_count_from_one(fixture: Fixture) {
+    assert_eq!(fixture.append("a", 0, &["1"]).await.version, 1);
+    assert_eq!(fixture.append("a", 1, &["2", "3"]).await.version, 3);
+    assert_eq!(fixture.append("b", 0, &["1"]).await.version, 1);
 
-    let batch = done(f.store.read(&id("a"), 0, 100).await);
+    let batch = expect_ok(fixture.store.read(&stream_id("a"), 0, 100).await);
     assert_eq!(
         batch.iter().map(|event| event.version()).collect::<Vec<_>>(),
         [1, 2, 3]
     );
 }
 
-async fn another_version_than_expected_changes_nothing(f: Fixture) {
+async fn another_version_than_expected_changes_nothing(fixture: Fixture) {
     assert_eq!(
-        conflict(f.store.append(&id("a"), 1, &new_events(&["x"], None)).await),
+        expect_conflict(
+            fixture
+                .store
+                .append(&stream_id("a"), 1, &new_events(&["x"], None))
+                .await
+        ),
         0
     );
-    f.append("a", 0, &["1", "2"]).await;
+    fixture.append("a", 0, &["1", "2"]).await;
 
     for expected in [0, 1, 3, u64::MAX >> 11] {
         assert_eq!(
-            conflict(
-                f.store
-                    .append(&id("a"), expected, &new_events(&["x", "y"], None))
+            expect_conflict(
+                fixture
+                    .store
+                    .append(&stream_id("a"), expected, &new_events(&["x", "y"], None))
                     .await
             ),
             2
         );
     }
 
-    assert_eq!(f.texts("a").await, ["1", "2"]);
-    assert_eq!(f.append("a", 2, &["3"]).await.version, 3);
-    assert_eq!(f.logs().await.concat().len(), 3);
+    assert_eq!(fixture.texts("a").await, ["1", "2"]);
+    assert_eq!(fixture.append("a", 2, &["3"]).await.version, 3);
+    assert_eq!(fixture.logs().await.concat().len(), 3);
 }
 
-async fn both_handles_know_the_version(f: Fixture) {
+async fn both_handles_know_the_version(fixture: Fixture) {
     for version in 0..6 {
-        let store = if version % 2 == 0 { &f.store } else { &f.other };
-        done(store.append(&id("a"), version, &new_events(&["x"], None)).await);
+        let store = if version % 2 == 0 {
+            &fixture.store
+        } else {
+            &fixture.other
+        };
+        expect_ok(
+            store
+                .append(&stream_id("a"), version, &new_events(&["x"], None))
+                .await,
+        );
     }
 
-    for store in [&f.store, &f.other] {
+    for store in [&fixture.store, &fixture.other] {
         assert_eq!(
-            conflict(store.append(&id("a"), 5, &new_events(&["x"], None)).await),
+            expect_conflict(store.append(&stream_id("a"), 5, &new_events(&["x"], None)).await),
             6
         );
     }
 }
 
-async fn nothing_appended_changes_nothing(f: Fixture) {
+async fn nothing_appended_changes_nothing(fixture: Fixture) {
     let none = NewEvents::new();
-    assert_eq!(done(f.store.append(&id("a"), 0, &none).await).version, 0);
+    assert_eq!(
+        expect_ok(fixture.store.append(&stream_id("a"), 0, &none).await).version,
+        0
+    );
 
-    let last = f.append("a", 0, &["1", "2"]).await;
-    assert_eq!(done(f.store.append(&id("a"), 2, &none).await), last);
-    assert_eq!(conflict(f.store.append(&id("a"), 1, &none).await), 2);
-    assert_eq!(f.append("a", 2, &["3"]).await.version, 3);
-    assert_eq!(f.texts("a").await, ["1", "2", "3"]);
+    let last = fixture.append("a", 0, &["1", "2"]).await;
+    assert_eq!(
+        expect_ok(fixture.store.append(&stream_id("a"), 2, &none).await),
+        last
+    );
+    assert_eq!(
+        expect_conflict(fixture.store.append(&stream_id("a"), 1, &none).await),
+        2
+    );
+    assert_eq!(fixture.append("a", 2, &["3"]).await.version, 3);
+    assert_eq!(fixture.texts("a").await, ["1", "2", "3"]);
 }
 
-async fn an_event_stands_where_the_append_said(f: Fixture) {
+async fn an_event_stands_where_the_append_said(fixture: Fixture) {
     for (stream, texts) in [("a", ["1", "2"]), ("b", ["3", "4"]), ("c", ["5", "6"])] {
-        let at = f.append(stream, 0, &texts).await;
-        let batch = done(
-            f.store
+        let at = fixture.append(stream, 0, &texts).await;
+        let batch = expect_ok(
+            fixture
+                .store
                 .read_shard(at.position.shard, at.position.number - 1, 1)
                 .await,
         );
@@ -110,22 +134,22 @@ async fn an_event_stands_where_the_append_said(f: Fixture) {
             (event.position(), event.version(), event.key()),
             (at.position, at.version, stream)
         );
-        assert_eq!(done(event.decode::<Text>()).0, texts[1]);
+        assert_eq!(expect_ok(event.decode::<Text>()).0, texts[1]);
     }
 }
 
-async fn large_events_are_kept(f: Fixture) {
+async fn large_events_are_kept(fixture: Fixture) {
     let max = "x".repeat(NewEvents::MAX_BYTES);
-    f.append("a", 0, &[&max, "small", &max]).await;
-    let first = done(f.store.read(&id("a"), 0, 100).await);
+    fixture.append("a", 0, &[&max, "small", &max]).await;
+    let first = expect_ok(fixture.store.read(&stream_id("a"), 0, 100).await);
     assert_eq!(texts(&first)[0].len(), NewEvents::MAX_BYTES);
-    assert_eq!(f.texts("a").await[1], "small");
+    assert_eq!(fixture.texts("a").await[1], "small");
 
     let too_large = [Text(format!("{max}x"))];
     assert!(NewEvents::new().add(&too_large, None).is_err());
 }
 
-async fn names_of_streams_are_text(f: Fixture) {
+async fn names_of_streams_are_text(fixture: Fixture) {
     let long = "n".repeat(400);
     let names = [
         "a",
@@ -142,28 +166,28 @@ async fn names_of_streams_are_text(f: Fixture) {
     ];
 
     for name in names {
-        f.append(name, 0, &[name]).await;
+        fixture.append(name, 0, &[name]).await;
     }
 
     for name in names {
-        assert_eq!(f.texts(name).await, [name]);
+        assert_eq!(fixture.texts(name).await, [name]);
     }
 }
 
-async fn a_long_stream_is_read_in_parts(f: Fixture) {
+async fn a_long_stream_is_read_in_parts(fixture: Fixture) {
     const EVENTS: u64 = 2_500;
 
     let all: Vec<String> = (1..=EVENTS).map(|n| n.to_string()).collect();
     for (at, part) in (0..).step_by(500).zip(all.chunks(500)) {
         let part: Vec<&str> = part.iter().map(String::as_str).collect();
-        f.append("a", at, &part).await;
-        f.append("b", at / 500, &["between"]).await;
+        fixture.append("a", at, &part).await;
+        fixture.append("b", at / 500, &["between"]).await;
     }
 
     for limit in [1, 7, 1_000, 5_000] {
         // Versions around those at which a backend may keep marks.
         for after in [0, 1, 1_023, 1_024, 1_025, 2_047, 2_048, EVENTS - 1] {
-            let batch = done(f.store.read(&id("a"), after, limit).await);
+            let batch = expect_ok(fixture.store.read(&stream_id("a"), after, limit).await);
             let count = EVENTS.min(after + limit as u64) - after;
 
             assert!(
@@ -183,12 +207,12 @@ async fn a_long_stream_is_read_in_parts(f: Fixture) {
         }
     }
 
-    let beyond = done(f.store.read(&id("a"), EVENTS, 10).await);
+    let beyond = expect_ok(fixture.store.read(&stream_id("a"), EVENTS, 10).await);
     assert!(beyond.is_empty() && beyond.is_end());
 }
 
-async fn a_stream_that_is_not_there_is_empty(f: Fixture) {
-    f.append("a", 0, &["1"]).await;
-    let batch = done(f.store.read(&id("b"), 0, 10).await);
+async fn a_stream_that_is_not_there_is_empty(fixture: Fixture) {
+    fixture.append("a", 0, &["1"]).await;
+    let batch = expect_ok(fixture.store.read(&stream_id("b"), 0, 10).await);
     assert!(batch.is_empty() && batch.is_end());
 }

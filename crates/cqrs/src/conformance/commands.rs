@@ -1,11 +1,11 @@
 //! A command with an id is stored only once, for ever.
 //!
-//! These are conformance cases. `f.store` and `f.other` are two handles on one store, as two processes
-//! would have them. `done` unwraps a result.
+//! These are conformance cases. `fixture.store` and `fixture.other` are two handles on one store, as two
+//! processes would have them.
 
 use std::sync::Arc;
 
-use super::{Case, Fixture, Text, conflict, done, id, new_events, repeated};
+use super::{Case, Fixture, Text, expect_conflict, expect_ok, expect_repeated, new_events, stream_id};
 use crate::{Aggregate, Aggregates, CommandError, CommandId, ErrorKind};
 
 pub(super) fn cases() -> Vec<Case> {
@@ -41,96 +41,143 @@ impl Aggregate for BoundedText {
     }
 }
 
-async fn a_repeated_command_gets_its_first_answer(f: Fixture) {
+async fn a_repeated_command_gets_its_first_answer(fixture: Fixture) {
     let command = CommandId(7);
     let events = new_events(&["1", "2"], Some(command));
-    let first = done(f.store.append(&id("a"), 0, &events).await);
+    let first = expect_ok(fixture.store.append(&stream_id("a"), 0, &events).await);
 
     // The expected version does not matter.
     for expected in [0, 2, 9] {
         assert_eq!(
-            repeated(f.store.append(&id("a"), expected, &events).await),
+            expect_repeated(fixture.store.append(&stream_id("a"), expected, &events).await),
             (command, first)
         );
     }
 
-    assert_eq!(f.texts("a").await, ["1", "2"]);
-    assert_eq!(done(f.store.find(&id("a"), command).await), Some(first));
+    assert_eq!(fixture.texts("a").await, ["1", "2"]);
+    assert_eq!(
+        expect_ok(fixture.store.find(&stream_id("a"), command).await),
+        Some(first)
+    );
 }
 
-async fn a_command_is_known_after_others(f: Fixture) {
-    let mut firsts = Vec::new();
+async fn a_command_is_known_after_others(fixture: Fixture) {
+    let mut first_results = Vec::new();
     for n in 0..50 {
         let events = new_events(&["x"], Some(CommandId(u128::MAX - n)));
-        firsts.push(done(f.store.append(&id("a"), firsts.len() as u64, &events).await));
+        first_results.push(expect_ok(
+            fixture
+                .store
+                .append(&stream_id("a"), first_results.len() as u64, &events)
+                .await,
+        ));
     }
 
-    for (n, first) in (0..).zip(firsts) {
+    for (n, first) in (0..).zip(first_results) {
         assert_eq!(
-            done(f.store.find(&id("a"), CommandId(u128::MAX - n)).await),
+            expect_ok(
+                fixture
+                    .store
+                    .find(&stream_id("a"), CommandId(u128::MAX - n))
+                    .await
+            ),
             Some(first)
         );
     }
 
-    assert_eq!(done(f.store.find(&id("a"), CommandId(0)).await), None);
+    assert_eq!(
+        expect_ok(fixture.store.find(&stream_id("a"), CommandId(0)).await),
+        None
+    );
 }
 
-async fn a_command_belongs_to_its_stream(f: Fixture) {
+async fn a_command_belongs_to_its_stream(fixture: Fixture) {
     let command = Some(CommandId(7));
-    done(f.store.append(&id("a"), 0, &new_events(&["1"], command)).await);
-    assert_eq!(done(f.store.find(&id("b"), CommandId(7)).await), None);
-    done(f.store.append(&id("b"), 0, &new_events(&["1"], command)).await);
+    expect_ok(
+        fixture
+            .store
+            .append(&stream_id("a"), 0, &new_events(&["1"], command))
+            .await,
+    );
+    assert_eq!(
+        expect_ok(fixture.store.find(&stream_id("b"), CommandId(7)).await),
+        None
+    );
+    expect_ok(
+        fixture
+            .store
+            .append(&stream_id("b"), 0, &new_events(&["1"], command))
+            .await,
+    );
 }
 
-async fn commands_of_one_append_are_told_apart(f: Fixture) {
+async fn commands_of_one_append_are_told_apart(fixture: Fixture) {
     let mut events = new_events(&["1", "2"], Some(CommandId(1)));
-    done(events.add(&[Text("3".to_owned())], None));
-    done(events.add(&[Text("4".to_owned())], Some(CommandId(2))));
+    expect_ok(events.add(&[Text("3".to_owned())], None));
+    expect_ok(events.add(&[Text("4".to_owned())], Some(CommandId(2))));
     assert!(events.add(&[Text("5".to_owned())], Some(CommandId(1))).is_err());
 
-    let last = done(f.store.append(&id("a"), 0, &events).await);
-    let one = done(f.store.find(&id("a"), CommandId(1)).await).expect("the first command is known");
-    let two = done(f.store.find(&id("a"), CommandId(2)).await).expect("the second command is known");
+    let last = expect_ok(fixture.store.append(&stream_id("a"), 0, &events).await);
+    let one = expect_ok(fixture.store.find(&stream_id("a"), CommandId(1)).await)
+        .expect("the first command is known");
+    let two = expect_ok(fixture.store.find(&stream_id("a"), CommandId(2)).await)
+        .expect("the second command is known");
     assert_eq!((one.version, two), (2, last));
     assert_eq!(one.position.number + 2, two.position.number);
 }
 
-async fn one_repeated_command_keeps_the_whole_append_out(f: Fixture) {
-    done(
-        f.store
-            .append(&id("a"), 0, &new_events(&["1"], Some(CommandId(1))))
+async fn one_repeated_command_keeps_the_whole_append_out(fixture: Fixture) {
+    expect_ok(
+        fixture
+            .store
+            .append(&stream_id("a"), 0, &new_events(&["1"], Some(CommandId(1))))
             .await,
     );
 
     let mut events = new_events(&["2"], Some(CommandId(2)));
-    done(events.add(&[Text("3".to_owned())], Some(CommandId(1))));
+    expect_ok(events.add(&[Text("3".to_owned())], Some(CommandId(1))));
     assert_eq!(
-        repeated(f.store.append(&id("a"), 1, &events).await).0,
+        expect_repeated(fixture.store.append(&stream_id("a"), 1, &events).await).0,
         CommandId(1)
     );
-    assert_eq!(f.texts("a").await, ["1"]);
-    assert_eq!(done(f.store.find(&id("a"), CommandId(2)).await), None);
+    assert_eq!(fixture.texts("a").await, ["1"]);
+    assert_eq!(
+        expect_ok(fixture.store.find(&stream_id("a"), CommandId(2)).await),
+        None
+    );
 }
 
-async fn what_was_refused_was_not_done(f: Fixture) {
+async fn what_was_refused_was_not_done(fixture: Fixture) {
     let events = new_events(&["1"], Some(CommandId(1)));
-    assert_eq!(conflict(f.store.append(&id("a"), 5, &events).await), 0);
-    assert_eq!(done(f.store.find(&id("a"), CommandId(1)).await), None);
-    done(f.store.append(&id("a"), 0, &events).await);
+    assert_eq!(
+        expect_conflict(fixture.store.append(&stream_id("a"), 5, &events).await),
+        0
+    );
+    assert_eq!(
+        expect_ok(fixture.store.find(&stream_id("a"), CommandId(1)).await),
+        None
+    );
+    expect_ok(fixture.store.append(&stream_id("a"), 0, &events).await);
 }
 
-async fn both_handles_know_a_command(f: Fixture) {
+async fn both_handles_know_a_command(fixture: Fixture) {
     let events = new_events(&["1"], Some(CommandId(1)));
-    let first = done(f.store.append(&id("a"), 0, &events).await);
-    assert_eq!(done(f.other.find(&id("a"), CommandId(1)).await), Some(first));
-    assert_eq!(repeated(f.other.append(&id("a"), 1, &events).await).1, first);
+    let first = expect_ok(fixture.store.append(&stream_id("a"), 0, &events).await);
+    assert_eq!(
+        expect_ok(fixture.other.find(&stream_id("a"), CommandId(1)).await),
+        Some(first)
+    );
+    assert_eq!(
+        expect_repeated(fixture.other.append(&stream_id("a"), 1, &events).await).1,
+        first
+    );
 }
 
-async fn events_that_a_state_cannot_take_are_not_stored(f: Fixture) {
-    let all = Aggregates::<BoundedText, _>::new(&f.store);
+async fn events_that_a_state_cannot_take_are_not_stored(fixture: Fixture) {
+    let aggregates = Aggregates::<BoundedText, _>::new(&fixture.store);
     let send = |text| {
-        let all = all.clone();
-        tokio::spawn(async move { all.execute("a", text).await.map(|done| done.version) })
+        let aggregates = aggregates.clone();
+        tokio::spawn(async move { aggregates.execute("a", text).await.map(|result| result.version) })
     };
 
     // The second command is sent together with valid ones, which succeed.
@@ -147,11 +194,11 @@ async fn events_that_a_state_cannot_take_are_not_stored(f: Fixture) {
     // 0 stands for the command that panicked.
     assert_eq!(versions, [0, 1, 2]);
     assert!(send("3").await.is_ok_and(|version| matches!(version, Ok(3))));
-    assert_eq!(done(all.current("a").await).state.0.len(), 3);
+    assert_eq!(expect_ok(aggregates.current("a").await).state.0.len(), 3);
 
     // An event that cannot be applied causes an error that names it, not a panic.
-    f.append("b", 0, &["1", "too long"]).await;
-    let other = Aggregates::<BoundedText, Arc<_>>::new(&f.other);
+    fixture.append("b", 0, &["1", "too long"]).await;
+    let other = Aggregates::<BoundedText, Arc<_>>::new(&fixture.other);
 
     for _ in 0..2 {
         let Err(CommandError::Failed(error)) = other.execute("b", "2").await else {

@@ -1,11 +1,11 @@
 //! Closing a store.
 //!
-//! These are conformance cases. `f.store` and `f.other` are two handles on one store, as two processes
-//! would have them. `done` unwraps a result.
+//! These are conformance cases. `fixture.store` and `fixture.other` are two handles on one store, as two
+//! processes would have them.
 
 use std::{sync::Arc, time::Duration};
 
-use super::{Case, Fixture, done, id, kind_of, new_events, with_timeout};
+use super::{Case, Fixture, error_kind, expect_ok, new_events, stream_id, with_timeout};
 use crate::{AppendError, Checkpoint, CommandId, ErrorKind};
 
 pub(super) fn cases() -> Vec<Case> {
@@ -16,31 +16,41 @@ pub(super) fn cases() -> Vec<Case> {
     ]
 }
 
-async fn a_store_is_well(f: Fixture) {
-    done(f.store.health().await);
+async fn a_store_is_well(fixture: Fixture) {
+    expect_ok(fixture.store.health().await);
 }
 
-async fn after_the_end_nothing_is_taken(f: Fixture) {
-    f.append("a", 0, &["1"]).await;
-    done(f.store.close().await);
-    done(f.store.close().await);
+async fn after_the_end_nothing_is_taken(fixture: Fixture) {
+    fixture.append("a", 0, &["1"]).await;
+    expect_ok(fixture.store.close().await);
+    expect_ok(fixture.store.close().await);
 
-    match f.store.append(&id("a"), 1, &new_events(&["2"], None)).await {
+    match fixture
+        .store
+        .append(&stream_id("a"), 1, &new_events(&["2"], None))
+        .await
+    {
         Err(AppendError::Failed(error)) => assert_eq!(error.kind(), ErrorKind::Closed),
         other => panic!("expected an error, got {other:?}"),
     }
 
-    assert_eq!(kind_of(f.store.read(&id("a"), 0, 1).await), ErrorKind::Closed);
-    assert_eq!(kind_of(f.store.read_shard(0, 0, 1).await), ErrorKind::Closed);
     assert_eq!(
-        kind_of(f.store.find(&id("a"), CommandId(1)).await),
+        error_kind(fixture.store.read(&stream_id("a"), 0, 1).await),
         ErrorKind::Closed
     );
-    assert_eq!(kind_of(f.store.health().await), ErrorKind::Closed);
+    assert_eq!(
+        error_kind(fixture.store.read_shard(0, 0, 1).await),
+        ErrorKind::Closed
+    );
+    assert_eq!(
+        error_kind(fixture.store.find(&stream_id("a"), CommandId(1)).await),
+        ErrorKind::Closed
+    );
+    assert_eq!(error_kind(fixture.store.health().await), ErrorKind::Closed);
 }
 
-async fn closing_reaches_waiting_callers(f: Fixture) {
-    let store = Arc::clone(&f.store);
+async fn closing_reaches_waiting_callers(fixture: Fixture) {
+    let store = Arc::clone(&fixture.store);
     let mut waiting = tokio::spawn(async move { store.news(&Checkpoint::default()).await });
     assert!(
         tokio::time::timeout(Duration::from_millis(10), &mut waiting)
@@ -48,9 +58,9 @@ async fn closing_reaches_waiting_callers(f: Fixture) {
             .is_err()
     );
 
-    done(f.store.close().await);
+    expect_ok(fixture.store.close().await);
     assert_eq!(
-        kind_of(done(with_timeout("the end", waiting).await)),
+        error_kind(expect_ok(with_timeout("the end", waiting).await)),
         ErrorKind::Closed
     );
 }

@@ -1,7 +1,7 @@
 //! Logs as readers follow them: no event ever appears behind a reader.
 //!
-//! These are conformance cases. `f.store` and `f.other` are two handles on one store, as two processes
-//! would have them. `done` unwraps a result.
+//! These are conformance cases. `fixture.store` and `fixture.other` are two handles on one store, as two
+//! processes would have them.
 
 use std::{
     collections::HashMap,
@@ -15,11 +15,11 @@ use std::{
 
 use tokio::{sync::oneshot, task::JoinSet};
 
-use super::{Case, Fixture, TIMEOUT, done, id, new_events, with_timeout};
+use super::{Case, Fixture, LogEntry, TIMEOUT, expect_ok, new_events, stream_id, with_timeout};
 use crate::{Checkpoint, DynStore, Position};
 
 /// How long an append is delayed.
-const HELD: Duration = Duration::from_millis(200);
+const APPEND_DELAY: Duration = Duration::from_millis(200);
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![
@@ -33,24 +33,24 @@ pub(super) fn cases() -> Vec<Case> {
     ]
 }
 
-async fn a_shard_has_its_events_in_order_and_without_gaps(f: Fixture) {
+async fn a_shard_has_its_events_in_order_and_without_gaps(fixture: Fixture) {
     for round in 0..10 {
         for stream in 0..20 {
-            f.append(&stream.to_string(), round * 2, &["x", "y"]).await;
+            fixture.append(&stream.to_string(), round * 2, &["x", "y"]).await;
         }
     }
 
-    let logs = f.logs().await;
+    let logs = fixture.logs().await;
     assert_eq!(logs.iter().map(Vec::len).sum::<usize>(), 400);
 
     let mut versions = HashMap::new();
     for log in &logs {
         assert!(
-            (1..).zip(log).all(|(number, event)| event.0 == number),
+            (1..).zip(log).all(|(number, event)| event.number == number),
             "positions have gaps"
         );
 
-        for (_, stream, version) in log {
+        for LogEntry { stream, version, .. } in log {
             let last = versions.insert(stream.clone(), *version).unwrap_or(0);
             assert_eq!(*version, last + 1, "{stream} is out of order");
         }
@@ -59,12 +59,12 @@ async fn a_shard_has_its_events_in_order_and_without_gaps(f: Fixture) {
     assert_eq!(versions.len(), 20);
 }
 
-async fn a_log_is_read_in_parts(f: Fixture) {
+async fn a_log_is_read_in_parts(fixture: Fixture) {
     for version in 0..300 {
-        f.append("a", version * 10, &["x"; 10]).await;
+        fixture.append("a", version * 10, &["x"; 10]).await;
     }
 
-    let at = f.append("a", 3_000, &["last"]).await.position;
+    let end = fixture.append("a", 3_000, &["last"]).await.position;
     for (after, limit) in [
         (0, 1),
         (0, 10_000),
@@ -74,10 +74,10 @@ async fn a_log_is_read_in_parts(f: Fixture) {
         (2_999, 9),
         (3_000, 9),
     ] {
-        let batch = done(f.store.read_shard(at.shard, after, limit).await);
-        let left = at.number - after;
+        let batch = expect_ok(fixture.store.read_shard(end.shard, after, limit).await);
+        let remaining = end.number - after;
         assert!(
-            (1..=left.min(limit as u64)).contains(&(batch.len() as u64)),
+            (1..=remaining.min(limit as u64)).contains(&(batch.len() as u64)),
             "{limit} after {after}"
         );
 
@@ -89,26 +89,26 @@ async fn a_log_is_read_in_parts(f: Fixture) {
 
         assert_eq!(
             batch.is_end(),
-            batch.len() as u64 == left,
+            batch.len() as u64 == remaining,
             "{limit} after {after}"
         );
     }
 
-    let beyond = done(f.store.read_shard(at.shard, at.number, 10).await);
+    let beyond = expect_ok(fixture.store.read_shard(end.shard, end.number, 10).await);
     assert!(beyond.is_empty() && beyond.is_end());
 }
 
-/// Reads all shards repeatedly, and panics if an event was skipped. Ends when `is_over` is set and everything
-/// is read.
-async fn follow(store: Arc<dyn DynStore>, is_over: Arc<AtomicBool>) -> Checkpoint {
+/// Reads all shards repeatedly, and panics if an event was skipped. Ends when `writers_finished` is set and
+/// everything is read.
+async fn follow(store: Arc<dyn DynStore>, writers_finished: Arc<AtomicBool>) -> Checkpoint {
     let mut seen = Checkpoint::default();
     loop {
         // Read before the logs, so that the last pass begins after all appends.
-        let was_over = is_over.load(Ordering::Acquire);
+        let had_finished = writers_finished.load(Ordering::Acquire);
         let before = seen.total();
 
         for shard in 0..store.capability().shards {
-            let batch = done(store.read_shard(shard, seen.at(shard), 100).await);
+            let batch = expect_ok(store.read_shard(shard, seen.at(shard), 100).await);
             for event in batch.iter() {
                 let Position { number, .. } = event.position();
                 assert_eq!(number, seen.at(shard) + 1, "an event was passed over");
@@ -116,28 +116,36 @@ async fn follow(store: Arc<dyn DynStore>, is_over: Arc<AtomicBool>) -> Checkpoin
             }
         }
 
-        if was_over && seen.total() == before {
+        if had_finished && seen.total() == before {
             return seen;
         }
         tokio::task::yield_now().await;
     }
 }
 
-async fn nothing_appears_behind_a_reader(f: Fixture) {
-    let is_over = Arc::new(AtomicBool::new(false));
-    let readers: Vec<_> = [&f.store, &f.other]
+async fn nothing_appears_behind_a_reader(fixture: Fixture) {
+    let writers_finished = Arc::new(AtomicBool::new(false));
+    let readers: Vec<_> = [&fixture.store, &fixture.other]
         .into_iter()
-        .map(|store| tokio::spawn(follow(Arc::clone(store), Arc::clone(&is_over))))
+        .map(|store| tokio::spawn(follow(Arc::clone(store), Arc::clone(&writers_finished))))
         .collect();
 
     let mut writers = JoinSet::new();
     for writer in 0..16 {
-        let store = Arc::clone(if writer % 2 == 0 { &f.store } else { &f.other });
+        let store = Arc::clone(if writer % 2 == 0 {
+            &fixture.store
+        } else {
+            &fixture.other
+        });
         writers.spawn(async move {
             for round in 0..20 {
-                done(
+                expect_ok(
                     store
-                        .append(&id(&writer.to_string()), round * 3, &new_events(&["x"; 3], None))
+                        .append(
+                            &stream_id(&writer.to_string()),
+                            round * 3,
+                            &new_events(&["x"; 3], None),
+                        )
                         .await,
                 );
             }
@@ -145,95 +153,98 @@ async fn nothing_appears_behind_a_reader(f: Fixture) {
     }
 
     with_timeout("appends", writers.join_all()).await;
-    is_over.store(true, Ordering::Release);
+    writers_finished.store(true, Ordering::Release);
 
     for reader in readers {
-        assert_eq!(done(with_timeout("a reader", reader).await).total(), 16 * 20 * 3);
+        assert_eq!(
+            expect_ok(with_timeout("a reader", reader).await).total(),
+            16 * 20 * 3
+        );
     }
 }
 
-async fn an_append_that_is_held_open_is_missed_by_no_reader(f: Fixture) {
-    let is_over = Arc::new(AtomicBool::new(false));
-    let reader = tokio::spawn(follow(Arc::clone(&f.store), Arc::clone(&is_over)));
-    let (begun, has_begun) = oneshot::channel();
+async fn an_append_that_is_held_open_is_missed_by_no_reader(fixture: Fixture) {
+    let writers_finished = Arc::new(AtomicBool::new(false));
+    let reader = tokio::spawn(follow(Arc::clone(&fixture.store), Arc::clone(&writers_finished)));
+    let (started_tx, started_rx) = oneshot::channel();
 
     // With several shards, writers to the others do not wait.
-    let do_others_go_on = f.store.capability().shards > 1;
+    let has_other_shards = fixture.store.capability().shards > 1;
     let (finished_tx, finished_rx) = sync_channel(40);
 
     let wait = move || {
-        let _ = begun.send(());
+        let _ = started_tx.send(());
         // Never receives anything, so this waits for the whole time.
         let (_never, released) = sync_channel::<()>(1);
-        let _ = released.recv_timeout(HELD);
+        let _ = released.recv_timeout(APPEND_DELAY);
         assert!(
-            !do_others_go_on || finished_rx.recv_timeout(TIMEOUT).is_ok(),
+            !has_other_shards || finished_rx.recv_timeout(TIMEOUT).is_ok(),
             "other writers were blocked"
         );
     };
 
-    let held = tokio::spawn((f.hold)(
-        id("held"),
+    let held = tokio::spawn((fixture.hold)(
+        stream_id("held"),
         new_events(&["1", "2", "3"], None),
         Box::new(wait),
     ));
-    done(with_timeout("the append", has_begun).await);
+    expect_ok(with_timeout("the append", started_rx).await);
 
     let mut others = JoinSet::new();
     for other in 0..40 {
-        let store = Arc::clone(&f.store);
+        let store = Arc::clone(&fixture.store);
         let finished_tx = finished_tx.clone();
         others.spawn(async move {
-            done(
+            expect_ok(
                 store
-                    .append(&id(&other.to_string()), 0, &new_events(&["x"], None))
+                    .append(&stream_id(&other.to_string()), 0, &new_events(&["x"], None))
                     .await,
             );
             let _ = finished_tx.try_send(());
         });
     }
 
-    done(done(with_timeout("the append", held).await));
+    expect_ok(expect_ok(with_timeout("the append", held).await));
     with_timeout("others", others.join_all()).await;
-    is_over.store(true, Ordering::Release);
+    writers_finished.store(true, Ordering::Release);
     // The 3 events of the delayed append, and 40 of the others.
-    assert_eq!(done(with_timeout("the reader", reader).await).total(), 43);
+    assert_eq!(expect_ok(with_timeout("the reader", reader).await).total(), 43);
 }
 
-async fn news_come_at_once_when_there_are_any(f: Fixture) {
-    let first = f.append("a", 0, &["1"]).await.position;
-    done(with_timeout("news", f.store.news(&Checkpoint::default())).await);
-    let last = f.append("a", 1, &["2"]).await.position;
-    done(with_timeout("news", f.store.news(&first.into())).await);
-    let none = tokio::time::timeout(Duration::from_millis(20), f.store.news(&last.into())).await;
+async fn news_come_at_once_when_there_are_any(fixture: Fixture) {
+    let first = fixture.append("a", 0, &["1"]).await.position;
+    expect_ok(with_timeout("news", fixture.store.news(&Checkpoint::default())).await);
+    let last = fixture.append("a", 1, &["2"]).await.position;
+    expect_ok(with_timeout("news", fixture.store.news(&first.into())).await);
+    let none = tokio::time::timeout(Duration::from_millis(20), fixture.store.news(&last.into())).await;
     assert!(none.is_err(), "there are no new events");
 }
 
 /// Checks that an append by `writer` wakes a reader on the first handle.
-async fn wake(f: &Fixture, writer: &Arc<dyn DynStore>) {
+async fn assert_append_wakes_reader(fixture: &Fixture, writer: &Arc<dyn DynStore>) {
     let mut seen = Checkpoint::default();
     for round in 0..20 {
-        let store = Arc::clone(&f.store);
+        let store = Arc::clone(&fixture.store);
         let before = seen.clone();
         let waiting = tokio::spawn(async move { store.news(&before).await });
         tokio::task::yield_now().await;
 
         let appended = writer
             .append(
-                &id(&format!("a{}", round % 5)),
+                &stream_id(&format!("a{}", round % 5)),
                 round / 5,
                 &new_events(&["x"], None),
             )
             .await;
-        seen.advance(done(appended).position);
-        done(done(with_timeout("news", waiting).await));
+        seen.advance(expect_ok(appended).position);
+        expect_ok(expect_ok(with_timeout("news", waiting).await));
     }
 }
 
-async fn new_events_wake_waiting_readers(f: Fixture) {
-    wake(&f, &f.store).await;
+async fn new_events_wake_waiting_readers(fixture: Fixture) {
+    assert_append_wakes_reader(&fixture, &fixture.store).await;
 }
 
-async fn news_come_from_the_other_handle_too(f: Fixture) {
-    wake(&f, &f.other).await;
+async fn news_come_from_the_other_handle_too(fixture: Fixture) {
+    assert_append_wakes_reader(&fixture, &fixture.other).await;
 }

@@ -1,11 +1,11 @@
 //! Metadata comes back with its event, and changes nothing else.
 //!
-//! These are conformance cases. `f.store` and `f.other` are two handles on one store, as two processes
-//! would have them. `done` unwraps a result.
+//! These are conformance cases. `fixture.store` and `fixture.other` are two handles on one store, as two
+//! processes would have them.
 
 use futures_util::future::join_all;
 
-use super::{Case, Fixture, Text, done, id};
+use super::{Case, Fixture, Text, expect_ok, stream_id};
 use crate::{Aggregate, Aggregates, Batch, Capability, CommandId, Metadata, NewEvents};
 
 pub(super) fn cases() -> Vec<Case> {
@@ -41,7 +41,7 @@ impl Aggregate for Echo {
     fn apply(&mut self, _: &Text) {}
 }
 
-async fn metadata_comes_back_with_its_event(f: Fixture) {
+async fn metadata_comes_back_with_its_event(fixture: Fixture) {
     let ann = Metadata::new()
         .with("user", "ann")
         .with("why", "\u{ff}\0\n")
@@ -55,39 +55,45 @@ async fn metadata_comes_back_with_its_event(f: Fixture) {
         .zip([&none, &ann, &none, &bob, &none, &none].map(Clone::clone))
         .collect();
 
-    append(&f, 0, &events[..5]).await;
-    let shard = append(&f, 5, &events[5..]).await;
+    append(&fixture, 0, &events[..5]).await;
+    let shard = append(&fixture, 5, &events[5..]).await;
 
     // A read may begin and end within an append.
     for after in 0..events.len() {
-        assert_eq!(read_stream(&f, after as u64).await, events[after..]);
+        assert_eq!(read_stream(&fixture, after as u64).await, events[after..]);
         assert_eq!(
-            read_log(&f, shard, after as u64, events.len() - after).await,
+            read_log(&fixture, shard, after as u64, events.len() - after).await,
             events[after..]
         );
-        assert_eq!(read_log(&f, shard, after as u64, 1).await, events[after..=after]);
+        assert_eq!(
+            read_log(&fixture, shard, after as u64, 1).await,
+            events[after..=after]
+        );
     }
 }
 
-async fn the_largest_metadata_fits_beside_the_largest_event(f: Fixture) {
+async fn the_largest_metadata_fits_beside_the_largest_event(fixture: Fixture) {
     // The other 4 bytes are the format, the name, and two terminators.
     let largest = Metadata::new().with("a", "x".repeat(Metadata::MAX_BYTES - 4));
     let mut events = vec![(Text(String::new()), largest.clone()); 80];
     events.push((Text("x".repeat(NewEvents::MAX_BYTES)), largest));
 
-    let shard = append(&f, 0, &events).await;
+    let shard = append(&fixture, 0, &events).await;
 
     // Not `assert_eq`, which would print megabytes.
-    assert!(read_stream(&f, 0).await == events, "the stream has other events");
     assert!(
-        read_log(&f, shard, 0, events.len()).await == events,
+        read_stream(&fixture, 0).await == events,
+        "the stream has other events"
+    );
+    assert!(
+        read_log(&fixture, shard, 0, events.len()).await == events,
         "the log has other events"
     );
 }
 
-async fn concurrent_commands_keep_their_own_metadata(f: Fixture) {
-    let echoes = Aggregates::<Echo, _>::new(&f.store);
-    let by = |user: &str| {
+async fn concurrent_commands_keep_their_own_metadata(fixture: Fixture) {
+    let echoes = Aggregates::<Echo, _>::new(&fixture.store);
+    let metadata_for = |user: &str| {
         if user == "0" {
             Metadata::new()
         } else {
@@ -97,42 +103,47 @@ async fn concurrent_commands_keep_their_own_metadata(f: Fixture) {
 
     let commands = (0..8).map(|number| {
         let user = number.to_string();
-        let echoes = echoes.with_metadata(&by(&user));
-        async move { done(echoes.execute_once(CommandId(number), "a", user).await) }
+        let echoes = echoes.with_metadata(&metadata_for(&user));
+        async move { expect_ok(echoes.execute_once(CommandId(number), "a", user).await) }
     });
 
     join_all(commands).await;
 
     let repeated = echoes
-        .with_metadata(&by("other"))
+        .with_metadata(&metadata_for("other"))
         .execute_once(CommandId(1), "a", "1".to_owned())
         .await;
-    assert!(done(repeated).repeated);
+    assert!(expect_ok(repeated).repeated);
 
-    let events = read_stream(&f, 0).await;
+    let events = read_stream(&fixture, 0).await;
     assert_eq!(events.len(), 16);
 
     for (Text(user), metadata) in events {
-        assert_eq!(metadata, by(&user));
+        assert_eq!(metadata, metadata_for(&user));
     }
 }
 
 /// Appends to the stream `a`, and returns its shard.
-async fn append(f: &Fixture, expected: u64, events: &[(Text, Metadata)]) -> u32 {
+async fn append(fixture: &Fixture, expected: u64, events: &[(Text, Metadata)]) -> u32 {
     let mut new_events = NewEvents::new();
     for (text, metadata) in events {
-        done(new_events.add_with_metadata(std::slice::from_ref(text), None, metadata));
+        expect_ok(new_events.add_with_metadata(std::slice::from_ref(text), None, metadata));
     }
 
-    done(f.store.append(&id("a"), expected, &new_events).await)
+    expect_ok(fixture.store.append(&stream_id("a"), expected, &new_events).await)
         .position
         .shard
 }
 
-async fn read_stream(f: &Fixture, after: u64) -> Vec<(Text, Metadata)> {
+async fn read_stream(fixture: &Fixture, after: u64) -> Vec<(Text, Metadata)> {
     let mut events = Vec::new();
     loop {
-        let batch = done(f.other.read(&id("a"), after + events.len() as u64, 1_000).await);
+        let batch = expect_ok(
+            fixture
+                .other
+                .read(&stream_id("a"), after + events.len() as u64, 1_000)
+                .await,
+        );
         if batch.is_empty() {
             return events;
         }
@@ -140,11 +151,12 @@ async fn read_stream(f: &Fixture, after: u64) -> Vec<(Text, Metadata)> {
     }
 }
 
-async fn read_log(f: &Fixture, shard: u32, after: u64, count: usize) -> Vec<(Text, Metadata)> {
+async fn read_log(fixture: &Fixture, shard: u32, after: u64, count: usize) -> Vec<(Text, Metadata)> {
     let mut events = Vec::new();
     while events.len() < count {
-        let batch = done(
-            f.other
+        let batch = expect_ok(
+            fixture
+                .other
                 .read_shard(shard, after + events.len() as u64, count - events.len())
                 .await,
         );
@@ -164,5 +176,5 @@ async fn read_log(f: &Fixture, shard: u32, after: u64, count: usize) -> Vec<(Tex
 fn decode(batch: &Batch) -> impl Iterator<Item = (Text, Metadata)> {
     batch
         .iter()
-        .map(|event| (done(event.decode()), done(event.metadata())))
+        .map(|event| (expect_ok(event.decode()), expect_ok(event.metadata())))
 }

@@ -1,14 +1,14 @@
 //! Read models and reactions on a store.
 //!
-//! These are conformance cases. `f.store` and `f.other` are two handles on one store, as two processes
-//! would have them. `done` unwraps a result.
+//! These are conformance cases. `fixture.store` and `fixture.other` are two handles on one store, as two
+//! processes would have them.
 
 use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::Mutex;
 
 use super::{
-    Case, Fixture, TIMEOUT, done, with_timeout,
+    Case, Fixture, TIMEOUT, expect_ok, with_timeout,
     writers::{Count, Counted, Counter, LimitReached},
 };
 use crate::{
@@ -42,12 +42,12 @@ impl Projection for Counts {
     }
 }
 
-async fn every_view_shows_a_write_to_callers_that_wait_for_it(f: Fixture) {
+async fn every_view_shows_a_write_to_callers_that_wait_for_it(fixture: Fixture) {
     let views = [
-        View::follow(&f.store, Counts::default()),
-        View::follow(&f.other, Counts::default()),
+        View::follow(&fixture.store, Counts::default()),
+        View::follow(&fixture.other, Counts::default()),
     ];
-    let counters = Aggregates::<Counter, _>::new(&f.store);
+    let counters = Aggregates::<Counter, _>::new(&fixture.store);
 
     for round in 1..=30_u64 {
         let key = (round % 7).to_string();
@@ -56,16 +56,19 @@ async fn every_view_shows_a_write_to_callers_that_wait_for_it(f: Fixture) {
 
         for view in &views {
             let read = view.read_after(written.position, TIMEOUT, |counts| counts.0.get(&key).copied());
-            assert_eq!(done(with_timeout("a read", read).await), Some(written.version));
+            assert_eq!(
+                expect_ok(with_timeout("a read", read).await),
+                Some(written.version)
+            );
         }
     }
 
     assert!(views.iter().all(|view| view.parked().is_empty()));
 }
 
-async fn a_token_of_several_writes_is_waited_for(f: Fixture) {
-    let view = View::follow(&f.other, Counts::default());
-    let counters = Aggregates::<Counter, _>::new(&f.store);
+async fn a_token_of_several_writes_is_waited_for(fixture: Fixture) {
+    let view = View::follow(&fixture.other, Counts::default());
+    let counters = Aggregates::<Counter, _>::new(&fixture.store);
 
     let mut checkpoint = Checkpoint::default();
     for key in 0..30 {
@@ -74,9 +77,9 @@ async fn a_token_of_several_writes_is_waited_for(f: Fixture) {
     }
 
     // As text, as a client sends it.
-    let checkpoint: Checkpoint = done(checkpoint.to_string().parse());
+    let checkpoint: Checkpoint = expect_ok(checkpoint.to_string().parse());
     assert_eq!(
-        done(
+        expect_ok(
             view.read_after(checkpoint, TIMEOUT, |counts| counts.0.len())
                 .await
         ),
@@ -121,14 +124,14 @@ impl Reaction for Letters {
     }
 }
 
-async fn a_stream_whose_reaction_fails_holds_up_no_other(f: Fixture) {
-    let counters = Aggregates::<Counter, _>::new(&f.store);
+async fn a_stream_whose_reaction_fails_holds_up_no_other(fixture: Fixture) {
+    let counters = Aggregates::<Counter, _>::new(&fixture.store);
     let count = async |key: &str| {
         let written = counters.execute(key, Count::Up).await;
         written.unwrap_or_else(|error| panic!("{error:?}")).position
     };
 
-    let registers = BoxedRegisters(f.registers);
+    let registers = BoxedRegisters(fixture.registers);
     let sent = Arc::default();
 
     for round in 1..=3 {
@@ -137,16 +140,19 @@ async fn a_stream_whose_reaction_fails_holds_up_no_other(f: Fixture) {
             sent: Arc::clone(&sent),
             unreachable: (round < 3).then_some("away"),
         };
-        let reactor = done(Reactor::start("letters", &f.other, &registers, letters).await);
+        let reactor = expect_ok(Reactor::start("letters", &fixture.other, &registers, letters).await);
         let unreachable = count("away").await;
 
         for key in 0..20 {
             let position = count(&key.to_string()).await;
-            done(with_timeout("another stream", reactor.wait(position, TIMEOUT)).await);
+            expect_ok(with_timeout("another stream", reactor.wait(position, TIMEOUT)).await);
         }
 
         if round < 3 {
-            assert_eq!(done(with_timeout("another attempt", reactor.replay()).await), 1);
+            assert_eq!(
+                expect_ok(with_timeout("another attempt", reactor.replay()).await),
+                1
+            );
             assert_eq!(reactor.status().waiting, 1);
 
             assert!(
@@ -156,7 +162,7 @@ async fn a_stream_whose_reaction_fails_holds_up_no_other(f: Fixture) {
                     .is_some_and(|trouble| trouble.contains("counter-away"))
             );
         } else {
-            done(with_timeout("the stream that failed", reactor.wait(unreachable, TIMEOUT)).await);
+            expect_ok(with_timeout("the stream that failed", reactor.wait(unreachable, TIMEOUT)).await);
         }
     }
 

@@ -1,11 +1,9 @@
 //! Conformance cases for a `CheckpointStore`, whose *registers* are named values that are compared and
 //! set by their revision.
-//!
-//! `done` unwraps a result, and `kind_of` returns the kind of its error.
 
 use tokio::task::JoinSet;
 
-use super::{Case, Fixture, done, kind_of, with_timeout};
+use super::{Case, Fixture, error_kind, expect_ok, with_timeout};
 use crate::{ErrorKind, Register};
 
 pub(super) fn cases() -> Vec<Case> {
@@ -16,12 +14,12 @@ pub(super) fn cases() -> Vec<Case> {
     ]
 }
 
-async fn a_register_keeps_what_was_written_last(f: Fixture) {
-    assert_eq!(done(f.registers.load("a").await), None);
+async fn a_register_keeps_what_was_written_last(fixture: Fixture) {
+    assert_eq!(expect_ok(fixture.registers.load("a").await), None);
 
     for (revision, value) in (0..).zip([&b"one"[..], b"", b"\0\xff"]) {
         assert_eq!(
-            done(f.registers.save("a", revision, value.to_vec()).await),
+            expect_ok(fixture.registers.save("a", revision, value.to_vec()).await),
             revision + 1
         );
 
@@ -29,37 +27,37 @@ async fn a_register_keeps_what_was_written_last(f: Fixture) {
             revision: revision + 1,
             value: value.into(),
         };
-        assert_eq!(done(f.registers.load("a").await), Some(register));
+        assert_eq!(expect_ok(fixture.registers.load("a").await), Some(register));
     }
 
-    assert_eq!(done(f.registers.load("A").await), None);
+    assert_eq!(expect_ok(fixture.registers.load("A").await), None);
 }
 
-async fn a_write_over_another_revision_changes_nothing(f: Fixture) {
+async fn a_write_over_another_revision_changes_nothing(fixture: Fixture) {
     assert_eq!(
-        kind_of(f.registers.save("a", 1, vec![1]).await),
+        error_kind(fixture.registers.save("a", 1, vec![1]).await),
         ErrorKind::Conflict
     );
-    done(f.registers.save("a", 0, vec![2]).await);
+    expect_ok(fixture.registers.save("a", 0, vec![2]).await);
 
     for revision in [0, 2] {
         assert_eq!(
-            kind_of(f.registers.save("a", revision, vec![3]).await),
+            error_kind(fixture.registers.save("a", revision, vec![3]).await),
             ErrorKind::Conflict
         );
     }
 
     assert_eq!(
-        done(f.registers.load("a").await).map(|register| register.value.to_vec()),
+        expect_ok(fixture.registers.load("a").await).map(|register| register.value.to_vec()),
         Some(vec![2])
     );
 }
 
-async fn of_writers_of_one_revision_one_wins(f: Fixture) {
+async fn of_writers_of_one_revision_one_wins(fixture: Fixture) {
     for revision in 0..10 {
         let mut writers = JoinSet::new();
         for writer in 0..8 {
-            let registers = std::sync::Arc::clone(&f.registers);
+            let registers = std::sync::Arc::clone(&fixture.registers);
             writers.spawn(async move { registers.save("a", revision, vec![writer]).await.is_ok() });
         }
 

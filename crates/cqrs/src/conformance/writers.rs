@@ -1,7 +1,7 @@
 //! Concurrent writers.
 //!
-//! These are conformance cases. `f.store` and `f.other` are two handles on one store, as two processes
-//! would have them. `done` unwraps a result.
+//! These are conformance cases. `fixture.store` and `fixture.other` are two handles on one store, as two
+//! processes would have them.
 
 use std::sync::{
     Arc,
@@ -10,7 +10,7 @@ use std::sync::{
 
 use tokio::task::JoinSet;
 
-use super::{Case, Fixture, done, id, new_events, with_timeout};
+use super::{Case, Fixture, expect_ok, new_events, stream_id, with_timeout};
 use crate::{
     Aggregate, Aggregates, AppendError, CommandError, CommandId, DynStore, Event, EventError, Kind, Result,
 };
@@ -85,17 +85,25 @@ impl Aggregate for Counter {
 
 type Counters = Aggregates<Counter, Arc<dyn DynStore>>;
 
-async fn of_writers_at_one_version_one_wins(f: Fixture) {
+async fn of_writers_at_one_version_one_wins(fixture: Fixture) {
     for round in 0..20 {
         let mut writers = JoinSet::new();
         for writer in 0..8 {
-            let store = Arc::clone(if writer % 2 == 0 { &f.store } else { &f.other });
-            writers.spawn(async move { store.append(&id("a"), round, &new_events(&["x"], None)).await });
+            let store = Arc::clone(if writer % 2 == 0 {
+                &fixture.store
+            } else {
+                &fixture.other
+            });
+            writers.spawn(async move {
+                store
+                    .append(&stream_id("a"), round, &new_events(&["x"], None))
+                    .await
+            });
         }
 
         let results = with_timeout("eight appends", writers.join_all()).await;
-        let won = results.iter().filter(|result| result.is_ok()).count();
-        assert_eq!(won, 1, "{results:?}");
+        let successes = results.iter().filter(|result| result.is_ok()).count();
+        assert_eq!(successes, 1, "{results:?}");
 
         assert!(
             results
@@ -104,24 +112,24 @@ async fn of_writers_at_one_version_one_wins(f: Fixture) {
         );
     }
 
-    assert_eq!(f.texts("a").await.len(), 20);
+    assert_eq!(fixture.texts("a").await.len(), 20);
 }
 
 /// Lets concurrent tasks count, and compares the results that they got with the stored events.
-/// Each of `tasks` tasks sends `each` commands, through one of `services`.
-async fn count(f: &Fixture, services: Vec<Counters>, tasks: usize, each: u64) {
+/// Each of `tasks` tasks sends `commands_per_task` commands, through one of `services`.
+async fn count(fixture: &Fixture, services: Vec<Counters>, tasks: usize, commands_per_task: u64) {
     let mut counting = JoinSet::new();
     for task in 0..tasks {
         let counters = services[task % services.len()].clone();
         counting.spawn(async move {
             let mut acknowledged = Vec::new();
-            for _ in 0..each {
-                let done = counters
+            for _ in 0..commands_per_task {
+                let result = counters
                     .execute("a", Count::Up)
                     .await
                     .unwrap_or_else(|error| panic!("{error:?}"));
-                assert_eq!(done.events, [Counted(done.version)]);
-                acknowledged.push(done.version);
+                assert_eq!(result.events, [Counted(result.version)]);
+                acknowledged.push(result.version);
             }
 
             acknowledged
@@ -130,7 +138,7 @@ async fn count(f: &Fixture, services: Vec<Counters>, tasks: usize, each: u64) {
 
     let mut acknowledged = with_timeout("counting", counting.join_all()).await.concat();
     acknowledged.sort_unstable();
-    let all: Vec<u64> = (1..=tasks as u64 * each).collect();
+    let all: Vec<u64> = (1..=tasks as u64 * commands_per_task).collect();
     assert!(
         acknowledged == all,
         "acknowledged {} events of {}",
@@ -138,43 +146,49 @@ async fn count(f: &Fixture, services: Vec<Counters>, tasks: usize, each: u64) {
         all.len()
     );
 
-    let stored = f.logs().await.concat();
+    let stored = fixture.logs().await.concat();
     assert!(
-        stored.iter().map(|event| event.2).eq(all),
+        stored.iter().map(|event| event.version).eq(all),
         "stored {} events",
         stored.len()
     );
 }
 
-async fn sixty_four_tasks_on_one_aggregate_lose_nothing(f: Fixture) {
-    let counters = Counters::new(&f.store);
-    count(&f, vec![counters.clone()], 64, 50).await;
-    let current = done(counters.current("a").await);
+async fn sixty_four_tasks_on_one_aggregate_lose_nothing(fixture: Fixture) {
+    let counters = Counters::new(&fixture.store);
+    count(&fixture, vec![counters.clone()], 64, 50).await;
+    let current = expect_ok(counters.current("a").await);
     assert_eq!((current.state.0, current.version), (3_200, 3_200));
 }
 
-async fn two_services_on_one_aggregate_lose_nothing(f: Fixture) {
+async fn two_services_on_one_aggregate_lose_nothing(fixture: Fixture) {
     let service = |store| Counters::builder(store).retries(10_000).build();
-    count(&f, vec![service(&f.store), service(&f.other)], 8, 25).await;
+    count(
+        &fixture,
+        vec![service(&fixture.store), service(&fixture.other)],
+        8,
+        25,
+    )
+    .await;
 }
 
-async fn a_command_that_is_sent_twice_at_once_is_done_once(f: Fixture) {
-    let services = [Counters::new(&f.store), Counters::new(&f.other)];
-    let fresh = Arc::new(AtomicU64::new(0));
+async fn a_command_that_is_sent_twice_at_once_is_done_once(fixture: Fixture) {
+    let services = [Counters::new(&fixture.store), Counters::new(&fixture.other)];
+    let first_executions = Arc::new(AtomicU64::new(0));
 
     for round in 1..=20_u32 {
         let mut senders = JoinSet::new();
         for sender in 0..6 {
             let counters = services[sender % 2].clone();
-            let fresh = Arc::clone(&fresh);
+            let first_executions = Arc::clone(&first_executions);
 
             senders.spawn(async move {
                 let sent = counters
                     .execute_once(CommandId(round.into()), "a", Count::Up)
                     .await;
-                let done = sent.unwrap_or_else(|error| panic!("{error:?}"));
-                fresh.fetch_add(u64::from(!done.repeated), Ordering::Relaxed);
-                done.version
+                let result = sent.unwrap_or_else(|error| panic!("{error:?}"));
+                first_executions.fetch_add(u64::from(!result.repeated), Ordering::Relaxed);
+                result.version
             });
         }
 
@@ -183,15 +197,15 @@ async fn a_command_that_is_sent_twice_at_once_is_done_once(f: Fixture) {
             versions.iter().all(|version| *version == u64::from(round)),
             "{versions:?}"
         );
-        assert_eq!(fresh.load(Ordering::Relaxed), u64::from(round));
+        assert_eq!(first_executions.load(Ordering::Relaxed), u64::from(round));
     }
 
-    assert_eq!(done(services[0].current("a").await).state.0, 20);
+    assert_eq!(expect_ok(services[0].current("a").await).state.0, 20);
 }
 
-async fn a_refusal_is_decided_on_the_present_state(f: Fixture) {
-    let one = Counters::new(&f.store);
-    let two = Counters::new(&f.other);
+async fn a_refusal_is_decided_on_the_present_state(fixture: Fixture) {
+    let one = Counters::new(&fixture.store);
+    let two = Counters::new(&fixture.other);
     one.execute("a", Count::UpTo(1))
         .await
         .unwrap_or_else(|error| panic!("{error:?}"));
@@ -210,30 +224,30 @@ async fn a_refusal_is_decided_on_the_present_state(f: Fixture) {
     let first = one
         .execute_once(CommandId(1), "b", Count::UpTo(1))
         .await
-        .map(|done| done.version);
+        .map(|result| result.version);
     let again = two.execute_once(CommandId(1), "b", Count::UpTo(1)).await;
     let again = again.unwrap_or_else(|error| panic!("{error:?}"));
     assert!(again.repeated && first.is_ok_and(|first| first == again.version));
 }
 
-async fn a_repeated_command_returns_the_events_of_the_first(f: Fixture) {
-    let one = Counters::new(&f.store);
-    let two = Counters::new(&f.other);
+async fn a_repeated_command_returns_the_events_of_the_first(fixture: Fixture) {
+    let one = Counters::new(&fixture.store);
+    let two = Counters::new(&fixture.other);
 
     let send = async |counters: &Counters, id, count| {
         let sent = counters.execute_once(CommandId(id), "a", count).await;
-        let done = sent.unwrap_or_else(|error| panic!("{error:?}"));
-        (done.repeated, done.version, done.events)
+        let result = sent.unwrap_or_else(|error| panic!("{error:?}"));
+        (result.repeated, result.version, result.events)
     };
 
     // These are sent together, and stored in one append where that saves time.
-    let sent = tokio::join!(
+    let (_, _, third) = tokio::join!(
         send(&one, 1, Count::Up),
         send(&one, 2, Count::Twice),
         send(&one, 3, Count::Twice)
     );
 
-    assert_eq!(sent.2, (false, 5, vec![Counted(4), Counted(5)]));
+    assert_eq!(third, (false, 5, vec![Counted(4), Counted(5)]));
 
     for counters in [&one, &two] {
         assert_eq!(send(counters, 1, Count::Up).await, (true, 1, vec![Counted(1)]));
@@ -243,7 +257,7 @@ async fn a_repeated_command_returns_the_events_of_the_first(f: Fixture) {
         );
         assert_eq!(
             send(counters, 3, Count::Twice).await,
-            (true, 5, sent.2.2.iter().map(|event| Counted(event.0)).collect())
+            (true, 5, vec![Counted(4), Counted(5)])
         );
     }
 }

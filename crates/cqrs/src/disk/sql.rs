@@ -52,12 +52,12 @@ pub(super) const METADATA_MIGRATIONS: &[&str] = &["ALTER TABLE cqrs_events ADD C
 
 pub(super) struct Stream {
     /// The id of the row in `cqrs_streams`.
-    pub(super) stream: i64,
+    pub(super) id: i64,
     last: Appended,
 }
 
 /// Returns the number of the log with this name, and creates the log if it does not exist.
-pub(super) fn log(connection: &Connection, name: &str) -> rusqlite::Result<i64> {
+pub(super) fn find_or_create_log(connection: &Connection, name: &str) -> rusqlite::Result<i64> {
     connection.execute("INSERT OR IGNORE INTO cqrs_logs (name) VALUES (?1)", [name])?;
     connection.query_row("SELECT log FROM cqrs_logs WHERE name = ?1", [name], |row| {
         row.get(0)
@@ -65,23 +65,23 @@ pub(super) fn log(connection: &Connection, name: &str) -> rusqlite::Result<i64> 
 }
 
 /// Returns the number of the last event of a log.
-pub(super) fn head(connection: &Connection, log: i64) -> rusqlite::Result<u64> {
+pub(super) fn last_number(connection: &Connection, log: i64) -> rusqlite::Result<u64> {
     let sql = "SELECT event FROM cqrs_events WHERE event BETWEEN ?1 AND ?2 ORDER BY event DESC LIMIT 1";
     let last: Option<i64> = connection
         .prepare_cached(sql)?
-        .query_row([log * LOG_STRIDE, log * LOG_STRIDE + LOG_STRIDE - 1], |row| {
+        .query_row([event_key(log, 0), event_key(log, LOG_STRIDE - 1)], |row| {
             row.get(0)
         })
         .optional()?;
     Ok(last.map_or(0, |event| (event % LOG_STRIDE) as u64))
 }
 
-pub(super) fn stream(connection: &Connection, log: i64, name: &str) -> rusqlite::Result<Option<Stream>> {
+pub(super) fn find_stream(connection: &Connection, log: i64, name: &str) -> rusqlite::Result<Option<Stream>> {
     let sql = "SELECT stream, version, last FROM cqrs_streams WHERE log = ?1 AND name = ?2";
     let found = |row: &Row<'_>| {
         Ok(Stream {
-            stream: row.get(0)?,
-            last: appended(row, 1)?,
+            id: row.get(0)?,
+            last: parse_appended(row, 1)?,
         })
     };
 
@@ -92,7 +92,7 @@ pub(super) fn stream(connection: &Connection, log: i64, name: &str) -> rusqlite:
 }
 
 /// Returns the last event of a command, or `None` if the stream does not contain the command.
-pub(super) fn command(
+pub(super) fn find_command(
     connection: &Connection,
     stream: i64,
     command: CommandId,
@@ -101,23 +101,23 @@ pub(super) fn command(
     let bytes = command.0.to_be_bytes();
     connection
         .prepare_cached(sql)?
-        .query_row(params![stream, bytes], |row| appended(row, 0))
+        .query_row(params![stream, bytes], |row| parse_appended(row, 0))
         .optional()
 }
 
 /// Reads a version from this column, and a number from the next.
-fn appended(row: &Row<'_>, column: usize) -> rusqlite::Result<Appended> {
+fn parse_appended(row: &Row<'_>, column: usize) -> rusqlite::Result<Appended> {
     let position = Position {
         shard: 0,
-        number: number(row, column + 1)?,
+        number: unsigned_column(row, column + 1)?,
     };
     Ok(Appended {
-        version: number(row, column)?,
+        version: unsigned_column(row, column)?,
         position,
     })
 }
 
-fn number(row: &Row<'_>, column: usize) -> rusqlite::Result<u64> {
+fn unsigned_column(row: &Row<'_>, column: usize) -> rusqlite::Result<u64> {
     row.get::<_, i64>(column).map(|number| number as u64)
 }
 
@@ -129,10 +129,10 @@ pub(super) fn append(
     expected: u64,
     events: &NewEvents,
 ) -> rusqlite::Result<Result<Appended, AppendError>> {
-    let found = stream(connection, log, name)?;
+    let found = find_stream(connection, log, name)?;
     if let Some(found) = &found {
         for (id, _) in events.commands() {
-            if let Some(first) = command(connection, found.stream, id)? {
+            if let Some(first) = find_command(connection, found.id, id)? {
                 return Ok(Err(AppendError::Repeated { command: id, first }));
             }
         }
@@ -149,7 +149,7 @@ pub(super) fn append(
         return Ok(Ok(last));
     }
 
-    let first = head(connection, log)? + 1;
+    let first = last_number(connection, log)? + 1;
     let count = events.len() as u64;
     let position = Position {
         shard: 0,
@@ -161,19 +161,32 @@ pub(super) fn append(
     };
 
     let id = upsert_stream(connection, log, name, found.as_ref(), last)?;
+    insert_events(connection, id, event_key(log, first as i64), expected + 1, events)?;
+    insert_commands(connection, id, events, last)?;
+    Ok(Ok(last))
+}
+
+/// Inserts the rows of events, with consecutive keys and versions.
+fn insert_events(
+    connection: &Connection,
+    stream: i64,
+    first_key: i64,
+    first_version: u64,
+    events: &NewEvents,
+) -> rusqlite::Result<()> {
     let mut insert = connection.prepare_cached(
         "INSERT INTO cqrs_events (event, stream, version, kind, kind_version, payload, metadata)
         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)",
     )?;
 
     for (index, ((kind, payload), metadata)) in (0_i64..).zip(events.iter().zip(events.raw_metadata())) {
-        let event = log * LOG_STRIDE + first as i64 + index;
-        let version = expected as i64 + 1 + index;
+        let key = first_key + index;
+        let version = first_version as i64 + index;
         let metadata = (!metadata.is_empty()).then_some(metadata);
 
         insert.execute(params![
-            event,
-            id,
+            key,
+            stream,
             version,
             kind.name(),
             kind.version(),
@@ -182,18 +195,32 @@ pub(super) fn append(
         ])?;
     }
 
-    for (command, count) in events.commands() {
-        // `count` is the number of events of the append up to the last one of this command.
-        let Appended { version, position } = command_end(last, events.len(), count);
-        let sql = "INSERT INTO cqrs_commands (stream, command, version, place) VALUES (?1, ?2, ?3, ?4)";
-        let version = version as i64;
-        let index = position.number as i64;
+    Ok(())
+}
+
+/// Inserts the commands of an append that ends at `last`.
+fn insert_commands(
+    connection: &Connection,
+    stream: i64,
+    events: &NewEvents,
+    last: Appended,
+) -> rusqlite::Result<()> {
+    let sql = "INSERT INTO cqrs_commands (stream, command, version, place) VALUES (?1, ?2, ?3, ?4)";
+    for (command, events_up_to_end) in events.commands() {
+        let end = command_end(last, events.len(), events_up_to_end);
+        let version = end.version as i64;
+        let number = end.position.number as i64;
         connection
             .prepare_cached(sql)?
-            .execute(params![id, command.0.to_be_bytes(), version, index])?;
+            .execute(params![stream, command.0.to_be_bytes(), version, number])?;
     }
 
-    Ok(Ok(last))
+    Ok(())
+}
+
+/// The key of the event with this number in `cqrs_events`.
+const fn event_key(log: i64, number: i64) -> i64 {
+    log * LOG_STRIDE + number
 }
 
 /// Stores the last event of a stream, creates the stream if it was not `found`, and returns its id.
@@ -205,20 +232,20 @@ fn upsert_stream(
     last: Appended,
 ) -> rusqlite::Result<i64> {
     let version = last.version as i64;
-    let index = last.position.number as i64;
+    let number = last.position.number as i64;
 
-    if let Some(&Stream { stream, .. }) = found {
+    if let Some(&Stream { id: stream, .. }) = found {
         let sql = "UPDATE cqrs_streams SET version = ?2, last = ?3 WHERE stream = ?1";
         connection
             .prepare_cached(sql)?
-            .execute([stream, version, index])?;
+            .execute([stream, version, number])?;
         return Ok(stream);
     }
 
     let sql = "INSERT INTO cqrs_streams (log, name, version, last) VALUES (?1, ?2, ?3, ?4)";
     connection
         .prepare_cached(sql)?
-        .insert(params![log, name, version, index])
+        .insert(params![log, name, version, number])
 }
 
 /// Reads events of a log after the number `after`.
@@ -231,8 +258,9 @@ pub(super) fn read_log(
     let sql = "SELECT event, name, cqrs_events.version, kind, kind_version, payload, metadata
         FROM cqrs_events JOIN cqrs_streams USING (stream)
         WHERE event > ?1 AND event < ?2 ORDER BY event LIMIT ?3";
-    let first = log * LOG_STRIDE + i64::try_from(after).unwrap_or(LOG_STRIDE).min(LOG_STRIDE - 1);
-    batch(connection, sql, [first, log * LOG_STRIDE + LOG_STRIDE], limit)
+    let after = i64::try_from(after).unwrap_or(LOG_STRIDE).min(LOG_STRIDE - 1);
+    let bounds = [event_key(log, after), event_key(log + 1, 0)];
+    query_batch(connection, sql, bounds, limit)
 }
 
 /// Reads events of the stream `name` after the version `after`.
@@ -243,7 +271,7 @@ pub(super) fn read(
     after: u64,
     limit: usize,
 ) -> rusqlite::Result<Batch> {
-    let Some(found) = stream(connection, log, name)? else {
+    let Some(found) = find_stream(connection, log, name)? else {
         return Ok(Batch::empty(0));
     };
 
@@ -251,17 +279,22 @@ pub(super) fn read(
         FROM cqrs_events JOIN cqrs_streams USING (stream)
         WHERE stream = ?1 AND cqrs_events.version > ?2 ORDER BY cqrs_events.version LIMIT ?3";
 
-    batch(
+    query_batch(
         connection,
         sql,
-        [found.stream, i64::try_from(after).unwrap_or(i64::MAX)],
+        [found.id, i64::try_from(after).unwrap_or(i64::MAX)],
         limit,
     )
 }
 
 /// Runs a query for events with the arguments `bounds` and the limit. Its columns are the event, stream,
 /// version, kind, version of the kind, payload and metadata.
-fn batch(connection: &Connection, sql: &str, bounds: [i64; 2], limit: usize) -> rusqlite::Result<Batch> {
+fn query_batch(
+    connection: &Connection,
+    sql: &str,
+    bounds: [i64; 2],
+    limit: usize,
+) -> rusqlite::Result<Batch> {
     let mut statement = connection.prepare_cached(sql)?;
     // One more row shows whether there are more events.
     let max_rows = i64::try_from(limit).unwrap_or(i64::MAX).saturating_add(1);
@@ -278,22 +311,26 @@ fn batch(connection: &Connection, sql: &str, bounds: [i64; 2], limit: usize) -> 
 
         let number_in_log = (event % LOG_STRIDE) as u64;
 
-        if count == limit
-            || !batch.push_with_metadata(number_in_log, stream, number(row, 2)?, kind, payload, metadata)
-        {
-            return Ok(batch.build(false));
+        if count == limit {
+            return Ok(batch.build_partial());
+        }
+
+        let version = unsigned_column(row, 2)?;
+        let fits = batch.push_with_metadata(number_in_log, stream, version, kind, payload, metadata);
+        if !fits {
+            return Ok(batch.build_partial());
         }
 
         count += 1;
     }
 
-    Ok(batch.build(true))
+    Ok(batch.build_to_end())
 }
 
 pub(super) fn load(connection: &Connection, name: &str) -> rusqlite::Result<Option<Register>> {
     let register = |row: &Row<'_>| {
         Ok(Register {
-            revision: number(row, 0)?,
+            revision: unsigned_column(row, 0)?,
             value: row.get_ref(1)?.as_blob()?.into(),
         })
     };
@@ -315,7 +352,7 @@ pub(super) fn save(
     let sql = "SELECT revision FROM cqrs_registers WHERE name = ?1";
     let found = connection
         .prepare_cached(sql)?
-        .query_row([name], |row| number(row, 0))
+        .query_row([name], |row| unsigned_column(row, 0))
         .optional()?
         .unwrap_or(0);
 

@@ -82,23 +82,23 @@ impl Tables {
         let register = store.register(&format!("tables/{}", P::NAME));
         let projection = Arc::new(projection);
         let name = register.clone();
-        let created = Arc::clone(&projection);
+        let projection_to_create = Arc::clone(&projection);
 
         let create = move |connection: &Connection| {
-            let (revision, found) = stored::<P>(connection, &name)?;
+            let (revision, found) = load_progress::<P>(connection, &name)?;
             if let Some(progress) = found {
                 return Ok(progress);
             }
 
-            created.create(connection)?;
+            projection_to_create.create(connection)?;
             let progress = Progress::default();
             // The revision was read in this transaction, so there can be no conflict.
-            let _ = sql::save(connection, &name, revision, &value::<P>(&progress))?;
+            let _ = sql::save(connection, &name, revision, &encode_progress::<P>(&progress))?;
             Ok(progress)
         };
 
         let progress = Mutex::new(store.disk().write("create", create).await?);
-        let work = TableSink {
+        let sink = TableSink {
             projection,
             store: store.clone(),
             register,
@@ -106,18 +106,18 @@ impl Tables {
         };
 
         Ok(Self {
-            follower: Follower::start(P::NAME, Arc::new(store.clone()), Arc::new(work), Duration::ZERO),
+            follower: Follower::start(P::NAME, Arc::new(store.clone()), Arc::new(sink), Duration::ZERO),
         })
     }
 }
 
 /// The value of the register: the version of the tables, and the progress.
-fn value<P: TableProjection>(progress: &Progress) -> Vec<u8> {
+fn encode_progress<P: TableProjection>(progress: &Progress) -> Vec<u8> {
     [P::VERSION.to_le_bytes().as_slice(), &progress.encode()].concat()
 }
 
 /// Returns the revision of the register, and the progress if it belongs to this version of the tables.
-fn stored<P: TableProjection>(
+fn load_progress<P: TableProjection>(
     connection: &Connection,
     register: &str,
 ) -> rusqlite::Result<(u64, Option<Progress>)> {
@@ -133,17 +133,17 @@ fn stored<P: TableProjection>(
 }
 
 /// The result of a transaction.
-enum Applied {
+enum BatchOutcome {
     /// The events were applied up to here.
-    To(Progress),
+    Complete(Progress),
     /// The events were applied up to here, and too many streams are parked.
-    Full(Progress),
+    ParkingFull(Progress),
     /// Another process has replaced the tables by another version.
     Replaced,
 }
 
 impl<P: TableProjection> TableSink<P> {
-    async fn work(&self, pass: Pass, batch: &Batch) -> Result<()> {
+    async fn apply_in_transaction(&self, pass: Pass, batch: &Batch) -> Result<()> {
         let projection = Arc::clone(&self.projection);
         let register = self.register.clone();
         let batch = batch.clone();
@@ -151,12 +151,12 @@ impl<P: TableProjection> TableSink<P> {
         let transaction =
             move |connection: &Connection| apply_batch(&*projection, connection, &register, pass, &batch);
         match self.store.disk().write("apply", transaction).await? {
-            Applied::To(progress) => *self.progress.lock() = progress,
-            Applied::Full(progress) => {
+            BatchOutcome::Complete(progress) => *self.progress.lock() = progress,
+            BatchOutcome::ParkingFull(progress) => {
                 *self.progress.lock() = progress;
                 return Err(too_many_parked(P::NAME));
             }
-            Applied::Replaced => {
+            BatchOutcome::Replaced => {
                 let text = format!("the tables of {} are now of another version", P::NAME);
                 return Err(Error::new(ErrorKind::Closed, "disk", "apply", text));
             }
@@ -174,29 +174,31 @@ fn apply_batch<P: TableProjection>(
     register: &str,
     pass: Pass,
     batch: &Batch,
-) -> rusqlite::Result<Applied> {
-    let (revision, Some(mut progress)) = stored::<P>(connection, register)? else {
-        return Ok(Applied::Replaced);
+) -> rusqlite::Result<BatchOutcome> {
+    let (revision, Some(mut progress)) = load_progress::<P>(connection, register)? else {
+        return Ok(BatchOutcome::Replaced);
     };
 
     let first = batch.get(0).map_or(0, |first| first.position().number);
-    if pass == Pass::Next && first > progress.seen().at(0) + 1 {
+    // A store on disk has only shard 0.
+    let has_gap = first > progress.seen().at(0) + 1;
+    if pass == Pass::New && has_gap {
         // The events in between have to be applied first.
-        return Ok(Applied::To(progress));
+        return Ok(BatchOutcome::Complete(progress));
     }
 
-    let mut is_full = false;
+    let mut is_parking_full = false;
     for event in batch.iter() {
         if !progress.admits(pass, &event) {
             continue;
         }
 
-        match apply(projection, connection, &event)? {
-            Ok(()) => progress.applied(pass, &event),
-            Err(why) => {
-                telemetry::parked(P::NAME, &event, 1, &why);
-                if let Err(TooManyParked) = progress.park(pass, &event, &why) {
-                    is_full = true;
+        match apply_event(projection, connection, &event)? {
+            Ok(()) => progress.record_applied(pass, &event),
+            Err(reason) => {
+                telemetry::parked(P::NAME, &event, 1, &reason);
+                if let Err(TooManyParked) = progress.park(pass, &event, &reason) {
+                    is_parking_full = true;
                     break;
                 }
             }
@@ -204,23 +206,23 @@ fn apply_batch<P: TableProjection>(
     }
 
     if let Some(last) = batch.last()
-        && !is_full
+        && !is_parking_full
     {
-        progress.end(pass, last.position());
+        progress.finish_batch(pass, last.position());
     }
 
     // The revision was read in this transaction, so there can be no conflict.
-    let _ = sql::save(connection, register, revision, &value::<P>(&progress))?;
-    Ok(if is_full {
-        Applied::Full(progress)
+    let _ = sql::save(connection, register, revision, &encode_progress::<P>(&progress))?;
+    Ok(if is_parking_full {
+        BatchOutcome::ParkingFull(progress)
     } else {
-        Applied::To(progress)
+        BatchOutcome::Complete(progress)
     })
 }
 
 /// Applies one event, or rolls back all its changes. The inner error is a failure of the event, which parks
 /// its stream. The outer one is a failure of the disk, which ends the transaction.
-fn apply<P: TableProjection>(
+fn apply_event<P: TableProjection>(
     projection: &P,
     connection: &Connection,
     event: &Recorded<'_>,
@@ -229,13 +231,13 @@ fn apply<P: TableProjection>(
     execute("SAVEPOINT event")?;
 
     let applied = catch_unwind(AssertUnwindSafe(|| projection.apply(connection, event)));
-    let why = match applied {
+    let reason = match applied {
         Ok(Ok(())) => {
             execute("RELEASE event")?;
             return Ok(Ok(()));
         }
         Ok(Err(error)) => match error.downcast::<rusqlite::Error>() {
-            Ok(error) if is_of_the_disk(&error) => return Err(*error),
+            Ok(error) if is_disk_failure(&error) => return Err(*error),
             Ok(error) => EventError::new(error),
             Err(error) => EventError::new(error),
         },
@@ -244,11 +246,11 @@ fn apply<P: TableProjection>(
 
     execute("ROLLBACK TO event")?;
     execute("RELEASE event")?;
-    Ok(Err(why))
+    Ok(Err(reason))
 }
 
 /// Returns whether the error is one of the disk rather than of the event.
-fn is_of_the_disk(error: &rusqlite::Error) -> bool {
+fn is_disk_failure(error: &rusqlite::Error) -> bool {
     matches!(
         error.sqlite_error_code(),
         Some(
@@ -267,8 +269,8 @@ impl<P: TableProjection> EventSink for TableSink<P> {
         inspect(&self.progress.lock());
     }
 
-    fn take<'a>(&'a self, pass: Pass, batch: &'a Batch) -> BoxFuture<'a, Result<()>> {
-        Box::pin(self.work(pass, batch))
+    fn apply<'a>(&'a self, pass: Pass, batch: &'a Batch) -> BoxFuture<'a, Result<()>> {
+        Box::pin(self.apply_in_transaction(pass, batch))
     }
 
     fn begin_round(&self) -> Pass {

@@ -11,7 +11,7 @@ use backends::Result;
 use parking_lot::Mutex;
 use rdkafka::ClientConfig;
 
-use super::partition::{Partition, blocking, first_of, last_of};
+use super::partition::{Partition, blocking, first_number, last_number};
 use crate::Batch;
 
 /// The maximum number of idle consumers. A read model that is rebuilt needs one for each shard.
@@ -29,11 +29,11 @@ struct Cursor {
     partition: Partition,
     shard: u32,
     /// The number of the last event that the reader got.
-    at: u64,
+    last_read: u64,
     /// The offset after the last record of the partition, as last fetched from the brokers; 0 before that.
     end: i64,
-    /// The last record if it did not fit into the batch. Its offset is not needed, and is always 0.
-    rest: Option<(i64, Batch)>,
+    /// The last record if it did not fit into the batch.
+    unfinished: Option<Batch>,
 }
 
 impl History {
@@ -46,8 +46,8 @@ impl History {
         }
     }
 
-    /// Returns events of a shard after the number `after`. It stops soon after `known`, the first event in
-    /// memory. Returns `None` if the events were deleted.
+    /// Returns events of a shard after the number `after`. It stops soon after `first_cached`, the first
+    /// event in memory. Returns `None` if the events were deleted.
     ///
     /// Cancel safe.
     pub(super) async fn read(
@@ -55,7 +55,7 @@ impl History {
         shard: u32,
         after: u64,
         limit: usize,
-        known: u64,
+        first_cached: u64,
     ) -> Result<Option<Batch>> {
         let history = Arc::clone(self);
         blocking(move || {
@@ -63,19 +63,14 @@ impl History {
                 return Ok(None);
             };
 
-            let batch = cursor.read(limit, known)?;
+            let batch = cursor.read(limit, first_cached)?;
             if batch.is_empty() {
                 return Ok(None);
             }
 
             // The reader has more old events to read, so its cursor is kept.
-            if cursor.at + 1 < known {
-                let mut idle = history.idle.lock();
-                idle.push(cursor);
-                // The oldest cursor is dropped outside of the lock.
-                let unused = (idle.len() > MAX_IDLE).then(|| idle.remove(0));
-                drop(idle);
-                drop(unused);
+            if cursor.last_read + 1 < first_cached {
+                history.keep_idle(cursor);
             }
 
             Ok(Some(batch))
@@ -83,12 +78,24 @@ impl History {
         .await
     }
 
-    /// Returns an idle or a new cursor whose next event is `at + 1`, or `None` if that event was deleted.
-    fn cursor(&self, shard: u32, at: u64) -> Result<Option<Cursor>> {
+    fn keep_idle(&self, cursor: Cursor) {
+        let mut idle = self.idle.lock();
+        idle.push(cursor);
+        if idle.len() > MAX_IDLE {
+            // The oldest cursor is dropped outside of the lock.
+            let oldest = idle.remove(0);
+            drop(idle);
+            drop(oldest);
+        }
+    }
+
+    /// Returns an idle or a new cursor whose next event is `last_read + 1`, or `None` if that event was
+    /// deleted.
+    fn cursor(&self, shard: u32, last_read: u64) -> Result<Option<Cursor>> {
         let mut idle = self.idle.lock();
         if let Some(index) = idle
             .iter()
-            .rposition(|cursor| cursor.shard == shard && cursor.at == at)
+            .rposition(|cursor| cursor.shard == shard && cursor.last_read == last_read)
         {
             return Ok(Some(idle.remove(index)));
         }
@@ -96,63 +103,74 @@ impl History {
         drop(idle);
         let mut partition = Partition::new(&self.config, &self.topic, shard, self.request_timeout)?;
 
-        let found = partition.find(at + 1)?;
+        let found = partition.seek_to_event(last_read + 1)?;
         Ok(found.then_some(Cursor {
             partition,
             shard,
-            at,
+            last_read,
             end: 0,
-            rest: None,
+            unfinished: None,
         }))
     }
 }
 
 impl Cursor {
-    /// Reads up to `limit` events after `at`. Starts no further record once the event `known` is next.
-    fn read(&mut self, limit: usize, known: u64) -> Result<Batch> {
+    /// Reads up to `limit` events after `last_read`. Starts no further record once the event `first_cached`
+    /// is next.
+    fn read(&mut self, limit: usize, first_cached: u64) -> Result<Batch> {
         let mut batch = Batch::builder(self.shard);
-        let mut left = limit;
-        while left > 0 && self.at + 1 < known {
-            let record = match self.next()? {
-                // The reader has all events of this record.
-                Some((_, record)) if last_of(&record) <= self.at => continue,
-                // This record has the next event.
-                Some((_, record)) if first_of(&record) <= self.at + 1 => record,
-                // A gap, or the end of the partition: the cursor has followed repeated records, which end
-                // here. The first copy of the next event is at an earlier offset.
-                later => {
-                    let before = later.map_or(self.end, |(offset, _)| offset);
-                    if self.partition.find_before(self.at + 1, before)? {
-                        continue;
-                    }
-                    break;
-                }
+        let mut remaining = limit;
+        while remaining > 0 && self.last_read + 1 < first_cached {
+            let Some(record) = self.record_with_next_event()? else {
+                break;
             };
 
-            let record = record.after(self.at);
-            let added = batch.extend(&record, left);
-            self.at += added as u64;
-            left -= added;
+            let record = record.after(self.last_read);
+            let added = batch.extend(&record, remaining);
+            self.last_read += added as u64;
+            remaining -= added;
 
             if added < record.len() {
-                self.rest = Some((0, record));
+                self.unfinished = Some(record);
                 break;
             }
         }
 
-        Ok(batch.build(false))
+        Ok(batch.build_partial())
     }
 
-    /// Returns the next record, and its offset.
-    fn next(&mut self) -> Result<Option<(i64, Batch)>> {
-        if self.rest.is_some() {
-            return Ok(self.rest.take());
+    /// Returns a record that contains the event after `last_read`, or `None` if that event was deleted.
+    fn record_with_next_event(&mut self) -> Result<Option<Batch>> {
+        if let Some(record) = self.unfinished.take() {
+            return Ok(Some(record));
         }
 
-        if self.partition.next >= self.end {
-            self.end = self.partition.ends()?.1;
+        let wanted = self.last_read + 1;
+        loop {
+            let gap_offset = match self.next_record()? {
+                // The reader has all events of this record.
+                Some((_, record)) if last_number(&record) < wanted => continue,
+                Some((_, record)) if first_number(&record) <= wanted => return Ok(Some(record)),
+                Some((offset, _)) => offset,
+                None => self.end,
+            };
+
+            // A gap, or the end of the partition: the cursor has followed repeated records, which end here.
+            // The first copy of the wanted event is at an earlier offset.
+            let is_found = self.partition.seek_to_event_before(wanted, gap_offset)?;
+            if !is_found {
+                return Ok(None);
+            }
         }
-        self.partition.next(self.end)
+    }
+
+    /// Returns the next record of the partition, and its offset.
+    fn next_record(&mut self) -> Result<Option<(i64, Batch)>> {
+        if self.partition.next_offset >= self.end {
+            let (_, high) = self.partition.watermarks()?;
+            self.end = high;
+        }
+        self.partition.next_record(self.end)
     }
 }
 
@@ -194,7 +212,7 @@ mod tests {
             for number in first..=last {
                 assert!(batch.push(number, "a-b", number, ("c", 1), b"d"));
             }
-            let (payload, count) = record::write(&batch.build(false), 0);
+            let (payload, count) = record::write(&batch.build_partial(), 0);
             assert_eq!(count as u64, last + 1 - first);
             producer
                 .send(BaseRecord::<(), _>::to("bank").partition(0).payload(&payload))

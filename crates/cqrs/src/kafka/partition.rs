@@ -44,8 +44,7 @@ pub(super) struct Partition {
     topic: Box<str>,
     shard: u32,
     request_timeout: Duration,
-    /// The next offset.
-    pub(super) next: i64,
+    pub(super) next_offset: i64,
     is_assigned: bool,
 }
 
@@ -62,50 +61,50 @@ impl Partition {
             topic: topic.into(),
             shard,
             request_timeout,
-            next: 0,
+            next_offset: 0,
             is_assigned: false,
         })
     }
 
     /// Returns the first offset, and the one after the last record.
-    pub(super) fn ends(&self) -> Result<(i64, i64)> {
-        let ends =
+    pub(super) fn watermarks(&self) -> Result<(i64, i64)> {
+        let result =
             self.consumer
                 .fetch_watermarks(&self.topic, self.shard.cast_signed(), self.request_timeout);
-        ends.map_err(|error| kafka_error("read", error).mark_idempotent())
+        result.map_err(|error| kafka_error("read", error).mark_idempotent())
     }
 
     /// Continues at this offset.
-    pub(super) fn go_to(&mut self, offset: i64) -> Result<()> {
+    pub(super) fn seek(&mut self, offset: i64) -> Result<()> {
         let partition = self.shard.cast_signed();
         let target = Offset::Offset(offset);
 
         // Seeking is faster than assigning.
-        if !self.is_assigned
-            || self
+        let has_moved = self.is_assigned
+            && self
                 .consumer
                 .seek(&self.topic, partition, target, self.request_timeout)
-                .is_err()
-        {
+                .is_ok();
+        if !has_moved {
             let mut partitions = TopicPartitionList::new();
             let added = partitions.add_partition_offset(&self.topic, partition, target);
             let assigned = added.and_then(|()| self.consumer.assign(&partitions));
             assigned.map_err(|error| kafka_error("read", error).mark_idempotent())?;
         }
 
-        self.next = offset;
+        self.next_offset = offset;
         self.is_assigned = true;
         Ok(())
     }
 
     /// Returns the next record with its offset, or `None` at `end`.
-    pub(super) fn next(&mut self, end: i64) -> Result<Option<(i64, Batch)>> {
-        let until = Instant::now() + self.request_timeout;
-        while self.next < end {
-            let left = until.saturating_duration_since(Instant::now());
-            let Some(message) = self.consumer.poll(left) else {
+    pub(super) fn next_record(&mut self, end: i64) -> Result<Option<(i64, Batch)>> {
+        let deadline = Instant::now() + self.request_timeout;
+        while self.next_offset < end {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            let Some(message) = self.consumer.poll(remaining) else {
                 // `poll` can return early because of other events.
-                if !left.is_zero() {
+                if !remaining.is_zero() {
                     continue;
                 }
                 let text = "the brokers sent no record in time";
@@ -119,12 +118,12 @@ impl Partition {
             };
 
             // A record that was fetched before the last seek.
-            if message.offset() < self.next {
+            if message.offset() < self.next_offset {
                 continue;
             }
 
             let offset = message.offset();
-            self.next = offset + 1;
+            self.next_offset = offset + 1;
             let batch = record::read(self.shard, &message).ok_or_else(damaged)?;
             return Ok(Some((offset, batch)));
         }
@@ -134,12 +133,12 @@ impl Partition {
 
     /// Returns the offset after the last record, and a record with the last event.
     pub(super) fn last(&mut self) -> Result<(i64, Batch)> {
-        let (low, high) = self.ends()?;
-        self.go_to(low.max(high - TAIL_RECORDS))?;
+        let (low, high) = self.watermarks()?;
+        self.seek(low.max(high - TAIL_RECORDS))?;
 
         let mut last = Batch::empty(self.shard);
-        while let Some((_, batch)) = self.next(high)? {
-            if last_of(&batch) > last_of(&last) {
+        while let Some((_, batch)) = self.next_record(high)? {
+            if last_number(&batch) > last_number(&last) {
                 last = batch;
             }
         }
@@ -149,11 +148,14 @@ impl Partition {
 
     /// Seeks to a record that contains the event `number`, which must have been stored. Returns `false` if
     /// the event was deleted.
-    pub(super) fn find(&mut self, number: u64) -> Result<bool> {
-        let (low, high) = self.ends()?;
+    pub(super) fn seek_to_event(&mut self, number: u64) -> Result<bool> {
+        let (low, high) = self.watermarks()?;
         // Most readers begin with the first event.
-        if self.at(low, high)?.is_some_and(|(_, batch)| has(&batch, number)) {
-            self.go_to(low)?;
+        if self
+            .read_at(low, high)?
+            .is_some_and(|(_, batch)| contains(&batch, number))
+        {
+            self.seek(low)?;
             return Ok(true);
         }
 
@@ -161,32 +163,32 @@ impl Partition {
         let mut to = high;
 
         // Bisects as if the numbers grew with the offsets. Repetitions can make the result too late, so
-        // `find_before` then searches backwards from it.
+        // `seek_to_event_before` then searches backwards from it.
         while from < to {
             let middle = from.midpoint(to);
-            match self.at(middle, high)? {
-                Some((offset, batch)) if last_of(&batch) < number => from = offset + 1,
+            match self.read_at(middle, high)? {
+                Some((offset, batch)) if last_number(&batch) < number => from = offset + 1,
                 _ => to = middle,
             }
         }
 
-        self.find_before(number, high.min(from + 1))
+        self.seek_to_event_before(number, high.min(from + 1))
     }
 
     /// Seeks to a record that contains the event `number`, before the offset `end`. Returns `false` if there
     /// is none. The first copy of an event precedes all later events, so the offset of one of those is a
     /// valid `end`.
-    pub(super) fn find_before(&mut self, number: u64, end: i64) -> Result<bool> {
-        let (low, _) = self.ends()?;
+    pub(super) fn seek_to_event_before(&mut self, number: u64, end: i64) -> Result<bool> {
+        let (low, _) = self.watermarks()?;
         // Searches a window before `end`, which doubles until it has the event.
         let mut window = 1;
         loop {
             let start = low.max(end - window);
-            self.go_to(start)?;
+            self.seek(start)?;
 
-            while let Some((offset, batch)) = self.next(end)? {
-                if has(&batch, number) {
-                    self.go_to(offset)?;
+            while let Some((offset, batch)) = self.next_record(end)? {
+                if contains(&batch, number) {
+                    self.seek(offset)?;
                     return Ok(true);
                 }
             }
@@ -199,23 +201,23 @@ impl Partition {
     }
 
     /// Seeks to `offset`, and returns the first record from there on, with its offset.
-    fn at(&mut self, offset: i64, end: i64) -> Result<Option<(i64, Batch)>> {
-        self.go_to(offset)?;
-        self.next(end)
+    fn read_at(&mut self, offset: i64, end: i64) -> Result<Option<(i64, Batch)>> {
+        self.seek(offset)?;
+        self.next_record(end)
     }
 }
 
-fn has(batch: &Batch, number: u64) -> bool {
-    first_of(batch) <= number && number <= last_of(batch)
+fn contains(batch: &Batch, number: u64) -> bool {
+    first_number(batch) <= number && number <= last_number(batch)
 }
 
 /// The number of the first event; 0 for an empty batch.
-pub(super) fn first_of(batch: &Batch) -> u64 {
+pub(super) fn first_number(batch: &Batch) -> u64 {
     batch.get(0).map_or(0, |event| event.position().number)
 }
 
 /// The number of the last event; 0 for an empty batch.
-pub(super) fn last_of(batch: &Batch) -> u64 {
+pub(super) fn last_number(batch: &Batch) -> u64 {
     batch.last().map_or(0, |event| event.position().number)
 }
 

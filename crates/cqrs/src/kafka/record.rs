@@ -8,8 +8,8 @@
 //!         length of the stream name (2), length of the kind (1), payload, stream name, kind
 //! ```
 //!
-//! If any event has metadata, the header [`METADATA`] has the [`list`] of their metadata. Release 0.1.0
-//! ignores headers.
+//! If any event has metadata, the header [`METADATA_HEADER`] has the [`list`] of their metadata. Release
+//! 0.1.0 ignores headers.
 
 use backends::rdkafka_0_39::Record;
 use rdkafka::message::{BorrowedMessage, Header, OwnedHeaders};
@@ -17,7 +17,7 @@ use rdkafka::message::{BorrowedMessage, Header, OwnedHeaders};
 use crate::{Batch, Recorded, metadata::list, parts::take};
 
 const FORMAT: u8 = 1;
-const METADATA: &str = "metadata1";
+const METADATA_HEADER: &str = "metadata1";
 /// The size at which a record is full, in bytes. A single event may exceed it.
 const TARGET_BYTES: usize = 512 << 10;
 /// The largest record in bytes: a full one, another event of the largest size (1 MiB), and 64 KiB for its
@@ -38,7 +38,7 @@ pub(super) fn write(batch: &Batch, from: usize) -> (Vec<u8>, usize) {
             break;
         }
 
-        add(&mut record, &event);
+        encode_event(&mut record, &event);
         metadata_bytes += size_of::<u32>() + event.raw_metadata().len();
         count += 1;
     }
@@ -66,12 +66,12 @@ pub(super) fn headers(batch: &Batch, from: usize, count: usize) -> Option<OwnedH
         list::push(&mut value, metadata);
     }
     Some(OwnedHeaders::new().insert(Header {
-        key: METADATA,
+        key: METADATA_HEADER,
         value: Some(&value),
     }))
 }
 
-fn add(record: &mut Vec<u8>, event: &Recorded<'_>) {
+fn encode_event(record: &mut Vec<u8>, event: &Recorded<'_>) {
     let stream = event.stream().as_bytes();
     let kind = event.kind();
     let payload = event.payload();
@@ -86,40 +86,48 @@ fn add(record: &mut Vec<u8>, event: &Recorded<'_>) {
 /// Returns the events of a record, or `None` if the format is another one.
 pub(super) fn read(shard: u32, message: &BorrowedMessage<'_>) -> Option<Batch> {
     let record = Record::of(message);
-    let metadata = record.headers().find(|(name, _)| *name == METADATA.as_bytes());
+    let metadata = record
+        .headers()
+        .find(|(name, _)| *name == METADATA_HEADER.as_bytes());
     parse(shard, record.payload(), metadata.map(|(_, value)| value))
 }
 
 fn parse(shard: u32, mut record: &[u8], mut metadata: Option<&[u8]>) -> Option<Batch> {
-    let rest = &mut record;
-    if take(rest)? != [FORMAT] {
+    let input = &mut record;
+    if take(input)? != [FORMAT] {
         return None;
     }
 
-    let mut number = u64::from_le_bytes(take(rest)?);
+    let mut number = u64::from_le_bytes(take(input)?);
     let mut batch = Batch::builder(shard);
-    while !rest.is_empty() {
-        let version = u64::from_le_bytes(take(rest)?);
-        // `kind` is the version of the kind, and `name` its name. `payload`, `stream` and `name` are lengths
-        // at first, and then the bytes.
-        let kind = u32::from_le_bytes(take(rest)?);
-        let payload = u32::from_le_bytes(take(rest)?) as usize;
-        let stream = usize::from(u16::from_le_bytes(take(rest)?));
-        let name = usize::from(take::<1>(rest)?[0]);
-        let payload = rest.split_off(..payload)?;
-        let stream = rest.split_off(..stream)?;
-        let name = rest.split_off(..name)?;
+    while !input.is_empty() {
+        let version = u64::from_le_bytes(take(input)?);
+        let kind_version = u32::from_le_bytes(take(input)?);
+        let payload_len = u32::from_le_bytes(take(input)?) as usize;
+        let stream_len = usize::from(u16::from_le_bytes(take(input)?));
+        let kind_len = usize::from(u8::from_le_bytes(take(input)?));
 
-        let stream = str::from_utf8(stream).ok()?;
-        let name = str::from_utf8(name).ok()?;
+        let payload = input.split_off(..payload_len)?;
+        let stream = str::from_utf8(input.split_off(..stream_len)?).ok()?;
+        let kind_name = str::from_utf8(input.split_off(..kind_len)?).ok()?;
         let metadata = list::next(&mut metadata)?;
-        batch
-            .push_with_metadata(number, stream, version, (name, kind), payload, metadata)
-            .then_some(())?;
+
+        let fits = batch.push_with_metadata(
+            number,
+            stream,
+            version,
+            (kind_name, kind_version),
+            payload,
+            metadata,
+        );
+        if !fits {
+            return None;
+        }
         number = number.checked_add(1)?;
     }
 
-    Some(batch.build(false)).filter(|batch| !batch.is_empty())
+    let batch = batch.build_partial();
+    if batch.is_empty() { None } else { Some(batch) }
 }
 
 #[cfg(test)]
@@ -135,7 +143,7 @@ mod tests {
         assert!(batch.push(6, "account-a", 1, ("opened", 1), b""));
         assert!(batch.push(7, "account-b", 2, ("deposited", 4), b"xyz"));
 
-        let (record, count) = write(&batch.build(false), 1);
+        let (record, count) = write(&batch.build_partial(), 1);
         let head = [1, 7, 0, 0, 0, 0, 0, 0, 0];
         let event = [2, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 3, 0, 0, 0, 9, 0, 9];
         assert_eq!(
@@ -156,7 +164,7 @@ mod tests {
         let batch = |metadata| {
             let mut batch = Batch::builder(3);
             assert!(batch.push_with_metadata(6, "account-a", 1, ("opened", 1), b"xyz", metadata));
-            batch.build(false)
+            batch.build_partial()
         };
 
         assert_eq!(write(&batch(b"metadata"), 0), write(&batch(b""), 0));
@@ -165,9 +173,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_record_of_others_is_a_panic(number: u64, rest: Vec<u8>, lengths in any::<[u8; 3]>()) {
+        fn no_record_of_others_is_a_panic(number: u64, input: Vec<u8>, lengths in any::<[u8; 3]>()) {
             let head = [&[FORMAT][..], &number.to_le_bytes(), &[0; 12], &[lengths[0], 0, 0, 0, lengths[1], 0, lengths[2]]];
-            let _ = (parse(0, &rest, None), parse(0, &[&head.concat()[..], &rest].concat(), Some(&rest)));
+            let _ = (parse(0, &input, None), parse(0, &[&head.concat()[..], &input].concat(), Some(&input)));
         }
     }
 }

@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     Checkpoint, DynFeed, Feed, Position, Recorded,
-    follower::{BATCH, CONCURRENCY},
+    follower::{BATCH_SIZE, CONCURRENCY},
     telemetry,
 };
 
@@ -90,7 +90,7 @@ impl KafkaRelay {
             ("max.message.bytes", &*max_bytes),
         ];
 
-        let shape = TopicSpec {
+        let spec = TopicSpec {
             partitions: shards,
             // The default of the brokers.
             replicas: -1,
@@ -102,7 +102,7 @@ impl KafkaRelay {
             op: "open",
             name: topic,
         }
-        .open(&shape)
+        .open(&spec)
         .await?;
 
         if partitions.cast_signed() != shards {
@@ -134,7 +134,7 @@ impl KafkaRelay {
     pub async fn run(&self) -> Result<()> {
         let mut backoff = BACKOFF;
         loop {
-            let began = Instant::now();
+            let started = Instant::now();
             let Err(error) = self.copy().await;
             if error.kind() == ErrorKind::Closed {
                 return Err(error);
@@ -142,7 +142,7 @@ impl KafkaRelay {
 
             telemetry::held_up(&self.topic, &error);
             // The relay has worked for a while, so the pauses start small again.
-            if began.elapsed() > LONGEST_PAUSE {
+            if started.elapsed() > LONGEST_PAUSE {
                 backoff = BACKOFF;
             }
             sleep(backoff.pause()).await;
@@ -173,7 +173,7 @@ impl KafkaRelay {
     async fn copy(&self) -> Result<std::convert::Infallible> {
         // A new producer, since one that has failed for good cannot be reused.
         let producer = self
-            .producer()
+            .producer_config()
             .create()
             .map_err(|error| kafka_error("relay", error))?;
         let sender = Sender(Some(producer));
@@ -181,33 +181,41 @@ impl KafkaRelay {
 
         let mut ends = self.ends().await?;
         loop {
-            let mut has_moved = false;
-            for (shards, ends) in shards.chunks(CONCURRENCY).zip(ends.chunks_mut(CONCURRENCY)) {
-                let copies = shards.iter().zip(&*ends);
-                let copies = copies.map(|(shard, end)| self.copy_shard(&sender, *shard, *end));
-
-                let copied = try_join_all(copies).await?;
-                for (end, copied) in ends.iter_mut().zip(copied) {
-                    has_moved |= copied.number > end.number;
-                    *end = copied;
-                }
-            }
-
+            let has_moved = self.copy_batches(&sender, &shards, &mut ends).await?;
             if !has_moved {
-                let at = |(shard, end): (&u32, &TopicEnd)| Position {
+                let position = |(shard, end): (&u32, &TopicEnd)| Position {
                     shard: *shard,
                     number: end.number,
                 };
-                let seen: Checkpoint = shards.iter().zip(&ends).map(at).collect();
+                let seen: Checkpoint = shards.iter().zip(&ends).map(position).collect();
                 self.feed.news(&seen).await?;
             }
         }
     }
 
+    /// Copies one batch of each shard, and moves `ends` past them. Returns whether any end has advanced.
+    async fn copy_batches(&self, sender: &Sender, shards: &[u32], ends: &mut [TopicEnd]) -> Result<bool> {
+        let mut has_moved = false;
+        for (shard_group, end_group) in shards.chunks(CONCURRENCY).zip(ends.chunks_mut(CONCURRENCY)) {
+            let copies = shard_group
+                .iter()
+                .zip(&*end_group)
+                .map(|(shard, end)| self.copy_shard(sender, *shard, *end));
+            let new_ends = try_join_all(copies).await?;
+
+            for (end, new_end) in end_group.iter_mut().zip(new_ends) {
+                has_moved |= new_end.number > end.number;
+                *end = new_end;
+            }
+        }
+
+        Ok(has_moved)
+    }
+
     /// Copies a batch. Each record is confirmed before the next one is sent, so that no record is stored
     /// without all earlier ones.
     async fn copy_shard(&self, sender: &Sender, shard: u32, mut end: TopicEnd) -> Result<TopicEnd> {
-        let batch = self.feed.read_shard(shard, end.number, BATCH).await?;
+        let batch = self.feed.read_shard(shard, end.number, BATCH_SIZE).await?;
         let mut from = 0;
         while from < batch.len() {
             let (record, count) = record::write(&batch, from);
@@ -220,22 +228,17 @@ impl KafkaRelay {
             from += count;
             end.number += count as u64;
 
-            let expected = std::mem::replace(&mut end.offset, offset + 1);
+            let expected = end.offset;
+            end.offset = offset + 1;
             if offset != expected {
                 // Another relay is writing, and may be ahead, or the brokers have lost records.
-                let found = self.end(shard).await?;
+                let mut actual = self.end(shard).await?;
                 // After records of another relay, the higher end counts. After a loss, the relay goes back to
                 // the end that the partition has now.
-                let number = if offset > expected {
-                    found.number.max(end.number)
-                } else {
-                    found.number
-                };
-
-                return Ok(TopicEnd {
-                    offset: found.offset,
-                    number,
-                });
+                if offset > expected {
+                    actual.number = actual.number.max(end.number);
+                }
+                return Ok(actual);
             }
         }
 
@@ -270,15 +273,8 @@ impl KafkaRelay {
         let number = last.position().number;
         let stored = self.feed.read_shard(shard, number.saturating_sub(1), 1).await?;
 
-        let parts = |event: &Recorded<'_>| {
-            (
-                event.stream().to_owned(),
-                event.version(),
-                event.payload().to_vec(),
-            )
-        };
-
-        if stored.last().as_ref().map(parts) != Some(parts(&last)) {
+        let is_in_store = stored.last().is_some_and(|stored| is_same_event(&stored, &last));
+        if !is_in_store {
             let text = format!(
                 "the topic has {last:?}, and the store does not: remove the topic to copy all events again"
             );
@@ -288,7 +284,7 @@ impl KafkaRelay {
         Ok(TopicEnd { offset, number })
     }
 
-    fn producer(&self) -> ClientConfig {
+    fn producer_config(&self) -> ClientConfig {
         let mut config = self.kafka.client_config();
         config
             .set("enable.idempotence", "true")
@@ -303,6 +299,10 @@ impl KafkaRelay {
     }
 }
 
+fn is_same_event(left: &Recorded<'_>, right: &Recorded<'_>) -> bool {
+    left.stream() == right.stream() && left.version() == right.version() && left.payload() == right.payload()
+}
+
 /// A producer that is dropped on another thread, because that blocks.
 struct Sender(Option<FutureProducer>);
 
@@ -313,14 +313,13 @@ impl Sender {
             .0
             .as_ref()
             .ok_or_else(|| kafka_error("relay", KafkaError::Canceled))?;
-        let stored = producer.send(record, Timeout::Never).await;
-        let stored = stored
-            .map_err(|(error, _)| error)
-            .and_then(|stored| confirmed_offset(stored.offset));
+        let delivery = producer
+            .send(record, Timeout::Never)
+            .await
+            .map_err(|(error, _record)| kafka_error("relay", error))?;
 
-        stored
-            .map(u64::cast_signed)
-            .map_err(|error| kafka_error("relay", error))
+        let offset = confirmed_offset(delivery.offset).map_err(|error| kafka_error("relay", error))?;
+        Ok(offset.cast_signed())
     }
 }
 

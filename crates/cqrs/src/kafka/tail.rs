@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use rdkafka::{Message as _, consumer::StreamConsumer, message::BorrowedMessage};
 
 use super::{
-    partition::{damaged, first_of, is_harmless, last_of},
+    partition::{damaged, first_number, is_harmless, last_number},
     record,
 };
 use crate::{Batch, Checkpoint, notifier::Notifier};
@@ -22,7 +22,7 @@ pub(super) struct Tail {
     shards: Box<[Mutex<Recent>]>,
     pub(super) notifier: Notifier,
     /// The last error of the consumer, until a reader takes it.
-    fault: Mutex<Option<Error>>,
+    error: Mutex<Option<Error>>,
 }
 
 /// The newest events of a shard.
@@ -33,14 +33,14 @@ struct Recent {
     /// The number of the newest event; 0 for none.
     end: u64,
     /// All records before this offset have been read.
-    next: i64,
+    next_offset: i64,
     /// Whether a record could not be read, such as one of a later release. Readers cannot get past it.
     is_damaged: bool,
 }
 
 /// The events after a number, if they are in memory.
 pub(super) enum Lookup {
-    Here(Batch),
+    Cached(Batch),
     /// The events are older than this one, which is the first in memory.
     Before(u64),
 }
@@ -48,19 +48,21 @@ pub(super) enum Lookup {
 impl Tail {
     /// Starts at these offsets.
     pub(super) fn new(starts: impl Iterator<Item = i64>) -> Self {
-        let recent = |next| Recent {
+        let recent = |next_offset| Recent {
             batches: VecDeque::new(),
             bytes: 0,
             end: 0,
-            next,
+            next_offset,
             is_damaged: false,
         };
 
-        let shards = starts.map(|next| Mutex::new(recent(next))).collect();
+        let shards = starts
+            .map(|next_offset| Mutex::new(recent(next_offset)))
+            .collect();
         Self {
             shards,
             notifier: Notifier::default(),
-            fault: Mutex::default(),
+            error: Mutex::default(),
         }
     }
 
@@ -72,16 +74,16 @@ impl Tail {
     pub(super) async fn follow(&self, consumer: &StreamConsumer) {
         loop {
             match consumer.recv().await {
-                Ok(message) => self.take(&message),
+                Ok(message) => self.add_record(&message),
                 Err(error) if is_harmless(&error) => {}
-                Err(error) => *self.fault.lock() = Some(kafka_error("read", error).mark_idempotent()),
+                Err(error) => *self.error.lock() = Some(kafka_error("read", error).mark_idempotent()),
             }
             self.notifier.notify();
         }
     }
 
     /// Adds the new events of a record, and evicts the oldest batches beyond `MAX_KEPT_BYTES`.
-    fn take(&self, message: &BorrowedMessage<'_>) {
+    fn add_record(&self, message: &BorrowedMessage<'_>) {
         let shard = message.partition().cast_unsigned();
         let Some(recent) = self.shards.get(shard as usize) else {
             return;
@@ -89,36 +91,34 @@ impl Tail {
 
         let batch = record::read(shard, message);
         let mut recent = recent.lock();
-        recent.next = recent.next.max(message.offset() + 1);
+        recent.next_offset = recent.next_offset.max(message.offset() + 1);
 
-        let Some(batch) = batch.filter(|_| !recent.is_damaged) else {
+        if recent.is_damaged {
+            return;
+        }
+        let Some(batch) = batch else {
             recent.is_damaged = true;
             return;
         };
 
         // A repetition of known events.
-        if last_of(&batch) <= recent.end {
+        if last_number(&batch) <= recent.end {
             return;
         }
 
         // This is the first record, or the brokers have deleted the ones before it.
-        if first_of(&batch) > recent.end + 1 {
+        if first_number(&batch) > recent.end + 1 {
             recent.batches.clear();
             recent.bytes = 0;
         }
 
-        let end = recent.end;
-        let last = last_of(&batch);
+        let metadata_bytes: usize = batch.iter().map(|event| event.raw_metadata().len()).sum();
+        let bytes = message.payload_len() + metadata_bytes;
+        let new_events = batch.after(recent.end);
 
-        let bytes = message.payload_len()
-            + batch
-                .iter()
-                .map(|event| event.raw_metadata().len())
-                .sum::<usize>();
-
-        recent.batches.push_back((batch.after(end), bytes));
+        recent.batches.push_back((new_events, bytes));
         recent.bytes += bytes;
-        recent.end = last;
+        recent.end = last_number(&batch);
 
         while recent.bytes > MAX_KEPT_BYTES && recent.batches.len() > 1 {
             let bytes = recent.batches.pop_front().map_or(0, |(_, bytes)| bytes);
@@ -131,12 +131,12 @@ impl Tail {
         self.shards
             .iter()
             .zip(ends)
-            .all(|(recent, end)| recent.lock().next >= *end)
+            .all(|(recent, end)| recent.lock().next_offset >= *end)
     }
 
     /// Returns the last error, once.
-    pub(super) fn take_fault(&self) -> Option<Error> {
-        self.fault.lock().take()
+    pub(super) fn take_error(&self) -> Option<Error> {
+        self.error.lock().take()
     }
 
     /// Returns whether a read after `seen` would return events, or the error for a damaged record.
@@ -154,31 +154,31 @@ impl Tail {
             return if recent.is_damaged {
                 Err(damaged())
             } else {
-                Ok(Lookup::Here(Batch::empty(shard)))
+                Ok(Lookup::Cached(Batch::empty(shard)))
             };
         }
 
-        let first = recent.batches.front().map_or(0, |(batch, _)| first_of(batch));
+        let first = recent.batches.front().map_or(0, |(batch, _)| first_number(batch));
         if after + 1 < first {
             return Ok(Lookup::Before(first));
         }
 
         let mut events = Batch::builder(shard);
-        let mut at = after;
+        let mut last_read = after;
         let last_wanted = after.saturating_add(limit as u64);
         let from = recent
             .batches
-            .partition_point(|(batch, _)| last_of(batch) <= after);
+            .partition_point(|(batch, _)| last_number(batch) <= after);
 
         for (batch, _) in recent.batches.range(from..) {
-            let rest = batch.after(at);
-            let added = events.extend(&rest, (last_wanted - at) as usize);
-            at += added as u64;
-            if added < rest.len() {
+            let unread = batch.after(last_read);
+            let added = events.extend(&unread, (last_wanted - last_read) as usize);
+            last_read += added as u64;
+            if added < unread.len() {
                 break;
             }
         }
 
-        Ok(Lookup::Here(events.build(at == recent.end)))
+        Ok(Lookup::Cached(events.build(last_read == recent.end)))
     }
 }

@@ -21,28 +21,30 @@ pub(super) struct Log {
 
 impl Log {
     /// The number of the last event; 0 for an empty log.
-    pub(super) const fn head(&self) -> u64 {
+    pub(super) const fn last_number(&self) -> u64 {
         (self.full.len() * CHUNK_LEN + self.tail.len()) as u64
     }
 
-    /// Appends an event. `back` is the distance to the previous event of its stream, or 0 for the first.
+    /// Appends an event. `previous_distance` is the distance to the previous event of its stream, or 0 for
+    /// the first.
     pub(super) fn push(
         &mut self,
         version: u64,
-        back: u32,
+        previous_distance: u32,
         stream: &[u8],
         kind: &Kind,
         payload: &[u8],
         metadata: &[u8],
     ) {
-        if self.tail.len() == CHUNK_LEN || self.full.is_empty() && self.tail.len() == 0 {
+        let is_first_event = self.full.is_empty() && self.tail.len() == 0;
+        if is_first_event || self.tail.len() == CHUNK_LEN {
             self.begin_chunk();
         }
 
         let position = EventPosition {
             from_base: self.tail.len() as u32,
             version,
-            back,
+            previous_distance,
         };
 
         self.tail.push(
@@ -57,7 +59,7 @@ impl Log {
 
     fn begin_chunk(&mut self) {
         let bytes = self.tail.bytes();
-        let next = self.head() + 1;
+        let next = self.last_number() + 1;
 
         // Reserves a little more memory than the previous chunk took.
         let full = mem::replace(
@@ -72,26 +74,26 @@ impl Log {
 
     /// Returns events after the number `after`, at most to the end of their chunk.
     pub(super) fn read(&self, shard: u32, after: u64, limit: usize) -> Batch {
-        let head = self.head();
-        if after >= head || limit == 0 {
+        let last_number = self.last_number();
+        if after >= last_number || limit == 0 {
             return Batch::empty(shard);
         }
 
         let chunk_index = after as usize / CHUNK_LEN;
         let from = after as usize % CHUNK_LEN;
-        let to = |length: usize| length.min(from.saturating_add(limit));
+        let wanted_end = from.saturating_add(limit);
 
         match self.full.get(chunk_index) {
             Some(chunk) => {
-                let to = to(chunk.len());
-                let is_end = (chunk_index * CHUNK_LEN + to) as u64 == head;
+                let to = wanted_end.min(chunk.len());
+                let is_end = (chunk_index * CHUNK_LEN + to) as u64 == last_number;
                 Batch::new(shard, Arc::clone(chunk), from..to, is_end)
             }
             // The last chunk is still being written, so the reader gets a copy.
             None => {
-                let to = to(self.tail.len());
-                let part = self.tail.part(from..to);
-                Batch::new(shard, Arc::new(part), 0..to - from, to == self.tail.len())
+                let to = wanted_end.min(self.tail.len());
+                let copy = self.tail.copy_range(from..to);
+                Batch::new(shard, Arc::new(copy), 0..to - from, to == self.tail.len())
             }
         }
     }

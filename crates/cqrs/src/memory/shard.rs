@@ -76,7 +76,7 @@ impl Shard {
             return Err(closed(BACKEND, "append").into());
         }
 
-        let found = self.stream(tag, id);
+        let found = self.stream_index(tag, id);
         if let Some(stream) = found {
             for (command, _) in events.commands() {
                 if let Some(first) = self.find_command(stream, command) {
@@ -86,7 +86,7 @@ impl Shard {
         }
 
         // The links between events have 32 bits.
-        if self.log.head() + events.len() as u64 > u64::from(u32::MAX) {
+        if self.log.last_number() + events.len() as u64 > u64::from(u32::MAX) {
             let text = "a shard in memory has room for 2^32 events";
             return Err(Error::new(ErrorKind::Overloaded, BACKEND, "append", text)
                 .with_retry(Retry::Never)
@@ -101,16 +101,30 @@ impl Shard {
         let stream = match found {
             Some(stream) => stream,
             None if events.is_empty() => return Ok(self.appended(0, 0)),
-            None => self.begin(tag, id),
+            None => self.add_stream(tag, id),
         };
 
+        let appended = self.push_events(stream, events);
+        self.index_commands(stream, events, appended);
+        Ok(appended)
+    }
+
+    /// Adds events to the log and to their stream, and returns the last event of the stream.
+    #[inline]
+    fn push_events(&mut self, stream: u32, events: &NewEvents) -> Appended {
         let Stream { id, version, last } = &mut self.streams[stream as usize];
         for ((kind, payload), metadata) in events.iter().zip(events.raw_metadata()) {
-            let number = self.log.head() + 1;
-            let back = if *last == 0 { 0 } else { (number - *last) as u32 };
+            let number = self.log.last_number() + 1;
+            let previous_distance = if *last == 0 { 0 } else { (number - *last) as u32 };
             *version += 1;
-            self.log
-                .push(*version, back, id.as_bytes(), kind, payload, metadata);
+            self.log.push(
+                *version,
+                previous_distance,
+                id.as_bytes(),
+                kind,
+                payload,
+                metadata,
+            );
             *last = number;
 
             if version.is_multiple_of(MARK_INTERVAL) {
@@ -120,91 +134,99 @@ impl Shard {
 
         let version = *version;
         let last = *last;
-        let appended = self.appended(version, last);
+        self.appended(version, last)
+    }
 
+    /// Remembers the commands of an append that ends at `appended`.
+    #[inline]
+    fn index_commands(&mut self, stream: u32, events: &NewEvents, appended: Appended) {
         for (command, count) in events.commands() {
             let Appended { version, position } = command_end(appended, events.len(), count);
             let hash = hash_of(&(stream, command));
 
-            let done = ExecutedCommand {
+            let executed = ExecutedCommand {
                 hash,
                 stream,
                 command,
                 version,
                 number: position.number,
             };
-            self.commands.insert_unique(hash, done, |done| done.hash);
+            self.commands
+                .insert_unique(hash, executed, |executed| executed.hash);
         }
-
-        Ok(appended)
     }
 
     pub(super) fn find(&self, tag: u32, id: &StreamId, command: CommandId) -> Result<Option<Appended>> {
-        self.check("find")?;
+        self.ensure_open("find")?;
         Ok(self
-            .stream(tag, id)
+            .stream_index(tag, id)
             .and_then(|stream| self.find_command(stream, command)))
     }
 
     pub(super) fn read(&self, tag: u32, id: &StreamId, after: u64, limit: usize) -> Result<Batch> {
-        self.check("read")?;
-        let Some(index) = self.stream(tag, id) else {
+        self.ensure_open("read")?;
+        let Some(index) = self.stream_index(tag, id) else {
             return Ok(Batch::empty(self.number));
         };
 
         let stream = &self.streams[index as usize];
-        let to = stream.version.min(after.saturating_add(limit as u64));
-        if after >= to {
+        let last_wanted = stream.version.min(after.saturating_add(limit as u64));
+        if after >= last_wanted {
             return Ok(Batch::empty(self.number));
         }
 
-        // Starts at the first mark at or after the version `to`, or else at the last event, and follows the
-        // links back to the first requested event. The mark at index `i` has the version
+        // Starts at the first mark at or after the version `last_wanted`, or else at the last event, and
+        // follows the links back to the first requested event. The mark at index `i` has the version
         // `(i + 1) * MARK_INTERVAL`.
-        let next = (to.div_ceil(MARK_INTERVAL) as usize).saturating_sub(1);
-        let mark = self.marks.get(&index).and_then(|marks| marks.get(next));
-        let (mut number, mut version) = mark.map_or((stream.last, stream.version), |&number| {
-            (number, to.div_ceil(MARK_INTERVAL) * MARK_INTERVAL)
-        });
+        let mark_ordinal = last_wanted.div_ceil(MARK_INTERVAL);
+        let mark = self
+            .marks
+            .get(&index)
+            .and_then(|marks| marks.get(mark_ordinal as usize - 1));
+        let (mut number, mut version) = match mark {
+            Some(&number) => (number, mark_ordinal * MARK_INTERVAL),
+            None => (stream.last, stream.version),
+        };
 
-        let mut numbers = Vec::with_capacity((to - after) as usize);
+        let mut numbers = Vec::with_capacity((last_wanted - after) as usize);
         while version > after {
-            if version <= to {
+            if version <= last_wanted {
                 numbers.push(number);
             }
-            number -= u64::from(self.log.record(number).back);
+            number -= u64::from(self.log.record(number).previous_distance);
             version -= 1;
         }
 
         let mut batch = Batch::builder(self.number);
-        let mut read = after;
+        let mut last_read = after;
 
         for number in numbers.into_iter().rev() {
             let (chunk, index) = self.log.find(number);
             if !batch.push_copy(&chunk.recorded(self.number, index)) {
                 break;
             }
-            read += 1;
+            last_read += 1;
         }
 
-        Ok(batch.build(read == to && to == stream.version))
+        let is_end = last_read == stream.version;
+        Ok(batch.build(is_end))
     }
 
     pub(super) fn read_log(&self, after: u64, limit: usize) -> Result<Batch> {
-        self.check("read")?;
+        self.ensure_open("read")?;
         Ok(self.log.read(self.number, after, limit))
     }
 
-    pub(super) fn head(&self) -> Result<u64> {
-        self.check("news")?;
-        Ok(self.log.head())
+    pub(super) fn last_number(&self) -> Result<u64> {
+        self.ensure_open("news")?;
+        Ok(self.log.last_number())
     }
 
     pub(super) const fn close(&mut self) {
         self.is_closed = true;
     }
 
-    fn check(&self, op: &'static str) -> Result<()> {
+    fn ensure_open(&self, op: &'static str) -> Result<()> {
         if self.is_closed {
             Err(closed(BACKEND, op))
         } else {
@@ -213,10 +235,10 @@ impl Shard {
     }
 
     /// Returns the index of a stream in `streams`.
-    fn stream(&self, tag: u32, id: &StreamId) -> Option<u32> {
+    fn stream_index(&self, tag: u32, id: &StreamId) -> Option<u32> {
         id.cached_index(tag).or_else(|| {
             let is_match =
-                |named: &StreamName| named.hash == id.hash() && self.streams[named.stream as usize].id == *id;
+                |name: &StreamName| name.hash == id.hash() && self.streams[name.stream as usize].id == *id;
             let stream = self.names.find(id.hash(), is_match)?.stream;
             id.cache_index(tag, stream);
             Some(stream)
@@ -224,7 +246,7 @@ impl Shard {
     }
 
     /// Adds an empty stream, and returns its index.
-    fn begin(&mut self, tag: u32, id: &StreamId) -> u32 {
+    fn add_stream(&mut self, tag: u32, id: &StreamId) -> u32 {
         let stream = self.streams.len() as u32;
         id.cache_index(tag, stream);
 
@@ -240,7 +262,7 @@ impl Shard {
                 hash: id.hash(),
                 stream,
             },
-            |named| named.hash,
+            |name| name.hash,
         );
 
         stream
@@ -251,9 +273,9 @@ impl Shard {
         if self.commands.is_empty() {
             return None;
         }
-        let is_match = |done: &ExecutedCommand| done.stream == stream && done.command == command;
-        let done = self.commands.find(hash_of(&(stream, command)), is_match)?;
-        Some(self.appended(done.version, done.number))
+        let is_match = |executed: &ExecutedCommand| executed.stream == stream && executed.command == command;
+        let executed = self.commands.find(hash_of(&(stream, command)), is_match)?;
+        Some(self.appended(executed.version, executed.number))
     }
 
     const fn appended(&self, version: u64, number: u64) -> Appended {

@@ -13,7 +13,7 @@ use backends::{
     },
 };
 
-use super::{BACKEND, Inner, appended};
+use super::{BACKEND, Inner, parse_appended};
 use crate::{
     AppendError, NewEvents, StreamId,
     append_queue::{AppendWorker, PendingAppend, Response, fail},
@@ -36,16 +36,16 @@ pub(super) struct AppendBatch<'a> {
     streams: Vec<&'a str>,
     expected: Vec<i64>,
     /// The number of events of each append.
-    sizes: Vec<i32>,
+    event_counts: Vec<i32>,
     /// This and the next two arrays have an element for each event, of all appends in order.
     kinds: Vec<&'a str>,
     kind_versions: Vec<i64>,
     payloads: Vec<&'a [u8]>,
     /// The number of commands with an id of each append.
-    command_sizes: Vec<i32>,
+    command_counts: Vec<i32>,
     commands: Vec<Vec<u8>>,
     /// For each command, the number of events of its append up to its last one.
-    ends: Vec<i32>,
+    command_ends: Vec<i32>,
     /// The further argument of `events_append_with_metadata1`.
     metadata: Vec<&'a [u8]>,
 }
@@ -71,7 +71,7 @@ impl<'a> AppendBatch<'a> {
         Self::check(stream, events)?;
         self.streams.push(stream.as_str());
         self.expected.push(i64::try_from(expected).unwrap_or(i64::MAX));
-        self.sizes.push(events.len() as i32);
+        self.event_counts.push(events.len() as i32);
 
         for (kind, payload) in events.iter() {
             self.kinds.push(kind.name());
@@ -84,27 +84,27 @@ impl<'a> AppendBatch<'a> {
 
         for (command, end) in events.commands() {
             self.commands.push(command.0.to_be_bytes().to_vec());
-            self.ends.push(end as i32);
+            self.command_ends.push(end as i32);
         }
 
-        self.command_sizes.push((self.commands.len() - before) as i32);
+        self.command_counts.push((self.commands.len() - before) as i32);
         Ok(())
     }
 
     /// The statement and its arguments.
-    fn call(&self, store: &'a i32) -> (&'static str, Vec<Value<'_>>) {
+    fn statement(&self, store: &'a i32) -> (&'static str, Vec<Value<'_>>) {
         let mut values: Vec<Value<'_>> = vec![
             (store, Type::INT4),
             (&self.shard, Type::INT4),
             (&self.streams, Type::TEXT_ARRAY),
             (&self.expected, Type::INT8_ARRAY),
-            (&self.sizes, Type::INT4_ARRAY),
+            (&self.event_counts, Type::INT4_ARRAY),
             (&self.kinds, Type::TEXT_ARRAY),
             (&self.kind_versions, Type::INT8_ARRAY),
             (&self.payloads, Type::BYTEA_ARRAY),
-            (&self.command_sizes, Type::INT4_ARRAY),
+            (&self.command_counts, Type::INT4_ARRAY),
             (&self.commands, Type::BYTEA_ARRAY),
-            (&self.ends, Type::INT4_ARRAY),
+            (&self.command_ends, Type::INT4_ARRAY),
         ];
 
         if self.metadata.iter().all(|metadata| metadata.is_empty()) {
@@ -116,9 +116,9 @@ impl<'a> AppendBatch<'a> {
     }
 
     async fn append(&self, inner: &Inner) -> Result<Vec<Response>> {
-        let (sql, values) = self.call(&inner.store);
+        let (sql, values) = self.statement(&inner.store);
         let rows = inner.postgres.query("append", sql, &values).await;
-        self.responses(&rows.map_err(retry_on_conflict)?)
+        self.responses(&rows.map_err(mark_conflict_safe)?)
     }
 
     #[cfg_attr(
@@ -130,9 +130,9 @@ impl<'a> AppendBatch<'a> {
         inner: &Inner,
         tx: &(impl GenericClient + Sync),
     ) -> Result<Vec<Response>> {
-        let (sql, values) = self.call(&inner.store);
+        let (sql, values) = self.statement(&inner.store);
         let rows = inner.postgres.query_in(tx, "append", sql, &values).await;
-        self.responses(&rows.map_err(retry_on_conflict)?)
+        self.responses(&rows.map_err(mark_conflict_safe)?)
     }
 
     /// The results of the appends, in order.
@@ -143,7 +143,7 @@ impl<'a> AppendBatch<'a> {
 
         let mut responses = Vec::with_capacity(rows.len());
         let mut first_command = 0;
-        for (row, command_count) in rows.iter().zip(&self.command_sizes) {
+        for (row, command_count) in rows.iter().zip(&self.command_counts) {
             responses.push(self.response(row, first_command)?);
             first_command += *command_count as usize;
         }
@@ -154,7 +154,7 @@ impl<'a> AppendBatch<'a> {
     /// Reads the row of one append, whose commands begin at the index `first_command`. The columns are the
     /// outcome, the repeated command (counted from 1), and the version and number of the last event.
     fn response(&self, row: &Row, first_command: usize) -> Result<Response> {
-        let last = appended("append", row, 2, self.shard.cast_unsigned())?;
+        let last = parse_appended("append", row, 2, self.shard.cast_unsigned())?;
 
         match column::<i32>("append", row, 0)? {
             APPENDED => Ok(Ok(last)),
@@ -182,7 +182,7 @@ const APPEND_WITH_METADATA: &str = "SELECT outcome, command, version, number
 
 /// Marks a conflict as safe to retry. Under `REPEATABLE READ`, a transaction does not see appends since its
 /// start, and fails because the numbers of its events are taken. A new transaction sees them.
-fn retry_on_conflict(error: Error) -> Error {
+fn mark_conflict_safe(error: Error) -> Error {
     if error.kind() == ErrorKind::Conflict {
         error.with_retry(Retry::Safe)
     } else {
@@ -200,14 +200,18 @@ pub(super) async fn run_appends(inner: Arc<Inner>, shard: u32, mut worker: Appen
 /// The number of waiting appends that fit into one batch.
 fn batch_size(waiting: &VecDeque<PendingAppend>) -> usize {
     let mut bytes = 0;
-    let fits = |job: &&PendingAppend| {
-        let before = bytes;
+    let mut count = 0;
+    for job in waiting.iter().take(MAX_APPENDS) {
+        if bytes >= TARGET_BYTES {
+            break;
+        }
+
         bytes += job.events.iter().map(|(_, payload)| payload.len()).sum::<usize>();
         bytes += job.events.raw_metadata().map(<[u8]>::len).sum::<usize>();
-        before < TARGET_BYTES
-    };
+        count += 1;
+    }
 
-    waiting.iter().take(MAX_APPENDS).take_while(fits).count()
+    count
 }
 
 /// Executes a batch. If the server refuses a value, such as a name outside its encoding, the halves are

@@ -13,13 +13,13 @@ use backends::{
     },
 };
 
-use super::{BACKEND, Inner, SERVER};
+use super::{BACKEND, Inner, SERVER_RUN_ID};
 use crate::{Batch, BatchBuilder, StreamId};
 
 /// The maximum number of events of one read.
 const MAX_READ: usize = 10_000;
 
-/// The columns of [`Read::sql`].
+/// The columns of [`ReadQuery::sql`].
 mod col {
     pub(super) const NUMBER: usize = 0;
     pub(super) const STREAM: usize = 1;
@@ -32,17 +32,17 @@ mod col {
 }
 
 /// A statement that reads events, with its arguments.
-pub(super) struct Read<'a> {
+pub(super) struct ReadQuery<'a> {
     store: i32,
     shard: i32,
     /// `None` for all events of the shard.
     stream: Option<&'a str>,
     after: i64,
     /// One more than the number of events to return, which shows whether there are more.
-    rows: i64,
+    row_limit: i64,
 }
 
-impl<'a> Read<'a> {
+impl<'a> ReadQuery<'a> {
     pub(super) fn new(store: i32, shard: u32, stream: Option<&'a str>, after: u64, limit: usize) -> Self {
         let after = i64::try_from(after).unwrap_or(i64::MAX);
         Self {
@@ -50,7 +50,7 @@ impl<'a> Read<'a> {
             shard: shard.cast_signed(),
             stream,
             after,
-            rows: limit.min(MAX_READ) as i64 + 1,
+            row_limit: limit.min(MAX_READ) as i64 + 1,
         }
     }
 
@@ -62,19 +62,19 @@ impl<'a> Read<'a> {
             ("shard", "number")
         };
 
-        let full = BatchBuilder::FULL;
+        let max_bytes = BatchBuilder::MAX_BYTES;
 
         // `before` is the size of the preceding events, so the rows end once a batch is full. The server adds
         // up the sizes without reading the payloads. The `LEFT JOIN` yields the row for a read without
         // events.
         format!(
             "SELECT number, stream, version, kind, kind_version, payload, server, metadata
-             FROM (SELECT {SERVER} AS server OFFSET 0) always
+             FROM (SELECT {SERVER_RUN_ID} AS server OFFSET 0) always
              LEFT JOIN (
                 SELECT *, sum(size) OVER (ORDER BY {order}) - size AS before
                 FROM patterns.events1, LATERAL (SELECT octet_length(payload) + coalesce(octet_length(metadata), 0) AS size) sizes
                 WHERE store = $1 AND {column} = $2 AND {order} > $3 ORDER BY {order} LIMIT $4
-             ) events ON before < {full} ORDER BY {order}"
+             ) events ON before < {max_bytes} ORDER BY {order}"
         )
     }
 
@@ -88,7 +88,7 @@ impl<'a> Read<'a> {
             (&self.store, Type::INT4),
             filter,
             (&self.after, Type::INT8),
-            (&self.rows, Type::INT8),
+            (&self.row_limit, Type::INT8),
         ]
     }
 
@@ -97,7 +97,7 @@ impl<'a> Read<'a> {
         let first = rows
             .first()
             .ok_or_else(|| Error::unexpected_reply(BACKEND, "read"))?;
-        let server = NonZeroU64::new(unsigned(first, col::SERVER)?);
+        let server = NonZeroU64::new(unsigned_column(first, col::SERVER)?);
         let has_events = column::<Option<i64>>("read", first, col::NUMBER)?.is_some();
         let rows = if has_events { rows } else { &[] };
 
@@ -107,29 +107,28 @@ impl<'a> Read<'a> {
             let stream = column("read", row, col::STREAM)?;
             let kind = (
                 column::<&str>("read", row, col::KIND)?,
-                unsigned(row, col::KIND_VERSION)? as u32,
+                unsigned_column(row, col::KIND_VERSION)? as u32,
             );
             let payload: &[u8] = column("read", row, col::PAYLOAD)?;
             let metadata = column::<Option<&[u8]>>("read", row, col::METADATA)?.unwrap_or_default();
             bytes += payload.len() + metadata.len();
 
             // The extra row is not returned. It only shows that this is not the end.
-            if count == self.rows
-                || !batch.push_with_metadata(
-                    unsigned(row, col::NUMBER)?,
-                    stream,
-                    unsigned(row, col::VERSION)?,
-                    kind,
-                    payload,
-                    metadata,
-                )
-            {
-                return Ok(batch.build(false).with_server(server));
+            if count == self.row_limit {
+                return Ok(batch.build_partial().with_server(server));
+            }
+
+            let number = unsigned_column(row, col::NUMBER)?;
+            let version = unsigned_column(row, col::VERSION)?;
+            let fits = batch.push_with_metadata(number, stream, version, kind, payload, metadata);
+            if !fits {
+                return Ok(batch.build_partial().with_server(server));
             }
         }
 
         // If the size limit was reached, the statement may have left out further events.
-        Ok(batch.build(bytes < BatchBuilder::FULL).with_server(server))
+        let is_end = bytes < BatchBuilder::MAX_BYTES;
+        Ok(batch.build(is_end).with_server(server))
     }
 }
 
@@ -137,7 +136,7 @@ impl Inner {
     /// Reads the events of a shard after the number `after`.
     pub(super) async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
         let batch = self
-            .read(&Read::new(self.store, shard, None, after, limit))
+            .read(&ReadQuery::new(self.store, shard, None, after, limit))
             .await?;
 
         if batch.is_empty() && after > self.ends.at(shard) {
@@ -145,7 +144,7 @@ impl Inner {
             self.refresh_ends().await?;
             let end = self.ends.at(shard);
             if after > end {
-                return Err(lost(&format!("the log of shard {shard}"), end, after));
+                return Err(lost_events(&format!("the log of shard {shard}"), end, after));
             }
         }
 
@@ -154,7 +153,7 @@ impl Inner {
 
     /// Reads the events of a stream after the version `after`.
     pub(super) async fn read_stream(&self, stream: &StreamId, after: u64, limit: usize) -> Result<Batch> {
-        let read = Read::new(
+        let read = ReadQuery::new(
             self.store,
             self.shard_of(stream),
             Some(stream.as_str()),
@@ -165,28 +164,31 @@ impl Inner {
         let batch = self.read(&read).await?;
 
         // An aggregate in memory may have events that another server lacks. The error makes it start over.
-        if batch.is_empty() && after > 0 && batch.server() != NonZeroU64::new(self.first_server) {
-            let sql =
-                "SELECT coalesce(max(version), 0) FROM patterns.events1 WHERE store = $1 AND stream = $2";
-
-            let rows = self
-                .postgres
-                // The first two values are the store and the stream.
-                .query("read", sql, &read.values()[..2])
-                .await
-                .map_err(Error::mark_idempotent)?;
-
-            let end = unsigned(
-                rows.first()
-                    .ok_or_else(|| Error::unexpected_reply(BACKEND, "read"))?,
-                0,
-            )?;
+        let has_server_changed = batch.server() != NonZeroU64::new(self.first_server);
+        if batch.is_empty() && after > 0 && has_server_changed {
+            let end = self.stream_version(stream).await?;
             if after > end {
-                return Err(lost(&format!("the stream {stream}"), end, after));
+                return Err(lost_events(&format!("the stream {stream}"), end, after));
             }
         }
 
         Ok(batch)
+    }
+
+    /// The version of a stream on the server; 0 if it has no events.
+    async fn stream_version(&self, stream: &StreamId) -> Result<u64> {
+        let sql = "SELECT coalesce(max(version), 0) FROM patterns.events1 WHERE store = $1 AND stream = $2";
+        let values: [Value<'_>; 2] = [(&self.store, Type::INT4), (&stream.as_str(), Type::TEXT)];
+        let rows = self
+            .postgres
+            .query("read", sql, &values)
+            .await
+            .map_err(Error::mark_idempotent)?;
+
+        let row = rows
+            .first()
+            .ok_or_else(|| Error::unexpected_reply(BACKEND, "read"))?;
+        unsigned_column(row, 0)
     }
 
     /// Reads the ends of the logs from the server.
@@ -194,7 +196,7 @@ impl Inner {
         let before = self.ends.all();
         let sql = format!(
             "SELECT s.shard, coalesce((SELECT max(e.number) FROM patterns.events1 e WHERE e.store = s.store AND e.shard = s.shard), 0),
-                {SERVER}
+                {SERVER_RUN_ID}
              FROM patterns.event_shards1 s WHERE s.store = $1"
         );
 
@@ -206,27 +208,28 @@ impl Inner {
         for row in rows.map_err(Error::mark_idempotent)? {
             let shard = column::<i32>("news", &row, 0)?.cast_unsigned();
             if let Some(before) = before.get(shard as usize) {
-                self.ends.apply_reply(shard, *before, unsigned(&row, 1)?);
+                self.ends.apply_reply(shard, *before, unsigned_column(&row, 1)?);
             }
-            self.last_server.store(unsigned(&row, 2)?, Ordering::Relaxed);
+            self.last_server
+                .store(unsigned_column(&row, 2)?, Ordering::Relaxed);
         }
 
         self.notifier.notify();
         Ok(())
     }
 
-    async fn read(&self, read: &Read<'_>) -> Result<Batch> {
+    async fn read(&self, read: &ReadQuery<'_>) -> Result<Batch> {
         let rows = self.postgres.query("read", &read.sql(), &read.values()).await;
         read.batch(&rows.map_err(Error::mark_idempotent)?)
     }
 }
 
-fn unsigned(row: &Row, index: usize) -> Result<u64> {
+fn unsigned_column(row: &Row, index: usize) -> Result<u64> {
     column::<i64>("read", row, index).map(i64::cast_unsigned)
 }
 
 /// The error for a log or a stream that is shorter than before.
-fn lost(what: &str, end: u64, after: u64) -> Error {
+fn lost_events(what: &str, end: u64, after: u64) -> Error {
     let text = format!("{what} ends at {end}, and {after} was seen: the server has lost events");
     Error::new(ErrorKind::Corrupt, BACKEND, "read", text)
 }

@@ -13,7 +13,7 @@ use backends::{
     },
 };
 
-use super::{BACKEND, LOAD, PostgresStore, loaded, read::Read};
+use super::{BACKEND, LOAD_REGISTER, PostgresStore, parse_register, read::ReadQuery};
 use crate::{Batch, Checkpoint, Feed};
 
 const OP: &str = "advance";
@@ -64,29 +64,13 @@ impl PostgresStore {
         name: &str,
         limit: usize,
     ) -> Result<(Vec<Batch>, Checkpoint)> {
-        self.0.check(OP)?;
+        self.0.ensure_open(OP)?;
         check_name("a read model", name).map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, OP, text))?;
         let register = format!("tables/{name}");
-        let (mut revision, mut checkpoint) = self.checkpoint(tx, &register).await?;
+        let (mut revision, mut checkpoint) = self.load_checkpoint(tx, &register).await?;
 
         loop {
-            let mut batches = Vec::new();
-            for shard in 0..self.capability().shards {
-                let read = Read::new(self.0.store, shard, None, checkpoint.at(shard), limit);
-                let batch = read.batch(
-                    &self
-                        .0
-                        .postgres
-                        .query_in(tx, OP, &read.sql(), &read.values())
-                        .await?,
-                )?;
-
-                if let Some(last) = batch.last() {
-                    checkpoint.advance(last.position());
-                    batches.push(batch);
-                }
-            }
-
+            let batches = self.read_and_advance(tx, &mut checkpoint, limit).await?;
             if batches.is_empty() {
                 return Ok((batches, checkpoint));
             }
@@ -97,8 +81,11 @@ impl PostgresStore {
                 // Another process has committed these events, so this one continues from the new checkpoint.
                 // Under `REPEATABLE READ`, `tx` cannot see that checkpoint, and the conflict is returned.
                 Err(error) if error.kind() == ErrorKind::Conflict => {
-                    match self.checkpoint(tx, &register).await {
-                        Ok(newer) if newer.0 > revision => (revision, checkpoint) = newer,
+                    match self.load_checkpoint(tx, &register).await {
+                        Ok((new_revision, new_checkpoint)) if new_revision > revision => {
+                            revision = new_revision;
+                            checkpoint = new_checkpoint;
+                        }
                         _ => return Err(error),
                     }
                 }
@@ -107,14 +94,41 @@ impl PostgresStore {
         }
     }
 
+    /// Reads up to `limit` events of each shard after `checkpoint`, and moves it past them.
+    async fn read_and_advance(
+        &self,
+        tx: &(impl GenericClient + Sync),
+        checkpoint: &mut Checkpoint,
+        limit: usize,
+    ) -> Result<Vec<Batch>> {
+        let mut batches = Vec::new();
+        for shard in 0..self.capability().shards {
+            let query = ReadQuery::new(self.0.store, shard, None, checkpoint.at(shard), limit);
+            let rows = self
+                .0
+                .postgres
+                .query_in(tx, OP, &query.sql(), &query.values())
+                .await?;
+            let batch = query.batch(&rows)?;
+
+            if let Some(last) = batch.last() {
+                checkpoint.advance(last.position());
+                batches.push(batch);
+            }
+        }
+
+        Ok(batches)
+    }
+
     /// Returns the revision and the checkpoint in `register`, as `tx` sees them.
-    async fn checkpoint(
+    async fn load_checkpoint(
         &self,
         tx: &(impl GenericClient + Sync),
         register: &str,
     ) -> Result<(u64, Checkpoint)> {
         let values: [Value<'_>; 2] = [(&self.0.store, Type::INT4), (&register, Type::TEXT)];
-        let Some(stored) = loaded(&self.0.postgres.query_in(tx, OP, LOAD, &values).await?)? else {
+        let rows = self.0.postgres.query_in(tx, OP, LOAD_REGISTER, &values).await?;
+        let Some(stored) = parse_register(&rows)? else {
             return Ok((0, Checkpoint::default()));
         };
 

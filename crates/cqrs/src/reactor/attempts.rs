@@ -49,14 +49,15 @@ pub(super) struct Report {
     /// The position from which the stream continues: that of the failed event, or the one after the last
     /// success.
     pub(super) next: Position,
-    pub(super) failed: Option<Failed>,
+    pub(super) failure: Option<Failure>,
 }
 
 /// The failure of an event.
-pub(super) struct Failed {
-    pub(super) why: String,
-    /// The number of attempts so far; `None` if the failure is permanent, and is not retried.
-    pub(super) attempts: Option<u32>,
+pub(super) enum Failure {
+    /// The event is retried. It has failed `attempts` times so far.
+    Temporary { reason: String, attempts: u32 },
+    /// The event is not retried before the next round.
+    Permanent { reason: String },
 }
 
 impl<R: Reaction> Attempts<R> {
@@ -85,19 +86,12 @@ impl<R: Reaction> Attempts<R> {
             let mut report = None;
             for event in indices.into_iter().filter_map(|index| batch.get(index)) {
                 let stream = event.stream().into();
-                let mut next = event.position();
+                let position = event.position();
 
-                let failed = shared.attempt(&event, 1).await.err();
-                if failed.is_none() {
-                    next.number += 1;
+                if let Err(failure) = shared.attempt(&event, 1).await {
+                    return Some(Report::failed(stream, position, failure));
                 }
-
-                let is_over = failed.is_some();
-                report = Some(Report { stream, next, failed });
-
-                if is_over {
-                    break;
-                }
+                report = Some(Report::succeeded(stream, position));
             }
 
             report
@@ -114,37 +108,11 @@ impl<R: Reaction> Attempts<R> {
                 let _ = timeout(BACKOFF.after(attempts - 1).pause(), round.changed()).await;
             }
 
-            // Reads the one event at `at`: `read_shard` starts after the given number.
-            let read = shared.feed.read_shard(at.shard, at.number - 1, 1).await;
-            // `Ok(true)` if the event was handled, and `Ok(false)` if it was skipped.
-            let result = match &read {
-                Ok(batch) => match batch.get(0).filter(|event| event.stream() == &*stream) {
-                    Some(event) => shared.attempt(&event, attempts + 1).await.map(|()| true),
-                    None => Ok(false),
-                },
-                Err(error) => {
-                    telemetry::held_up(&shared.name, error);
-                    Err(Failed {
-                        why: error.to_string(),
-                        attempts: Some(attempts + 1),
-                    })
-                }
-            };
-
-            let next = Position {
-                number: at.number + u64::from(matches!(result, Ok(true))),
-                ..at
-            };
-
-            Some(Report {
-                stream,
-                next,
-                failed: result.err(),
-            })
+            Some(shared.retry(stream, at, attempts + 1).await)
         });
     }
 
-    /// Spawns a task, and keeps its report for [`take`](Self::take).
+    /// Spawns a task, and keeps its report for [`take_reports`](Self::take_reports).
     fn spawn<F: Future<Output = Option<Report>> + Send + 'static>(
         &self,
         task: impl FnOnce(Arc<AttemptContext<R>>) -> F,
@@ -163,7 +131,7 @@ impl<R: Reaction> Attempts<R> {
     }
 
     /// Takes the results since the last call.
-    pub(super) fn take(&self) -> Vec<Report> {
+    pub(super) fn take_reports(&self) -> Vec<Report> {
         mem::take(&mut *self.shared.reports.lock())
     }
 
@@ -185,42 +153,88 @@ impl<R: Reaction> Attempts<R> {
     /// Aborts all tasks.
     pub(super) fn abort(&self) {
         *self.tasks.lock() = JoinSet::new();
-        self.take();
+        self.take_reports();
+    }
+}
+
+impl Report {
+    /// The stream continues after the event at `position`.
+    fn succeeded(stream: Box<str>, position: Position) -> Self {
+        let next = Position {
+            number: position.number + 1,
+            ..position
+        };
+        Self {
+            stream,
+            next,
+            failure: None,
+        }
+    }
+
+    /// The stream continues with the event at `position`.
+    fn failed(stream: Box<str>, position: Position, failure: Failure) -> Self {
+        Self {
+            stream,
+            next: position,
+            failure: Some(failure),
+        }
     }
 }
 
 impl<R: Reaction> AttemptContext<R> {
+    /// Reads the event at `position`, and calls the reaction if the event belongs to `stream`.
+    async fn retry(&self, stream: Box<str>, position: Position, attempt: u32) -> Report {
+        // `read_shard` starts after the given number.
+        let batch = match self.feed.read_shard(position.shard, position.number - 1, 1).await {
+            Ok(batch) => batch,
+            Err(error) => {
+                telemetry::held_up(&self.name, &error);
+                let failure = Failure::Temporary {
+                    reason: error.to_string(),
+                    attempts: attempt,
+                };
+                return Report::failed(stream, position, failure);
+            }
+        };
+
+        let Some(event) = batch.get(0).filter(|event| event.stream() == &*stream) else {
+            return Report {
+                stream,
+                next: position,
+                failure: None,
+            };
+        };
+
+        match self.attempt(&event, attempt).await {
+            Ok(()) => Report::succeeded(stream, position),
+            Err(failure) => Report::failed(stream, position, failure),
+        }
+    }
+
     /// Calls the reaction once. `attempt` counts from 1. A panic is a permanent failure.
-    async fn attempt(&self, event: &Recorded<'_>, attempt: u32) -> Result<(), Failed> {
+    async fn attempt(&self, event: &Recorded<'_>, attempt: u32) -> Result<(), Failure> {
         let ids = CommandIds {
             source: &self.name,
             position: event.position(),
         };
         let result = catch_panic(async { self.reaction.react(event, ids).await }).await;
 
-        let panicked = || {
-            Err(Error::new(
-                ErrorKind::Corrupt,
-                "reactor",
-                "react",
-                "the reaction panicked",
-            ))
+        let error = match result {
+            Some(Ok(())) => return Ok(()),
+            Some(Err(error)) => error,
+            None => Error::new(ErrorKind::Corrupt, "reactor", "react", "the reaction panicked"),
         };
 
-        let Err(error) = result.unwrap_or_else(panicked) else {
-            return Ok(());
-        };
-
-        let why = error.to_string();
+        let reason = error.to_string();
         if error.retry() == Retry::Never {
             telemetry::parked(&self.name, event, attempt, &EventError::new(error));
-            return Err(Failed { why, attempts: None });
+            return Err(Failure::Permanent { reason });
         }
 
         telemetry::failed(&self.name, event, attempt, &error);
-        Err(Failed {
-            why,
-            attempts: Some(attempt),
+        Err(Failure::Temporary {
+            reason,
+            attempts: attempt,
         })
     }
 }

@@ -16,7 +16,7 @@
 //!   stream once. A round begins after a start, and at each `Follower::replay`.
 //! - `Trial`: the stream was in `Replay`, and the current round retries its event.
 //! - `CatchUp`: the event has succeeded. The log is read again for the events that the stream has missed
-//!   (`Pass::Late`). After the last of them, the stream is no longer parked.
+//!   (`Pass::Missed`). After the last of them, the stream is no longer parked.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -33,11 +33,11 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
     Reaction, StoredProgress,
-    attempts::{Attempts, Report},
+    attempts::{Attempts, Failure, Report},
 };
 use crate::{
     Batch, BoxFuture, DynCheckpointStore, DynFeed, Position,
-    follower::{BATCH, EventSink},
+    follower::{BATCH_SIZE, EventSink},
     progress::{Parked, ParkedUntil, Pass, Progress},
     telemetry,
     view::too_many_parked,
@@ -62,7 +62,7 @@ pub(super) struct ReactorState<R> {
     /// without holding the lock.
     pub(super) stored: Mutex<StoredProgress>,
     pub(super) attempts: Attempts<R>,
-    /// The latest round that was requested. `resume_waiting` begins it if the progress is at an earlier one.
+    /// The latest round that was requested. `advance_parked` begins it if the progress is at an earlier one.
     pub(super) round: AtomicU64,
     /// The parked streams for which a task is running, so that a round does not start a second one.
     pub(super) in_progress: Mutex<HashSet<Box<str>>>,
@@ -89,12 +89,13 @@ impl<R: Reaction> ReactorState<R> {
         let mut late_reports = Vec::new();
 
         // Keeps up to `CONCURRENCY` tasks running, until each stream has reported or timed out.
-        let mut until = Instant::now() + REACTION_TIMEOUT;
+        let mut deadline = Instant::now() + REACTION_TIMEOUT;
         loop {
-            while running.len() < CONCURRENCY
-                && let Some(indices) = streams.next()
-                && let Some(first) = indices.first().and_then(|first| batch.get(*first))
-            {
+            while running.len() < CONCURRENCY {
+                let Some(indices) = streams.next() else { break };
+                let Some(first) = indices.first().and_then(|index| batch.get(*index)) else {
+                    break;
+                };
                 running.insert(Box::from(first.stream()), first.position());
                 self.attempts.begin(batch.clone(), indices);
             }
@@ -103,19 +104,16 @@ impl<R: Reaction> ReactorState<R> {
                 break;
             }
 
-            // No stream has finished in time, so the running ones are parked. Their tasks continue, and
-            // report later.
-            if timeout_at(until, self.attempts.reported()).await.is_err() {
+            let has_timed_out = timeout_at(deadline, self.attempts.reported()).await.is_err();
+            if has_timed_out {
                 for (stream, first) in running.drain() {
-                    let why = format!("no answer within {REACTION_TIMEOUT:?}");
-                    progress.record_result(&stream, first, Some((&why, ParkedUntil::Retry)));
-                    self.in_progress.lock().insert(stream);
+                    self.park_after_timeout(progress, stream, first);
                 }
             }
 
-            for report in self.attempts.take() {
+            for report in self.attempts.take_reports() {
                 if running.remove(&report.stream).is_some() {
-                    until = Instant::now() + REACTION_TIMEOUT;
+                    deadline = Instant::now() + REACTION_TIMEOUT;
                     self.record_report(progress, report);
                 } else {
                     late_reports.push(report);
@@ -125,35 +123,42 @@ impl<R: Reaction> ReactorState<R> {
 
         // Moves the progress past the batch.
         if let Some(last) = last {
-            progress.end(pass, last);
+            progress.finish_batch(pass, last);
         }
 
         // These streams were parked, so this batch has skipped their events. Their reports are recorded after
-        // `end`: otherwise a stream that has recovered would count as caught up without those events.
+        // `finish_batch`: otherwise a stream that has recovered would count as caught up without those
+        // events.
         for report in late_reports {
             self.record_report(progress, report);
         }
     }
 
+    /// Parks a stream at `first`, its first event in the batch. Its task continues, and reports later.
+    fn park_after_timeout(&self, progress: &mut Progress, stream: Box<str>, first: Position) {
+        let reason = format!("no answer within {REACTION_TIMEOUT:?}");
+        progress.record_failure(&stream, first, &reason, ParkedUntil::Retry);
+        self.in_progress.lock().insert(stream);
+    }
+
     /// Records the result of a stream. After a temporary failure, the event is retried.
     fn record_report(&self, progress: &mut Progress, report: Report) {
-        let Report { stream, next, failed } = report;
+        let Report {
+            stream,
+            next,
+            failure,
+        } = report;
         self.in_progress.lock().remove(&stream);
 
-        let Some(failed) = failed else {
-            return progress.record_result(&stream, next, None);
-        };
-
-        // `attempts` is `None` after a permanent failure.
-        let wait = if failed.attempts.is_some() {
-            ParkedUntil::Retry
-        } else {
-            ParkedUntil::Replay
-        };
-
-        progress.record_result(&stream, next, Some((&failed.why, wait)));
-        if let Some(attempts) = failed.attempts {
-            self.retry_later(stream, next, attempts);
+        match failure {
+            None => progress.record_success(&stream, next),
+            Some(Failure::Permanent { reason }) => {
+                progress.record_failure(&stream, next, &reason, ParkedUntil::Replay);
+            }
+            Some(Failure::Temporary { reason, attempts }) => {
+                progress.record_failure(&stream, next, &reason, ParkedUntil::Retry);
+                self.retry_later(stream, next, attempts);
+            }
         }
     }
 
@@ -166,34 +171,72 @@ impl<R: Reaction> ReactorState<R> {
 
     /// Advances the parked streams: records the reports of their tasks, begins a requested round, and reads
     /// one batch of each shard for those that catch up. Returns the number of events that were read.
-    async fn resume_waiting(&self) -> Result<usize> {
-        let reports = self.attempts.take();
+    async fn advance_parked(&self) -> Result<usize> {
+        let reports = self.attempts.take_reports();
         let round = self.round.load(Ordering::Relaxed);
 
         let mut stored = {
             let stored = self.stored.lock();
-            if reports.is_empty() && stored.progress.round() == round && stored.progress.parked().is_empty() {
+            let has_new_round = stored.progress.round() != round;
+            let has_parked = !stored.progress.parked().is_empty();
+            if reports.is_empty() && !has_new_round && !has_parked {
                 return Ok(0);
             }
             stored.clone()
         };
 
         let progress = &mut stored.progress;
-        // Whether a report is worth a write: its stream has moved on, or has failed permanently. Another
-        // temporary failure of the same event is not.
-        let mut has_progressed = false;
-        for report in reports {
-            // The event at which the stream was parked until this report.
-            let before = progress.parked().get(&report.stream).map(Parked::position);
-            let is_last = report
-                .failed
-                .as_ref()
-                .is_some_and(|failed| failed.attempts.is_none());
+        let is_worth_saving = self.record_parked_reports(progress, reports);
+        self.start_trials(progress, round);
 
-            has_progressed |= is_last || before != Some(report.next);
+        let mut events_read = 0;
+        // An error of one shard is returned at the end, after the work on the others has been saved.
+        let mut read_error = None;
+        for shard in 0..self.feed.capability().shards {
+            let Some(first_missed) = progress.catch_up_from(shard) else {
+                continue;
+            };
+
+            // `read_shard` returns the events after the given number, hence `- 1`.
+            match self.feed.read_shard(shard, first_missed - 1, BATCH_SIZE).await {
+                Ok(batch) => {
+                    events_read += batch.len();
+                    self.pass_to_reaction(progress, Pass::Missed, &batch).await;
+                }
+                Err(error) => read_error = Some(error),
+            }
+        }
+
+        if is_worth_saving || events_read > 0 {
+            self.save(stored).await?;
+        } else {
+            *self.stored.lock() = stored;
+        }
+
+        match read_error {
+            Some(error) => Err(error),
+            None => Ok(events_read),
+        }
+    }
+
+    /// Records the reports of parked streams. Returns whether one is worth a write: its stream has moved on,
+    /// or has failed permanently. Another temporary failure of the same event is not.
+    fn record_parked_reports(&self, progress: &mut Progress, reports: Vec<Report>) -> bool {
+        let mut is_worth_saving = false;
+        for report in reports {
+            let parked_at = progress.parked().get(&report.stream).map(Parked::position);
+            let has_moved = parked_at != Some(report.next);
+            let is_permanent = matches!(report.failure, Some(Failure::Permanent { .. }));
+
+            is_worth_saving |= has_moved || is_permanent;
             self.record_report(progress, report);
         }
 
+        is_worth_saving
+    }
+
+    /// Begins `round` if it is new, and starts a task for each stream in `Trial` that has none.
+    fn start_trials(&self, progress: &mut Progress, round: u64) {
         // A new round moves the streams in `Replay` to `Trial`, and ends the pauses of those in `Retry`.
         if progress.round() < round {
             progress.begin_trial(round);
@@ -201,38 +244,10 @@ impl<R: Reaction> ReactorState<R> {
         }
 
         for (stream, parked) in progress.parked() {
-            if parked.wait() == ParkedUntil::Trial && !self.in_progress.lock().contains(stream) {
+            if parked.until() == ParkedUntil::Trial && !self.in_progress.lock().contains(stream) {
                 self.retry_later(stream.clone(), parked.position(), 0);
             }
         }
-
-        let mut read = 0;
-        // An error of one shard is returned at the end, after the work on the others has been saved.
-        let mut failed = Ok(());
-        for shard in 0..self.feed.capability().shards {
-            // This is read again for each shard, because the previous shard may have taken time, in which
-            // streams have recovered.
-            let Some(number) = progress.catch_up_from(shard) else {
-                continue;
-            };
-
-            // `read_shard` returns the events after the given number, hence `- 1`.
-            match self.feed.read_shard(shard, number - 1, BATCH).await {
-                Ok(batch) => {
-                    read += batch.len();
-                    self.pass_to_reaction(progress, Pass::Late, &batch).await;
-                }
-                Err(error) => failed = Err(error),
-            }
-        }
-
-        if has_progressed || read > 0 {
-            self.save(stored).await?;
-        } else {
-            *self.stored.lock() = stored;
-        }
-
-        failed.map(|()| read)
     }
 
     /// Stores the progress. Retries while the checkpoint store fails, so that completed reactions are not
@@ -252,20 +267,15 @@ impl<R: Reaction> ReactorState<R> {
                     return Ok(());
                 }
                 Err(error) if error.kind() == ErrorKind::Conflict => {
-                    let found = StoredProgress::load(&self.checkpoints, &self.register).await?;
-                    if found.progress.encode() == value {
+                    let current = StoredProgress::load(&self.checkpoints, &self.register).await?;
+                    if current.progress.encode() == value {
                         // This write had succeeded, and its response was lost.
-                        stored.revision = found.revision;
+                        stored.revision = current.revision;
                         *self.stored.lock() = stored;
                         return Ok(());
                     }
 
-                    // Another process has written the progress, so this one continues from there.
-                    self.attempts.abort();
-                    self.in_progress.lock().clear();
-                    *self.stored.lock() = found;
-                    // Requests a round, because the parked streams of the loaded progress have no tasks.
-                    self.retry();
+                    self.adopt(current);
                     return Err(error);
                 }
                 Err(error) if error.retry() == Retry::Never => return Err(error),
@@ -275,6 +285,15 @@ impl<R: Reaction> ReactorState<R> {
             sleep(backoff.pause()).await;
         }
     }
+
+    /// Drops the work of this process, and continues from the progress that another one has written.
+    fn adopt(&self, stored: StoredProgress) {
+        self.attempts.abort();
+        self.in_progress.lock().clear();
+        *self.stored.lock() = stored;
+        // The parked streams of that progress have no tasks yet.
+        self.request_round();
+    }
 }
 
 impl<R: Reaction> EventSink for ReactorState<R> {
@@ -282,28 +301,28 @@ impl<R: Reaction> EventSink for ReactorState<R> {
         inspect(&self.stored.lock().progress);
     }
 
-    fn take<'a>(&'a self, pass: Pass, batch: &'a Batch) -> BoxFuture<'a, Result<()>> {
+    fn apply<'a>(&'a self, pass: Pass, batch: &'a Batch) -> BoxFuture<'a, Result<()>> {
         Box::pin(self.handle(pass, batch))
     }
 
     fn begin_round(&self) -> Pass {
-        // The follower calls this only if `retry` returns `None`, which it never does here.
-        Pass::Next
+        // The follower calls this only if `request_round` returns `None`, which it never does here.
+        Pass::New
     }
 
     /// Requests a new round, and returns its number. The follower is woken, and begins it in
     /// `resume_waiting`.
-    fn retry(&self) -> Option<u64> {
+    fn request_round(&self) -> Option<u64> {
         // Progress that was loaded from another process may be at a later round than the counter.
-        let before = self.stored.lock().progress.round();
-        self.round.fetch_max(before, Ordering::Relaxed);
+        let stored_round = self.stored.lock().progress.round();
+        self.round.fetch_max(stored_round, Ordering::Relaxed);
         let round = self.round.fetch_add(1, Ordering::Relaxed) + 1;
         self.attempts.wake();
         Some(round)
     }
 
     fn resume_waiting(&self) -> BoxFuture<'_, Result<usize>> {
-        Box::pin(self.resume_waiting())
+        Box::pin(self.advance_parked())
     }
 
     fn work_ready(&self) -> BoxFuture<'_, ()> {
@@ -318,7 +337,7 @@ impl<R: Reaction> EventSink for ReactorState<R> {
 /// unless it has more streams than could be parked. The follower then reads the rest again.
 fn group_by_stream(progress: &Progress, pass: Pass, batch: &Batch) -> (Vec<Vec<usize>>, Option<Position>) {
     // Each new stream may have to be parked, so it needs a free slot.
-    let max_streams = if pass == Pass::Next {
+    let max_streams = if pass == Pass::New {
         progress.free_slots()
     } else {
         usize::MAX
@@ -331,10 +350,11 @@ fn group_by_stream(progress: &Progress, pass: Pass, batch: &Batch) -> (Vec<Vec<u
     for (index, event) in batch.iter().enumerate() {
         if progress.admits(pass, &event) {
             let group = *group_of_stream.entry(event.stream()).or_insert(groups.len());
-            if group == max_streams {
-                break;
-            }
-            if group == groups.len() {
+            let is_new_stream = group == groups.len();
+            if is_new_stream {
+                if groups.len() == max_streams {
+                    break;
+                }
                 groups.push(Vec::new());
             }
             groups[group].push(index);

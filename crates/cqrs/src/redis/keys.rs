@@ -31,7 +31,7 @@ impl Keys {
     }
 
     /// The key of the number of shards. It differs from all keys of other stores.
-    pub(super) fn head(name: &str) -> String {
+    pub(super) fn shard_count(name: &str) -> String {
         format!("{{{name}}}:{FORMAT}:shards")
     }
 
@@ -51,12 +51,12 @@ impl Keys {
 
     /// The key of the numbers of the events of a stream.
     pub(super) fn numbers(&self, stream: &str) -> String {
-        self.of("s", stream)
+        self.key_in_shard("s", stream)
     }
 
     /// The key of the commands of a stream.
     pub(super) fn commands(&self, stream: &str) -> String {
-        self.of("c", stream)
+        self.key_in_shard("c", stream)
     }
 
     /// The key of the number of the last large event of a log.
@@ -65,18 +65,18 @@ impl Keys {
     }
 
     pub(super) fn register(&self, name: &str) -> String {
-        self.of("r", name)
+        self.key_in_shard("r", name)
     }
 
     /// Returns whether a key belongs to this store. The key has to begin with the name of the store.
-    pub(super) fn has(&self, key: &[u8]) -> bool {
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
         self.logs.iter().any(|log| {
             key.strip_prefix(log.as_bytes())
-                .is_some_and(|rest| matches!(rest, [] | b":large" | [b':', b's' | b'c' | b'r', b':', ..]))
+                .is_some_and(|suffix| matches!(suffix, [] | b":large" | [b':', b's' | b'c' | b'r', b':', ..]))
         })
     }
 
-    fn of(&self, kind: &str, name: &str) -> String {
+    fn key_in_shard(&self, kind: &str, name: &str) -> String {
         format!("{}:{kind}:{name}", self.logs[self.shard(name) as usize])
     }
 }
@@ -98,12 +98,12 @@ mod tests {
     fn no_key_belongs_to_two_stores() {
         let (bank, third) = (Keys::new("bank", 16), Keys::new("bank:3", 16));
         for key in [
-            Keys::head("bank:3"),
+            Keys::shard_count("bank:3"),
             third.numbers("a-b"),
             third.commands("a-b"),
             third.logs()[3].clone(),
         ] {
-            assert!(!bank.has(key.as_bytes()), "{key}");
+            assert!(!bank.contains(key.as_bytes()), "{key}");
         }
 
         for key in [
@@ -113,7 +113,10 @@ mod tests {
             bank.register("a"),
             bank.logs()[3].clone(),
         ] {
-            assert!(bank.has(key.as_bytes()) && !third.has(key.as_bytes()), "{key}");
+            assert!(
+                bank.contains(key.as_bytes()) && !third.contains(key.as_bytes()),
+                "{key}"
+            );
         }
     }
 }

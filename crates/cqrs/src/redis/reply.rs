@@ -20,7 +20,7 @@ const SAVED: u64 = 1;
 /// The reply to an append.
 #[derive(Debug, PartialEq)]
 pub(super) enum Append {
-    Done(Appended),
+    Appended(Appended),
     /// The stream is at this version instead of the expected one.
     Conflict(u64),
     /// The command with this index, from 0, was appended before.
@@ -37,18 +37,18 @@ struct Event<'a> {
 }
 
 pub(super) fn append(reply: &Value, shard: u32) -> Option<Append> {
-    let at = |version, number| Appended {
+    let appended = |version, number| Appended {
         version,
         position: Position { shard, number },
     };
 
     match *numbers(reply)? {
-        [APPENDED, version, number] => Some(Append::Done(at(version, number))),
+        [APPENDED, version, number] => Some(Append::Appended(appended(version, number))),
         [CONFLICT, version] => Some(Append::Conflict(version)),
         // Lua counts the commands from 1.
         [REPEATED, ordinal, version, number] => Some(Append::Repeated(
             usize::try_from(ordinal).ok()?.checked_sub(1)?,
-            at(version, number),
+            appended(version, number),
         )),
         _ => None,
     }
@@ -98,13 +98,11 @@ fn events(
 
     let end = number(end)?;
     let mut batch = Batch::builder(shard);
-    // `read` is the ordinal of the last accepted event, and `last` its number in the log.
-    let mut read = after;
-
-    let mut last = 0;
+    let mut last_ordinal = after;
+    let mut last_number = 0;
     for entry in entries {
         let event = event(entry)?;
-        if ordinal(&event) != read + 1 || event.number <= last {
+        if ordinal(&event) != last_ordinal + 1 || event.number <= last_number {
             return None;
         }
 
@@ -119,12 +117,17 @@ fn events(
             break;
         }
 
-        read += 1;
-        last = event.number;
+        last_ordinal += 1;
+        last_number = event.number;
     }
 
     // If there are events, the reply must contain at least one.
-    (read > after || after >= end).then(|| (end, batch.build(read >= end)))
+    if after < end && last_ordinal == after {
+        return None;
+    }
+
+    let is_end = last_ordinal >= end;
+    Some((end, batch.build(is_end)))
 }
 
 /// Parses an entry: its id, such as `4711-0`, and its fields in a fixed order. Later releases may add fields.
@@ -146,13 +149,13 @@ fn event(entry: &Value) -> Option<Event<'_>> {
         kind_version,
         _,
         Value::BulkString(payload),
-        rest @ ..,
+        optional_fields @ ..,
     ] = &fields[..]
     else {
         return None;
     };
 
-    let metadata = match rest {
+    let metadata = match optional_fields {
         [name, Value::BulkString(metadata), ..] if text(name) == Some("m") => &metadata[..],
         _ => &[],
     };
@@ -195,8 +198,8 @@ pub(super) fn shards(reply: &Value) -> Option<u32> {
 }
 
 /// A stored number; 0 if the key does not exist.
-pub(super) fn stored(reply: &Value) -> Option<u64> {
-    if is_nothing(reply) {
+pub(super) fn number_or_zero(reply: &Value) -> Option<u64> {
+    if is_missing(reply) {
         Some(0)
     } else {
         text(reply)?.parse().ok()
@@ -204,7 +207,7 @@ pub(super) fn stored(reply: &Value) -> Option<u64> {
 }
 
 /// Returns whether the key, or all requested fields, do not exist.
-pub(super) fn is_nothing(reply: &Value) -> bool {
+pub(super) fn is_missing(reply: &Value) -> bool {
     match reply {
         Value::Array(fields) => !fields.is_empty() && fields.iter().all(|field| *field == Value::Nil),
         reply => *reply == Value::Nil,
@@ -274,7 +277,7 @@ mod tests {
         #[test]
         fn nothing_that_a_server_says_is_a_panic(reply in anything(), after in 0..3_u64) {
             let _ = (append(&reply, 0), command(&reply, 0), register(&reply), saved(&reply), shards(&reply));
-            let _ = stored(&reply);
+            let _ = number_or_zero(&reply);
             if let Some([end, entries]) = pair(reply) {
                 let _ = (log(&end, &entries, 0, after), stream(&end, &entries, 0, after));
             }

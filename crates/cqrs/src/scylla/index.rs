@@ -3,19 +3,19 @@
 //! The log of a shard is a sequence of *batches*, each with the appends of one transaction. An event has
 //! a *number* in its log, and a *version* in its stream. The index finds events by stream and version,
 //! and commands by id. Its entries follow from the log, so they can be written repeatedly. Both tables
-//! are split into partitions of [`SEGMENT`] events.
+//! are split into partitions of [`SEGMENT_LEN`] events.
 //!
-//! An index entry for events is in the partition of its stream and segment (0 for the first `SEGMENT`
+//! An index entry for events is in the partition of its stream and segment (0 for the first `SEGMENT_LEN`
 //! versions). It has the version and the number of its last event, and the encoded append. An entry for a
 //! command is in the partition of its stream and id, and has only that version and number.
 
 use backends::Result;
-use futures_util::future::{BoxFuture, FutureExt as _, try_join_all};
+use futures_util::future::{FutureExt as _, try_join_all};
 
 use super::{
-    EMPTY, large,
-    rows::{Rows, SEGMENT, Source, damaged, part, segment},
-    stored_append,
+    large,
+    rows::{Rows, SEGMENT_LEN, Source, damaged, part, segment},
+    stored_append::{self, StoredAppend},
     tables::Tables,
 };
 use crate::{Appended, Batch, CommandId, Position};
@@ -27,8 +27,18 @@ pub(super) struct StreamHead {
     pub(super) number: u64,
 }
 
+/// An entry of the index, for the events of an append in one segment, or for a command.
+struct IndexEntry {
+    /// The encoded segment, or the id of the command.
+    part: Vec<u8>,
+    /// The version of the last event.
+    version: u64,
+    /// The encoded append, or a reference to its batch; empty for a command.
+    batch: Vec<u8>,
+}
+
 impl StreamHead {
-    pub(super) const fn of_shard(self, shard: u32) -> Appended {
+    pub(super) const fn to_appended(self, shard: u32) -> Appended {
         Appended {
             version: self.version,
             position: Position {
@@ -43,56 +53,19 @@ impl Tables {
     /// Writes the index entries of a batch whose first event has the number `first`. `row` is what the log
     /// stores: the same as `full_batch`, or a reference to it if the batch is large.
     pub(super) async fn index(&self, first: u64, row: &[u8], full_batch: &[u8]) -> Result<()> {
-        // The number in the log that precedes the current append. `append.before` is the version of its
-        // stream at that point.
-        let mut before = first - 1;
-        let mut writes: Vec<BoxFuture<'_, Result<()>>> = Vec::new();
+        let mut writes = Vec::new();
+        let mut first_number = first;
         for append in stored_append::read(full_batch).ok_or_else(damaged)? {
-            // Converts a version within this append to the number in the log.
-            let number = |version: u64| (before + version - append.before).cast_signed();
-            let end = append.before + append.count;
-
-            let mut version = append.before;
-            while version < end {
-                // Each partition that contains some of the events gets the whole append.
-                let segment = segment(version + 1);
-                // The last version of the append that is in this segment.
-                version = end.min((segment.cast_unsigned() + 1) * SEGMENT);
-
-                let stored = if large::is_reference(row) {
-                    row.to_vec()
-                } else {
-                    append.alone()
-                };
-
-                let last_version = version.cast_signed();
+            for entry in entries_of(&append, row) {
+                // The events of an append are adjacent in the log.
+                let number = first_number + (entry.version - append.version_before) - 1;
                 let values = (
                     self.store,
                     append.stream,
-                    part(segment),
-                    last_version,
-                    number(version),
-                    stored,
-                );
-
-                writes.push(
-                    self.cql
-                        .write("append", &self.statements.add_entry, values)
-                        .boxed(),
-                );
-            }
-
-            for (command, count) in append.commands() {
-                let version = append.before + count;
-                let id = command.0.to_be_bytes().to_vec();
-                let last_version = version.cast_signed();
-                let values = (
-                    self.store,
-                    append.stream,
-                    id,
-                    last_version,
-                    number(version),
-                    EMPTY,
+                    entry.part,
+                    entry.version.cast_signed(),
+                    number.cast_signed(),
+                    entry.batch,
                 );
                 writes.push(
                     self.cql
@@ -101,7 +74,7 @@ impl Tables {
                 );
             }
 
-            before += append.count;
+            first_number += append.count;
         }
 
         try_join_all(writes).await.map(drop)
@@ -110,7 +83,8 @@ impl Tables {
     /// Reads events of a stream after the version `after`, up to the number `end` in the log.
     pub(super) async fn read_stream(
         &self,
-        (shard, stream): (u32, &str),
+        shard: u32,
+        stream: &str,
         after: u64,
         limit: usize,
         end: u64,
@@ -126,14 +100,14 @@ impl Tables {
                 break;
             }
             if last_read == last_wanted {
-                return Ok(batch.build(false));
+                return Ok(batch.build_partial());
             }
 
             // The row of a large batch also has the appends of other streams, and of other rows.
-            let stored = row.whole(self).await?;
+            let stored = row.take_full_batch(self).await?;
             let appends = stored_append::read(&stored).ok_or_else(damaged)?;
             for append in appends.iter().filter(|append| append.stream == stream) {
-                for (version, event) in (append.before + 1..).zip(append.events()) {
+                for (version, event) in (append.version_before + 1..).zip(append.events()) {
                     if version != last_read + 1 || version > row.last {
                         continue;
                     }
@@ -142,7 +116,7 @@ impl Tables {
                     // version `row.last`.
                     let number = row.number + version - row.last;
                     if last_read == last_wanted || !event.push_to(&mut batch, number, stream, version) {
-                        return Ok(batch.build(false));
+                        return Ok(batch.build_partial());
                     }
                     last_read = version;
                 }
@@ -153,7 +127,7 @@ impl Tables {
             }
         }
 
-        Ok(batch.build(true))
+        Ok(batch.build_to_end())
     }
 
     /// Returns the last event of a stream. Searches for its last partition: first by doubling, and then by
@@ -164,26 +138,26 @@ impl Tables {
         let mut first_empty = u64::MAX;
         loop {
             // The partitions before this one are full.
-            let from = head.version / SEGMENT;
-            if from >= first_empty {
+            let full_segments = head.version / SEGMENT_LEN;
+            if full_segments >= first_empty {
                 return Ok(head);
             }
 
             // Until an empty partition is found, this probes 0, 1, 3, 7 and so on.
             let probe = if first_empty == u64::MAX {
-                (2 * from).saturating_sub(1)
+                (2 * full_segments).saturating_sub(1)
             } else {
-                from.midpoint(first_empty)
+                full_segments.midpoint(first_empty)
             };
 
-            let Some(found) = self.last(stream, part(probe.cast_signed())).await? else {
+            let Some(found) = self.last_entry(stream, part(probe.cast_signed())).await? else {
                 first_empty = probe;
                 continue;
             };
 
             head = found;
             // A partition that is not full is the last one.
-            if !head.version.is_multiple_of(SEGMENT) {
+            if !head.version.is_multiple_of(SEGMENT_LEN) {
                 return Ok(head);
             }
         }
@@ -191,11 +165,11 @@ impl Tables {
 
     /// Returns the last event of a command.
     pub(super) async fn command(&self, stream: &str, command: CommandId) -> Result<Option<StreamHead>> {
-        self.last(stream, command.0.to_be_bytes().to_vec()).await
+        self.last_entry(stream, command.0.to_be_bytes().to_vec()).await
     }
 
     /// Returns the last entry in a partition of the index.
-    async fn last(&self, stream: &str, part: Vec<u8>) -> Result<Option<StreamHead>> {
+    async fn last_entry(&self, stream: &str, part: Vec<u8>) -> Result<Option<StreamHead>> {
         let found = self
             .cql
             .row("read", &self.statements.last_entry, (self.store, stream, part))
@@ -218,8 +192,9 @@ impl Tables {
         end: u64,
     ) -> Result<Option<Batch>> {
         let mut rows = Rows::new(self, Source::Log(shard), after + 1, limit);
-        let mut next = rows.next().await?;
-        if next.is_none() && after > 0 && after != end {
+        let mut next_row = rows.next().await?;
+        let is_known_boundary = after == 0 || after == end;
+        if next_row.is_none() && !is_known_boundary {
             // No batch begins right after `after`. Either the log ends here, or `after` is inside a batch.
             let Some(stored) = self.batch_before(shard, after).await? else {
                 return Ok(None);
@@ -231,45 +206,82 @@ impl Tables {
 
             if stored.last > after {
                 rows.skip_to(stored.last + 1);
-                next = Some(stored);
+                next_row = Some(stored);
             }
         }
 
         let mut batch = Batch::builder(shard);
-        // The last event that was added to `batch`.
-        let mut number = after;
+        let mut last_read = after;
         let last_wanted = after.saturating_add(limit as u64);
 
-        while let Some(mut row) = next {
+        while let Some(mut row) = next_row {
             // Ends with a whole batch if possible, so that the next read begins with one.
-            if number == last_wanted || number > after && row.last > last_wanted {
-                return Ok(Some(batch.build(false)));
+            let has_events = last_read > after;
+            let exceeds_limit = row.last > last_wanted;
+            if last_read == last_wanted || (has_events && exceeds_limit) {
+                return Ok(Some(batch.build_partial()));
             }
 
-            let mut at = row.number - 1;
+            let mut number = row.number - 1;
             let last = row.last;
 
-            let full_batch = row.whole(self).await?;
+            let full_batch = row.take_full_batch(self).await?;
             for append in stored_append::read(&full_batch).ok_or_else(damaged)? {
-                for (version, event) in (append.before + 1..).zip(append.events()) {
-                    at += 1;
-                    if at <= after {
+                for (version, event) in (append.version_before + 1..).zip(append.events()) {
+                    number += 1;
+                    if number <= after {
                         continue;
                     }
 
-                    if number == last_wanted || !event.push_to(&mut batch, at, append.stream, version) {
-                        return Ok(Some(batch.build(false)));
+                    if last_read == last_wanted || !event.push_to(&mut batch, number, append.stream, version)
+                    {
+                        return Ok(Some(batch.build_partial()));
                     }
-                    number = at;
+                    last_read = number;
                 }
             }
 
-            if at != last {
+            if number != last {
                 return Err(damaged());
             }
-            next = rows.next().await?;
+            next_row = rows.next().await?;
         }
 
-        Ok(Some(batch.build(true)))
+        Ok(Some(batch.build_to_end()))
     }
+}
+
+/// The index entries of an append. `row` is what the log stores for its batch.
+fn entries_of(append: &StoredAppend<'_>, row: &[u8]) -> Vec<IndexEntry> {
+    let mut entries = Vec::new();
+    let last_version = append.version_before + append.count;
+
+    // Each segment that contains some of the events gets the whole append.
+    let mut version = append.version_before;
+    while version < last_version {
+        let segment = segment(version + 1);
+        let segment_end = (segment.cast_unsigned() + 1) * SEGMENT_LEN;
+        version = last_version.min(segment_end);
+
+        let batch = if large::is_reference(row) {
+            row.to_vec()
+        } else {
+            append.single_batch()
+        };
+        entries.push(IndexEntry {
+            part: part(segment),
+            version,
+            batch,
+        });
+    }
+
+    for (command, count) in append.commands() {
+        entries.push(IndexEntry {
+            part: command.0.to_be_bytes().to_vec(),
+            version: append.version_before + count,
+            batch: Vec::new(),
+        });
+    }
+
+    entries
 }

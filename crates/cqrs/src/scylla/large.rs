@@ -16,7 +16,7 @@ pub(super) const MAX_INLINE_BYTES: usize = 32 << 10;
 /// The size of a piece in bytes.
 const PIECE_BYTES: usize = 512 << 10;
 /// The name of the pieces in the index. It cannot be the name of a stream.
-const NAME: &str = "large";
+const INDEX_NAME: &str = "large";
 /// The number of pieces that are written or read at a time.
 const CONCURRENCY: usize = 16;
 /// The first byte of a row that refers to pieces. The id of the batch follows, and the number of its pieces
@@ -31,15 +31,22 @@ pub(super) async fn put(tables: &Tables, id: u128, batch: Vec<u8>) -> Result<Vec
 
     let id = id.to_le_bytes();
     let pieces: Vec<_> = (0_i64..).zip(batch.chunks(PIECE_BYTES)).collect();
-    for pieces in pieces.chunks(CONCURRENCY) {
-        let add = |&(piece, bytes): &(i64, &[u8])| {
+    for group in pieces.chunks(CONCURRENCY) {
+        let write_piece = |&(piece, bytes): &(i64, &[u8])| {
             // The pieces count from 0. They do not use the column `number`, which gets 0.
-            let values = (tables.store, NAME, id.to_vec(), piece, 0_i64, bytes.to_vec());
+            let values = (
+                tables.store,
+                INDEX_NAME,
+                id.to_vec(),
+                piece,
+                0_i64,
+                bytes.to_vec(),
+            );
             tables.cql.write("append", &tables.statements.add_entry, values)
         };
 
         // Nothing refers to the pieces yet, so the append can be repeated.
-        try_join_all(pieces.iter().map(add))
+        try_join_all(group.iter().map(write_piece))
             .await
             .map_err(|error| error.with_retry(Retry::Safe))?;
     }
@@ -56,13 +63,14 @@ pub(super) async fn get(tables: &Tables, row: Vec<u8>) -> Result<Vec<u8>> {
 
     let mut batch = Vec::new();
     for first in (0..i64::from(count)).step_by(CONCURRENCY) {
-        let values = (tables.store, NAME, id.to_vec(), first, CONCURRENCY as i32);
+        let values = (tables.store, INDEX_NAME, id.to_vec(), first, CONCURRENCY as i32);
         let pieces = tables
             .cql
             .rows::<(i64, i64, Vec<u8>)>("read", &tables.statements.entries, values)
             .await?;
 
-        if pieces.len() != (count as usize - first as usize).min(CONCURRENCY) {
+        let remaining = count as usize - first as usize;
+        if pieces.len() != remaining.min(CONCURRENCY) {
             return Err(damaged());
         }
         for (_, _, bytes) in &pieces {
@@ -81,7 +89,7 @@ pub(super) async fn discard(tables: &Tables, row: &[u8]) {
             .write(
                 "append",
                 &tables.statements.drop_entries,
-                (tables.store, NAME, id.to_vec()),
+                (tables.store, INDEX_NAME, id.to_vec()),
             )
             .await;
     }

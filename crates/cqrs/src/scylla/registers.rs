@@ -15,58 +15,50 @@ use crate::{CommandId, Register, memory::revision_conflict};
 const MAX_ATTEMPTS: usize = 4;
 
 /// A register, and the id of its last write.
-type Found = (Register, Vec<u8>);
+pub(super) struct RegisterRow {
+    pub(super) register: Register,
+    write_id: Vec<u8>,
+}
 
-pub(super) async fn load(tables: &Tables, name: &str) -> Result<Option<Found>> {
+pub(super) async fn load(tables: &Tables, name: &str) -> Result<Option<RegisterRow>> {
     type Columns = (i64, Vec<u8>, Vec<u8>);
 
     let found: Option<Columns> = tables
         .cql
-        .row("load", &tables.statements.register, (tables.store, name))
+        .row("load", &tables.statements.read_register, (tables.store, name))
         .await?;
 
-    let register = |revision: i64, value| Register {
+    let Some((revision, write_id, value)) = found else {
+        return Ok(None);
+    };
+
+    let register = Register {
         revision: revision.cast_unsigned(),
         value: Arc::from(value),
     };
-    Ok(found.map(|(revision, write_id, value)| (register(revision, value), write_id)))
+    Ok(Some(RegisterRow { register, write_id }))
 }
 
 /// Writes the register if it is at `revision`, which is 0 if it does not exist. Returns the new revision.
 pub(super) async fn save(tables: &Tables, name: &str, revision: u64, value: Vec<u8>) -> Result<u64> {
     // Identifies this write when the register is read again.
     let write_id = CommandId::unique().0.to_be_bytes().to_vec();
-    let next = revision + 1;
+    let new_revision = revision + 1;
 
     // Set once the outcome of an attempt is unknown. It takes precedence over later errors, since that
     // attempt may have succeeded.
     let mut ambiguous_error: Option<Error> = None;
     for _ in 0..MAX_ATTEMPTS {
-        let values = (next.cast_signed(), &write_id, &value, tables.store, name);
-        let applied = match revision {
-            0 => {
-                tables
-                    .cql
-                    .transact("save", &tables.statements.first_save, values)
-                    .await
-            }
-            _ => {
-                let (next, write_id, value, store, name) = values;
-                let values = (next, write_id, value, store, name, revision.cast_signed());
-                tables.cql.transact("save", &tables.statements.save, values).await
-            }
-        };
-
-        match applied {
-            Ok(true) => return Ok(next),
+        match compare_and_set(tables, name, revision, &write_id, &value).await {
+            Ok(true) => return Ok(new_revision),
             Ok(false) => {}
             Err(error) if error.retry() == Retry::Ambiguous => ambiguous_error = Some(error),
             Err(error) => return Err(ambiguous_error.unwrap_or(error)),
         }
 
         // Not applied, or unknown. A read shows whether an attempt of this call has succeeded.
-        let (found, last_writer) = match load(tables, name).await {
-            Ok(Some((register, last_writer))) => (register.revision, last_writer),
+        let (stored_revision, stored_write_id) = match load(tables, name).await {
+            Ok(Some(row)) => (row.register.revision, row.write_id),
             Ok(None) => (0, Vec::new()),
             Err(error) => {
                 ambiguous_error = Some(error.with_retry(Retry::Ambiguous));
@@ -74,16 +66,50 @@ pub(super) async fn save(tables: &Tables, name: &str, revision: u64, value: Vec<
             }
         };
 
-        match (found == next, &ambiguous_error) {
-            (true, _) if last_writer == write_id => return Ok(next),
-            // Later writes have replaced the id, so it stays unknown whether this one succeeded before them.
-            (false, Some(_)) if found > next => break,
-            _ if found != revision => return Err(revision_conflict(BACKEND, name, found)),
-            // The register is still at `revision`, so the write is sent again.
-            _ => {}
+        if stored_revision == new_revision && stored_write_id == write_id {
+            return Ok(new_revision);
         }
+        if stored_revision > new_revision && ambiguous_error.is_some() {
+            // Later writes have replaced the id, so it stays unknown whether this one succeeded before them.
+            break;
+        }
+        if stored_revision != revision {
+            return Err(revision_conflict(BACKEND, name, stored_revision));
+        }
+        // The register is still at `revision`, so the write is sent again.
     }
 
     let unknown = || Error::new(ErrorKind::Timeout, BACKEND, "save", "no attempt was decided");
     Err(ambiguous_error.unwrap_or_else(unknown))
+}
+
+/// Sends one lightweight transaction, and returns whether it was applied.
+async fn compare_and_set(
+    tables: &Tables,
+    name: &str,
+    revision: u64,
+    write_id: &[u8],
+    value: &[u8],
+) -> Result<bool> {
+    let Tables {
+        cql,
+        store,
+        statements,
+    } = tables;
+    let new_revision = (revision + 1).cast_signed();
+
+    if revision == 0 {
+        let values = (new_revision, write_id, value, *store, name);
+        cql.transact("save", &statements.create_register, values).await
+    } else {
+        let values = (
+            new_revision,
+            write_id,
+            value,
+            *store,
+            name,
+            revision.cast_signed(),
+        );
+        cql.transact("save", &statements.update_register, values).await
+    }
 }

@@ -1,7 +1,7 @@
 //! Reads the rows of a log or a stream in order, across partitions.
 //!
 //! Each shard has a *log* of all its events. An event has a *number* in that log, and a *version* in its
-//! stream. Both count from 1. Logs and streams are split into partitions of `SEGMENT` events, called
+//! stream. Both count from 1. Logs and streams are split into partitions of `SEGMENT_LEN` events, called
 //! *segments*, which count from 0.
 //!
 //! The rows come from two tables:
@@ -23,13 +23,13 @@ use backends::{Error, Result};
 use super::{BACKEND, large, tables::Tables};
 
 /// The number of events of a log or a stream whose rows are in the same partition.
-pub(super) const SEGMENT: u64 = 4_096;
+pub(super) const SEGMENT_LEN: u64 = 4_096;
 /// The maximum number of rows of one read. Each has at most [`large::MAX_INLINE_BYTES`] bytes.
-const PAGE: usize = 256;
+const MAX_PAGE_SIZE: usize = 256;
 
 /// The segment of an event, given its number in a log or its version in a stream.
 pub(super) const fn segment(number: u64) -> i64 {
-    ((number - 1) / SEGMENT).cast_signed()
+    ((number - 1) / SEGMENT_LEN).cast_signed()
 }
 
 /// Encodes a segment for the column `part` of the index.
@@ -44,7 +44,7 @@ pub(super) struct Row {
     pub(super) number: u64,
     /// The last event: its number in the log, or its version in the stream.
     pub(super) last: u64,
-    /// The encoded batch, or the reference to its pieces. `whole` returns the batch in both cases.
+    /// The encoded batch, or the reference to its pieces. `take_full_batch` returns the batch in both cases.
     pub(super) batch: Vec<u8>,
 }
 
@@ -66,60 +66,67 @@ pub(super) struct Rows<'a> {
     page: VecDeque<Row>,
     page_size: usize,
     /// Whether there is nothing to fetch after `page`.
-    is_over: bool,
+    is_last_page: bool,
 }
 
 impl<'a> Rows<'a> {
     /// Starts at the event `next`. `limit` is the approximate number of events that are needed.
     pub(super) fn new(tables: &'a Tables, source: Source<'a>, next: u64, limit: usize) -> Self {
         // A row has at least one event. One more row shows the caller whether there are more events.
-        let page_size = limit.saturating_add(1).min(PAGE);
+        let page_size = limit.saturating_add(1).min(MAX_PAGE_SIZE);
         Self {
             tables,
             source,
             next,
             page: VecDeque::new(),
             page_size,
-            is_over: false,
+            is_last_page: false,
         }
     }
 
     /// Continues at the event `next`.
     pub(super) fn skip_to(&mut self, next: u64) {
         self.next = next;
-        self.is_over = false;
+        self.is_last_page = false;
         self.page.clear();
     }
 
     /// Returns the row that contains the next event. In a log, the row has to begin with it: if the replicas
     /// only have a later one, the log ends here for now.
     pub(super) async fn next(&mut self) -> Result<Option<Row>> {
-        if self.page.is_empty() && !self.is_over {
-            self.page = self
-                .tables
-                .page(self.source, self.next, self.page_size)
-                .await?
-                .into();
-            let last = self.page.back().map_or(0, |row| row.last);
-            // The rows end with an empty page (`last` is 0). They also end with a page that is not full,
-            // unless its events reach the end of the segment: then the next segment may have more.
-            self.is_over =
-                last == 0 || self.page.len() < self.page_size && segment(last + 1) == segment(self.next);
+        if self.page.is_empty() && !self.is_last_page {
+            self.fetch_page().await?;
         }
 
         let Some(row) = self.page.pop_front() else {
             return Ok(None);
         };
 
-        // A gap in a log.
-        if !matches!(self.source, Source::Stream(_)) && row.number != self.next {
-            self.is_over = true;
+        let is_gap = matches!(self.source, Source::Log(_)) && row.number != self.next;
+        if is_gap {
+            self.is_last_page = true;
             self.page.clear();
             return Ok(None);
         }
 
         self.next = row.last + 1;
         Ok(Some(row))
+    }
+
+    async fn fetch_page(&mut self) -> Result<()> {
+        let rows = self.tables.page(self.source, self.next, self.page_size).await?;
+        self.page = rows.into();
+
+        let Some(last_row) = self.page.back() else {
+            self.is_last_page = true;
+            return Ok(());
+        };
+
+        // A page that is not full is the last one, unless the next segment may have more.
+        let is_full = self.page.len() >= self.page_size;
+        let reaches_next_segment = segment(last_row.last + 1) != segment(self.next);
+        self.is_last_page = !is_full && !reaches_next_segment;
+        Ok(())
     }
 }
 
@@ -131,25 +138,18 @@ impl Tables {
         let from = next.cast_signed();
         let page_size = page_size as i32;
 
-        let rows: Vec<(i64, i64, Vec<u8>)> = match source {
+        match source {
             Source::Log(shard) => {
                 let values = (self.store, shard.cast_signed(), segment, from, page_size);
                 let rows = self.cql.rows("read", &self.statements.batches, values).await?;
-                return Ok(rows.into_iter().map(Row::of_log).collect());
+                Ok(rows.into_iter().map(Row::from_log_columns).collect())
             }
             Source::Stream(stream) => {
                 let values = (self.store, stream, part(segment), from, page_size);
-                self.cql.rows("read", &self.statements.entries, values).await?
+                let rows = self.cql.rows("read", &self.statements.entries, values).await?;
+                Ok(rows.into_iter().map(Row::from_index_columns).collect())
             }
-        };
-
-        let row = |(last, number, batch): (i64, i64, Vec<u8>)| Row {
-            number: number.cast_unsigned(),
-            last: last.cast_unsigned(),
-            batch,
-        };
-
-        Ok(rows.into_iter().map(row).collect())
+        }
     }
 
     /// Returns the batch that contains an event, or else the last batch before it.
@@ -162,7 +162,7 @@ impl Tables {
                 .row("read", &self.statements.batch_before, values)
                 .await?
             {
-                return Ok(Some(Row::of_log(row)));
+                return Ok(Some(Row::from_log_columns(row)));
             }
         }
 
@@ -171,7 +171,7 @@ impl Tables {
 
     /// Returns the number of the last event of a log before any gap. The search starts after `end`, which
     /// must be 0 or the last event of a batch.
-    pub(super) async fn end(&self, shard: u32, mut end: u64) -> Result<u64> {
+    pub(super) async fn find_log_end(&self, shard: u32, mut end: u64) -> Result<u64> {
         loop {
             let next = end + 1;
             let values = (self.store, shard.cast_signed(), segment(next), next.cast_signed());
@@ -195,7 +195,7 @@ impl Tables {
 impl Row {
     /// Converts the columns of the log table: the number of the first event, the count of events, and the
     /// batch.
-    fn of_log((number, count, batch): (i64, i64, Vec<u8>)) -> Self {
+    fn from_log_columns((number, count, batch): (i64, i64, Vec<u8>)) -> Self {
         Self {
             number: number.cast_unsigned(),
             last: (number + count - 1).cast_unsigned(),
@@ -203,8 +203,17 @@ impl Row {
         }
     }
 
+    /// Converts the columns of the index table: the version and the number of the last event, and the batch.
+    fn from_index_columns((version, number, batch): (i64, i64, Vec<u8>)) -> Self {
+        Self {
+            number: number.cast_unsigned(),
+            last: version.cast_unsigned(),
+            batch,
+        }
+    }
+
     /// Takes the batch out of this row. If the row only has a reference, reads and joins the pieces.
-    pub(super) async fn whole(&mut self, tables: &Tables) -> Result<Vec<u8>> {
+    pub(super) async fn take_full_batch(&mut self, tables: &Tables) -> Result<Vec<u8>> {
         large::get(tables, mem::take(&mut self.batch)).await
     }
 }

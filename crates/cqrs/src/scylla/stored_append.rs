@@ -10,8 +10,8 @@
 //! event:   length of the kind (1), length of the payload (4), version of the kind (4), kind, payload
 //! ```
 //!
-//! If any event has metadata, the events are followed by [`METADATA`] and the [`list`] of their metadata,
-//! within the length of the events.
+//! If any event has metadata, the events are followed by [`METADATA_MARKER`] and the [`list`] of their
+//! metadata, within the length of the events.
 
 use crate::{BatchBuilder, CommandId, NewEvents, StreamId, metadata::list, parts::take};
 
@@ -20,14 +20,14 @@ const FORMAT: u8 = 1;
 const COMMAND_BYTES: usize = 16 + 4;
 /// Marks the start of the metadata. It looks like the head of an event with an impossibly long payload, so
 /// release 0.1.0, which knows no metadata, stops reading events there.
-const METADATA: [u8; 9] = [0, 0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
+const METADATA_MARKER: [u8; 9] = [0, 0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
 
 /// A stored append.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StoredAppend<'a> {
     pub(super) stream: &'a str,
     /// The version of the stream before the append.
-    pub(super) before: u64,
+    pub(super) version_before: u64,
     /// The number of events.
     pub(super) count: u64,
     commands: &'a [u8],
@@ -52,9 +52,9 @@ pub(super) fn begin(id: u128) -> Vec<u8> {
 }
 
 /// Adds an append to a batch.
-pub(super) fn add(batch: &mut Vec<u8>, stream: &StreamId, before: u64, events: &NewEvents) {
+pub(super) fn add(batch: &mut Vec<u8>, stream: &StreamId, version_before: u64, events: &NewEvents) {
     let name = stream.as_str().as_bytes();
-    batch.extend(before.to_le_bytes());
+    batch.extend(version_before.to_le_bytes());
     batch.extend((name.len() as u16).to_le_bytes());
 
     // The length of the events is filled in at the end.
@@ -79,7 +79,7 @@ pub(super) fn add(batch: &mut Vec<u8>, stream: &StreamId, before: u64, events: &
     }
 
     if events.has_metadata() {
-        batch.extend(METADATA);
+        batch.extend(METADATA_MARKER);
         for metadata in events.raw_metadata() {
             list::push(batch, metadata);
         }
@@ -91,29 +91,27 @@ pub(super) fn add(batch: &mut Vec<u8>, stream: &StreamId, before: u64, events: &
 
 /// Returns the appends of a batch, or `None` if the format is another one.
 pub(super) fn read(batch: &[u8]) -> Option<Vec<StoredAppend<'_>>> {
-    let mut rest = batch.strip_prefix(&[FORMAT])?;
+    let mut input = batch.strip_prefix(&[FORMAT])?;
     // Skips the id of the batch.
-    take::<16>(&mut rest)?;
+    take::<16>(&mut input)?;
 
     let mut appends = Vec::new();
-    while !rest.is_empty() {
-        let all = rest;
-        let before = u64::from_le_bytes(take(&mut rest)?);
-        // `name` and `events` are lengths in bytes here, and `commands` is a count. They are replaced by the
-        // slices below.
-        let name = usize::from(u16::from_le_bytes(take(&mut rest)?));
-        let events = number(&mut rest)?;
-        let commands = number(&mut rest)?;
-        let count = number(&mut rest)?;
-        let stream = str::from_utf8(rest.split_off(..name)?).ok()?;
-        let commands = rest.split_off(..commands.checked_mul(COMMAND_BYTES)?)?;
+    while !input.is_empty() {
+        let start = input;
+        let version_before = u64::from_le_bytes(take(&mut input)?);
+        let name_len = usize::from(u16::from_le_bytes(take(&mut input)?));
+        let events_len = take_length(&mut input)?;
+        let command_count = take_length(&mut input)?;
+        let count = take_length(&mut input)?;
 
-        let events = rest.split_off(..events)?;
-        let bytes = &all[..all.len() - rest.len()];
+        let stream = str::from_utf8(input.split_off(..name_len)?).ok()?;
+        let commands = input.split_off(..command_count.checked_mul(COMMAND_BYTES)?)?;
+        let events = input.split_off(..events_len)?;
+        let bytes = &start[..start.len() - input.len()];
 
         appends.push(StoredAppend {
             stream,
-            before,
+            version_before,
             count: count as u64,
             commands,
             events,
@@ -134,23 +132,20 @@ impl StoredEvent<'_> {
 impl<'a> StoredAppend<'a> {
     /// The commands, each with the number of events up to its last one.
     pub(super) fn commands(&self) -> impl Iterator<Item = (CommandId, u64)> + use<'a> {
-        self.commands
-            .as_chunks::<COMMAND_BYTES>()
-            .0
-            .iter()
-            .filter_map(|command| {
-                let command = &mut &command[..];
-                let id = u128::from_le_bytes(take(command)?);
-                Some((CommandId(id), number(command)? as u64))
-            })
+        let (commands, _) = self.commands.as_chunks::<COMMAND_BYTES>();
+        commands.iter().filter_map(|command| {
+            let command = &mut &command[..];
+            let id = u128::from_le_bytes(take(command)?);
+            Some((CommandId(id), take_length(command)? as u64))
+        })
     }
 
     /// The events, up to the first that cannot be read.
     pub(super) fn events(&self) -> impl Iterator<Item = StoredEvent<'a>> + use<'a> {
-        let mut rest = self.events;
+        let mut input = self.events;
         let mut metadata = self.metadata();
         std::iter::from_fn(move || {
-            let event = next_event(&mut rest)?;
+            let event = next_event(&mut input)?;
             Some(StoredEvent {
                 metadata: list::next(&mut metadata)?,
                 ..event
@@ -160,15 +155,15 @@ impl<'a> StoredAppend<'a> {
 
     /// The list of the metadata, if the events have any.
     fn metadata(&self) -> Option<&'a [u8]> {
-        let mut rest = self.events;
+        let mut input = self.events;
         for _ in 0..self.count {
-            next_event(&mut rest)?;
+            next_event(&mut input)?;
         }
-        rest.strip_prefix(&METADATA)
+        input.strip_prefix(&METADATA_MARKER)
     }
 
     /// Returns a batch of this append alone, for the index. Its id is 0, since no writer has to recognise it.
-    pub(super) fn alone(&self) -> Vec<u8> {
+    pub(super) fn single_batch(&self) -> Vec<u8> {
         let mut batch = begin(0);
         batch.extend(self.bytes);
         batch
@@ -176,21 +171,21 @@ impl<'a> StoredAppend<'a> {
 }
 
 /// Takes an event, without its metadata.
-fn next_event<'a>(rest: &mut &'a [u8]) -> Option<StoredEvent<'a>> {
-    let name = usize::from(take::<1>(rest)?[0]);
-    let payload = number(rest)?;
-    let version = u32::from_le_bytes(take(rest)?);
-    let kind = str::from_utf8(rest.split_off(..name)?).ok()?;
+fn next_event<'a>(input: &mut &'a [u8]) -> Option<StoredEvent<'a>> {
+    let kind_len = usize::from(take::<1>(input)?[0]);
+    let payload_len = take_length(input)?;
+    let version = u32::from_le_bytes(take(input)?);
+    let kind = str::from_utf8(input.split_off(..kind_len)?).ok()?;
 
     Some(StoredEvent {
         kind: (kind, version),
-        payload: rest.split_off(..payload)?,
+        payload: input.split_off(..payload_len)?,
         metadata: &[],
     })
 }
 
 /// Takes a length or a count of 4 bytes.
-fn number(bytes: &mut &[u8]) -> Option<usize> {
+fn take_length(bytes: &mut &[u8]) -> Option<usize> {
     take(bytes).map(|number| u32::from_le_bytes(number) as usize)
 }
 
@@ -224,8 +219,8 @@ fn a_reader_that_knows_no_metadata_finds_the_same_events() {
     add(&mut batch, &StreamId::new("account", "a").unwrap(), 0, &events);
 
     // 0.1.0 takes events until one cannot be read.
-    let mut rest = read(&batch).unwrap()[0].events;
-    let found: Vec<_> = std::iter::from_fn(|| next_event(&mut rest)).collect();
+    let mut input = read(&batch).unwrap()[0].events;
+    let found: Vec<_> = std::iter::from_fn(|| next_event(&mut input)).collect();
 
     assert_eq!(
         found,

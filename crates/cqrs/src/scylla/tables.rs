@@ -38,7 +38,7 @@ const TABLES: [(&str, &str); 3] = [
 
 /// A reserved store number. Its registers are the catalogue: each has the name of a store, and holds its
 /// number (8 bytes) and its count of shards (4 bytes), big-endian.
-const STORES: i64 = 0;
+const CATALOGUE: i64 = 0;
 
 /// The access of one store to the tables.
 pub(super) struct Tables {
@@ -61,13 +61,13 @@ pub(super) struct Statements {
     pub(super) last_entry: PreparedStatement,
     pub(super) add_entry: PreparedStatement,
     /// Writes an entry of the index with an explicit timestamp.
-    pub(super) renew_entry: PreparedStatement,
+    pub(super) add_entry_with_timestamp: PreparedStatement,
     pub(super) drop_entries: PreparedStatement,
-    pub(super) register: PreparedStatement,
+    pub(super) read_register: PreparedStatement,
     /// Creates a register if it does not exist.
-    pub(super) first_save: PreparedStatement,
+    pub(super) create_register: PreparedStatement,
     /// Writes a register if it is at the expected revision.
-    pub(super) save: PreparedStatement,
+    pub(super) update_register: PreparedStatement,
 }
 
 impl Tables {
@@ -80,38 +80,43 @@ impl Tables {
         let statements = Statements::new(&*cql.connected("open").await?).await?;
         let mut tables = Self {
             cql: cql.clone(),
-            store: STORES,
+            store: CATALOGUE,
             statements,
         };
 
-        // A new store gets a random number. If several processes create it, one write succeeds and the others
-        // get a conflict, so all read the register again below.
-        let number = xxh3_64(&CommandId::unique().0.to_le_bytes()).to_be_bytes();
-        let begun = match registers::load(&tables, name).await? {
-            // The store exists. The revision in `Ok` is not used.
-            Some(_) => Ok(1),
-            None => registers::save(&tables, name, 0, [&number[..], &shards.to_be_bytes()].concat()).await,
-        };
-
-        if let Err(error) = begun
-            && error.kind() != ErrorKind::Conflict
-        {
-            return Err(error.mark_idempotent());
+        if registers::load(&tables, name).await?.is_none() {
+            tables.add_to_catalogue(name, shards).await?;
         }
 
-        let found = registers::load(&tables, name).await?;
-        let found = found
-            .as_ref()
-            .and_then(|(store, _)| store.value.split_first_chunk());
+        // Read again, because another process may have created the store first.
+        let entry = registers::load(&tables, name).await?;
+        let (store, shards) = entry
+            .and_then(|entry| parse_catalogue_entry(&entry.register.value))
+            .ok_or_else(|| Error::unexpected_reply(BACKEND, "open"))?;
 
-        let shards = found.and_then(|(_, shards)| Some(u32::from_be_bytes(shards.try_into().ok()?)));
-        let (Some((number, _)), Some(shards)) = (found, shards) else {
-            return Err(Error::unexpected_reply(BACKEND, "open"));
-        };
-
-        tables.store = i64::from_be_bytes(*number);
+        tables.store = store;
         Ok((tables, shards))
     }
+
+    /// Gives a new store a random number, unless another process has just created it.
+    async fn add_to_catalogue(&self, name: &str, shards: u32) -> Result<()> {
+        let number = xxh3_64(&CommandId::unique().0.to_le_bytes()).to_be_bytes();
+        let entry = [&number[..], &shards.to_be_bytes()].concat();
+
+        match registers::save(self, name, 0, entry).await {
+            Err(error) if error.kind() != ErrorKind::Conflict => Err(error.mark_idempotent()),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns the number of a store, and its count of shards.
+fn parse_catalogue_entry(entry: &[u8]) -> Option<(i64, u32)> {
+    let (number, shards) = entry.split_first_chunk()?;
+    Some((
+        i64::from_be_bytes(*number),
+        u32::from_be_bytes(shards.try_into().ok()?),
+    ))
 }
 
 impl Statements {
@@ -150,17 +155,17 @@ impl Statements {
             entries: prepare(format!("SELECT place, number, lot {index} AND place >= ? LIMIT ?")).await?,
             last_entry: prepare(format!("SELECT place, number {index} ORDER BY place DESC LIMIT 1")).await?,
             add_entry: prepare(add.to_owned()).await?,
-            renew_entry: prepare(format!("{add} USING TIMESTAMP ?")).await?,
+            add_entry_with_timestamp: prepare(format!("{add} USING TIMESTAMP ?")).await?,
             drop_entries: prepare(format!("DELETE {index}")).await?,
-            register: prepare(format!(
+            read_register: prepare(format!(
                 "SELECT revision, writer, value FROM {registers} WHERE store = ? AND name = ?"
             ))
             .await?,
-            first_save: prepare(format!(
+            create_register: prepare(format!(
                 "INSERT INTO {registers} (revision, writer, value, store, name) VALUES (?, ?, ?, ?, ?) IF NOT EXISTS"
             ))
             .await?,
-            save: prepare(format!(
+            update_register: prepare(format!(
                 "UPDATE {registers} SET revision = ?, writer = ?, value = ? WHERE store = ? AND name = ? IF revision = ?"
             ))
             .await?,

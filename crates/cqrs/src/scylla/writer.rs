@@ -37,6 +37,8 @@ const SKIP_CHECK_AFTER: usize = 64;
 const MAX_ATTEMPTS: usize = 4;
 /// How often an append is retried because other writers were first.
 const MAX_CONFLICTS: u32 = 1_000;
+/// How many of these retries follow without a pause.
+const IMMEDIATE_RETRIES: u32 = 2;
 /// The longest pause between these attempts.
 const MAX_PAUSE: Duration = Duration::from_millis(50);
 
@@ -62,6 +64,22 @@ struct PlannedWrite {
     responses: Vec<Response>,
     /// The last events of the streams that the batch changes.
     heads: HashMap<StreamId, StreamHead>,
+}
+
+/// A batch that was read from the log.
+struct ReadBatch {
+    first_number: u64,
+    /// The content of its row: the batch itself, or a reference to its pieces.
+    stored: Vec<u8>,
+    full_batch: Vec<u8>,
+}
+
+/// What the jobs of a batch are checked against.
+struct KnownState<'a> {
+    /// The last event of each of their streams.
+    heads: HashMap<&'a StreamId, StreamHead>,
+    /// The last event of each of their commands that was appended before.
+    commands: HashMap<(&'a StreamId, CommandId), StreamHead>,
 }
 
 impl Writer {
@@ -93,10 +111,8 @@ impl Writer {
     /// Plans and inserts a batch, again and again until no other writer is first.
     async fn append(&mut self, inner: &Inner, jobs: &[PendingAppend]) -> Result<Vec<Response>> {
         for conflicts in 0..MAX_CONFLICTS {
-            if conflicts > 2 {
-                // A random pause lets other writers finish.
-                let max = MAX_PAUSE.min(Duration::from_millis(1) * conflicts).as_micros() as u64;
-                sleep(Duration::from_micros(hash_of(&CommandId::unique()) % max)).await;
+            if conflicts > IMMEDIATE_RETRIES {
+                sleep(random_pause(conflicts)).await;
             }
 
             if !self.is_current {
@@ -107,7 +123,8 @@ impl Writer {
             if plan.end == self.end {
                 // There is nothing to insert, so no transaction confirms the checks. The responses are only
                 // valid if the log has not grown since it was read.
-                if inner.tables.end(self.shard, self.end).await? == self.end {
+                let log_end = inner.tables.find_log_end(self.shard, self.end).await?;
+                if log_end == self.end {
                     return Ok(plan.responses);
                 }
                 self.is_current = false;
@@ -117,7 +134,8 @@ impl Writer {
             // `row` is the batch itself. A large batch is first written in pieces, and `row` is a reference
             // to them.
             let row = large::put(&inner.tables, plan.id, plan.batch.clone()).await?;
-            if !self.insert(inner, plan.end, &row).await? {
+            let is_inserted = self.insert(inner, plan.end, &row).await?;
+            if !is_inserted {
                 large::discard(&inner.tables, &row).await;
                 self.is_current = false;
                 continue;
@@ -127,10 +145,7 @@ impl Writer {
             // that needs the entries writes them.
             match inner.tables.index(self.end + 1, &row, &plan.batch).await {
                 Ok(()) => {
-                    if self.heads.len() + plan.heads.len() > MAX_CACHED_HEADS {
-                        self.heads.clear();
-                    }
-                    self.heads.extend(plan.heads);
+                    self.cache_heads(plan.heads);
                     self.advance_to(inner, plan.end);
                 }
                 Err(_) => self.is_current = false,
@@ -142,6 +157,13 @@ impl Writer {
 
         let text = format!("{MAX_CONFLICTS} appends of others came first");
         Err(Error::new(ErrorKind::Conflict, BACKEND, "append", text))
+    }
+
+    fn cache_heads(&mut self, heads: HashMap<StreamId, StreamHead>) {
+        if self.heads.len() + heads.len() > MAX_CACHED_HEADS {
+            self.heads.clear();
+        }
+        self.heads.extend(heads);
     }
 
     /// Inserts `row`, a batch whose last event gets the number `last`, at the end of the log. Returns `false`
@@ -195,16 +217,19 @@ impl Writer {
         let tables = &inner.tables;
         let mut end = self.end;
         let mut rows = Rows::new(tables, Source::Log(self.shard), end + 1, usize::MAX);
-        // The newest batch, as the arguments of `Tables::index`.
-        let mut last = None;
+        let mut newest = None;
 
         let mut batches = 0;
         while let Some(mut row) = rows.next().await? {
             let stored = row.batch.clone();
-            let whole = row.whole(tables).await?;
-            self.update_heads(row.number, &whole)?;
+            let full_batch = row.take_full_batch(tables).await?;
+            self.update_heads(row.number, &full_batch)?;
             end = row.last;
-            last = Some((row.number, stored, whole));
+            newest = Some(ReadBatch {
+                first_number: row.number,
+                stored,
+                full_batch,
+            });
             batches += 1;
 
             // Far behind: jump to where another process has completed the index. The cached heads would
@@ -216,12 +241,14 @@ impl Writer {
                 self.heads.clear();
                 rows.skip_to(published + 1);
                 end = published;
-                last = None;
+                newest = None;
             }
         }
 
-        if let Some((first, row, whole)) = last {
-            tables.index(first, &row, &whole).await?;
+        if let Some(batch) = newest {
+            tables
+                .index(batch.first_number, &batch.stored, &batch.full_batch)
+                .await?;
         }
 
         self.is_current = true;
@@ -238,7 +265,7 @@ impl Writer {
             let (category, key) = append.stream.split_once('-').ok_or_else(damaged)?;
             if let Entry::Occupied(mut head) = self.heads.entry(StreamId::new(category, key)?) {
                 head.insert(StreamHead {
-                    version: append.before + append.count,
+                    version: append.version_before + append.count,
                     number,
                 });
             }
@@ -259,7 +286,7 @@ impl Writer {
 
     /// Decides the appends one after the other. Each sees the changes of those before it.
     async fn plan(&mut self, inner: &Inner, jobs: &[PendingAppend]) -> Result<PlannedWrite> {
-        let (mut heads, mut commands) = self.look_up(inner, jobs).await?;
+        let mut known = self.look_up(inner, jobs).await?;
         let id = CommandId::unique().0;
 
         let mut plan = PlannedWrite {
@@ -270,82 +297,83 @@ impl Writer {
             heads: HashMap::new(),
         };
 
-        for PendingAppend {
-            stream,
-            expected,
-            events,
-            ..
-        } in jobs
-        {
-            let head = heads.entry(stream).or_default();
-            let repeated = events
-                .commands()
-                .find_map(|(command, _)| Some((command, *commands.get(&(stream, command))?)));
-
-            if let Some((command, first)) = repeated {
-                let first = first.of_shard(self.shard);
-                plan.responses.push(Err(AppendError::Repeated { command, first }));
-                continue;
-            }
-
-            if head.version != *expected {
-                plan.responses.push(Err(AppendError::Conflict {
-                    version: head.version,
-                }));
-                continue;
-            }
-
-            if !events.is_empty() {
-                stored_append::add(&mut plan.batch, stream, *expected, events);
-                plan.end += events.len() as u64;
-                *head = StreamHead {
-                    version: expected + events.len() as u64,
-                    number: plan.end,
-                };
-                plan.heads.insert(stream.clone(), *head);
-            }
-
-            // Later appends of this batch may repeat these commands.
-            let appended = head.of_shard(self.shard);
-            for (command, count) in events.commands() {
-                let Appended { version, position } = command_end(appended, events.len(), count);
-                let last_event = StreamHead {
-                    version,
-                    number: position.number,
-                };
-                commands.insert((stream, command), last_event);
-            }
-            plan.responses.push(Ok(appended));
+        for job in jobs {
+            let response = self.plan_append(job, &mut known, &mut plan);
+            plan.responses.push(response);
         }
 
         Ok(plan)
     }
 
-    /// Returns the last events of the streams of these appends, and those of their commands that were
-    /// appended before.
-    async fn look_up<'a>(
-        &mut self,
-        inner: &Inner,
-        jobs: &'a [PendingAppend],
-    ) -> Result<(
-        HashMap<&'a StreamId, StreamHead>,
-        HashMap<(&'a StreamId, CommandId), StreamHead>,
-    )> {
+    /// Checks one append, and adds it to `plan` and `known` if it passes.
+    fn plan_append<'a>(
+        &self,
+        job: &'a PendingAppend,
+        known: &mut KnownState<'a>,
+        plan: &mut PlannedWrite,
+    ) -> Response {
+        let PendingAppend {
+            stream,
+            expected,
+            events,
+            ..
+        } = job;
+
+        for (command, _) in events.commands() {
+            if let Some(last_event) = known.commands.get(&(stream, command)) {
+                let first = last_event.to_appended(self.shard);
+                return Err(AppendError::Repeated { command, first });
+            }
+        }
+
+        let head = known.heads.entry(stream).or_default();
+        if head.version != *expected {
+            return Err(AppendError::Conflict {
+                version: head.version,
+            });
+        }
+
+        if !events.is_empty() {
+            stored_append::add(&mut plan.batch, stream, *expected, events);
+            plan.end += events.len() as u64;
+            *head = StreamHead {
+                version: expected + events.len() as u64,
+                number: plan.end,
+            };
+            plan.heads.insert(stream.clone(), *head);
+        }
+
+        // Later appends of this batch may repeat these commands.
+        let appended = head.to_appended(self.shard);
+        for (command, count) in events.commands() {
+            let Appended { version, position } = command_end(appended, events.len(), count);
+            let last_event = StreamHead {
+                version,
+                number: position.number,
+            };
+            known.commands.insert((stream, command), last_event);
+        }
+
+        Ok(appended)
+    }
+
+    /// Finds the streams and commands of these appends in the cache or in the index.
+    async fn look_up<'a>(&mut self, inner: &Inner, jobs: &'a [PendingAppend]) -> Result<KnownState<'a>> {
         let mut heads: HashMap<&StreamId, StreamHead> = HashMap::new();
-        let mut unknown = Vec::new();
+        let mut uncached = Vec::new();
         for PendingAppend { stream, .. } in jobs {
             if let Entry::Vacant(head) = heads.entry(stream) {
                 match self.heads.get(stream) {
                     Some(known) => _ = head.insert(*known),
                     None => {
                         head.insert(StreamHead::default());
-                        unknown.push(stream);
+                        uncached.push(stream);
                     }
                 }
             }
         }
 
-        let find_heads = unknown
+        let find_heads = uncached
             .into_iter()
             .map(async |stream| Ok::<_, Error>((stream, inner.tables.head(stream.as_str()).await?)));
         let command_ids = jobs
@@ -358,17 +386,28 @@ impl Writer {
 
         let (found, commands) = join(try_join_all(find_heads), try_join_all(find_commands)).await;
         heads.extend(found?);
-        Ok((heads, commands?.into_iter().flatten().collect()))
+        let commands = commands?.into_iter().flatten().collect();
+        Ok(KnownState { heads, commands })
     }
+}
+
+/// A pause that lets other writers finish. Its limit grows by 1 ms with each conflict.
+fn random_pause(conflicts: u32) -> Duration {
+    let max_micros = MAX_PAUSE.min(Duration::from_millis(1) * conflicts).as_micros() as u64;
+    let random = hash_of(&CommandId::unique());
+    Duration::from_micros(random % max_micros)
 }
 
 /// The number of waiting appends that fit into one row, and at least one.
 pub(super) fn batch_size(waiting: &VecDeque<PendingAppend>) -> usize {
     let mut bytes = 0;
-    let fits = |job: &&PendingAppend| {
+    for (index, job) in waiting.iter().enumerate() {
         // 64 bytes are an upper bound for the headers of the append and of the batch.
         bytes += 64 + job.stream.as_str().len() + job.events.stored_bytes();
-        bytes < large::MAX_INLINE_BYTES
-    };
-    waiting.iter().take_while(fits).count().max(1)
+        if bytes >= large::MAX_INLINE_BYTES {
+            return index.max(1);
+        }
+    }
+
+    waiting.len().max(1)
 }
