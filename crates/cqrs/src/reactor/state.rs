@@ -109,6 +109,8 @@ impl<R: Reaction> ReactorState<R> {
                 for (stream, first) in running.drain() {
                     self.park_after_timeout(progress, stream, first);
                 }
+                // The streams that start next get the full time.
+                deadline = Instant::now() + REACTION_TIMEOUT;
             }
 
             for report in self.attempts.take_reports() {

@@ -298,6 +298,56 @@ async fn a_stream_that_fails_holds_up_no_other() {
     }
 }
 
+/// Never returns for the accounts `hung-*`, and takes a second for the others. Records when it is called for
+/// those.
+#[derive(Clone, Default)]
+struct Slow {
+    calls: Arc<Mutex<Vec<Instant>>>,
+}
+
+impl Reaction for Slow {
+    async fn react(&self, event: &Recorded<'_>, _: CommandIds<'_>) -> Result<()> {
+        if event.key().starts_with("hung-") {
+            return std::future::pending().await;
+        }
+
+        self.calls.lock().push(Instant::now());
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        Ok(())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_that_start_after_a_timeout_get_their_own_time() {
+    let store = Memory::with_shards(1);
+    let accounts = Aggregates::<Account, _>::new(&store);
+
+    // The first 16 streams take all tasks of the reactor until they time out.
+    let hung = (0..16).map(|number| format!("hung-{number}"));
+    let healthy = (0..48).map(|number| number.to_string());
+    let mut last = cqrs::Position::default();
+    for key in hung.chain(healthy) {
+        last = accounts.execute(&key, Ask::Deposit(1)).await.unwrap().position;
+    }
+
+    let start = Instant::now();
+    let slow = Slow::default();
+    let reactor = Reactor::start("slow", &store, &store, slow.clone())
+        .await
+        .unwrap();
+    reactor.wait(last, Duration::from_secs(60)).await.unwrap();
+
+    // A stream that is parked without a cause frees its task, and so lets the next one start too early.
+    let seconds: Vec<u64> = slow
+        .calls
+        .lock()
+        .iter()
+        .map(|call| (*call - start).as_secs())
+        .collect();
+    assert_eq!(seconds, [[5; 16], [6; 16], [7; 16]].concat());
+    assert_eq!(reactor.status().waiting, 16);
+}
+
 /// Fails temporarily or for good, or takes long, at random.
 struct Moody {
     random: Mutex<SplitMix64>,
