@@ -10,12 +10,12 @@ use tokio::{
 };
 
 /// The number of messages that are published before subscribers read.
-const LOT: usize = 256;
+const BATCH: usize = 256;
 /// The capacity of subscriptions in separate tasks. It fits all messages of a measurement, so that none is
 /// lost.
-const ROOM: usize = 1 << 16;
+const CAPACITY: usize = 1 << 16;
 /// The number of additional subscriptions whose patterns do not match.
-const STRANGERS: usize = 1_000;
+const UNRELATED_SUBSCRIPTIONS: usize = 1_000;
 
 /// The measured implementation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,16 +28,16 @@ pub(crate) enum Subject {
 }
 
 /// Returns the nanoseconds per delivery if subscribers read on the publishing thread.
-pub(crate) fn in_place(subject: Subject, subscribers: usize, turn: Duration) -> f64 {
+pub(crate) fn in_place(subject: Subject, subscribers: usize, duration: Duration) -> f64 {
     match subject {
         Subject::Ours => {
-            let (bus, topic, mut subscriptions) = ours(subscribers, 4 * LOT);
-            repeat(turn, subscribers, || {
-                for _ in 0..LOT {
+            let (bus, topic, mut subscriptions) = bus_with_subscribers(subscribers, 4 * BATCH);
+            repeat(duration, subscribers, || {
+                for _ in 0..BATCH {
                     bus.try_publish(message(&topic)).expect("the bus is open");
                 }
                 for subscription in &mut subscriptions {
-                    for _ in 0..LOT {
+                    for _ in 0..BATCH {
                         assert!(matches!(
                             black_box(subscription.try_next()),
                             Some(Event::Message(_))
@@ -48,20 +48,20 @@ pub(crate) fn in_place(subject: Subject, subscribers: usize, turn: Duration) -> 
         }
         Subject::Broadcast => {
             let topic = topic();
-            broadcast_in_place(subscribers, turn, || message(&topic))
+            broadcast_in_place(subscribers, duration, || message(&topic))
         }
-        Subject::BroadcastOfNumbers => broadcast_in_place(subscribers, turn, || 7_u64),
+        Subject::BroadcastOfNumbers => broadcast_in_place(subscribers, duration, || 7_u64),
     }
 }
 
 /// Returns the nanoseconds per delivery with a task for each subscriber, and one for the publisher.
-pub(crate) fn by_tasks(subject: Subject, subscribers: usize, turn: Duration, runtime: &Runtime) -> f64 {
-    let each = (ROOM / 2).min(4_000_000 / subscribers);
+pub(crate) fn by_tasks(subject: Subject, subscribers: usize, duration: Duration, runtime: &Runtime) -> f64 {
+    let messages = (CAPACITY / 2).min(4_000_000 / subscribers);
     match subject {
-        Subject::Ours => repeat_whole(turn, subscribers * each, || {
-            let (bus, topic, subscriptions) = ours(subscribers, ROOM);
+        Subject::Ours => repeat_timed(duration, subscribers * messages, || {
+            let (bus, topic, subscriptions) = bus_with_subscribers(subscribers, CAPACITY);
             let read = |mut subscription: Subscription| async move {
-                for _ in 0..each {
+                for _ in 0..messages {
                     assert!(matches!(
                         black_box(subscription.next().await),
                         Some(Event::Message(_))
@@ -69,13 +69,13 @@ pub(crate) fn by_tasks(subject: Subject, subscribers: usize, turn: Duration, run
                 }
             };
             let publish = move || bus.try_publish(message(&topic)).expect("the bus is open");
-            together(runtime, subscriptions.into_iter().map(read), publish, each)
+            run_tasks(runtime, subscriptions.into_iter().map(read), publish, messages)
         }),
         Subject::Broadcast => {
             let topic = topic();
-            broadcast_by_tasks(subscribers, each, turn, runtime, move || message(&topic))
+            broadcast_by_tasks(subscribers, messages, duration, runtime, move || message(&topic))
         }
-        Subject::BroadcastOfNumbers => broadcast_by_tasks(subscribers, each, turn, runtime, || 7_u64),
+        Subject::BroadcastOfNumbers => broadcast_by_tasks(subscribers, messages, duration, runtime, || 7_u64),
     }
 }
 
@@ -87,7 +87,7 @@ fn message(topic: &Topic) -> Message {
     Message::new(topic, "payload")
 }
 
-fn ours(subscribers: usize, capacity: usize) -> (Memory, Topic, Vec<Subscription>) {
+fn bus_with_subscribers(subscribers: usize, capacity: usize) -> (Memory, Topic, Vec<Subscription>) {
     let bus = Memory::new();
     let subscribe = |pattern: &str| {
         let pattern = pattern.parse().expect("a pattern");
@@ -99,26 +99,26 @@ fn ours(subscribers: usize, capacity: usize) -> (Memory, Topic, Vec<Subscription
             .expect("a subscription")
     };
     let subscriptions = (0..subscribers).map(|_| subscribe("orders.*.created")).collect();
-    let strangers: Vec<_> = (0..STRANGERS)
+    let unrelated: Vec<_> = (0..UNRELATED_SUBSCRIPTIONS)
         .map(|n| subscribe(&format!("orders.{n}.*")))
         .collect();
     // These subscriptions have to remain until the process ends. Dropping them would remove their patterns.
-    Box::leak(strangers.into_boxed_slice());
+    Box::leak(unrelated.into_boxed_slice());
     (bus, topic(), subscriptions)
 }
 
-fn broadcast_in_place<T: Clone>(subscribers: usize, turn: Duration, message: impl Fn() -> T) -> f64 {
-    let (sender, receiver) = broadcast::channel(4 * LOT);
+fn broadcast_in_place<T: Clone>(subscribers: usize, duration: Duration, message: impl Fn() -> T) -> f64 {
+    let (sender, receiver) = broadcast::channel(4 * BATCH);
     let mut receivers: Vec<_> = (1..subscribers)
         .map(|_| sender.subscribe())
         .chain([receiver])
         .collect();
-    repeat(turn, subscribers, || {
-        for _ in 0..LOT {
+    repeat(duration, subscribers, || {
+        for _ in 0..BATCH {
             assert!(sender.send(message()).is_ok());
         }
         for receiver in &mut receivers {
-            for _ in 0..LOT {
+            for _ in 0..BATCH {
                 assert!(!matches!(
                     black_box(receiver.try_recv()),
                     Err(TryRecvError::Lagged(_))
@@ -130,43 +130,43 @@ fn broadcast_in_place<T: Clone>(subscribers: usize, turn: Duration, message: imp
 
 fn broadcast_by_tasks<T: Clone + Send + 'static>(
     subscribers: usize,
-    each: usize,
-    turn: Duration,
+    messages: usize,
+    duration: Duration,
     runtime: &Runtime,
     message: impl Fn() -> T + Clone + Send + 'static,
 ) -> f64 {
-    repeat_whole(turn, subscribers * each, || {
-        let (sender, receiver) = broadcast::channel(ROOM);
+    repeat_timed(duration, subscribers * messages, || {
+        let (sender, receiver) = broadcast::channel(CAPACITY);
         let receivers = (1..subscribers).map(|_| sender.subscribe()).chain([receiver]);
         let read = |mut receiver: broadcast::Receiver<T>| async move {
-            for _ in 0..each {
+            for _ in 0..messages {
                 assert!(black_box(receiver.recv().await).is_ok());
             }
         };
         let message = message.clone();
         let receivers: Vec<_> = receivers.map(read).collect();
-        together(
+        run_tasks(
             runtime,
             receivers.into_iter(),
             move || assert!(sender.send(message()).is_ok()),
-            each,
+            messages,
         )
     })
 }
 
 /// Measures the time until every reader has received all messages.
-fn together<F: Future<Output = ()> + Send + 'static>(
+fn run_tasks<F: Future<Output = ()> + Send + 'static>(
     runtime: &Runtime,
     readers: impl Iterator<Item = F>,
     publish: impl Fn() + Send + 'static,
     count: usize,
 ) -> Duration {
     let readers: Vec<_> = readers.map(|reader| runtime.spawn(reader)).collect();
-    let start = cpu();
+    let start = cpu_time();
     let publishing = runtime.spawn(async move {
         for n in 0..count {
             publish();
-            if n % LOT == 0 {
+            if n % BATCH == 0 {
                 tokio::task::yield_now().await;
             }
         }
@@ -177,30 +177,30 @@ fn together<F: Future<Output = ()> + Send + 'static>(
             reader.await.expect("a reader ends");
         }
     });
-    cpu() - start
+    cpu_time() - start
 }
 
 /// The CPU time of this process so far.
-fn cpu() -> Duration {
+fn cpu_time() -> Duration {
     let t = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     Duration::new(t.tv_sec as u64, t.tv_nsec as u32)
 }
 
-fn repeat(turn: Duration, subscribers: usize, mut lot: impl FnMut()) -> f64 {
-    lot();
-    let (start, mut lots) = (cpu(), 0_usize);
-    while cpu() - start < turn {
-        lot();
-        lots += 1;
+fn repeat(duration: Duration, subscribers: usize, mut run_batch: impl FnMut()) -> f64 {
+    run_batch();
+    let (start, mut batches) = (cpu_time(), 0_usize);
+    while cpu_time() - start < duration {
+        run_batch();
+        batches += 1;
     }
-    (cpu() - start).as_nanos() as f64 / (lots * LOT * subscribers) as f64
+    (cpu_time() - start).as_nanos() as f64 / (batches * BATCH * subscribers) as f64
 }
 
-fn repeat_whole(turn: Duration, deliveries: usize, mut whole: impl FnMut() -> Duration) -> f64 {
-    whole();
+fn repeat_timed(duration: Duration, deliveries: usize, mut run_once: impl FnMut() -> Duration) -> f64 {
+    run_once();
     let (mut spent, mut rounds) = (Duration::ZERO, 0_usize);
-    while spent < turn {
-        spent += whole();
+    while spent < duration {
+        spent += run_once();
         rounds += 1;
     }
     spent.as_nanos() as f64 / (rounds * deliveries) as f64

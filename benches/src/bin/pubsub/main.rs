@@ -13,6 +13,9 @@ mod stalls;
 use deliveries::Subject;
 use stalls::Stalls;
 
+/// The name by which `--only` selects the measurement of [`stalls`].
+const STALL_CASE: &str = "a stalled subscriber";
+
 /// Measures the bus in memory side by side with `tokio::sync::broadcast`, and says which bars were met
 #[derive(Parser)]
 #[command(
@@ -23,6 +26,9 @@ struct Args {
     /// Fewer and shorter rounds: for a first look
     #[arg(long)]
     quick: bool,
+    /// Only the cases whose name contains this text, such as "a task each" or "stalled"
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    only: String,
     /// Write every round as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
@@ -53,37 +59,41 @@ fn run(args: &Args) -> Result<Verdict, BoxError> {
     for subscribers in [1, 10, 100] {
         // There is no target for a single subscriber, which is only shown for information.
         let bar = (subscribers > 1).then_some(1.0);
-        let place = |subject| deliveries::in_place(subject, subscribers, effort.slot);
-        deliveries.cases.push(case(
-            format!("{subscribers} subscribers, read in place"),
-            bar,
-            rounds,
-            place,
-        ));
-        let tasks = |subject| deliveries::by_tasks(subject, subscribers, effort.slot, &runtime);
-        deliveries.cases.push(case(
-            format!("{subscribers} subscribers, a task each"),
-            bar,
-            rounds,
-            tasks,
-        ));
+
+        let name = format!("{subscribers} subscribers, read in place");
+        if name.contains(&args.only) {
+            let measure = |subject| deliveries::in_place(subject, subscribers, effort.slot);
+            deliveries.cases.push(case(name, bar, rounds, measure));
+        }
+
+        let name = format!("{subscribers} subscribers, a task each");
+        if name.contains(&args.only) {
+            let measure = |subject| deliveries::by_tasks(subject, subscribers, effort.slot, &runtime);
+            deliveries.cases.push(case(name, bar, rounds, measure));
+        }
     }
     deliveries.end();
-    let measured = Measured {
-        deliveries,
-        stalls: stalls::measure(rounds)?,
+
+    let stalls = if STALL_CASE.contains(&args.only) {
+        stalls::measure(rounds)?
+    } else {
+        Vec::new()
     };
+
+    let measured = Measured { deliveries, stalls };
     if let Some(path) = &args.json {
         let json = serde_json::to_vec_pretty(&measured)?;
         fs::write(path, json).map_err(|error| format!("{}: {error}", path.display()))?;
     }
     bench::print(&measured.deliveries.to_string())?;
-    bench::print("\np99 of a publish in ns beside two subscribers, medians of rounds\n\n")?;
-    bench::print("| policy | both read: equal runs | one stands still | |\n|---|---|---|---|\n")?;
-    measured
-        .stalls
-        .iter()
-        .try_for_each(|stalls| bench::print(&stalls.to_string()))?;
+    if !measured.stalls.is_empty() {
+        bench::print("\np99 of a publish in ns beside two subscribers, medians of rounds\n\n")?;
+        bench::print("| policy | both read: equal runs | one stands still | |\n|---|---|---|---|\n")?;
+        for stalls in &measured.stalls {
+            bench::print(&stalls.to_string())?;
+        }
+    }
+
     Ok(measured
         .deliveries
         .verdict()
@@ -100,8 +110,8 @@ fn case(name: String, bar: Option<f64>, rounds: usize, measure: impl Fn(Subject)
     let mut nanos = vec![Vec::with_capacity(rounds); subjects.len()];
     for round in 0..rounds {
         for turn in 0..subjects.len() {
-            let place = (round + turn) % subjects.len();
-            nanos[place].push(measure(subjects[place].0));
+            let index = (round + turn) % subjects.len();
+            nanos[index].push(measure(subjects[index].0));
         }
     }
     let subjects = subjects.into_iter().zip(nanos);
