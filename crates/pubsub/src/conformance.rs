@@ -6,6 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+// `done` unwraps a result that must be `Ok`. `kind_of` returns the kind of an expected error.
 use backends::conformance::{done, kind_of};
 
 use crate::{Capability, DynBus, Event, Message, Options, Pattern, Result, Subscription, Topic};
@@ -27,12 +28,13 @@ pub struct Fixture {
     other: Arc<dyn DynBus>,
 }
 
+// Defines `Case`: a named test that takes a `Fixture`, and may need a `Capability`.
 backends::conformance_case!(Fixture, Capability);
 
 /// Returns all cases.
 #[must_use]
 pub fn cases() -> Vec<Case> {
-    let all = [
+    let modules = [
         wildcards::cases,
         messages::cases,
         subscriptions::cases,
@@ -43,7 +45,7 @@ pub fn cases() -> Vec<Case> {
         lifecycle::cases,
     ];
 
-    all.into_iter().flat_map(|cases| cases()).collect()
+    modules.into_iter().flat_map(|list_cases| list_cases()).collect()
 }
 
 impl Fixture {
@@ -68,9 +70,12 @@ impl Fixture {
 
     /// Publishes the numbers from 0 in batches, as payloads.
     async fn publish_numbers(&self, topic: &str, count: usize) {
-        for start in (0..count).step_by(100) {
-            let batch = (start..count.min(start + 100))
-                .map(|n| message(topic, &n.to_string()))
+        const BATCH_LEN: usize = 100;
+
+        for start in (0..count).step_by(BATCH_LEN) {
+            let end = count.min(start + BATCH_LEN);
+            let batch = (start..end)
+                .map(|number| message(topic, &number.to_string()))
                 .collect();
             self.bus.publish_batch(batch).await.into_iter().for_each(done);
         }
@@ -90,7 +95,7 @@ fn message(topic: &str, payload: &str) -> Message {
 }
 
 /// Returns the next event. Panics if none arrives.
-async fn next(subscription: &mut Subscription) -> Event {
+async fn next_event(subscription: &mut Subscription) -> Event {
     match tokio::time::timeout(Duration::from_secs(30), subscription.next()).await {
         Ok(Some(event)) => event,
         Ok(None) => panic!("the subscription has ended"),
@@ -99,21 +104,33 @@ async fn next(subscription: &mut Subscription) -> Event {
 }
 
 /// Returns the next event, which must be a message.
-async fn receive(subscription: &mut Subscription) -> Message {
-    match next(subscription).await {
+async fn next_message(subscription: &mut Subscription) -> Message {
+    match next_event(subscription).await {
         Event::Message(message) => message,
         other => panic!("expected a message, got {other:?}"),
     }
 }
 
 /// Returns the payload of the next event, which must be a message.
-async fn payload(subscription: &mut Subscription) -> String {
-    String::from_utf8_lossy(receive(subscription).await.payload()).into_owned()
+async fn next_payload(subscription: &mut Subscription) -> String {
+    String::from_utf8_lossy(next_message(subscription).await.payload()).into_owned()
+}
+
+/// Returns the number in a payload of [`Fixture::publish_numbers`].
+fn number_in(message: &Message) -> u64 {
+    let text = String::from_utf8_lossy(message.payload());
+    text.parse()
+        .unwrap_or_else(|error| panic!("{text:?} is no number: {error}"))
+}
+
+/// Lets a case run if a backend has a capability. Otherwise it is skipped, and `name` says what is missing.
+fn require(is_supported: bool, name: &'static str) -> Result<(), &'static str> {
+    if is_supported { Ok(()) } else { Err(name) }
 }
 
 /// Expects the numbers from 0 in order, and no other event.
 async fn expect_numbers(subscription: &mut Subscription, count: usize) {
     for n in 0..count {
-        assert_eq!(payload(subscription).await, n.to_string());
+        assert_eq!(next_payload(subscription).await, n.to_string());
     }
 }

@@ -21,16 +21,16 @@ pub fn frame(bytes: &[u8]) {
     frame::encode(&message, &mut encoded);
     assert_eq!(encoded.len(), frame::len(&message));
 
-    let again = frame::decode(encoded.into()).expect("an encoded frame is valid");
+    let decoded_again = frame::decode(encoded.into()).expect("an encoded frame is valid");
     assert_eq!(
-        (again.topic(), again.payload()),
+        (decoded_again.topic(), decoded_again.payload()),
         (message.topic(), message.payload())
     );
     assert_eq!(
-        (again.key(), again.id(), again.origin()),
+        (decoded_again.key(), decoded_again.id(), decoded_again.origin()),
         (message.key(), message.id(), message.origin())
     );
-    assert!(again.headers().iter().eq(message.headers().iter()));
+    assert!(decoded_again.headers().iter().eq(message.headers().iter()));
 }
 
 #[cfg(test)]

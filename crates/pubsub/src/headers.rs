@@ -4,6 +4,9 @@ use std::fmt;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+/// The size in bytes of the two lengths before each header.
+const LENGTHS_SIZE: usize = 2 + 4;
+
 /// The headers of a message: names with values, in order. A name may occur more than once.
 ///
 /// They are stored in the format in which they are sent. Each header is the length of the name in 2 bytes,
@@ -17,18 +20,14 @@ impl Headers {
     /// Returns the value of the first header with this name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&[u8]> {
-        self.iter()
-            .find_map(|(found, value)| (found == name.as_bytes()).then_some(value))
+        let (_, value) = self.iter().find(|(candidate, _)| *candidate == name.as_bytes())?;
+        Some(value)
     }
 
     /// Iterates over all headers, as names and values.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let mut rest = &self.0[..];
-        std::iter::from_fn(move || {
-            let (header, remaining) = split(rest)?;
-            rest = remaining;
-            Some(header)
-        })
+        let mut remaining = &self.0[..];
+        std::iter::from_fn(move || read(&mut remaining))
     }
 
     /// Returns whether there are no headers.
@@ -38,8 +37,7 @@ impl Headers {
     }
 
     pub(crate) fn push(&mut self, name: &str, value: &[u8]) {
-        // The two lengths take 6 bytes.
-        let mut bytes = BytesMut::with_capacity(self.0.len() + 6 + name.len() + value.len());
+        let mut bytes = BytesMut::with_capacity(self.0.len() + LENGTHS_SIZE + name.len() + value.len());
         bytes.extend_from_slice(&self.0);
         write(&mut bytes, name.as_bytes(), value);
         self.0 = bytes.freeze();
@@ -49,9 +47,9 @@ impl Headers {
     pub(crate) fn remove(&mut self, name: &str) {
         if self.get(name).is_some() {
             let mut bytes = BytesMut::with_capacity(self.0.len());
-            for (found, value) in self.iter() {
-                if found != name.as_bytes() {
-                    write(&mut bytes, found, value);
+            for (candidate, value) in self.iter() {
+                if candidate != name.as_bytes() {
+                    write(&mut bytes, candidate, value);
                 }
             }
             self.0 = bytes.freeze();
@@ -61,10 +59,9 @@ impl Headers {
     /// Decodes headers that [`encoded`](Self::encoded) returned. Returns `None` if any of them is invalid.
     #[must_use]
     pub fn decode(bytes: Bytes) -> Option<Self> {
-        let mut rest = &bytes[..];
-        while !rest.is_empty() {
-            let (_header, remaining) = split(rest)?;
-            rest = remaining;
+        let mut remaining = &bytes[..];
+        while !remaining.is_empty() {
+            read(&mut remaining)?;
         }
         Some(Self(bytes))
     }
@@ -89,15 +86,18 @@ pub(crate) fn write(bytes: &mut BytesMut, name: &[u8], value: &[u8]) {
     bytes.extend_from_slice(value);
 }
 
-type HeaderAndRest<'a> = ((&'a [u8], &'a [u8]), &'a [u8]);
+/// Returns the name and the value of the first header, and advances `bytes` past it. Returns `None` if there
+/// is no complete header.
+fn read<'a>(bytes: &mut &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
+    let (name_len, remaining) = bytes.split_first_chunk::<2>()?;
+    let (value_len, remaining) = remaining.split_first_chunk::<4>()?;
+    let name_len = usize::from(u16::from_be_bytes(*name_len));
+    let value_len = u32::from_be_bytes(*value_len) as usize;
 
-/// Splits off the first header; returns it and the rest.
-fn split(bytes: &[u8]) -> Option<HeaderAndRest<'_>> {
-    let (name_len, rest) = bytes.split_first_chunk::<2>()?;
-    let (value_len, rest) = rest.split_first_chunk::<4>()?;
-    let (name, rest) = rest.split_at_checked(usize::from(u16::from_be_bytes(*name_len)))?;
-    let (value, rest) = rest.split_at_checked(u32::from_be_bytes(*value_len) as usize)?;
-    Some(((name, value), rest))
+    let (name, remaining) = remaining.split_at_checked(name_len)?;
+    let (value, remaining) = remaining.split_at_checked(value_len)?;
+    *bytes = remaining;
+    Some((name, value))
 }
 
 impl fmt::Debug for Headers {
@@ -120,12 +120,12 @@ mod tests {
         headers.push("a", b"2");
         headers.push("", b"");
 
-        let whole = headers.encoded().to_vec();
-        assert_eq!(Headers::decode(whole.clone().into()), Some(headers.clone()));
+        let encoded = headers.encoded().to_vec();
+        assert_eq!(Headers::decode(encoded.clone().into()), Some(headers.clone()));
         assert_eq!((headers.get("a"), headers.iter().count()), (Some(&b"1"[..]), 3));
 
-        for len in 1..whole.len() {
-            let cut = Headers::decode(whole[..len].to_vec().into());
+        for len in 1..encoded.len() {
+            let cut = Headers::decode(encoded[..len].to_vec().into());
             assert!(cut.is_none_or(|cut| cut.iter().count() < 3), "{len}");
         }
     }

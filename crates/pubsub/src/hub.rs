@@ -99,15 +99,16 @@ impl ChannelKey {
 struct Channel {
     /// Identifies the channel, and orders the reservations of publishers.
     number: u64,
-    /// Whether readers are woken for each message.
-    is_small: bool,
+    /// Whether readers are woken for each message, and not at the end of its [`DeliveryBatch`].
+    wakes_at_once: bool,
     kind: Kind,
 }
 
+/// The buffers are boxed, so that their locks share no cache line with what every delivery and read looks at.
 #[derive(Debug)]
 enum Kind {
-    Ring(Ring),
-    Queue(Queue),
+    Ring(Box<Ring>),
+    Queue(Box<Queue>),
 }
 
 /// The result of a read.
@@ -185,37 +186,17 @@ impl Hub {
             (None, _) => ChannelKey::Exclusive(pattern.clone(), number),
         };
 
-        let existing = channels
-            .open
-            .get(&key)
-            .filter(|channel| !channel.is_over())
-            .cloned();
-
-        let channel = existing.clone().unwrap_or_else(|| {
-            let kind = match key {
-                ChannelKey::Ring(..) => Kind::Ring(Ring::new(options.capacity)),
-                ChannelKey::Group(..) | ChannelKey::Exclusive(..) => {
-                    Kind::Queue(Queue::new(options.capacity, options.overflow.unwrap_or_default()))
-                }
-            };
-
-            Arc::new(Channel {
-                number,
-                is_small: options.capacity < SMALL_CAPACITY,
-                kind,
-            })
-        });
-
-        let index = match &channel.kind {
-            Kind::Ring(ring) => ring.add_reader(),
-            Kind::Queue(queue) => queue.add_reader(),
+        let (channel, is_new) = match channels.open.get(&key) {
+            Some(channel) if !channel.is_finished() => (Arc::clone(channel), false),
+            _ => (Arc::new(Channel::new(number, &key, options)), true),
         };
 
-        if existing.is_none() {
+        // A channel has a reader before publishers can find it.
+        let index = channel.add_reader();
+        if is_new {
             channels.open.insert(key.clone(), Arc::clone(&channel));
             hub.routes.insert(pattern, Arc::clone(&channel));
         }
-
         drop(channels);
 
         Ok(ChannelReader {
@@ -232,27 +213,29 @@ impl Hub {
     ///
     /// [`Full`] when a subscription under [`Overflow::Block`] has no capacity left.
     pub fn try_deliver(&self, message: Message, batch: &mut DeliveryBatch) -> Result<(), Full> {
-        let found = Match::of(message.topic(), &self.0.routes);
-        let blocking_queues = found
+        let matched = Match::take(message.topic(), &self.0.routes);
+
+        // This takes a slot in every blocking queue or in none. The pushes below use those slots.
+        let blocking_queues = matched
             .channels
             .iter()
             .filter_map(|channel| channel.blocking_queue());
-        // `try_reserve` takes a slot in every blocking queue or in none. The pushes below use those slots.
-        let result = if found.blocks && !queue::try_reserve(blocking_queues) {
-            Err(Full(message))
-        } else {
+        let has_capacity = !matched.has_blocking_queue || queue::try_reserve_all(blocking_queues);
+
+        let result = if has_capacity {
             // The last channel gets the message itself, which saves a clone.
-            if let Some((last, others)) = found.channels.split_last() {
+            if let Some((last, others)) = matched.channels.split_last() {
                 for channel in others {
                     channel.push(message.clone(), &mut batch.wakers);
                 }
                 last.push(message, &mut batch.wakers);
             }
-
             Ok(())
+        } else {
+            Err(Full(message))
         };
 
-        found.cache();
+        matched.put_back();
         result
     }
 
@@ -360,6 +343,32 @@ impl Drop for Hub {
 }
 
 impl Channel {
+    fn new(number: u64, key: &ChannelKey, options: &Options) -> Self {
+        let capacity = options.capacity;
+        let kind = match key {
+            ChannelKey::Ring(..) => Kind::Ring(Box::new(Ring::new(capacity))),
+            ChannelKey::Group(..) | ChannelKey::Exclusive(..) => {
+                let overflow = options.overflow.unwrap_or_default();
+                Kind::Queue(Box::new(Queue::new(capacity, overflow)))
+            }
+        };
+
+        Self {
+            number,
+            wakes_at_once: capacity < SMALL_CAPACITY,
+            kind,
+        }
+    }
+
+    /// Adds a reader and returns its number.
+    fn add_reader(&self) -> usize {
+        match &self.kind {
+            Kind::Ring(ring) => ring.add_reader(),
+            Kind::Queue(queue) => queue.add_reader(),
+        }
+    }
+
+    /// Adds a message, and adds the wakers of the waiting readers to `wakers`.
     #[inline(always)]
     fn push(&self, message: Message, wakers: &mut Vec<Waker>) {
         match &self.kind {
@@ -367,13 +376,13 @@ impl Channel {
             Kind::Queue(queue) => queue.push(message, wakers),
         }
 
-        if self.is_small && !wakers.is_empty() {
+        if self.wakes_at_once && !wakers.is_empty() {
             wake_all(mem::take(wakers));
         }
     }
 
-    /// Frees what the channel holds after the last reader has left. Threads may remember the channel for
-    /// longer.
+    /// Frees what the channel holds after the last reader has left. The caches of [`Match`] may keep the
+    /// channel itself for longer.
     fn clear(&self) {
         match &self.kind {
             Kind::Ring(ring) => ring.clear(),
@@ -382,8 +391,8 @@ impl Channel {
     }
 
     /// Returns whether the channel accepts no more messages, so that no subscription may join it.
-    fn is_over(&self) -> bool {
-        matches!(&self.kind, Kind::Queue(queue) if queue.is_over())
+    fn is_finished(&self) -> bool {
+        matches!(&self.kind, Kind::Queue(queue) if queue.is_finished())
     }
 
     /// Returns the queue if publishers wait for it.

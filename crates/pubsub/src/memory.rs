@@ -65,7 +65,7 @@ impl Memory {
     /// [`Overflow::Block`](crate::Overflow::Block) is full; no subscription has received the message then.
     pub fn try_publish(&self, message: Message) -> Result<()> {
         let result = self.try_deliver(message);
-        telemetry::published(CAPABILITY.backend, result.per_message());
+        telemetry::count_published(CAPABILITY.backend, result.per_message());
         result
     }
 
@@ -74,17 +74,16 @@ impl Memory {
         self.ensure_open("publish")?;
         let message = self.publisher.stamp(message);
 
-        if self
+        let delivered = self
             .shared
             .hub
-            .try_deliver(message, &mut DeliveryBatch::default())
-            .is_err()
-        {
+            .try_deliver(message, &mut DeliveryBatch::default());
+        if delivered.is_err() {
             let text = "a subscription that blocks publishers is full";
             return Err(error(ErrorKind::Overloaded, "publish", text));
         }
 
-        self.ensure_still_open()
+        self.confirm_delivery()
     }
 
     async fn deliver(&self, message: Message, batch: &mut DeliveryBatch) -> Result<()> {
@@ -97,11 +96,12 @@ impl Memory {
             .await
             .map_err(|Closed| closed("publish"))?;
 
-        self.ensure_still_open()
+        self.confirm_delivery()
     }
 
-    /// If the bus was closed during the call, some subscriptions may not have received the message.
-    fn ensure_still_open(&self) -> Result<()> {
+    /// Fails if the bus was closed during a delivery, because some subscriptions may not have received the
+    /// message.
+    fn confirm_delivery(&self) -> Result<()> {
         self.ensure_open("publish")
             .map_err(|error| error.with_retry(Retry::Ambiguous))
     }

@@ -46,7 +46,7 @@ struct Attributes {
 }
 
 /// The attributes of messages without any.
-static NONE: Attributes = Attributes {
+static NO_ATTRIBUTES: Attributes = Attributes {
     headers: Headers::NONE,
     key: None,
     id: None,
@@ -91,8 +91,8 @@ pub struct Receipt {
 }
 
 impl Receipt {
-    /// Returns whether a subscriber may receive the message.
-    pub(crate) fn take(&self) -> bool {
+    /// Tells the backend that a subscriber is about to receive the message, and returns whether it may.
+    pub(crate) fn claim(&self) -> bool {
         self.log.as_ref().is_none_or(|log| log.take(self.place))
     }
 
@@ -113,13 +113,13 @@ impl Message {
     /// partitioned backends, and replace each other under [`Overflow::Conflate`](crate::Overflow::Conflate).
     #[must_use]
     pub fn with_key(self, key: impl Into<Bytes>) -> Self {
-        self.change(|body| body.attributes().key = Some(key.into()))
+        self.modify(|body| body.attributes_mut().key = Some(key.into()))
     }
 
     /// Sets an id, by which receivers can recognise the message. The default id is its [`Origin`].
     #[must_use]
     pub fn with_id(self, id: impl Into<String>) -> Self {
-        self.change(|body| body.attributes().id = Some(Bytes::from(id.into())))
+        self.modify(|body| body.attributes_mut().id = Some(Bytes::from(id.into())))
     }
 
     /// Adds a header. Names may repeat, but [`header`](Self::header) returns only the first header with a
@@ -130,13 +130,13 @@ impl Message {
     /// Panics if the name is longer than 65,535 bytes, or the value is longer than 4 GiB.
     #[must_use]
     pub fn with_header(self, name: &str, value: impl AsRef<[u8]>) -> Self {
-        self.change(|body| body.attributes().headers.push(name, value.as_ref()))
+        self.modify(|body| body.attributes_mut().headers.push(name, value.as_ref()))
     }
 
     /// Removes all headers with this name, which may come from another message.
     pub(crate) fn without_header(self, name: &str) -> Self {
         if self.header(name).is_some() {
-            self.change(|body| body.attributes().headers.remove(name))
+            self.modify(|body| body.attributes_mut().headers.remove(name))
         } else {
             self
         }
@@ -181,7 +181,7 @@ impl Message {
     /// Returns the id set by [`with_id`](Self::with_id), or the text of the [`Origin`] without one.
     #[must_use]
     pub fn id(&self) -> String {
-        match self.own_id() {
+        match self.explicit_id() {
             Some(id) => String::from_utf8_lossy(id).into_owned(),
             None => self.0.origin.to_string(),
         }
@@ -199,8 +199,13 @@ impl Message {
         self.0.receipt.as_ref()
     }
 
+    /// Returns whether a backend waits for the acknowledgement of the message.
+    pub(crate) fn needs_ack(&self) -> bool {
+        self.receipt().is_some_and(|receipt| receipt.log.is_some())
+    }
+
     /// Returns the id, if one was set.
-    pub(crate) fn own_id(&self) -> Option<&Bytes> {
+    pub(crate) fn explicit_id(&self) -> Option<&Bytes> {
         self.attributes().id.as_ref()
     }
 
@@ -214,7 +219,7 @@ impl Message {
             return self;
         }
 
-        self.change(|body| {
+        self.modify(|body| {
             body.receipt = None;
             if is_new {
                 body.origin = origin();
@@ -223,15 +228,15 @@ impl Message {
     }
 
     fn attributes(&self) -> &Attributes {
-        self.0.attributes.as_deref().unwrap_or(&NONE)
+        self.0.attributes.as_deref().unwrap_or(&NO_ATTRIBUTES)
     }
 
     /// Changes the message, copying it only if it is shared.
     #[inline(always)]
-    fn change(mut self, change: impl FnOnce(&mut Body)) -> Self {
+    fn modify(mut self, change: impl FnOnce(&mut Body)) -> Self {
         let body = match Arc::get_mut(&mut self.0) {
             Some(body) => body,
-            None => copy(&mut self.0),
+            None => unshare(&mut self.0),
         };
         change(body);
         self
@@ -240,12 +245,12 @@ impl Message {
 
 /// Copies a shared body. This is a function of its own because it is much longer than the usual path.
 #[cold]
-fn copy(body: &mut Arc<Body>) -> &mut Body {
+fn unshare(body: &mut Arc<Body>) -> &mut Body {
     Arc::make_mut(body)
 }
 
 impl Body {
-    fn attributes(&mut self) -> &mut Attributes {
+    fn attributes_mut(&mut self) -> &mut Attributes {
         self.attributes.get_or_insert_default()
     }
 }
@@ -271,7 +276,7 @@ impl MessageBuilder {
     #[must_use]
     pub fn key(mut self, key: Option<Bytes>) -> Self {
         if key.is_some() {
-            self.0.attributes().key = key;
+            self.0.attributes_mut().key = key;
         }
         self
     }
@@ -280,7 +285,7 @@ impl MessageBuilder {
     #[must_use]
     pub fn id(mut self, id: Option<Bytes>) -> Self {
         if id.is_some() {
-            self.0.attributes().id = id;
+            self.0.attributes_mut().id = id;
         }
         self
     }
@@ -289,7 +294,7 @@ impl MessageBuilder {
     #[must_use]
     pub fn headers(mut self, headers: Headers) -> Self {
         if !headers.is_empty() {
-            self.0.attributes().headers = headers;
+            self.0.attributes_mut().headers = headers;
         }
         self
     }

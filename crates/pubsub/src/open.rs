@@ -54,6 +54,7 @@ pub async fn open(backend: &Backend, name: &str) -> Result<SharedBus> {
 
     let bus: SharedBus = match backend.choose_volatile("messages", &["memory", "redis", "kafka"])? {
         Storage::Memory => {
+            // The backend keeps one bus for each name, so that all who open it share it.
             let health = async |bus: Arc<dyn DynBus>| bus.as_ref().health().await;
             backend
                 .in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new())))

@@ -30,10 +30,11 @@ impl<S: Into<Arc<str>>> FromIterator<(S, u64)> for Position {
 /// The format is `log=offset,log=offset`.
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.iter().enumerate().try_for_each(|(i, (log, offset))| {
-            let comma = if i == 0 { "" } else { "," };
-            write!(f, "{comma}{log}={offset}")
-        })
+        for (index, (log, offset)) in self.iter().enumerate() {
+            let separator = if index == 0 { "" } else { "," };
+            write!(f, "{separator}{log}={offset}")?;
+        }
+        Ok(())
     }
 }
 
@@ -41,15 +42,16 @@ impl FromStr for Position {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let offsets = text.split(',').filter(|part| !part.is_empty()).map(parse_entry);
-        offsets.collect::<Option<_>>().map(Self).ok_or_else(|| {
-            Error::new(
-                ErrorKind::Invalid,
-                "pubsub",
-                "parse",
-                "a position is a list of log=offset",
-            )
-        })
+        let mut offsets = BTreeMap::new();
+        for entry in text.split(',').filter(|entry| !entry.is_empty()) {
+            let Some((log, offset)) = parse_entry(entry) else {
+                let reason = "a position is a list of log=offset";
+                return Err(Error::new(ErrorKind::Invalid, "pubsub", "parse", reason));
+            };
+            offsets.insert(log, offset);
+        }
+
+        Ok(Self(offsets))
     }
 }
 

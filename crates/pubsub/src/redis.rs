@@ -27,10 +27,12 @@ use crate::{Bus, Capability, Message, Options, Pattern, Subscription, backend::P
 mod channel_hubs;
 mod names;
 mod reroutes;
+mod sink;
 
-use channel_hubs::{ChannelHubs, HubSink};
+use channel_hubs::ChannelHubs;
 use names::ChannelNames;
 pub(crate) use names::check_database;
+use sink::HubSink;
 
 /// Servers disconnect a subscriber with more than 8 MiB of unsent data for a minute, or with more than 32 MiB
 /// at any time.
@@ -65,19 +67,19 @@ struct Inner {
     redis: Redis,
     names: Arc<ChannelNames>,
     /// `None` once the bus is closed.
-    subscriber: Mutex<Option<Subscriber>>,
+    subscriber: Mutex<Option<SubscriberConnections>>,
 }
 
 /// The connections of the subscriptions. They end with the runtime on which they were opened.
 #[derive(Clone)]
-struct Subscriber {
+struct SubscriberConnections {
     /// Passes the messages that arrive to the subscriptions of this process.
     hubs: Arc<ChannelHubs>,
     /// Subscribes to channels on the servers.
     channels: Arc<Channels>,
 }
 
-impl Subscriber {
+impl SubscriberConnections {
     fn open(redis: &Redis, names: &Arc<ChannelNames>) -> Result<Self> {
         let hubs = Arc::new(ChannelHubs::new(Arc::clone(names), redis.backend()));
         let channels = Arc::new(redis.channels(HubSink::new(Arc::clone(&hubs)))?);
@@ -112,9 +114,9 @@ impl RedisBus {
     /// Panics outside of a Tokio runtime with I/O and time enabled.
     pub fn with_prefix(redis: Redis, prefix: &str) -> Result<Self> {
         let is_cluster = redis.backend() == "redis-cluster";
-        let names =
-            Arc::new(ChannelNames::new(prefix, redis.backend(), is_cluster)?.on_database(redis.database()));
-        let subscriber = Mutex::new(Some(Subscriber::open(&redis, &names)?));
+        let names = ChannelNames::new(prefix, redis.backend(), is_cluster)?;
+        let names = Arc::new(names.on_database(redis.database()));
+        let subscriber = Mutex::new(Some(SubscriberConnections::open(&redis, &names)?));
 
         let shared = Arc::new(Inner {
             redis,
@@ -139,18 +141,20 @@ impl RedisBus {
 
     /// Returns the connections for a new subscription, and reopens them if their runtime has ended. That
     /// happens in tests that share a static bus but have a runtime each.
-    fn subscriber(&self) -> Result<Subscriber> {
+    fn subscriber_or_reopen(&self) -> Result<SubscriberConnections> {
         let mut subscriber = self.shared.subscriber.lock();
         let subscriber = subscriber.as_mut().ok_or_else(|| self.closed("subscribe"))?;
-        if subscriber.hubs.is_closed() && Handle::try_current().is_ok() {
-            *subscriber = Subscriber::open(&self.shared.redis, &self.shared.names)?;
+
+        let is_in_runtime = Handle::try_current().is_ok();
+        if subscriber.hubs.is_closed() && is_in_runtime {
+            *subscriber = SubscriberConnections::open(&self.shared.redis, &self.shared.names)?;
         }
         Ok(subscriber.clone())
     }
 
     /// Adds the command that publishes the message. `epoch` counts the changes of the cluster's slot map;
     /// subscribers use it to detect losses after a failover.
-    fn encode(&self, message: Message, epoch: u64, batch: &mut Batch) -> Result<()> {
+    fn add_publish_command(&self, message: Message, epoch: u64, batch: &mut Batch) -> Result<()> {
         let len = frame::len(&message);
         if len > MAX_BYTES {
             let text = format!(
@@ -175,6 +179,7 @@ impl RedisBus {
         };
 
         let channel = names.channel_of(message.topic());
+        // The closure writes the last argument, of `len` bytes, straight into the batch.
         batch.push_filled(&[command, &channel], len, |out| {
             names.encode(&message, epoch, out);
         });
@@ -207,13 +212,13 @@ impl Bus for RedisBus {
                 .map_err(|_| self.closed("publish"))?;
 
             let mut batch = Batch::with_capacity(1);
-            self.encode(message, slot_map_epoch(&connection), &mut batch)?;
+            self.add_publish_command(message, slot_map_epoch(&connection), &mut batch)?;
 
-            connection
-                .send("publish", &batch)
-                .await
-                .pop()
-                .map_or(Ok(()), |sent| sent.map(drop))
+            let mut replies = connection.send("publish", &batch).await;
+            match replies.pop() {
+                Some(Err(error)) => Err(error),
+                Some(Ok(_)) | None => Ok(()),
+            }
         };
 
         telemetry::publish(self.shared.redis.backend(), call).await
@@ -227,13 +232,18 @@ impl Bus for RedisBus {
 
             let mut batch = Batch::with_capacity(messages.len());
             let epoch = slot_map_epoch(&connection);
-            let encode = |message| self.encode(message, epoch, &mut batch);
-            let mut results: Vec<_> = messages.into_iter().map(encode).collect();
+            let mut results = Vec::with_capacity(messages.len());
+            for message in messages {
+                results.push(self.add_publish_command(message, epoch, &mut batch));
+            }
 
-            let sent = connection.send("publish", &batch).await;
-            // Only the messages that could be encoded were sent, and have a response.
-            for (result, sent) in results.iter_mut().filter(|result| result.is_ok()).zip(sent) {
-                *result = sent.map(drop);
+            // Only the messages that could be encoded are sent, and get a reply.
+            let replies = connection.send("publish", &batch).await;
+            let sent_results = results.iter_mut().filter(|result| result.is_ok());
+            for (result, reply) in sent_results.zip(replies) {
+                if let Err(error) = reply {
+                    *result = Err(error);
+                }
             }
             results
         };
@@ -244,7 +254,7 @@ impl Bus for RedisBus {
     async fn subscribe(&self, pattern: &Pattern, mut options: Options) -> Result<Subscription> {
         let call = async {
             options.check(&self.capability())?;
-            let subscriber = self.subscriber()?;
+            let subscriber = self.subscriber_or_reopen()?;
             subscriber
                 .hubs
                 .subscribe(pattern, &options, &subscriber.channels)

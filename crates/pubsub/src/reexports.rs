@@ -1,4 +1,4 @@
-//! What users need of the crates below, so that one dependency is enough.
+//! Re-exports of the `backends` crate, so that users need only this one as a dependency.
 
 #[cfg(feature = "kafka")]
 pub use backends::Kafka;

@@ -58,9 +58,11 @@ const REPLY_TO: &str = "reply-to";
 /// ```
 pub struct Requester<B> {
     bus: B,
+    /// The topic below which the replies arrive.
     inbox: String,
     next_number: AtomicU64,
     pending: Arc<PendingRequests>,
+    /// The task that passes replies to the callers.
     task: AbortHandle,
 }
 
@@ -68,8 +70,8 @@ pub struct Requester<B> {
 type PendingRequests = Mutex<HashMap<u64, oneshot::Sender<Message>>>;
 
 /// Creates the reply to a request. Returns `None` if the message does not request a reply.
-pub fn reply(to: &Message, payload: impl Into<Bytes>) -> Option<Message> {
-    let topic = std::str::from_utf8(to.header(REPLY_TO)?).ok()?;
+pub fn reply(request: &Message, payload: impl Into<Bytes>) -> Option<Message> {
+    let topic = std::str::from_utf8(request.header(REPLY_TO)?).ok()?;
     Some(Message::new(&Topic::parse(topic).ok()?, payload))
 }
 
@@ -87,7 +89,7 @@ impl<B: Bus> Requester<B> {
     ///
     /// Cancel-safe: a dropped call leaves no subscription.
     pub async fn new(bus: B) -> Result<Self> {
-        let inbox = format!("reply-{:016x}", RandomState::new().hash_one(0));
+        let inbox = format!("reply-{:016x}", random_id());
         Self::with_inbox(bus, &Topic::parse(&inbox)?).await
     }
 
@@ -101,19 +103,20 @@ impl<B: Bus> Requester<B> {
     ///
     /// Cancel-safe: a dropped call leaves no subscription.
     pub async fn with_inbox(bus: B, inbox: &Topic) -> Result<Self> {
-        let inbox = format!("{inbox}.{:016x}", RandomState::new().hash_one(0));
-        let mut replies = bus
-            .subscribe(&Pattern::parse(&format!("{inbox}.*"))?, Options::new())
-            .await?;
+        let inbox = format!("{inbox}.{:016x}", random_id());
+        let pattern = Pattern::parse(&format!("{inbox}.*"))?;
+        let mut replies = bus.subscribe(&pattern, Options::new()).await?;
+
         let pending = Arc::new(PendingRequests::default());
-        // The task owns this guard. When the task ends, the guard drops the senders of all waiting requests.
-        let fail_on_end = FailOnEnd(Arc::downgrade(&pending));
+        let dispatcher = Dispatcher {
+            pending: Arc::downgrade(&pending),
+        };
 
         let task = tokio::spawn(async move {
             // A lost reply makes its request time out.
             while let Some(event) = replies.next().await {
                 if let Event::Message(reply) = event {
-                    dispatch_reply(&fail_on_end.0, reply);
+                    dispatcher.dispatch(reply);
                 }
             }
         });
@@ -136,12 +139,15 @@ impl<B: Bus> Requester<B> {
     /// [`Timeout`](crate::ErrorKind::Timeout) if no reply arrives in time; the request may have been handled.
     /// [`Closed`](crate::ErrorKind::Closed) if the bus is closed. Otherwise the error with which
     /// [`Bus::publish`] failed.
-    pub async fn request(&self, message: Message, within: Duration) -> Result<Message> {
+    pub async fn request(&self, message: Message, max_wait: Duration) -> Result<Message> {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        let (sender, reply) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         self.pending.lock().insert(number, sender);
 
-        let _guard = RequestGuard(&self.pending, number);
+        let _guard = RequestGuard {
+            pending: &self.pending,
+            number,
+        };
         // Checked after the insert: a task that ends later removes the sender, which fails the wait below.
         if self.task.is_finished() {
             return Err(self
@@ -153,16 +159,17 @@ impl<B: Bus> Requester<B> {
             .without_header(REPLY_TO)
             .with_header(REPLY_TO, format!("{}.{number}", self.inbox));
 
-        let response = timeout(within, async {
+        let exchange = async {
             self.bus.publish(message).await?;
-            reply
+            receiver
                 .await
                 .map_err(|_| self.error(ErrorKind::Closed, "the bus was closed"))
-        });
+        };
 
-        response
-            .await
-            .unwrap_or_else(|_| Err(self.error(ErrorKind::Timeout, "no reply in time")))
+        match timeout(max_wait, exchange).await {
+            Ok(result) => result,
+            Err(_) => Err(self.error(ErrorKind::Timeout, "no reply in time")),
+        }
     }
 
     fn error(&self, kind: ErrorKind, text: &str) -> Error {
@@ -170,43 +177,46 @@ impl<B: Bus> Requester<B> {
     }
 }
 
-/// Passes a reply to the caller that waits for it. The last token of its topic is the number of the request.
-fn dispatch_reply(pending: &Weak<PendingRequests>, reply: Message) {
-    let number = reply
-        .topic()
-        .as_str()
-        .rsplit('.')
-        .next()
-        .and_then(|number| number.parse().ok());
+/// Passes replies to the callers that wait for them. Dropping it fails all waiting requests, because no more
+/// replies can arrive.
+struct Dispatcher {
+    pending: Weak<PendingRequests>,
+}
 
-    let (Some(pending), Some(number)) = (pending.upgrade(), number) else {
-        return;
-    };
+impl Dispatcher {
+    fn dispatch(&self, reply: Message) {
+        let Some(number) = request_number(&reply) else {
+            return;
+        };
+        let Some(pending) = self.pending.upgrade() else {
+            return;
+        };
 
-    let sender = pending.lock().remove(&number);
-    if let Some(sender) = sender {
-        // The send fails only if the caller has given up.
-        let _ = sender.send(reply);
+        let sender = pending.lock().remove(&number);
+        if let Some(sender) = sender {
+            // The send fails only if the caller has given up.
+            let _ = sender.send(reply);
+        }
     }
 }
 
-/// Fails all waiting requests when no more replies can arrive.
-struct FailOnEnd(Weak<PendingRequests>);
-
-impl Drop for FailOnEnd {
+impl Drop for Dispatcher {
     fn drop(&mut self) {
-        if let Some(pending) = self.0.upgrade() {
+        if let Some(pending) = self.pending.upgrade() {
             pending.lock().clear();
         }
     }
 }
 
 /// Removes a request when its call ends or is dropped.
-struct RequestGuard<'a>(&'a PendingRequests, u64);
+struct RequestGuard<'a> {
+    pending: &'a PendingRequests,
+    number: u64,
+}
 
 impl Drop for RequestGuard<'_> {
     fn drop(&mut self) {
-        self.0.lock().remove(&self.1);
+        self.pending.lock().remove(&self.number);
     }
 }
 
@@ -217,3 +227,13 @@ impl<B> Drop for Requester<B> {
 }
 
 backends::impl_debug!(<B: fmt::Debug> Requester { bus, inbox });
+
+/// Returns the number of the request that a reply belongs to, which is the last token of its topic.
+fn request_number(reply: &Message) -> Option<u64> {
+    reply.topic().tokens().next_back()?.parse().ok()
+}
+
+fn random_id() -> u64 {
+    // Each `RandomState` has keys of its own.
+    RandomState::new().hash_one(0)
+}

@@ -1,4 +1,6 @@
 //! A set of patterns that threads can match against while it changes.
+//!
+//! A [`Trie`] maps patterns, such as `orders.*`, to values. A *match* finds the values for one topic.
 
 use std::{
     fmt, mem,
@@ -18,7 +20,7 @@ use crate::{Pattern, Topic, Trie};
 /// The approximate time to copy a pattern with its value.
 const COPY_TIME_PER_PATTERN: Duration = Duration::from_nanos(100);
 
-/// The last version of any routes. Versions of different routes differ, too.
+/// The last version that was given out. All [`Routes`] share the counter, so no two have the same version.
 static LAST_VERSION: AtomicU64 = AtomicU64::new(0);
 
 /// A [`Trie`] that many threads can match against without a lock while it changes.
@@ -51,11 +53,18 @@ struct StandbyTrie<T> {
     pending: Option<Change<T>>,
 }
 
+/// An insertion or a removal.
 struct Change<T> {
     pattern: Pattern,
     value: T,
     /// Whether the value is inserted; otherwise it is removed.
     is_insert: bool,
+}
+
+/// A change that both copies have. It is kept only to be dropped without the lock.
+struct AppliedChange<T> {
+    _change: Change<T>,
+    _removed: Option<T>,
 }
 
 impl<T> Routes<T> {
@@ -101,7 +110,7 @@ impl<T> Routes<T> {
 impl<T: Clone + PartialEq> Routes<T> {
     /// Adds `value` to `pattern`, even if the pattern already has an equal one.
     pub fn insert(&self, pattern: &Pattern, value: T) {
-        self.change(Change {
+        self.apply_to_both(Change {
             pattern: pattern.clone(),
             value,
             is_insert: true,
@@ -112,7 +121,7 @@ impl<T: Clone + PartialEq> Routes<T> {
     ///
     /// The value is dropped at once or, if a match still sees it, with the next change.
     pub fn remove(&self, pattern: &Pattern, value: &T) -> bool {
-        self.change(Change {
+        self.apply_to_both(Change {
             pattern: pattern.clone(),
             value: value.clone(),
             is_insert: false,
@@ -120,12 +129,12 @@ impl<T: Clone + PartialEq> Routes<T> {
     }
 
     /// Applies a change to both copies. Returns `false` for the removal of a value that does not exist.
-    fn change(&self, change: Change<T>) -> bool {
+    fn apply_to_both(&self, change: Change<T>) -> bool {
         let mut standby = self.standby.lock();
         // Get exclusive access to the standby copy, bring it up to date, and change it.
         standby.wait_for_readers();
-        let replaced_copy = standby.replace_if_read(&self.current);
-        let earlier_change = standby.catch_up();
+        let replaced_copy = standby.replace_if_in_use(&self.current);
+        let earlier_change = standby.apply_pending();
         let removed = change.apply(Arc::make_mut(&mut standby.trie));
         let has_changed = change.is_insert || removed.is_some();
 
@@ -137,7 +146,7 @@ impl<T: Clone + PartialEq> Routes<T> {
             self.version.store(next_version(), Ordering::Release);
             standby.trie = previous;
             standby.pending = Some(change);
-            this_change = standby.catch_up();
+            this_change = standby.apply_pending();
         }
 
         drop(standby);
@@ -148,35 +157,42 @@ impl<T: Clone + PartialEq> Routes<T> {
 }
 
 impl<T: Clone + PartialEq> StandbyTrie<T> {
+    /// Returns whether a thread still reads this copy.
+    fn is_in_use(&mut self) -> bool {
+        Arc::get_mut(&mut self.trie).is_none()
+    }
+
     /// Waits until no thread reads this copy, but no longer than it takes to create a new one.
     #[expect(
         clippy::disallowed_methods,
         reason = "the time affects only how long it waits"
     )]
     fn wait_for_readers(&mut self) {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let timeout = COPY_TIME_PER_PATTERN * self.trie.len() as u32;
-        while Arc::get_mut(&mut self.trie).is_none() && began.elapsed() < timeout {
+        while self.is_in_use() && started_at.elapsed() < timeout {
             thread::yield_now();
         }
     }
 
     /// If threads still read this copy, replaces it by a new one and returns the old one.
-    fn replace_if_read(&mut self, current: &ArcSwap<Trie<T>>) -> Option<Self> {
-        if Arc::get_mut(&mut self.trie).is_some() {
+    fn replace_if_in_use(&mut self, current: &ArcSwap<Trie<T>>) -> Option<Self> {
+        if !self.is_in_use() {
             return None;
         }
         let trie = Arc::new(Trie::clone(&current.load()));
         Some(mem::replace(self, Self { trie, pending: None }))
     }
 
-    /// Applies the missing change, unless a thread reads this copy. Returns the change and the value that it
-    /// removed.
-    fn catch_up(&mut self) -> Option<(Change<T>, Option<T>)> {
+    /// Applies the pending change, unless a thread reads this copy.
+    fn apply_pending(&mut self) -> Option<AppliedChange<T>> {
         let trie = Arc::get_mut(&mut self.trie)?;
         let change = self.pending.take()?;
         let removed = change.apply(trie);
-        Some((change, removed))
+        Some(AppliedChange {
+            _change: change,
+            _removed: removed,
+        })
     }
 }
 

@@ -7,6 +7,7 @@
 use std::{
     fmt,
     future::poll_fn,
+    ops::ControlFlow::{self, Break, Continue},
     pin::Pin,
     task::{Context, Poll, Waker, ready},
 };
@@ -52,7 +53,7 @@ pub struct Subscription {
     last_receipt: Option<Receipt>,
     acks: Acks,
     /// The counters, including the events in `events`.
-    taken: Stats,
+    totals: Stats,
     has_ended: bool,
     hook: Option<Box<dyn SubscriptionHook>>,
 }
@@ -94,7 +95,7 @@ impl Subscription {
             events: Vec::new(),
             last_receipt: None,
             acks: options.acks,
-            taken: Stats::default(),
+            totals: Stats::default(),
             has_ended: false,
             hook,
         }
@@ -105,7 +106,7 @@ impl Subscription {
     ///
     /// Cancel-safe: a dropped call loses no event.
     pub async fn next(&mut self) -> Option<Event> {
-        poll_fn(|context| self.poll_fairly(context)).await
+        poll_fn(|context| self.poll_cooperatively(context)).await
     }
 
     /// Returns the next event if there is one. Also returns `None` after [`Closed`](Event::Closed).
@@ -121,9 +122,9 @@ impl Subscription {
     pub fn stats(&self) -> Stats {
         let buffered = Stats::of(&self.events);
         Stats {
-            delivered: self.taken.delivered - buffered.delivered,
-            lost: self.taken.lost - buffered.lost,
-            gaps: self.taken.gaps - buffered.gaps,
+            delivered: self.totals.delivered - buffered.delivered,
+            lost: self.totals.lost - buffered.lost,
+            gaps: self.totals.gaps - buffered.gaps,
         }
     }
 
@@ -135,7 +136,7 @@ impl Subscription {
     }
 
     /// Yields to other tasks from time to time, even if events are always ready.
-    fn poll_fairly(&mut self, context: &mut Context<'_>) -> Poll<Option<Event>> {
+    fn poll_cooperatively(&mut self, context: &mut Context<'_>) -> Poll<Option<Event>> {
         let budget = ready!(coop::poll_proceed(context));
         let event = ready!(self.poll(Some(context.waker())));
         budget.made_progress();
@@ -150,9 +151,9 @@ impl Subscription {
         }
 
         if self.events.is_empty()
-            && let Some(end) = self.refill(waker)
+            && let Break(result) = self.refill(waker)
         {
-            return end;
+            return result;
         }
 
         Poll::Ready(self.events.pop())
@@ -171,9 +172,9 @@ impl Subscription {
 
         loop {
             if self.events.is_empty()
-                && let Some(end) = self.refill(waker)
+                && let Break(result) = self.refill(waker)
             {
-                return end;
+                return result;
             }
 
             let event = self.events.pop();
@@ -181,9 +182,10 @@ impl Subscription {
                 && let Some(receipt) = message.receipt()
             {
                 // Skip a message that now belongs to another member of the group.
-                if !receipt.take() {
+                let is_claimed = receipt.claim();
+                if !is_claimed {
                     // `refill` has already counted it.
-                    self.taken.delivered -= 1;
+                    self.totals.delivered -= 1;
                     continue;
                 }
                 self.last_receipt = (self.acks == Acks::OnNext).then(|| receipt.clone());
@@ -193,24 +195,23 @@ impl Subscription {
         }
     }
 
-    /// Moves queued events from the hub into `events`, and returns `None`. If there are none, returns what
-    /// the poll has to return instead.
+    /// Moves queued events from the hub into `events`. If there are none, breaks with the result of the poll.
     #[inline(never)]
-    fn refill(&mut self, waker: Option<&Waker>) -> Option<Poll<Option<Event>>> {
+    fn refill(&mut self, waker: Option<&Waker>) -> ControlFlow<Poll<Option<Event>>> {
         if self.has_ended {
-            return Some(Poll::Ready(None));
+            return Break(Poll::Ready(None));
         }
 
         match self.reader.read(&mut self.events, waker) {
-            Read::Events(taken) => {
-                self.taken = self.taken.plus(taken);
-                telemetry::received(self.reader.backend(), taken);
-                None
+            Read::Events(stats) => {
+                self.totals = self.totals.plus(stats);
+                telemetry::count_received(self.reader.backend(), stats);
+                Continue(())
             }
-            Read::Nothing => Some(Poll::Pending),
+            Read::Nothing => Break(Poll::Pending),
             Read::End => {
                 self.has_ended = true;
-                Some(Poll::Ready(Some(Event::Closed)))
+                Break(Poll::Ready(Some(Event::Closed)))
             }
         }
     }
@@ -253,7 +254,7 @@ impl Stream for Subscription {
     type Item = Event;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Event>> {
-        self.poll_fairly(context)
+        self.poll_cooperatively(context)
     }
 }
 

@@ -19,11 +19,11 @@ pub(crate) async fn publish<R: Results>(backend: &'static str, call: impl Future
     };
 
     let results = call.await;
-    published(backend, results.per_message());
+    count_published(backend, results.per_message());
     results
 }
 
-/// The outcome for each message.
+/// The result of publishing one message or a batch.
 pub(crate) trait Results {
     fn per_message(&self) -> &[Result<()>];
 }
@@ -54,22 +54,24 @@ pub(crate) async fn subscribe<T>(backend: &'static str, call: impl Future<Output
 }
 
 /// Counts messages by the outcome of publishing them.
-pub(crate) fn published(backend: &'static str, results: &[Result<()>]) {
+pub(crate) fn count_published(backend: &'static str, results: &[Result<()>]) {
     #[cfg(feature = "metrics")]
     for result in results {
         use backends::telemetry::{BACKEND, OP, OUTCOME};
-        let outcome = result
-            .as_ref()
-            .map_or_else(|error| error.kind().as_str(), |()| "ok");
+        let outcome = match result {
+            Ok(()) => "ok",
+            Err(error) => error.kind().as_str(),
+        };
         let labels = [(BACKEND, backend), (OP, "publish"), (OUTCOME, outcome)];
         backends::telemetry::metrics::counter!("patterns.pubsub.published", &labels).increment(1);
     }
 
+    // Unused without the feature.
     let _ = (backend, results);
 }
 
 /// Counts the events that a subscription received.
-pub(crate) fn received(backend: &'static str, stats: Stats) {
+pub(crate) fn count_received(backend: &'static str, stats: Stats) {
     #[cfg(feature = "metrics")]
     for (outcome, count) in [
         ("delivered", stats.delivered),
@@ -83,5 +85,6 @@ pub(crate) fn received(backend: &'static str, stats: Stats) {
         }
     }
 
+    // Unused without the feature.
     let _ = (backend, stats);
 }

@@ -1,13 +1,13 @@
 //! Finds the patterns that match a topic.
 //!
-//! The hash of a pattern is computed token by token. The patterns that can match a topic are the topic
-//! itself, and the topic with some tokens replaced by `*` or its end replaced by `>`. Their hashes follow
-//! from the topic's tokens, so no lookup waits for the previous one. [`Nodes`] record how patterns with
-//! wildcards continue after each prefix, so that a match does not have to try every combination.
-//!
 //! A topic consists of tokens separated by dots. In a pattern, `*` (a *star*) matches one token, and a final
-//! `>` (the *tail*) matches one or more. For `a.b`, the candidates are `a.b`, `a.*`, `*.b`, `*.*`, `a.>`,
-//! `*.>` and `>`. A [`Derivation`] describes one candidate.
+//! `>` (the *tail*) matches one or more. Only a few patterns can match a given topic. For `a.b`, these
+//! [`Candidate`]s are `a.b`, `a.*`, `*.b`, `*.*`, `a.>`, `*.>` and `>`.
+//!
+//! Patterns are stored in a hash table, and their hash is computed token by token. The hash of each candidate
+//! therefore follows from the tokens of the topic, and no lookup waits for the previous one. [`Nodes`] record
+//! how patterns with wildcards continue after each prefix, so that a match skips most candidates that do not
+//! exist.
 
 use std::fmt;
 
@@ -22,9 +22,12 @@ mod nodes;
 mod pattern_text;
 mod values;
 
-use nodes::{Node, Nodes};
-use pattern_text::{Derivation, PatternText};
+use nodes::{Continuations, Node, Nodes};
+use pattern_text::{Candidate, PatternText};
 use values::Values;
+
+/// A mask has one bit for each token of a topic that `*` replaces. This one replaces none.
+const NO_STARS: u32 = 0;
 
 /// A set of patterns, each with the values that were inserted with it. `T` is usually a handle to a
 /// subscriber.
@@ -90,7 +93,7 @@ impl<T> Trie<T> {
 
         match self
             .entries
-            .entry(name.hash, |entry| entry.is(name), |entry| entry.hash)
+            .entry(name.hash, |entry| entry.has_pattern(name), |entry| entry.hash)
         {
             Slot::Occupied(entry) => entry.into_mut().values.push(value),
             Slot::Vacant(slot) => {
@@ -101,7 +104,7 @@ impl<T> Trie<T> {
                     values: Values::One(value),
                 });
 
-                self.nodes.count(name, 1);
+                self.nodes.add(name);
             }
         }
     }
@@ -122,13 +125,16 @@ impl<T> Trie<T> {
         T: PartialEq,
     {
         let name = pattern.name();
-        let mut entry = self.entries.find_entry(name.hash, |entry| entry.is(name)).ok()?;
+        let mut entry = self
+            .entries
+            .find_entry(name.hash, |entry| entry.has_pattern(name))
+            .ok()?;
         let index = entry
             .get()
             .values
             .as_slice()
             .iter()
-            .position(|own| own == value)?;
+            .position(|stored| stored == value)?;
 
         self.len -= 1;
 
@@ -144,8 +150,9 @@ impl<T> Trie<T> {
         }
 
         // This was the last value, so the pattern goes too.
-        self.nodes.count(name, -1);
-        match entry.remove().0.values {
+        self.nodes.remove(name);
+        let (removed, _slot) = entry.remove();
+        match removed.values {
             Values::One(value) => Some(value),
             Values::Many(mut values) => values.pop(),
         }
@@ -161,20 +168,21 @@ impl<T> Trie<T> {
         };
 
         // The topic itself, if any pattern has no wildcard.
-        if self.entries.len() > self.nodes.patterns() {
-            // The mask 0 replaces no token by `*`.
-            search.visit(topic.hash, Derivation::exact(0, topic.tokens().len()));
+        if self.entries.len() > self.nodes.wildcard_patterns() {
+            search.visit_candidate(topic.hash, Candidate::exact(NO_STARS, topic.tokens().len()));
         }
 
-        // The pattern `>`.
-        if self.nodes.has_tail {
-            // No stars, and no tokens before the tail.
-            search.visit(extend_hash(EMPTY_HASH, TAIL_HASH), Derivation::with_tail(0, 0));
+        // The pattern `>`, which has no tokens before its tail.
+        if self.nodes.has_lone_tail {
+            search.visit_candidate(
+                extend_hash(EMPTY_HASH, TAIL_HASH),
+                Candidate::with_tail(NO_STARS, 0),
+            );
         }
 
+        // All other patterns with wildcards, beginning with the first token.
         if let Some(root) = self.nodes.root() {
-            // Start with no tokens consumed and no stars.
-            search.descend(root, 0, 0);
+            search.descend(root, 0, NO_STARS);
         }
     }
 }
@@ -187,68 +195,80 @@ struct Search<'a, 't, T, F> {
 }
 
 impl<'a, T, F: FnMut(&'a T)> Search<'a, '_, T, F> {
-    /// Visits the patterns that begin like `node`: with the first `depth` tokens of the topic, and `*` for
-    /// each token whose bit is set in `stars`.
-    fn descend(&mut self, node: &Node, depth: usize, stars: u32) {
-        let token = self.topic.tokens()[depth].hash;
-        // The mask for the patterns that have `*` in place of this token.
-        let star = stars | 1 << depth;
-        let depth = depth + 1;
-        let remaining = self.topic.tokens().len() - depth;
+    /// Visits the patterns that begin with the prefix of `node`. That prefix is the first `prefix_len` tokens
+    /// of the topic, with `*` for each token whose bit is set in `stars`.
+    fn descend(&mut self, node: &Node, prefix_len: usize, stars: u32) {
+        let len = prefix_len + 1;
 
-        // A pattern continues either with the token of the topic, or with `*`.
-        for (step, token, stars) in [(&node.literal, token, stars), (&node.star, STAR_HASH, star)] {
-            let hash = extend_hash(node.hash, token);
-            // The topic ends with this token, so the pattern must too.
-            if remaining == 0 {
-                if step.ends > 0 {
-                    self.visit(hash, Derivation::exact(stars, depth));
-                }
+        // A pattern continues either with the next token of the topic, or with `*` in its place.
+        let with_token = extend_hash(node.hash, self.topic.tokens()[prefix_len].hash);
+        self.visit_continuations(&node.literal, with_token, len, stars);
 
-                continue;
+        let with_star = extend_hash(node.hash, STAR_HASH);
+        self.visit_continuations(&node.star, with_star, len, add_star(stars, prefix_len));
+    }
+
+    /// Visits the patterns that begin with a prefix of `len` tokens, whose hash is `hash`. `counts` says how
+    /// such patterns may continue.
+    #[inline(always)]
+    fn visit_continuations(&mut self, counts: &Continuations, hash: u64, len: usize, stars: u32) {
+        let tokens_left = self.topic.tokens().len() - len;
+
+        // The topic ends here, so the pattern must too.
+        if tokens_left == 0 {
+            if counts.ends > 0 {
+                self.visit_candidate(hash, Candidate::exact(stars, len));
             }
+            return;
+        }
 
-            // The pattern ends with `>` after this token.
-            if step.ends_with_tail > 0 {
-                self.visit(extend_hash(hash, TAIL_HASH), Derivation::with_tail(stars, depth));
-            }
+        // The pattern ends with `>`.
+        if counts.ends_with_tail > 0 {
+            self.visit_candidate(extend_hash(hash, TAIL_HASH), Candidate::with_tail(stars, len));
+        }
 
-            // The pattern ends with a `*` for the last token of the topic.
-            if step.ends_with_star > 0 && remaining == 1 {
-                self.visit(
-                    extend_hash(hash, STAR_HASH),
-                    Derivation::exact(stars | 1 << depth, depth + 1),
-                );
-            }
+        // The pattern ends with a `*` for the last token of the topic.
+        if counts.ends_with_star > 0 && tokens_left == 1 {
+            let candidate = Candidate::exact(add_star(stars, len), len + 1);
+            self.visit_candidate(extend_hash(hash, STAR_HASH), candidate);
+        }
 
-            if step.continues == 0 {
-                continue;
-            }
+        if counts.continues == 0 {
+            return;
+        }
 
-            if remaining == 1 {
-                // Only the last token is left. Without a wildcard, the pattern is the topic itself, which was
-                // visited first.
-                if stars != 0 {
-                    let last = self.topic.tokens()[depth].hash;
-                    self.visit(extend_hash(hash, last), Derivation::exact(stars, depth + 1));
-                }
-            } else if let Some(node) = self.trie.nodes.get(hash) {
-                self.descend(node, depth, stars);
+        if tokens_left > 1 {
+            if let Some(node) = self.trie.nodes.get(hash) {
+                self.descend(node, len, stars);
             }
+        } else if stars != NO_STARS {
+            // The pattern ends with the last token of the topic. Without a star it would be the topic itself,
+            // which was visited first.
+            let last_token = self.topic.tokens()[len];
+            self.visit_candidate(
+                extend_hash(hash, last_token.hash),
+                Candidate::exact(stars, len + 1),
+            );
         }
     }
 
-    /// Visits the values of the pattern that `derivation` derives from the topic, if it exists.
-    fn visit(&mut self, hash: u64, derivation: Derivation) {
-        let is_candidate = |entry: &Entry<T>| entry.hash == hash && entry.pattern.is(self.topic, derivation);
+    /// Visits the values of the candidate pattern with this hash, if it exists.
+    fn visit_candidate(&mut self, hash: u64, candidate: Candidate) {
+        let is_candidate =
+            |entry: &Entry<T>| entry.hash == hash && entry.pattern.is_candidate(self.topic, candidate);
         if let Some(entry) = self.trie.entries.find(hash, is_candidate) {
             entry.values.as_slice().iter().for_each(&mut *self.visit);
         }
     }
 }
 
+/// Returns the mask in which `*` also replaces the token at `index`.
+const fn add_star(stars: u32, index: usize) -> u32 {
+    stars | (1 << index)
+}
+
 impl<T> Entry<T> {
-    fn is(&self, name: &Name) -> bool {
+    fn has_pattern(&self, name: &Name) -> bool {
         self.hash == name.hash && self.pattern.as_bytes() == name.as_str().as_bytes()
     }
 }

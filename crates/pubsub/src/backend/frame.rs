@@ -24,15 +24,17 @@ const HAS_HEADERS: u8 = 4;
 
 /// The size in bytes of the fixed fields: version, flags, publisher, sequence number and length of the topic.
 const FIXED_LEN: usize = 1 + 1 + 8 + 8 + 2;
+/// The size in bytes of the length before an optional part.
+const PART_PREFIX_LEN: usize = 4;
 
 /// Returns the length of the frame of a message.
 #[must_use]
 pub fn len(message: &Message) -> usize {
-    let parts = optional_parts(message)
-        .into_iter()
-        .flatten()
-        .map(|(_, part)| 4 + part.len());
-    FIXED_LEN + message.topic().as_str().len() + parts.sum::<usize>() + message.payload().len()
+    let mut len = FIXED_LEN + message.topic().as_str().len() + message.payload().len();
+    for (_, part) in optional_parts(message).into_iter().flatten() {
+        len += PART_PREFIX_LEN + part.len();
+    }
+    len
 }
 
 /// Appends the frame of a message. Each part must be shorter than 4 GiB, which the size limit of the backend
@@ -41,8 +43,14 @@ pub fn encode(message: &Message, out: &mut impl BufMut) {
     let parts = optional_parts(message);
     let origin = message.origin();
     let topic = message.topic().as_str();
+
+    let mut flags = 0;
+    for (flag, _) in parts.iter().flatten() {
+        flags |= flag;
+    }
+
     out.put_u8(VERSION);
-    out.put_u8(parts.iter().flatten().fold(0, |flags, (flag, _)| flags | flag));
+    out.put_u8(flags);
     out.put_u64(origin.publisher);
     out.put_u64(origin.sequence);
     out.put_u16(topic.len() as u16);
@@ -58,7 +66,12 @@ pub fn encode(message: &Message, out: &mut impl BufMut) {
 /// Decodes a frame without copying its parts. Returns `None` if the frame is not valid.
 #[must_use]
 pub fn decode(mut frame: Bytes) -> Option<Message> {
-    if frame.len() < FIXED_LEN || frame.get_u8() != VERSION {
+    if frame.len() < FIXED_LEN {
+        return None;
+    }
+
+    let version = frame.get_u8();
+    if version != VERSION {
         return None;
     }
 
@@ -67,10 +80,11 @@ pub fn decode(mut frame: Bytes) -> Option<Message> {
         publisher: frame.get_u64(),
         sequence: frame.get_u64(),
     };
-    let len = usize::from(frame.get_u16());
-    let topic = Topic::parse(std::str::from_utf8(frame.get(..len)?).ok()?).ok()?;
 
-    frame.advance(len);
+    let topic_len = usize::from(frame.get_u16());
+    let topic_text = str::from_utf8(frame.get(..topic_len)?).ok()?;
+    let topic = Topic::parse(topic_text).ok()?;
+    frame.advance(topic_len);
 
     let mut key = None;
     if flags & HAS_KEY != 0 {
@@ -87,8 +101,9 @@ pub fn decode(mut frame: Bytes) -> Option<Message> {
         headers = Headers::decode(split_part(&mut frame)?)?;
     }
 
+    let payload = frame;
     Some(
-        MessageBuilder::new(topic, frame, origin)
+        MessageBuilder::new(topic, payload, origin)
             .key(key)
             .id(id)
             .headers(headers)
@@ -99,8 +114,8 @@ pub fn decode(mut frame: Bytes) -> Option<Message> {
 /// Splits off a part that begins with its length. Returns `None` if the frame is too short.
 #[inline]
 fn split_part(frame: &mut Bytes) -> Option<Bytes> {
-    let len = frame.get(..4)?.get_u32() as usize;
-    frame.advance(4);
+    let len = frame.get(..PART_PREFIX_LEN)?.get_u32() as usize;
+    frame.advance(PART_PREFIX_LEN);
     (len <= frame.len()).then(|| frame.split_to(len))
 }
 
@@ -109,7 +124,7 @@ fn optional_parts(message: &Message) -> [Option<(u8, &[u8])>; 3] {
     let headers = message.headers().encoded();
     [
         message.key().map(|key| (HAS_KEY, &key[..])),
-        message.own_id().map(|id| (HAS_ID, &id[..])),
+        message.explicit_id().map(|id| (HAS_ID, &id[..])),
         (!headers.is_empty()).then_some((HAS_HEADERS, headers)),
     ]
 }
@@ -118,7 +133,7 @@ fn optional_parts(message: &Message) -> [Option<(u8, &[u8])>; 3] {
 mod tests {
     use super::*;
 
-    fn full() -> Message {
+    fn message_with_all_parts() -> Message {
         let topic = "orders.created".parse().unwrap();
         let message = Message::new(&topic, "payload")
             .with_key("key")
@@ -135,27 +150,37 @@ mod tests {
     #[test]
     fn the_bytes_of_a_frame_stay() {
         let mut frame = Vec::new();
-        encode(&full(), &mut frame);
-        assert_eq!(frame.len(), len(&full()));
+        encode(&message_with_all_parts(), &mut frame);
+        assert_eq!(frame.len(), len(&message_with_all_parts()));
 
         let golden = b"\x01\x07\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\0\x0eorders.created\
             \0\0\0\x03key\0\0\0\x02id\0\0\0\x08\0\x01\0\0\0\x01a1payload";
         assert_eq!(frame, golden);
 
         let read = decode(frame.into()).unwrap();
-        assert_eq!((read.topic(), read.payload()), (full().topic(), full().payload()));
+        assert_eq!(
+            (read.topic(), read.payload()),
+            (
+                message_with_all_parts().topic(),
+                message_with_all_parts().payload()
+            )
+        );
         assert_eq!(
             (read.key(), read.id(), read.origin()),
-            (full().key(), full().id(), full().origin())
+            (
+                message_with_all_parts().key(),
+                message_with_all_parts().id(),
+                message_with_all_parts().origin()
+            )
         );
-        assert_eq!(read.headers(), full().headers());
+        assert_eq!(read.headers(), message_with_all_parts().headers());
     }
 
     #[test]
     fn damaged_frames_are_refused() {
         let mut frame = Vec::new();
-        encode(&full(), &mut frame);
-        let payload = full().payload().len();
+        encode(&message_with_all_parts(), &mut frame);
+        let payload = message_with_all_parts().payload().len();
 
         for len in 0..frame.len() {
             let is_whole = frame.len() - len <= payload;

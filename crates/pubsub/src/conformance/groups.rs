@@ -6,11 +6,11 @@
 
 use std::collections::BTreeSet;
 
-use super::{Case, Fixture, next, payload};
+use super::{Case, Fixture, next_event, next_payload, number_in, require};
 use crate::{Capability, Event, Options, Subscription};
 
 pub(super) fn cases() -> Vec<Case> {
-    let needs = |capability: &Capability| if capability.groups { Ok(()) } else { Err("groups") };
+    let has_groups = |capability: &Capability| require(capability.groups, "groups");
     let cases = backends::cases![
         one_of_a_group_gets_each_message,
         a_subscription_without_a_group_gets_every_message,
@@ -19,9 +19,10 @@ pub(super) fn cases() -> Vec<Case> {
         a_member_that_leaves_is_done_without,
     ];
 
-    cases.into_iter().map(|case| case.needs(needs)).collect()
+    cases.into_iter().map(|case| case.needs(has_groups)).collect()
 }
 
+/// Subscribes as a member of a group.
 async fn join(fixture: &Fixture, pattern: &str, group: &str) -> Subscription {
     fixture
         .subscribe_with(pattern, Options::new().capacity(10_000).group(group))
@@ -40,11 +41,8 @@ async fn collect_numbers(members: &mut [Subscription], count: usize) -> BTreeSet
                     panic!("expected a message, got {event:?}")
                 };
 
-                let number = String::from_utf8_lossy(message.payload()).parse();
-                assert!(
-                    numbers.insert(number.unwrap_or_else(|error| panic!("{error}"))),
-                    "{message:?} came twice"
-                );
+                let is_new = numbers.insert(number_in(&message));
+                assert!(is_new, "{message:?} came twice");
             }
         }
 
@@ -96,19 +94,19 @@ async fn a_group_is_of_one_pattern(fixture: Fixture) {
     let mut other = join(&fixture, "a.*", "g").await;
     fixture.publish("a.b", "1").await;
     assert_eq!(
-        (payload(&mut one).await, payload(&mut other).await),
+        (next_payload(&mut one).await, next_payload(&mut other).await),
         ("1".into(), "1".into())
     );
 }
 
 /// After a member has left, the remaining one gets all messages.
 async fn a_member_that_leaves_is_done_without(fixture: Fixture) {
-    let mut stays = join(&fixture, "a", "g").await;
-    let leaves = join(&fixture, "a", "g").await;
-    drop(leaves);
+    let mut remaining = join(&fixture, "a", "g").await;
+    let leaving = join(&fixture, "a", "g").await;
+    drop(leaving);
     fixture.publish_numbers("a", 20).await;
 
     for _ in 0..20 {
-        assert!(matches!(next(&mut stays).await, Event::Message(_)));
+        assert!(matches!(next_event(&mut remaining).await, Event::Message(_)));
     }
 }

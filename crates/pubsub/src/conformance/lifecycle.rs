@@ -4,7 +4,7 @@
 //! `done` unwraps a result that must be `Ok`. `kind_of` returns the kind of an expected error.
 //! `publish_numbers` publishes the payloads "0", "1" and so on.
 
-use super::{Case, Fixture, done, expect_numbers, kind_of, message, next, pattern};
+use super::{Case, Fixture, done, expect_numbers, kind_of, message, next_event, pattern};
 use crate::{Acks, ErrorKind, Event, Options, Overflow, Start};
 
 pub(super) fn cases() -> Vec<Case> {
@@ -20,14 +20,14 @@ pub(super) fn cases() -> Vec<Case> {
 
 async fn what_a_backend_cannot_do_is_refused(fixture: Fixture) {
     let capability = fixture.bus.capability();
-    let all = [
+    let optional_features = [
         (capability.groups, Options::new().group("g")),
         (capability.replay, Options::new().start(Start::Beginning)),
         (capability.acks, Options::new().acks(Acks::Manual)),
         (capability.back_pressure, Options::new().overflow(Overflow::Block)),
     ];
 
-    for (is_supported, options) in all {
+    for (is_supported, options) in optional_features {
         let subscribed = fixture.bus.subscribe(&pattern("a"), options).await;
         if is_supported {
             done(subscribed);
@@ -90,7 +90,7 @@ async fn what_waits_comes_before_the_end(fixture: Fixture) {
 
     let mut expected = 50;
     loop {
-        match next(&mut subscription).await {
+        match next_event(&mut subscription).await {
             Event::Message(message) => assert_eq!(message.payload(), &expected.to_string()),
             Event::Closed => break,
             other => panic!("expected messages, got {other:?}"),
@@ -98,16 +98,18 @@ async fn what_waits_comes_before_the_end(fixture: Fixture) {
         expected += 1;
     }
 
-    assert!(
-        expected <= 100 && (fixture.bus.capability().shared || expected == 100),
-        "the end came after {expected}"
-    );
+    let has_server = fixture.bus.capability().shared;
+    if has_server {
+        assert!(expected <= 100, "the end came after {expected}");
+    } else {
+        assert_eq!(expected, 100, "the end came too early");
+    }
 }
 
 /// A subscription yields `Closed` once, and then nothing.
 async fn the_end_comes_once(fixture: Fixture) {
     let mut subscription = fixture.subscribe("a").await;
     done(fixture.bus.close().await);
-    assert!(matches!(next(&mut subscription).await, Event::Closed));
+    assert!(matches!(next_event(&mut subscription).await, Event::Closed));
     assert!(subscription.next().await.is_none() && subscription.try_next().is_none());
 }

@@ -5,7 +5,9 @@
 //! `publish_numbers` publishes the payloads "0", "1" and so on. `needs` skips a case on backends without a
 //! capability.
 
-use super::{Case, Fixture, done, expect_numbers, kind_of, message, payload, receive, topic};
+use super::{
+    Case, Fixture, done, expect_numbers, kind_of, message, next_message, next_payload, require, topic,
+};
 use crate::{ErrorKind, Message};
 
 pub(super) fn cases() -> Vec<Case> {
@@ -34,11 +36,10 @@ pub(super) fn cases() -> Vec<Case> {
     });
 
     cases.push(limited.needs(|capability| {
-        if capability.max_bytes < usize::MAX {
-            Ok(())
-        } else {
-            Err("a limit for the size of messages")
-        }
+        require(
+            capability.max_bytes < usize::MAX,
+            "a limit for the size of messages",
+        )
     }));
 
     cases
@@ -52,7 +53,7 @@ async fn a_message_arrives_whole(fixture: Fixture) {
         .with_header("name", "value");
 
     done(fixture.bus.publish(sent.clone()).await);
-    let received = receive(&mut subscription).await;
+    let received = next_message(&mut subscription).await;
     assert_eq!(
         (received.topic(), received.payload(), received.key()),
         (sent.topic(), sent.payload(), sent.key())
@@ -67,7 +68,7 @@ async fn a_message_arrives_whole(fixture: Fixture) {
 async fn a_message_needs_nothing_but_its_topic(fixture: Fixture) {
     let mut subscription = fixture.subscribe("a").await;
     done(fixture.bus.publish(Message::new(&topic("a"), "")).await);
-    let received = receive(&mut subscription).await;
+    let received = next_message(&mut subscription).await;
     assert!(
         received.payload().is_empty() && received.key().is_none() && received.headers().is_empty(),
         "{received:?}"
@@ -83,7 +84,7 @@ async fn bytes_arrive_as_they_are(fixture: Fixture) {
         .with_header("h", &bytes);
 
     done(fixture.bus.publish(sent).await);
-    let received = receive(&mut subscription).await;
+    let received = next_message(&mut subscription).await;
     assert_eq!(
         (&received.payload()[..], received.header("h")),
         (&bytes[..], Some(&bytes[..]))
@@ -101,7 +102,7 @@ async fn a_large_message_arrives(fixture: Fixture) {
             .publish(Message::new(&topic("a"), large.clone()))
             .await,
     );
-    assert!(receive(&mut subscription).await.payload() == &large);
+    assert!(next_message(&mut subscription).await.payload() == &large);
 }
 
 async fn headers_keep_their_order_and_may_repeat(fixture: Fixture) {
@@ -112,7 +113,7 @@ async fn headers_keep_their_order_and_may_repeat(fixture: Fixture) {
         .with_header("b", "");
 
     done(fixture.bus.publish(sent.clone()).await);
-    let received = receive(&mut subscription).await;
+    let received = next_message(&mut subscription).await;
     assert_eq!(
         (received.headers(), received.headers().iter().count()),
         (sent.headers(), 3)
@@ -124,13 +125,15 @@ async fn headers_keep_their_order_and_may_repeat(fixture: Fixture) {
 async fn a_header_may_have_any_name(fixture: Fixture) {
     let mut subscription = fixture.subscribe("a.b").await;
     let names = ["ce_type", "ce_id", "ce_specversion", "ce_source", "", "a.b", "é"];
-    let sent = names.iter().fold(message("a.b", ""), |message, name| {
-        message.with_header(name, "a.c")
-    });
+    let mut sent = message("a.b", "");
+    for name in names {
+        sent = sent.with_header(name, "a.c");
+    }
+    // A forged origin with the sequence number 5 must not replace the real one.
     let sent = sent.with_header("ce_pubsuborigin", "0000000000000001-5");
     done(fixture.bus.publish(sent.clone()).await);
 
-    let received = receive(&mut subscription).await;
+    let received = next_message(&mut subscription).await;
     assert_eq!(
         (received.topic(), received.origin().sequence, received.headers()),
         (sent.topic(), 1, sent.headers())
@@ -138,35 +141,35 @@ async fn a_header_may_have_any_name(fixture: Fixture) {
 
     let sent = message("a.b", "").with_header("ce_source", "pubsub");
     done(fixture.bus.publish(sent.clone()).await);
-    assert_eq!(receive(&mut subscription).await.headers(), sent.headers());
+    assert_eq!(next_message(&mut subscription).await.headers(), sent.headers());
 }
 
 async fn an_id_is_kept(fixture: Fixture) {
     let mut subscription = fixture.subscribe("a").await;
     done(fixture.bus.publish(message("a", "").with_id("änd: 7")).await);
-    assert_eq!(receive(&mut subscription).await.id(), "änd: 7");
+    assert_eq!(next_message(&mut subscription).await.id(), "änd: 7");
 }
 
 async fn without_an_id_each_message_has_its_own(fixture: Fixture) {
     let mut subscription = fixture.subscribe("a").await;
     fixture.publish("a", "").await;
     fixture.publish("a", "").await;
-    let first = receive(&mut subscription).await;
-    let second = receive(&mut subscription).await;
+    let first = next_message(&mut subscription).await;
+    let second = next_message(&mut subscription).await;
     assert_ne!(first.id(), second.id());
 }
 
 async fn topics_are_more_than_ascii(fixture: Fixture) {
     let mut subscription = fixture.subscribe("straße.*").await;
     fixture.publish("straße.☃", "snow").await;
-    assert_eq!(receive(&mut subscription).await.topic().as_str(), "straße.☃");
+    assert_eq!(next_message(&mut subscription).await.topic().as_str(), "straße.☃");
 }
 
 async fn the_longest_topic_arrives(fixture: Fixture) {
     let long = ["x".repeat(127), "y".repeat(127)].join(".");
     let mut subscription = fixture.subscribe(&long).await;
     fixture.publish(&long, "").await;
-    assert_eq!(receive(&mut subscription).await.topic().as_str(), long);
+    assert_eq!(next_message(&mut subscription).await.topic().as_str(), long);
 }
 
 async fn messages_keep_their_order(fixture: Fixture) {
@@ -197,10 +200,10 @@ async fn a_batch_may_be_of_several_topics(fixture: Fixture) {
     assert_eq!(results.len(), 4);
     results.into_iter().for_each(done);
     assert_eq!(
-        (payload(&mut a).await, payload(&mut a).await),
+        (next_payload(&mut a).await, next_payload(&mut a).await),
         ("1".into(), "4".into())
     );
-    assert_eq!(payload(&mut b).await, "2");
+    assert_eq!(next_payload(&mut b).await, "2");
 }
 
 /// An empty batch has no results.
@@ -215,12 +218,13 @@ async fn each_handle_counts_its_messages(fixture: Fixture) {
     for bus in [&fixture.bus, &fixture.other] {
         for sequence in 1..=3 {
             done(bus.publish(message("a", "")).await);
-            let origin = receive(&mut subscription).await.origin();
+            let origin = next_message(&mut subscription).await.origin();
             assert_eq!(origin.sequence, sequence);
             publishers.push(origin.publisher);
         }
     }
 
+    // The first three messages come from one handle, the last three from the other.
     assert!(publishers[0] == publishers[2] && publishers[3] == publishers[5]);
     assert_ne!(publishers[0], publishers[3]);
 }
@@ -228,9 +232,9 @@ async fn each_handle_counts_its_messages(fixture: Fixture) {
 async fn a_message_that_is_passed_on_keeps_its_origin(fixture: Fixture) {
     let mut subscription = fixture.subscribe("a").await;
     fixture.publish("a", "").await;
-    let first = receive(&mut subscription).await;
+    let first = next_message(&mut subscription).await;
     done(fixture.other.publish(first.clone()).await);
-    let second = receive(&mut subscription).await;
+    let second = next_message(&mut subscription).await;
     assert_eq!((second.origin(), second.id()), (first.origin(), first.id()));
 }
 
@@ -257,7 +261,10 @@ async fn too_large(fixture: Fixture) {
         [true, false, true]
     );
     assert_eq!(
-        (payload(&mut subscription).await, payload(&mut subscription).await),
+        (
+            next_payload(&mut subscription).await,
+            next_payload(&mut subscription).await
+        ),
         ("1".into(), "2".into())
     );
 }

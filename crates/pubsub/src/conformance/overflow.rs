@@ -4,10 +4,14 @@
 //! `done` unwraps a result that must be `Ok`. `publish_numbers` publishes the payloads "0", "1" and so on.
 //! `needs` skips a case on backends without a capability.
 
-use super::{Case, Fixture, next};
+use std::collections::HashMap;
+
+use super::{Case, Fixture, done, expect_numbers, message, next_event, number_in, require};
 use crate::{Event, Options, Overflow, Subscription};
 
+/// The number of messages that a case publishes.
 const COUNT: u64 = 2_000;
+/// The capacity of the subscription that overflows.
 const CAPACITY: usize = 10;
 
 pub(super) fn cases() -> Vec<Case> {
@@ -22,13 +26,7 @@ pub(super) fn cases() -> Vec<Case> {
     let block = Case::new("block_loses_nothing", |fixture| {
         Box::pin(block_loses_nothing(fixture))
     });
-    cases.push(block.needs(|capability| {
-        if capability.back_pressure {
-            Ok(())
-        } else {
-            Err("publishers that wait")
-        }
-    }));
+    cases.push(block.needs(|capability| require(capability.back_pressure, "publishers that wait")));
 
     cases
 }
@@ -42,7 +40,7 @@ async fn drop_newest_tells_each_loss_at_its_place(fixture: Fixture) {
 }
 
 /// Subscribes with a small capacity, so that publishing overflows the subscription.
-async fn stalled(fixture: &Fixture, overflow: Overflow) -> Subscription {
+async fn subscribe_small(fixture: &Fixture, overflow: Overflow) -> Subscription {
     fixture
         .subscribe_with("a", Options::new().capacity(CAPACITY).overflow(overflow))
         .await
@@ -51,7 +49,7 @@ async fn stalled(fixture: &Fixture, overflow: Overflow) -> Subscription {
 /// The last messages may be the lost ones, and their loss is reported with the next message that is accepted.
 /// The case therefore publishes more until it has seen the report.
 async fn check_losses_are_reported_in_order(fixture: Fixture, overflow: Overflow) {
-    let mut subscription = stalled(&fixture, overflow).await;
+    let mut subscription = subscribe_small(&fixture, overflow).await;
     fixture.publish_numbers("a", COUNT as usize).await;
 
     // The number that the next message must have, if all losses so far were reported.
@@ -61,7 +59,7 @@ async fn check_losses_are_reported_in_order(fixture: Fixture, overflow: Overflow
         fixture.publish("a", &sent.to_string()).await;
         sent += 1;
 
-        match next(&mut subscription).await {
+        match next_event(&mut subscription).await {
             Event::Lagged(lost) => expected += lost,
             Event::Message(message) => {
                 assert_eq!(message.payload(), &expected.to_string());
@@ -76,18 +74,16 @@ async fn check_losses_are_reported_in_order(fixture: Fixture, overflow: Overflow
 
 /// Under `Disconnect`, the queued messages arrive, then the number of lost ones, then the end.
 async fn disconnect_tells_what_it_did_not_take(fixture: Fixture) {
-    let mut subscription = stalled(&fixture, Overflow::Disconnect).await;
+    let mut subscription = subscribe_small(&fixture, Overflow::Disconnect).await;
     fixture.publish_numbers("a", COUNT as usize).await;
 
     let mut delivered = 0;
     let mut lost = 0;
     loop {
-        match next(&mut subscription).await {
+        match next_event(&mut subscription).await {
             Event::Message(message) => {
-                assert_eq!(
-                    (message.payload().as_ref(), lost),
-                    (delivered.to_string().as_bytes(), 0)
-                );
+                assert_eq!(message.payload(), &delivered.to_string());
+                assert_eq!(lost, 0, "a message followed the loss");
                 delivered += 1;
 
                 // A subscriber that reads as fast as messages arrive is never disconnected.
@@ -95,7 +91,7 @@ async fn disconnect_tells_what_it_did_not_take(fixture: Fixture) {
                     return;
                 }
             }
-            Event::Lagged(more) => lost += more,
+            Event::Lagged(count) => lost += count,
             Event::Closed => break,
             other @ Event::Gap(_) => panic!("expected an end, got {other:?}"),
         }
@@ -114,50 +110,46 @@ async fn conflate_keeps_the_newest_of_each_key(fixture: Fixture) {
 
     for n in 0..100 {
         let key = ["x", "y", "z"][n % 3];
-        let message = super::message(&format!("a.{key}"), &n.to_string()).with_key(key);
-        super::done(fixture.bus.publish(message).await);
+        let message = message(&format!("a.{key}"), &n.to_string()).with_key(key);
+        done(fixture.bus.publish(message).await);
     }
 
-    let mut count = 0;
-    let mut newest = std::collections::HashMap::new();
-    while count < 100 {
-        match next(&mut subscription).await {
-            Event::Lagged(lost) => count += lost,
+    // Each message is either delivered or reported as replaced.
+    let mut accounted = 0;
+    let mut newest_by_topic = HashMap::new();
+    while accounted < 100 {
+        match next_event(&mut subscription).await {
+            Event::Lagged(replaced) => accounted += replaced,
             Event::Message(message) => {
-                count += 1;
-                let text = String::from_utf8_lossy(message.payload()).into_owned();
-                let number = text.parse::<u64>().unwrap_or_else(|error| panic!("{error}"));
-
-                assert!(
-                    newest
-                        .insert(message.topic().clone(), number)
-                        .is_none_or(|last| last < number)
-                );
+                accounted += 1;
+                let number = number_in(&message);
+                let previous = newest_by_topic.insert(message.topic().clone(), number);
+                assert!(previous.is_none_or(|previous| previous < number));
             }
             other => panic!("expected messages, got {other:?}"),
         }
     }
 
-    let mut newest: Vec<_> = newest.into_values().collect();
+    let mut newest: Vec<_> = newest_by_topic.into_values().collect();
     newest.sort_unstable();
-    assert_eq!((count, newest), (100, vec![97, 98, 99]));
+    assert_eq!((accounted, newest), (100, vec![97, 98, 99]));
 }
 
 async fn a_slow_subscriber_does_not_cost_others_anything(fixture: Fixture) {
-    let mut stalled = stalled(&fixture, Overflow::DropOldest).await;
+    let mut stalled = subscribe_small(&fixture, Overflow::DropOldest).await;
     let mut other = fixture.subscribe("a").await;
     fixture.publish_numbers("a", COUNT as usize).await;
-    super::expect_numbers(&mut other, COUNT as usize).await;
+    expect_numbers(&mut other, COUNT as usize).await;
     assert!(matches!(
-        next(&mut stalled).await,
+        next_event(&mut stalled).await,
         Event::Lagged(_) | Event::Message(_)
     ));
 }
 
 async fn block_loses_nothing(fixture: Fixture) {
-    let mut subscription = stalled(&fixture, Overflow::Block).await;
-    let publishing = fixture.clone();
-    let publishing = tokio::spawn(async move { publishing.publish_numbers("a", COUNT as usize).await });
-    super::expect_numbers(&mut subscription, COUNT as usize).await;
+    let mut subscription = subscribe_small(&fixture, Overflow::Block).await;
+    let publisher = fixture.clone();
+    let publishing = tokio::spawn(async move { publisher.publish_numbers("a", COUNT as usize).await });
+    expect_numbers(&mut subscription, COUNT as usize).await;
     publishing.await.unwrap_or_else(|error| panic!("{error}"));
 }

@@ -4,25 +4,14 @@
 //! `done` unwraps a result that must be `Ok`. `publish_numbers` publishes the payloads "0", "1" and so on.
 //! `needs` skips a case on backends without a capability.
 
-use super::{Case, Fixture, done, expect_numbers, payload, receive};
+use super::{Case, Fixture, done, expect_numbers, next_message, next_payload, require};
 use crate::{Acks, Capability, Options, Start};
 
 pub(super) fn cases() -> Vec<Case> {
-    let kept = |capability: &Capability| {
-        if capability.replay {
-            Ok(())
-        } else {
-            Err("messages that are kept")
-        }
-    };
+    let can_replay = |capability: &Capability| require(capability.replay, "messages that are kept");
 
-    let acked = |capability: &Capability| {
-        if capability.acks && capability.groups {
-            Ok(())
-        } else {
-            Err("acknowledged messages")
-        }
-    };
+    let has_acked_groups =
+        |capability: &Capability| require(capability.acks && capability.groups, "acknowledged messages");
 
     let mut cases: Vec<_> = backends::cases![
         what_was_published_before_can_be_had,
@@ -30,7 +19,7 @@ pub(super) fn cases() -> Vec<Case> {
         what_was_not_acknowledged_is_no_part_of_a_position,
     ]
     .into_iter()
-    .map(|case| case.needs(kept))
+    .map(|case| case.needs(can_replay))
     .collect();
 
     let groups = backends::cases![
@@ -39,7 +28,7 @@ pub(super) fn cases() -> Vec<Case> {
         what_a_member_did_not_acknowledge_comes_again,
     ];
 
-    cases.extend(groups.into_iter().map(|case| case.needs(acked)));
+    cases.extend(groups.into_iter().map(|case| case.needs(has_acked_groups)));
     cases
 }
 
@@ -58,11 +47,11 @@ async fn a_subscription_goes_on_behind_a_position(fixture: Fixture) {
     fixture.publish_numbers("a.b", 10).await;
 
     for _ in 0..4 {
-        receive(&mut subscription).await;
+        next_message(&mut subscription).await;
     }
 
     // Requesting the next event acknowledges the previous message.
-    assert_eq!(payload(&mut subscription).await, "4");
+    assert_eq!(next_payload(&mut subscription).await, "4");
     let position = subscription.position().unwrap_or_else(|| panic!("no position"));
     drop(subscription);
 
@@ -70,9 +59,10 @@ async fn a_subscription_goes_on_behind_a_position(fixture: Fixture) {
     let mut subscription = fixture
         .subscribe_with("a.*", Options::new().start(Start::After(position)))
         .await;
-    assert_eq!(payload(&mut subscription).await, "4");
+    assert_eq!(next_payload(&mut subscription).await, "4");
 }
 
+/// A position stays before the first message that is not acknowledged, even if later ones are.
 async fn what_was_not_acknowledged_is_no_part_of_a_position(fixture: Fixture) {
     let mut subscription = fixture
         .subscribe_with("a", Options::new().acks(Acks::Manual))
@@ -81,7 +71,7 @@ async fn what_was_not_acknowledged_is_no_part_of_a_position(fixture: Fixture) {
 
     let mut messages = Vec::new();
     for _ in 0..5 {
-        messages.push(receive(&mut subscription).await);
+        messages.push(next_message(&mut subscription).await);
     }
 
     // Acknowledged out of order: 2 is missing.
@@ -93,21 +83,21 @@ async fn what_was_not_acknowledged_is_no_part_of_a_position(fixture: Fixture) {
         .subscribe_with("a", Options::new().start(Start::After(position)))
         .await;
 
-    assert_eq!(payload(&mut subscription).await, "2");
+    assert_eq!(next_payload(&mut subscription).await, "2");
 }
 
 async fn a_group_goes_on_where_it_stopped(fixture: Fixture) {
     let options = || Options::new().group("g").acks(Acks::Manual);
     let mut member = fixture.subscribe_with("a", options()).await;
     fixture.publish_numbers("a", 3).await;
-    receive(&mut member).await.ack();
-    receive(&mut member).await.ack();
+    next_message(&mut member).await.ack();
+    next_message(&mut member).await.ack();
     drop(member);
     fixture.publish("a", "3").await;
 
     let mut member = fixture.subscribe_with("a", options()).await;
     assert_eq!(
-        (payload(&mut member).await, payload(&mut member).await),
+        (next_payload(&mut member).await, next_payload(&mut member).await),
         ("2".into(), "3".into())
     );
 }
@@ -119,13 +109,13 @@ async fn a_group_is_done_with_what_it_does_not_want(fixture: Fixture) {
         .await;
     fixture.publish("a.other", "").await;
     fixture.publish_numbers("a.b", 2).await;
-    receive(&mut member).await.ack();
-    receive(&mut member).await.ack();
+    next_message(&mut member).await.ack();
+    next_message(&mut member).await.ack();
     drop(member);
     fixture.publish("a.b", "2").await;
 
     let mut member = fixture.subscribe_with("a.b", Options::new().group("g")).await;
-    assert_eq!(payload(&mut member).await, "2");
+    assert_eq!(next_payload(&mut member).await, "2");
 }
 
 async fn what_a_member_did_not_acknowledge_comes_again(fixture: Fixture) {
@@ -134,11 +124,11 @@ async fn what_a_member_did_not_acknowledge_comes_again(fixture: Fixture) {
 
     // The second message is received, but not acknowledged.
     assert_eq!(
-        (payload(&mut member).await, payload(&mut member).await),
+        (next_payload(&mut member).await, next_payload(&mut member).await),
         ("0".into(), "1".into())
     );
     drop(member);
 
     let mut member = fixture.subscribe_with("a", Options::new().group("g")).await;
-    assert_eq!(payload(&mut member).await, "1");
+    assert_eq!(next_payload(&mut member).await, "1");
 }

@@ -20,28 +20,23 @@ pub(super) fn cases() -> Vec<Case> {
 }
 
 /// Replies to each request with its own payload, on the other handle of the bus.
-async fn echo(fixture: &Fixture) {
+async fn spawn_echo_service(fixture: &Fixture) {
     let mut requests = fixture.subscribe("echo").await;
     let responder = Arc::clone(&fixture.other);
 
     tokio::spawn(async move {
         while let Some(event) = requests.next().await {
             let Event::Message(request) = event else { continue };
-            let response = reply(&request, request.payload().clone());
-
-            done(
-                Bus::publish(
-                    &responder,
-                    response.unwrap_or_else(|| panic!("not a request: {request:?}")),
-                )
-                .await,
-            );
+            let Some(response) = reply(&request, request.payload().clone()) else {
+                panic!("not a request: {request:?}")
+            };
+            done(Bus::publish(&responder, response).await);
         }
     });
 }
 
 async fn a_request_gets_its_reply(fixture: Fixture) {
-    echo(&fixture).await;
+    spawn_echo_service(&fixture).await;
     let requester = done(Requester::new(Arc::clone(&fixture.bus)).await);
     assert_eq!(
         done(requester.request(message("echo", "1"), TIMEOUT).await).payload(),
@@ -50,7 +45,7 @@ async fn a_request_gets_its_reply(fixture: Fixture) {
 }
 
 async fn requests_at_once_get_their_own_replies(fixture: Fixture) {
-    echo(&fixture).await;
+    spawn_echo_service(&fixture).await;
     let requester = Arc::new(done(Requester::new(Arc::clone(&fixture.bus)).await));
 
     let mut requests = tokio::task::JoinSet::new();
@@ -69,10 +64,10 @@ async fn requests_at_once_get_their_own_replies(fixture: Fixture) {
 
 async fn a_request_without_a_reply_times_out(fixture: Fixture) {
     let requester = done(Requester::new(Arc::clone(&fixture.bus)).await);
-    let error = requester
+    let result = requester
         .request(message("nobody", ""), Duration::from_millis(50))
         .await;
-    assert_eq!(kind_of(error), ErrorKind::Timeout);
+    assert_eq!(kind_of(result), ErrorKind::Timeout);
 }
 
 /// `reply` returns `None` for a message that is not a request.

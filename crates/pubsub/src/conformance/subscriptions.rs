@@ -6,7 +6,7 @@
 
 use std::{future::poll_fn, task::Poll};
 
-use super::{Case, Fixture, done, expect_numbers, message, payload, receive};
+use super::{Case, Fixture, done, expect_numbers, message, next_message, next_payload, pattern, require};
 use crate::{Event, Options};
 
 pub(super) fn cases() -> Vec<Case> {
@@ -30,13 +30,7 @@ pub(super) fn cases() -> Vec<Case> {
         Box::pin(another_process_is_heard(fixture))
     });
 
-    cases.push(shared.needs(|capability| {
-        if capability.shared {
-            Ok(())
-        } else {
-            Err("other processes")
-        }
-    }));
+    cases.push(shared.needs(|capability| require(capability.shared, "other processes")));
 
     cases
 }
@@ -45,14 +39,17 @@ async fn a_new_subscription_gets_no_earlier_messages(fixture: Fixture) {
     fixture.publish("a", "before").await;
     let mut subscription = fixture.subscribe("a").await;
     fixture.publish("a", "after").await;
-    assert_eq!(payload(&mut subscription).await, "after");
+    assert_eq!(next_payload(&mut subscription).await, "after");
 }
 
 async fn a_publisher_may_subscribe(fixture: Fixture) {
     let mut subscription = fixture.subscribe("a").await;
     fixture.publish("a", "1").await;
     done(fixture.other.publish(message("a", "2")).await);
-    let mut received = [payload(&mut subscription).await, payload(&mut subscription).await];
+    let mut received = [
+        next_payload(&mut subscription).await,
+        next_payload(&mut subscription).await,
+    ];
     received.sort();
     assert_eq!(received, ["1", "2"]);
 }
@@ -60,9 +57,9 @@ async fn a_publisher_may_subscribe(fixture: Fixture) {
 /// A message reaches a subscription on another connection.
 async fn another_process_is_heard(fixture: Fixture) {
     let options = Options::new();
-    let mut subscription = done(fixture.other.subscribe(&super::pattern("a.>"), options).await);
+    let mut subscription = done(fixture.other.subscribe(&pattern("a.>"), options).await);
     fixture.publish("a.b", "1").await;
-    assert_eq!(payload(&mut subscription).await, "1");
+    assert_eq!(next_payload(&mut subscription).await, "1");
 }
 
 async fn each_subscription_gets_each_message(fixture: Fixture) {
@@ -87,12 +84,12 @@ async fn overlapping_patterns_get_each_message_once(fixture: Fixture) {
     }
 
     assert_eq!(
-        (payload(&mut some).await, payload(&mut some).await),
+        (next_payload(&mut some).await, next_payload(&mut some).await),
         ("a.b.c".into(), "a.x.c".into())
     );
 
     for topic in ["a.b.c", "a.b.d", "a.c", "a.x.c"] {
-        assert_eq!(payload(&mut all).await, topic);
+        assert_eq!(next_payload(&mut all).await, topic);
     }
 }
 
@@ -111,7 +108,7 @@ async fn a_subscription_that_ends_leaves_the_others(fixture: Fixture) {
     drop(first);
     fixture.publish("a.b", "2").await;
     assert_eq!(
-        (payload(&mut second).await, payload(&mut second).await),
+        (next_payload(&mut second).await, next_payload(&mut second).await),
         ("1".into(), "2".into())
     );
 }
@@ -120,7 +117,7 @@ async fn a_renewed_subscription_gets_new_messages(fixture: Fixture) {
     for round in ["1", "2", "3"] {
         let mut subscription = fixture.subscribe("a.*").await;
         fixture.publish("a.b", round).await;
-        assert_eq!(payload(&mut subscription).await, round);
+        assert_eq!(next_payload(&mut subscription).await, round);
         drop(subscription);
         fixture.publish("a.b", "nobody's").await;
     }
@@ -132,9 +129,9 @@ async fn a_later_subscription_gets_new_messages(fixture: Fixture) {
         fixture.publish("a.b", "before").await;
         let mut later = fixture.subscribe("a.*").await;
         fixture.publish("a.b", &round.to_string()).await;
-        assert_eq!(payload(&mut later).await, round.to_string());
-        assert_eq!(payload(&mut first).await, "before");
-        assert_eq!(payload(&mut first).await, round.to_string());
+        assert_eq!(next_payload(&mut later).await, round.to_string());
+        assert_eq!(next_payload(&mut first).await, "before");
+        assert_eq!(next_payload(&mut first).await, round.to_string());
     }
 }
 
@@ -149,22 +146,22 @@ async fn a_hundred_subscriptions_are_served(fixture: Fixture) {
     }
 
     for (n, subscription) in subscriptions.iter_mut().enumerate() {
-        assert_eq!(payload(subscription).await, n.to_string());
+        assert_eq!(next_payload(subscription).await, n.to_string());
     }
 }
 
 /// A subscription that starts during publishing misses nothing after its first message.
 async fn a_subscription_begins_in_the_middle_without_holes(fixture: Fixture) {
-    let publishing = fixture.clone();
-    let publishing = tokio::spawn(async move { publishing.publish_numbers("a", 3_000).await });
+    let publisher = fixture.clone();
+    let publishing = tokio::spawn(async move { publisher.publish_numbers("a", 3_000).await });
     let mut subscription = fixture.subscribe("a").await;
     publishing.await.unwrap_or_else(|error| panic!("{error}"));
     fixture.publish("a", "3000").await;
 
-    let mut last = receive(&mut subscription).await.origin().sequence;
+    let mut last = next_message(&mut subscription).await.origin().sequence;
     // Sequence numbers start at 1, so the last of the 3,001 messages has this one.
     while last < 3_001 {
-        let next = receive(&mut subscription).await.origin().sequence;
+        let next = next_message(&mut subscription).await.origin().sequence;
         assert_eq!(next, last + 1);
         last = next;
     }
@@ -173,8 +170,8 @@ async fn a_subscription_begins_in_the_middle_without_holes(fixture: Fixture) {
 /// `next` is cancel-safe.
 async fn asking_and_giving_up_loses_nothing(fixture: Fixture) {
     let mut subscription = fixture.subscribe("a").await;
-    let publishing = fixture.clone();
-    let publishing = tokio::spawn(async move { publishing.publish_numbers("a", 500).await });
+    let publisher = fixture.clone();
+    let publishing = tokio::spawn(async move { publisher.publish_numbers("a", 500).await });
 
     let mut received = 0;
     while received < 500 {
@@ -211,6 +208,6 @@ async fn nothing_comes_of_nothing(fixture: Fixture) {
     let mut subscription = fixture.subscribe("a").await;
     assert!(subscription.try_next().is_none());
     fixture.publish("a", "1").await;
-    assert_eq!(payload(&mut subscription).await, "1");
+    assert_eq!(next_payload(&mut subscription).await, "1");
     assert!(subscription.try_next().is_none());
 }

@@ -4,7 +4,7 @@
 //!
 //! The names of the cases call `*` a star, and `>` a rest.
 
-use super::{Case, Fixture, payload};
+use super::{Case, Fixture, next_payload};
 
 /// Makes a case of each row: its name, a pattern, a topic, and whether the pattern matches the topic.
 macro_rules! table {
@@ -51,28 +51,24 @@ pub(super) fn cases() -> Vec<Case> {
 
 /// Publishes the topic, then one that certainly matches. Both have the same first token and key, so they keep
 /// their order. If the second message arrives first, the pattern did not match the topic.
-async fn check_match(fixture: Fixture, pattern: &str, topic: &str, matches: bool) {
-    let first = topic.split('.').next().unwrap_or_default();
-    // Builds a topic that matches: the first token of `topic`, and `x` for each later wildcard.
-    let fill = |(i, token): (usize, &str)| match token {
-        _ if i == 0 => first.to_owned(),
-        "*" | ">" => "x".to_owned(),
-        token => token.to_owned(),
-    };
-
-    let matching_topic = pattern
-        .split('.')
-        .enumerate()
-        .map(fill)
-        .collect::<Vec<_>>()
-        .join(".");
-
+async fn check_match(fixture: Fixture, pattern: &str, topic: &str, is_match: bool) {
     let mut subscription = fixture.subscribe(pattern).await;
     fixture.publish(topic, "under test").await;
-    fixture.publish(&matching_topic, "sentinel").await;
+    fixture.publish(&matching_topic(pattern, topic), "sentinel").await;
 
-    if matches {
-        assert_eq!(payload(&mut subscription).await, "under test");
+    if is_match {
+        assert_eq!(next_payload(&mut subscription).await, "under test");
     }
-    assert_eq!(payload(&mut subscription).await, "sentinel");
+    assert_eq!(next_payload(&mut subscription).await, "sentinel");
+}
+
+/// Returns a topic that matches `pattern`: it has the first token of `similar_topic`, and `x` for each later
+/// wildcard.
+fn matching_topic(pattern: &str, similar_topic: &str) -> String {
+    let mut tokens: Vec<_> = similar_topic.split('.').take(1).collect();
+    for token in pattern.split('.').skip(1) {
+        let is_wildcard = matches!(token, "*" | ">");
+        tokens.push(if is_wildcard { "x" } else { token });
+    }
+    tokens.join(".")
 }

@@ -2,8 +2,8 @@
 //! patterns.
 //!
 //! A channel is the buffer from which subscriptions read. The cache is direct-mapped: each topic has one
-//! slot, chosen by its hash. A delivery takes the entry out with [`Match::of`], and returns it with
-//! [`Match::cache`].
+//! slot, chosen by its hash. A delivery takes the entry out with [`Match::take`], and returns it with
+//! [`Match::put_back`].
 
 use std::{cell::Cell, sync::Arc};
 
@@ -12,8 +12,8 @@ use crate::{Routes, Topic};
 
 /// The number of topics that a thread remembers.
 const SLOTS: usize = 256;
-/// The maximum number of channels of a remembered topic. With more, a delivery takes much longer than the
-/// match.
+/// The maximum number of channels of a remembered topic. With more, the delivery takes much longer than the
+/// search, so the cache would save little.
 const MAX_CACHED_CHANNELS: usize = 64;
 
 thread_local! {
@@ -30,23 +30,25 @@ pub(super) struct Match {
     version: u64,
     pub(super) channels: Vec<Arc<Channel>>,
     /// Whether any of the channels blocks publishers.
-    pub(super) blocks: bool,
+    pub(super) has_blocking_queue: bool,
 }
 
 impl Match {
     /// Returns the current match of a topic. This searches the routes only if they have changed since this
     /// thread last did, or if another topic has taken its slot.
     #[inline]
-    pub(super) fn of(topic: &Topic, routes: &Routes<Arc<Channel>>) -> Box<Self> {
-        // A change of the routes that happens during the search makes the result outdated at once.
+    pub(super) fn take(topic: &Topic, routes: &Routes<Arc<Channel>>) -> Box<Self> {
+        // The version is read before the search, so that a change during the search marks the entry as
+        // outdated.
         let version = routes.version();
-        let mut entry = CACHE
-            .try_with(|slots| slots[slot(topic)].take())
-            .ok()
-            .flatten()
-            .unwrap_or_default();
+        let mut entry = match CACHE.try_with(|slots| slots[slot_index(topic)].take()) {
+            Ok(Some(entry)) => entry,
+            // The slot is empty, or the thread is ending.
+            Ok(None) | Err(_) => Box::default(),
+        };
 
-        if entry.version != version || entry.topic.as_ref() != Some(topic) {
+        let is_current = entry.version == version && entry.topic.as_ref() == Some(topic);
+        if !is_current {
             entry.search(topic, routes);
             entry.version = version;
         }
@@ -57,7 +59,7 @@ impl Match {
     fn search(&mut self, topic: &Topic, routes: &Routes<Arc<Channel>>) {
         self.channels.clear();
         routes.for_each(topic, |channel| self.channels.push(Arc::clone(channel)));
-        self.blocks = self
+        self.has_blocking_queue = self
             .channels
             .iter()
             .any(|channel| channel.blocking_queue().is_some());
@@ -66,15 +68,15 @@ impl Match {
 
     /// Puts the match into the cache.
     #[inline(always)]
-    pub(super) fn cache(self: Box<Self>) {
+    pub(super) fn put_back(self: Box<Self>) {
         if let Some(topic) = &self.topic {
-            let slot = slot(topic);
+            let index = slot_index(topic);
             // A thread that ends has nothing to remember.
-            let _ = CACHE.try_with(|slots| slots[slot].set(Some(self)));
+            let _ = CACHE.try_with(|slots| slots[index].set(Some(self)));
         }
     }
 }
 
-fn slot(topic: &Topic) -> usize {
+fn slot_index(topic: &Topic) -> usize {
     topic.name().hash as usize % SLOTS
 }

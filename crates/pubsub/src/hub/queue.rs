@@ -30,7 +30,7 @@ pub(super) struct Queue {
 struct State {
     entries: VecDeque<Entry>,
     /// The number of entries that are messages.
-    messages: usize,
+    message_count: usize,
     /// Entries are numbered consecutively. This is the number of the first. It may wrap around, because
     /// entries that are put back count it down.
     first_number: u64,
@@ -43,8 +43,8 @@ struct State {
     /// Under [`Overflow::Disconnect`]: the number of messages that arrived after the queue was full. If there
     /// are any, the subscription ends after the queued messages.
     rejected: u64,
-    readers: usize,
-    last_reader_id: usize,
+    reader_count: usize,
+    last_reader_number: usize,
     /// Under `Overflow::Block`: how many queued messages hold no permit. A reader put them back after new
     /// messages had taken their permits.
     over_capacity: usize,
@@ -56,7 +56,7 @@ struct State {
 #[derive(Debug)]
 enum Entry {
     /// A message, and how many messages with the same key it replaced.
-    Message(Message, u64),
+    Message { message: Message, replaced: u64 },
     /// This many messages were dropped here.
     Lagged(u64),
     /// The backend reported that an unknown number of messages may be missing here.
@@ -72,10 +72,10 @@ enum Key {
 
 impl Key {
     fn of(message: &Message) -> Self {
-        message.key().map_or_else(
-            || Self::Topic(message.topic().clone()),
-            |key| Self::Explicit(key.clone()),
-        )
+        match message.key() {
+            Some(key) => Self::Explicit(key.clone()),
+            None => Self::Topic(message.topic().clone()),
+        }
     }
 }
 
@@ -115,11 +115,11 @@ impl Queue {
     /// Adds a message. Under [`Overflow::Block`], the caller has reserved capacity.
     pub(super) fn push(&self, message: Message, wakers: &mut Vec<Waker>) {
         let mut state = self.state.lock();
-        if state.is_closed || state.readers == 0 {
+        if state.is_closed || state.reader_count == 0 {
             return;
         }
 
-        let is_full = state.messages >= self.capacity;
+        let is_full = state.message_count >= self.capacity;
         match self.overflow {
             // The subscription has overflowed under `Disconnect`. Later messages are only counted.
             _ if state.rejected > 0 => state.rejected += 1,
@@ -155,7 +155,7 @@ impl Queue {
             state.keys.clear();
         }
 
-        wake(state);
+        wake_readers(state);
     }
 
     /// Ends the readers, after they have received the queued messages.
@@ -163,11 +163,11 @@ impl Queue {
         self.permits.close();
         let mut state = self.state.lock();
         state.is_closed = true;
-        wake(state);
+        wake_readers(state);
     }
 
     /// Returns whether the queue accepts no more messages. New subscriptions must not join it.
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_finished(&self) -> bool {
         let state = self.state.lock();
         state.is_closed || state.rejected > 0
     }
@@ -175,21 +175,21 @@ impl Queue {
     /// Adds a reader and returns its number.
     pub(super) fn add_reader(&self) -> usize {
         let mut state = self.state.lock();
-        state.readers += 1;
-        state.last_reader_id += 1;
-        state.last_reader_id
+        state.reader_count += 1;
+        state.last_reader_number += 1;
+        state.last_reader_number
     }
 
     /// Removes a reader and returns how many are left.
     pub(super) fn remove_reader(&self, reader: usize) -> usize {
         let mut state = self.state.lock();
-        state.readers -= 1;
+        state.reader_count -= 1;
         state.waiting.retain(|(waiting, _)| *waiting != reader);
 
-        if state.readers == 0 {
+        if state.reader_count == 0 {
             self.permits.close();
         }
-        state.readers
+        state.reader_count
     }
 
     /// Frees all messages. There must be no readers left.
@@ -199,25 +199,10 @@ impl Queue {
         drop(state);
     }
 
-    /// Takes the next events in reverse order, or registers the waker if there are none. Members of a group
-    /// take one message at a time.
-    ///
-    /// A loss is returned together with the message that follows it. Otherwise a reader that is exactly as
-    /// slow as the publisher would receive only losses.
+    /// Takes the next events in reverse order, or registers the waker if there are none.
     pub(super) fn read(&self, reader: usize, events: &mut Vec<Event>, waker: Option<&Waker>) -> Read {
         let mut state = self.state.lock();
-        let max_messages = if state.readers == 1 { MAX_READ_BATCH } else { 1 };
-        let mut messages = 0;
-
-        // The final loss of a subscription that ends is read separately, so that it counts all messages that
-        // arrive until then.
-        while messages < max_messages
-            && (events.is_empty() || !state.is_at_disconnect())
-            && let Some(event) = state.next_event()
-        {
-            messages += usize::from(matches!(event, Event::Message(_)));
-            events.push(event);
-        }
+        let messages = state.take_events(events);
 
         if !events.is_empty() {
             // Messages beyond the capacity hold no permit, so reading them frees none.
@@ -238,41 +223,41 @@ impl Queue {
         }
 
         if let Some(waker) = waker {
-            match state.waiting.iter_mut().find(|(waiting, _)| *waiting == reader) {
-                Some((_, registered)) => registered.clone_from(waker),
-                None => state.waiting.push((reader, waker.clone())),
-            }
+            state.register(reader, waker);
         }
-
         Read::Nothing
     }
 
     /// Takes back events that a reader took but did not consume, for the other members of its group.
     pub(super) fn put_back(&self, events: Vec<Event>) {
         let mut state = self.state.lock();
-        let messages = state.messages;
+        let count_before = state.message_count;
         state.put_back(events);
 
         if self.blocks() {
-            let returned = state.messages - messages;
+            let returned = state.message_count - count_before;
             // The returned messages take their permits again, as far as there are any.
-            state.over_capacity += returned - self.permits.forget_permits(returned);
+            let permits_taken = self.permits.forget_permits(returned);
+            state.over_capacity += returned - permits_taken;
         }
-        wake(state);
+        wake_readers(state);
     }
 }
 
 /// Reserves capacity for one message in all queues, or in none.
-pub(super) fn try_reserve<'a>(queues: impl Iterator<Item = &'a Queue> + Clone) -> bool {
-    let Some(full) = queues.clone().position(|queue| !queue.try_reserve()) else {
-        return true;
-    };
-
-    // Undo the reservations in the queues before the full one.
-    for queue in queues.take(full) {
-        queue.permits.add_permits(1);
+pub(super) fn try_reserve_all<'a>(queues: impl Iterator<Item = &'a Queue> + Clone) -> bool {
+    for (index, queue) in queues.clone().enumerate() {
+        let is_reserved = queue.try_reserve();
+        if !is_reserved {
+            // Undo the reservations in the queues before this one.
+            for earlier in queues.take(index) {
+                earlier.permits.add_permits(1);
+            }
+            return false;
+        }
     }
-    false
+
+    true
 }
 
 /// Capacity for one message. Dropping it frees the capacity, unless it was committed.
@@ -288,18 +273,54 @@ impl Reservation<'_> {
 }
 
 impl State {
+    /// Moves the events of one read to `events`, and returns how many of them are messages. Members of a
+    /// group take one message at a time.
+    ///
+    /// A loss is taken together with the message that follows it. Otherwise a reader that is exactly as slow
+    /// as the publisher would receive only losses.
+    #[inline]
+    fn take_events(&mut self, events: &mut Vec<Event>) -> usize {
+        let max_messages = if self.reader_count == 1 { MAX_READ_BATCH } else { 1 };
+        let mut messages = 0;
+
+        while messages < max_messages {
+            // The final loss of a subscription that ends is read separately, so that it counts all messages
+            // that arrive until then.
+            if !events.is_empty() && self.is_at_disconnect() {
+                break;
+            }
+
+            let Some(event) = self.next_event() else { break };
+            if matches!(event, Event::Message(_)) {
+                messages += 1;
+            }
+            events.push(event);
+        }
+
+        messages
+    }
+
+    /// Registers the waker of a reader, or replaces its earlier one.
+    fn register(&mut self, reader: usize, waker: &Waker) {
+        match self.waiting.iter_mut().find(|(number, _)| *number == reader) {
+            Some((_, earlier)) => earlier.clone_from(waker),
+            None => self.waiting.push((reader, waker.clone())),
+        }
+    }
+
     /// Returns whether the last entry is a gap, or a gap followed only by a count of dropped messages.
     fn ends_with_gap(&self) -> bool {
-        let mut last = self.entries.iter().rev();
-        match last.next() {
-            Some(Entry::Lagged(_)) => matches!(last.next(), Some(Entry::Gap(_))),
-            last => matches!(last, Some(Entry::Gap(_))),
+        let mut newest_first = self.entries.iter().rev();
+        match newest_first.next() {
+            Some(Entry::Gap(_)) => true,
+            Some(Entry::Lagged(_)) => matches!(newest_first.next(), Some(Entry::Gap(_))),
+            Some(Entry::Message { .. }) | None => false,
         }
     }
 
     fn append(&mut self, message: Message) {
-        self.messages += 1;
-        self.entries.push_back(Entry::Message(message, 0));
+        self.message_count += 1;
+        self.entries.push_back(Entry::Message { message, replaced: 0 });
     }
 
     /// Replaces the queued message with the same key, or appends the message. Under this policy, entries
@@ -307,10 +328,14 @@ impl State {
     fn conflate(&mut self, message: Message, is_full: bool) {
         let key = Key::of(&message);
         if let Some(&number) = self.keys.get(&key) {
-            if let Entry::Message(waiting, replaced) =
-                &mut self.entries[number.wrapping_sub(self.first_number) as usize]
+            let index = number.wrapping_sub(self.first_number) as usize;
+            if let Entry::Message {
+                message: queued,
+                replaced,
+            } = &mut self.entries[index]
             {
-                mem::replace(waiting, message).ack();
+                let outdated = mem::replace(queued, message);
+                outdated.ack();
                 *replaced += 1;
             }
 
@@ -321,38 +346,45 @@ impl State {
             self.drop_oldest();
         }
 
-        self.keys
-            .insert(key, self.first_number.wrapping_add(self.entries.len() as u64));
+        let number = self.first_number.wrapping_add(self.entries.len() as u64);
+        self.keys.insert(key, number);
         self.append(message);
     }
 
     /// Puts events, given in reverse order, in front of all others.
     fn put_back(&mut self, events: Vec<Event>) {
-        // Each entry is pushed to the front, so the last comes first. The order ends up as `events`, the lost
-        // messages, the gap, and the earlier entries.
-        let gap = self.gap.take().map(Event::Gap);
-        let lost = (self.lost > 0).then(|| Event::Lagged(mem::take(&mut self.lost)));
-        for event in gap.into_iter().chain(lost).chain(events) {
-            let entry = match event {
-                Event::Message(message) => {
-                    self.messages += 1;
-                    Entry::Message(message, 0)
-                }
-                Event::Lagged(lost) => Entry::Lagged(lost),
-                Event::Gap(cause) => Entry::Gap(cause),
-                Event::Closed => continue,
-            };
-
-            self.first_number = self.first_number.wrapping_sub(1);
-            self.entries.push_front(entry);
+        // The order ends up as `events`, the lost messages, the gap, and the earlier entries.
+        if let Some(cause) = self.gap.take() {
+            self.push_front(Entry::Gap(cause));
         }
+        if self.lost > 0 {
+            let lost = mem::take(&mut self.lost);
+            self.push_front(Entry::Lagged(lost));
+        }
+
+        for event in events {
+            match event {
+                Event::Message(message) => {
+                    self.message_count += 1;
+                    self.push_front(Entry::Message { message, replaced: 0 });
+                }
+                Event::Lagged(lost) => self.push_front(Entry::Lagged(lost)),
+                Event::Gap(cause) => self.push_front(Entry::Gap(cause)),
+                Event::Closed => {}
+            }
+        }
+    }
+
+    fn push_front(&mut self, entry: Entry) {
+        self.first_number = self.first_number.wrapping_sub(1);
+        self.entries.push_front(entry);
     }
 
     /// Drops the oldest message. The losses and gaps before it are merged into `lost` and `gap`.
     fn drop_oldest(&mut self) {
         while let Some(entry) = self.pop_entry() {
             match entry {
-                Entry::Message(message, replaced) => {
+                Entry::Message { message, replaced } => {
                     message.ack();
                     self.lost += 1 + replaced;
                     return;
@@ -366,15 +398,15 @@ impl State {
     /// Removes the first entry.
     fn pop_entry(&mut self) -> Option<Entry> {
         let entry = self.entries.pop_front()?;
-        self.first_number = self.first_number.wrapping_add(1);
+        let number = self.first_number;
+        self.first_number = number.wrapping_add(1);
 
-        if let Entry::Message(message, _) = &entry {
-            self.messages -= 1;
+        if let Entry::Message { message, .. } = &entry {
+            self.message_count -= 1;
 
             if !self.keys.is_empty() {
-                // A newer message with this key may follow a gap.
+                // Keep the key if it points to a newer message, which may follow a gap.
                 let key = Key::of(message);
-                let number = self.first_number.wrapping_sub(1);
                 if self.keys.get(&key) == Some(&number) {
                     self.keys.remove(&key);
                 }
@@ -386,7 +418,8 @@ impl State {
 
     /// Returns whether only the final loss under [`Overflow::Disconnect`] is left to report.
     fn is_at_disconnect(&self) -> bool {
-        self.rejected > 0 && self.entries.is_empty() && self.lost == 0 && self.gap.is_none()
+        let has_other_events = !self.entries.is_empty() || self.lost > 0 || self.gap.is_some();
+        self.rejected > 0 && !has_other_events
     }
 
     /// Removes the next event. Losses before the first entry come first.
@@ -401,7 +434,7 @@ impl State {
 
         match self.entries.front_mut() {
             // Report the replaced messages first.
-            Some(Entry::Message(_, replaced)) if *replaced > 0 => {
+            Some(Entry::Message { replaced, .. }) if *replaced > 0 => {
                 return Some(Event::Lagged(mem::take(replaced)));
             }
             Some(_) => {}
@@ -413,7 +446,7 @@ impl State {
         }
 
         self.pop_entry().map(|entry| match entry {
-            Entry::Message(message, _) => Event::Message(message),
+            Entry::Message { message, .. } => Event::Message(message),
             Entry::Lagged(lost) => Event::Lagged(lost),
             Entry::Gap(cause) => Event::Gap(cause),
         })
@@ -421,7 +454,7 @@ impl State {
 }
 
 /// Wakes all members of a group, because a single woken member might be busy with something else.
-fn wake(mut state: MutexGuard<'_, State>) {
+fn wake_readers(mut state: MutexGuard<'_, State>) {
     let waiting = mem::take(&mut state.waiting);
     drop(state);
     for (_, waker) in waiting {

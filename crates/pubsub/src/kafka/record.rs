@@ -50,7 +50,7 @@ pub(super) fn headers(message: &Message) -> OwnedHeaders {
         headers = headers.insert(header(SOURCE, OWN_SOURCE.as_bytes()));
     }
 
-    let id = message.own_id();
+    let id = message.explicit_id();
     headers = headers.insert(header(ID, id.map_or(origin, |id| &id[..])));
     if id.is_some() || user_headers.get(ORIGIN).is_some() {
         headers = headers.insert(header(ORIGIN, origin));

@@ -1,39 +1,33 @@
-//! Passes messages from the channels of a Redis server to subscriptions.
+//! Tracks which channels of a Redis server the subscriptions of this process use.
 //!
-//! A [`Hub`] matches messages against patterns, and queues them for subscriptions. [`ChannelHubs`] counts how
-//! many subscriptions use each Redis channel, and gives the channel a number and a hub. The connection passes
-//! each message with that number to the [`HubSink`]. When a channel works again after an interruption, its
-//! subscriptions get a gap.
+//! [`ChannelHubs`] counts the subscriptions of each channel, and gives the channel a number and a [`Hub`].
+//! The connection passes on each message with that number. The hub matches it against patterns, and queues it
+//! for subscriptions. When a channel works again after an interruption, its subscriptions get a *gap*: the
+//! event that says that messages may be missing.
 
 use std::{
     collections::{HashMap, hash_map::Entry},
     sync::{Arc, Weak},
 };
 
-use backends::{Channel, ChannelSink, Channels, Error, ErrorKind, Result};
-use bytes::Bytes;
+use backends::{Channel, Channels, Error, ErrorKind, Result};
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
-use super::{names::ChannelNames, reroutes::Reroutes};
+use super::names::ChannelNames;
 use crate::{
     Cause, Options, Pattern, Subscription,
-    backend::{Closed, DeliveryBatch, Hub, SubscriptionHook},
-    frame,
+    backend::{Closed, Hub, SubscriptionHook},
 };
-
-/// Smaller payloads, in bytes, are copied on arrival.
-const COPY_THRESHOLD: usize = 4 << 10;
 
 /// A server sends a message once for each matching channel or glob. Each of these therefore has its own hub,
 /// so that a subscription receives the message once. On a cluster, each message arrives on one channel only,
 /// and all subscriptions share one hub.
 #[derive(Debug)]
 pub(super) struct ChannelHubs {
-    names: Arc<ChannelNames>,
+    pub(super) names: Arc<ChannelNames>,
     backend: &'static str,
     /// The shared hub on a cluster.
-    cluster_hub: Arc<Hub>,
+    pub(super) cluster_hub: Arc<Hub>,
     state: Mutex<State>,
 }
 
@@ -44,7 +38,7 @@ struct State {
     /// The hubs by number. On a cluster, the number is the slot.
     hubs: HashMap<u64, ChannelHub>,
     /// The last number given to a channel of a single server.
-    last: u64,
+    last_number: u64,
     is_closed: bool,
 }
 
@@ -58,49 +52,18 @@ struct ChannelUse {
 struct ChannelHub {
     hub: Arc<Hub>,
     /// Why messages may be missing, until the channel works again.
-    lost: Option<Cause>,
+    interruption: Option<Cause>,
+}
+
+/// A channel that works again after an interruption.
+pub(super) struct RestoredChannel {
+    pub(super) number: u64,
+    /// Why messages may be missing.
+    pub(super) cause: Cause,
+    pub(super) hub: Arc<Hub>,
 }
 
 type NumberedChannels = Vec<(Channel, u64)>;
-
-/// The channels of one subscription.
-#[derive(Debug)]
-struct ChannelGuard {
-    channels: Vec<Channel>,
-    hubs: Arc<ChannelHubs>,
-    /// The server's side of the channels. It may end before the subscription.
-    server: Weak<Channels>,
-}
-
-impl SubscriptionHook for ChannelGuard {}
-
-impl Drop for ChannelGuard {
-    fn drop(&mut self) {
-        let server = self.server.upgrade();
-        let mut state = self.hubs.state.lock();
-        let state = &mut *state;
-
-        let mut unwanted = Vec::new();
-        for channel in self.channels.drain(..) {
-            let Entry::Occupied(mut usage) = state.uses.entry(channel) else {
-                continue;
-            };
-
-            usage.get_mut().subscriptions -= 1;
-
-            if usage.get().subscriptions == 0 {
-                let (channel, usage) = usage.remove_entry();
-                state.hubs.remove(&usage.number);
-                unwanted.push(channel);
-            }
-        }
-
-        // Keep the lock, so that no new subscription can request these channels in the meantime.
-        if let Some(server) = &server {
-            server.unsubscribe(unwanted);
-        }
-    }
-}
 
 impl ChannelHubs {
     pub(super) fn new(names: Arc<ChannelNames>, backend: &'static str) -> Self {
@@ -136,6 +99,7 @@ impl ChannelHubs {
         }
     }
 
+    /// Subscribes to `pattern` by means of these channels of the server.
     async fn subscribe_to(
         self: &Arc<Self>,
         channels: Vec<Channel>,
@@ -172,12 +136,14 @@ impl ChannelHubs {
             .iter()
             .map(|channel| (channel.clone(), self.acquire(&mut state, channel)))
             .collect();
-        let hub = numbered
-            .first()
-            .and_then(|(_, number)| state.hubs.get(number))
-            .map(|entry| &entry.hub);
 
-        Ok((Arc::clone(hub.unwrap_or(&self.cluster_hub)), numbered))
+        // Only on a cluster does a subscription have several channels, and there all have the same hub.
+        let hub = match numbered.first().and_then(|(_, number)| state.hubs.get(number)) {
+            Some(entry) => &entry.hub,
+            None => &self.cluster_hub,
+        };
+
+        Ok((Arc::clone(hub), numbered))
     }
 
     /// Counts one more subscription for a channel, and returns the channel's number.
@@ -190,8 +156,8 @@ impl ChannelHubs {
         let (number, hub) = match self.names.slot_of(channel) {
             Some(slot) => (slot, Arc::clone(&self.cluster_hub)),
             None => {
-                state.last += 1;
-                (state.last, Arc::new(Hub::new(self.backend)))
+                state.last_number += 1;
+                (state.last_number, Arc::new(Hub::new(self.backend)))
             }
         };
 
@@ -202,16 +168,52 @@ impl ChannelHubs {
                 subscriptions: 1,
             },
         );
-        state.hubs.insert(number, ChannelHub { hub, lost: None });
+        state.hubs.insert(
+            number,
+            ChannelHub {
+                hub,
+                interruption: None,
+            },
+        );
         number
     }
 
-    /// Reports a gap to the subscriptions of a hub. On a cluster, only those with one of the `slots`, which
-    /// are sorted, receive it.
-    fn report_gap(&self, hub: &Hub, cause: Cause, slots: &[u64]) {
-        hub.gap_where(cause, |pattern| {
-            !self.names.is_cluster() || ChannelNames::uses_any_slot(pattern, slots)
-        });
+    /// Returns the hub of the channel with this number, unless no subscription uses it any more.
+    pub(super) fn hub(&self, number: u64) -> Option<Arc<Hub>> {
+        let state = self.state.lock();
+        Some(Arc::clone(&state.hubs.get(&number)?.hub))
+    }
+
+    /// Notes that these channels are interrupted. The first cause of each is kept.
+    pub(super) fn mark_interrupted(&self, numbers: &[u64], cause: Cause) {
+        let mut state = self.state.lock();
+        for number in numbers {
+            if let Some(entry) = state.hubs.get_mut(number) {
+                entry.interruption.get_or_insert(cause);
+            }
+        }
+    }
+
+    /// Notes that these channels work, and returns those that were interrupted.
+    pub(super) fn mark_working(&self, numbers: &[u64]) -> Vec<RestoredChannel> {
+        let mut restored = Vec::new();
+        let mut state = self.state.lock();
+
+        for &number in numbers {
+            if let Some(entry) = state.hubs.get_mut(&number)
+                && let Some(cause) = entry.interruption.take()
+            {
+                let hub = Arc::clone(&entry.hub);
+                restored.push(RestoredChannel { number, cause, hub });
+            }
+        }
+        restored
+    }
+
+    /// Reports a gap to the subscriptions that use one of these slots of a cluster, which are sorted.
+    pub(super) fn report_gap_in_slots(&self, cause: Cause, slots: &[u64]) {
+        self.cluster_hub
+            .gap_where(cause, |pattern| ChannelNames::uses_any_slot(pattern, slots));
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -229,136 +231,42 @@ impl ChannelHubs {
     }
 }
 
-/// Receives messages from the server, and delivers them to the hubs.
+/// Lives in a subscription. Dropping it releases the channels, and unsubscribes from those that are no longer
+/// used.
 #[derive(Debug)]
-pub(super) struct HubSink {
+struct ChannelGuard {
+    channels: Vec<Channel>,
     hubs: Arc<ChannelHubs>,
-    /// The channel number and the hub of the last message. This saves the lock for a run of messages on one
-    /// channel.
-    last: Option<(u64, Arc<Hub>)>,
-    /// Detects further losses after a failover in a cluster.
-    reroutes: Reroutes,
+    /// The server's side of the channels. It may end before the subscription.
+    server: Weak<Channels>,
 }
 
-impl HubSink {
-    pub(super) fn new(hubs: Arc<ChannelHubs>) -> Self {
-        Self {
-            hubs,
-            last: None,
-            reroutes: Reroutes::default(),
-        }
-    }
+impl SubscriptionHook for ChannelGuard {}
 
-    /// Returns the hub for messages of this channel number.
-    fn hub(&mut self, number: u64) -> Option<(&ChannelHubs, &Hub)> {
-        if self.hubs.names.is_cluster() {
-            return Some((&self.hubs, &self.hubs.cluster_hub));
-        }
-
-        if self.last.as_ref().is_none_or(|(last, _)| *last != number) {
-            let state = self.hubs.state.lock();
-            self.last = state
-                .hubs
-                .get(&number)
-                .map(|entry| (number, Arc::clone(&entry.hub)));
-        }
-
-        self.last.as_ref().map(|(_, hub)| (&*self.hubs, &**hub))
-    }
-}
-
-/// No more messages will arrive: the bus was closed or dropped, or its runtime has ended.
-impl Drop for HubSink {
+impl Drop for ChannelGuard {
     fn drop(&mut self) {
-        self.hubs.close();
-    }
-}
-
-impl ChannelSink for HubSink {
-    fn message(&mut self, number: u64, channel: &[u8], payload: Bytes) {
-        // A slice would keep the whole read buffer in memory while the message is queued.
-        let is_small = payload.len() < COPY_THRESHOLD;
-        let payload = if is_small {
-            Bytes::copy_from_slice(&payload)
-        } else {
-            payload
-        };
-
-        // The same bits of a frame hold the database on a single server, and the epoch of the publisher's
-        // slot map on a cluster. Only a cluster uses `epoch`.
-        let is_same_database = self.hubs.names.is_same_database(&payload);
-        let epoch = ChannelNames::tag(&payload);
-        let message = frame::decode(payload);
-
-        // After a failover, a jump in the sequence numbers can reveal a further loss.
-        if self.reroutes.is_watching()
-            && let Some(message) = &message
-            && self
-                .reroutes
-                .is_after_loss(number, message.origin(), epoch, Instant::now())
-        {
-            self.hubs
-                .report_gap(&self.hubs.cluster_hub, Cause::Moved, &[number]);
-        }
-
-        let Some((hubs, hub)) = self.hub(number) else {
-            return;
-        };
-
-        match message {
-            // Drop a message of another database, since all databases share the channels. Also drop one of a
-            // bus with a longer prefix, whose channels a glob may match.
-            Some(message) if !is_same_database || !hubs.names.is_channel_of(channel, message.topic()) => {}
-            // This never waits for capacity, because the backend does not support `Overflow::Block`.
-            Some(message) => drop(hub.try_deliver(message, &mut DeliveryBatch::default())),
-            None => hubs.report_gap(hub, Cause::Unreadable, &[number]),
-        }
-    }
-
-    /// Notes that these channels are interrupted. The gap is reported when they work again.
-    fn lost(&mut self, numbers: &[u64], error: Option<Error>) {
-        let cause = if error.is_some() {
-            Cause::Disconnected
-        } else {
-            Cause::Moved
-        };
-
+        let server = self.server.upgrade();
         let mut state = self.hubs.state.lock();
-        for number in numbers {
-            if let Some(entry) = state.hubs.get_mut(number) {
-                entry.lost.get_or_insert(cause);
+        let state = &mut *state;
+
+        let mut unwanted = Vec::new();
+        for channel in self.channels.drain(..) {
+            let Entry::Occupied(mut usage) = state.uses.entry(channel) else {
+                continue;
+            };
+
+            usage.get_mut().subscriptions -= 1;
+
+            if usage.get().subscriptions == 0 {
+                let (channel, usage) = usage.remove_entry();
+                state.hubs.remove(&usage.number);
+                unwanted.push(channel);
             }
         }
-    }
 
-    /// Reports a gap for each of these channels that works again after an interruption.
-    fn linked(&mut self, numbers: &[u64]) {
-        let mut state = self.hubs.state.lock();
-        let mut repaired: Vec<_> = numbers
-            .iter()
-            .filter_map(|number| {
-                let entry = state.hubs.get_mut(number)?;
-                Some((*number, entry.lost.take()?, Arc::clone(&entry.hub)))
-            })
-            .collect();
-
-        drop(state);
-
-        if !self.hubs.names.is_cluster() {
-            for (_, cause, hub) in &repaired {
-                // Only a cluster needs the list of slots.
-                self.hubs.report_gap(hub, *cause, &[]);
-            }
-            return;
-        }
-
-        // Report all slots together, so that a subscription with many channels sees one gap.
-        repaired.sort_unstable_by_key(|(slot, ..)| *slot);
-
-        if let Some((_, cause, hub)) = repaired.first() {
-            let slots: Vec<_> = repaired.iter().map(|(slot, ..)| *slot).collect();
-            self.hubs.report_gap(hub, *cause, &slots);
-            self.reroutes.watch(&slots, Instant::now());
+        // Keep the lock, so that no new subscription can request these channels in the meantime.
+        if let Some(server) = &server {
+            server.unsubscribe(unwanted);
         }
     }
 }

@@ -5,8 +5,9 @@
 //! - On a cluster, there is one sharded channel for each hash slot, and the first token of a topic chooses
 //!   the slot.
 //!
-//! A message is sent as a [`frame`]. The upper five bits of its flags carry a *tag*: the database on a single
-//! server, and the epoch of the publisher's slot map on a cluster.
+//! A message is sent as a [`frame`]. The upper five bits of its flags carry a *tag*. On a single server,
+//! whose databases share the channels, it is the number of the database plus one. On a cluster, it is the
+//! *epoch*, which counts the changes of the publisher's slot map.
 
 use backends::{Channel, ChannelKind, Error, ErrorKind, Redis, Result, hash_slot};
 use bytes::Bytes;
@@ -16,16 +17,15 @@ use crate::{Message, Pattern, Topic, frame};
 const SLOTS: usize = 16_384;
 
 /// The position of the tag in the flags of a frame.
-///
-/// All databases of a server share the channels, so the tag names the database: its number plus one. Release
-/// 0.1.0 ignores the tag and writes 0, which every database accepts.
 const TAG_SHIFT: u32 = 3;
+/// Release 0.1.0 ignores the tag and writes this one, which every database accepts.
+const NO_TAG: u8 = 0;
 /// The highest database whose tag fits into five bits. Higher databases use the same tag.
 const MAX_DATABASE: u64 = 30;
 /// The index of the flags in a frame.
 const FLAGS_INDEX: usize = 1;
 
-/// Checks that buses on this database do not hear those on another.
+/// Refuses a database that has no tag of its own, because its buses would receive the messages of others.
 pub(crate) fn check_database(redis: &Redis) -> Result<()> {
     let database = redis.database();
     if database <= MAX_DATABASE {
@@ -39,13 +39,14 @@ pub(crate) fn check_database(redis: &Redis) -> Result<()> {
     Err(Error::new(ErrorKind::Config, redis.backend(), "open", text))
 }
 
+/// The names of the channels of one bus.
 #[derive(Debug)]
 pub(super) struct ChannelNames {
     prefix: Box<str>,
     /// On a cluster, the channel of each slot.
     by_slot: Option<Box<[Channel]>>,
     /// The number of the database plus one.
-    database: u8,
+    database_tag: u8,
 }
 
 impl ChannelNames {
@@ -62,15 +63,15 @@ impl ChannelNames {
 
         Ok(Self {
             prefix: prefix.into(),
-            by_slot: is_cluster.then(|| by_slot(prefix)),
-            database: 1,
+            by_slot: is_cluster.then(|| channels_for_all_slots(prefix)),
+            database_tag: 1,
         })
     }
 
     /// Sets the database, which is 0 by default.
     pub(super) fn on_database(self, database: u64) -> Self {
         Self {
-            database: database.min(MAX_DATABASE) as u8 + 1,
+            database_tag: database.min(MAX_DATABASE) as u8 + 1,
             ..self
         }
     }
@@ -84,7 +85,7 @@ impl ChannelNames {
         let tag = if self.is_cluster() {
             epoch as u8
         } else {
-            self.database
+            self.database_tag
         };
 
         // The shift drops all but the low five bits of the tag.
@@ -93,13 +94,17 @@ impl ChannelNames {
 
     /// Returns the tag that [`encode`](Self::encode) gave a frame.
     pub(super) fn tag(frame: &[u8]) -> u8 {
-        frame.get(FLAGS_INDEX).map_or(0, |flags| flags >> TAG_SHIFT)
+        frame.get(FLAGS_INDEX).map_or(NO_TAG, |flags| flags >> TAG_SHIFT)
     }
 
     /// Returns whether a frame was published on this database, or has no tag.
     pub(super) fn is_same_database(&self, frame: &[u8]) -> bool {
-        let database = Self::tag(frame);
-        self.is_cluster() || database == 0 || database == self.database
+        if self.is_cluster() {
+            return true;
+        }
+
+        let tag = Self::tag(frame);
+        tag == NO_TAG || tag == self.database_tag
     }
 
     /// Returns the channel on which messages of the topic are published.
@@ -123,33 +128,38 @@ impl ChannelNames {
             None if pattern.is_literal() => {
                 vec![Channel::named([&*self.prefix, pattern.as_str()].concat())]
             }
-            None => {
-                let mut glob = escaped(&self.prefix);
-                for (n, token) in pattern.tokens().enumerate() {
-                    if n > 0 {
-                        glob.push('.');
-                    }
+            None => vec![Channel::pattern(self.glob_of(pattern))],
+        }
+    }
 
-                    // No glob matches exactly one token; `*` also matches dots.
-                    if is_wildcard(token) {
-                        glob.push('*');
-                    } else {
-                        glob.push_str(&escaped(token));
-                    }
-                }
+    /// Returns a glob that matches at least the channels of the pattern's topics.
+    fn glob_of(&self, pattern: &Pattern) -> String {
+        let mut glob = escape_glob(&self.prefix);
+        for (index, token) in pattern.tokens().enumerate() {
+            if index > 0 {
+                glob.push('.');
+            }
 
-                vec![Channel::pattern(glob)]
+            // No glob matches exactly one token; `*` also matches dots.
+            if is_wildcard(token) {
+                glob.push('*');
+            } else {
+                glob.push_str(&escape_glob(token));
             }
         }
+
+        glob
     }
 
     /// Returns the glob for all channels of the bus. An ACL user with access to only these channels can
     /// subscribe to no other glob, because the server compares globs with the ACL literally. Returns `None`
     /// if `channels` are not globs, or are this one.
     pub(super) fn catch_all(&self, channels: &[Channel]) -> Option<Channel> {
-        let catch_all = Channel::pattern(escaped(&self.prefix) + "*");
+        let catch_all = Channel::pattern(escape_glob(&self.prefix) + "*");
         let [channel] = channels else { return None };
-        (channel.kind == ChannelKind::Pattern && *channel != catch_all).then_some(catch_all)
+
+        let is_narrower_glob = channel.kind == ChannelKind::Pattern && *channel != catch_all;
+        is_narrower_glob.then_some(catch_all)
     }
 
     /// Returns whether messages of the pattern arrive on one of these slots of a cluster, which are sorted.
@@ -179,7 +189,7 @@ fn slot(first_token: &str) -> usize {
 
 /// Creates a channel name for each slot: the prefix and a number in braces, of which only the hash matters.
 /// Each slot gets the smallest number that maps to it.
-fn by_slot(prefix: &str) -> Box<[Channel]> {
+fn channels_for_all_slots(prefix: &str) -> Box<[Channel]> {
     let mut channels = vec![None; SLOTS];
     let mut unnamed = SLOTS;
     for number in 0_u32.. {
@@ -187,6 +197,7 @@ fn by_slot(prefix: &str) -> Box<[Channel]> {
             break;
         }
 
+        // Such as `pubsub:{7}`.
         let name = format!("{prefix}{{{number}}}");
         let entry = &mut channels[slot(&name)];
         if entry.is_none() {
@@ -198,7 +209,8 @@ fn by_slot(prefix: &str) -> Box<[Channel]> {
     channels.into_iter().flatten().collect()
 }
 
-fn escaped(text: &str) -> String {
+/// Escapes the characters that have a meaning in a glob.
+fn escape_glob(text: &str) -> String {
     let mut glob = String::with_capacity(text.len());
     for char in text.chars() {
         if matches!(char, '*' | '?' | '[' | ']' | '\\') {
@@ -294,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_does_not_say_where_everything_goes() {
+    fn a_prefix_with_a_hash_tag_is_refused() {
         assert_eq!(
             ChannelNames::new("{p}", "redis-cluster", true)
                 .unwrap_err()

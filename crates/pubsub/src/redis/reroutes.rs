@@ -1,4 +1,7 @@
-//! Finds the losses that a late message hides after a failover.
+//! Finds the losses that a late message hides after a failover in a Redis cluster.
+//!
+//! Each publisher numbers its messages. A *gap* is the event that tells a subscriber that some may be
+//! missing.
 //!
 //! A master that has become a replica still accepts messages, and forwards them to its successor. A publisher
 //! may therefore send message 1 to the old master and then 2 and 3 to the new one, where the subscriber
@@ -6,7 +9,8 @@
 //! is not where that gap was reported.
 //!
 //! A jump in a publisher's numbers is usually no loss, because it also publishes in other slots. So each
-//! frame carries the epoch of the publisher's slot map, and only a jump between two epochs is reported.
+//! message carries an *epoch*, which counts the changes of the publisher's slot map, and only a jump between
+//! two epochs is reported.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -16,23 +20,23 @@ use crate::Origin;
 
 /// How long a slot is watched after its gap: twice the default time after which nodes give up the link
 /// between them.
-const WATCH_FOR: Duration = Duration::from_secs(30);
+const WATCH_DURATION: Duration = Duration::from_secs(30);
 /// The maximum number of pairs of slot and publisher that are remembered.
 const MAX_PUBLISHERS: usize = 65_536;
 
 /// The latest message of each publisher in the slots that had a gap recently.
 #[derive(Debug, Default)]
 pub(super) struct Reroutes {
-    /// The end of the watch for each slot.
-    slots: HashMap<u64, Instant>,
-    /// The end of the last watch.
-    end: Option<Instant>,
+    /// When the watch of each slot ends.
+    watch_ends: HashMap<u64, Instant>,
+    /// When the last watch ends.
+    last_watch_end: Option<Instant>,
     /// By slot and publisher.
-    latest: HashMap<(u64, u64), Latest>,
+    latest: HashMap<(u64, u64), SeenMessage>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Latest {
+struct SeenMessage {
     sequence: u64,
     /// The epoch of the publisher's slot map when it sent the message, modulo 32.
     epoch: u8,
@@ -41,9 +45,9 @@ struct Latest {
 impl Reroutes {
     /// Starts to watch slots for which a gap was just reported. `slots` are sorted.
     pub(super) fn watch(&mut self, slots: &[u64], now: Instant) {
-        let end = now + WATCH_FOR;
-        self.end = Some(end);
-        self.slots.extend(slots.iter().map(|slot| (*slot, end)));
+        let end = now + WATCH_DURATION;
+        self.last_watch_end = Some(end);
+        self.watch_ends.extend(slots.iter().map(|slot| (*slot, end)));
 
         // The gap that was just reported covers any loss after the earlier messages, so forget them.
         self.latest
@@ -51,23 +55,24 @@ impl Reroutes {
     }
 
     /// Whether any slot is watched. If not, messages need not be passed to
-    /// [`is_after_loss`](Self::is_after_loss).
+    /// [`observe`](Self::observe).
     pub(super) fn is_watching(&self) -> bool {
-        self.end.is_some()
+        self.last_watch_end.is_some()
     }
 
     /// Notes a message, and returns whether messages of its publisher may be missing before it.
-    pub(super) fn is_after_loss(&mut self, slot: u64, origin: Origin, epoch: u8, now: Instant) -> bool {
-        if self.end.is_some_and(|end| now >= end) {
+    pub(super) fn observe(&mut self, slot: u64, origin: Origin, epoch: u8, now: Instant) -> bool {
+        if self.last_watch_end.is_some_and(|end| now >= end) {
             *self = Self::default();
         }
 
-        if self.slots.get(&slot).is_none_or(|end| now >= *end) {
+        let is_watched = self.watch_ends.get(&slot).is_some_and(|end| now < *end);
+        if !is_watched {
             return false;
         }
 
         let key = (slot, origin.publisher);
-        let message = Latest {
+        let message = SeenMessage {
             sequence: origin.sequence,
             epoch,
         };
@@ -84,7 +89,8 @@ impl Reroutes {
             return false;
         }
 
-        let is_after_loss = message.epoch != latest.epoch && message.sequence - latest.sequence > 1;
+        let skips_numbers = message.sequence - latest.sequence > 1;
+        let is_after_loss = skips_numbers && message.epoch != latest.epoch;
         *latest = message;
         is_after_loss
     }
@@ -99,7 +105,7 @@ mod tests {
     fn losses(reroutes: &mut Reroutes, now: Instant, messages: &[(u64, u8)]) -> Vec<u64> {
         let mut losses = Vec::new();
         for &(sequence, epoch) in messages {
-            if reroutes.is_after_loss(
+            if reroutes.observe(
                 7,
                 Origin {
                     publisher: 1,
@@ -141,7 +147,7 @@ mod tests {
         assert!(losses(&mut reroutes, now, &[(1, 0), (3, 1)]).is_empty());
 
         reroutes.watch(&[7], now);
-        assert!(losses(&mut reroutes, now + WATCH_FOR, &[(5, 2), (7, 3)]).is_empty());
+        assert!(losses(&mut reroutes, now + WATCH_DURATION, &[(5, 2), (7, 3)]).is_empty());
         assert!(!reroutes.is_watching());
     }
 }

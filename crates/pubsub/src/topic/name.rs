@@ -26,19 +26,21 @@ pub(crate) const TAIL_HASH: u64 = 0xc2b2_ae3d_27d4_eb4f;
 /// The hash of an empty list of tokens.
 pub(crate) const EMPTY_HASH: u64 = 0x2545_f491_4f6c_dd1d;
 
-/// A text and its tokens. A name is built with an array of tokens for `T`, and then used as a slice, so the
-/// tokens need no allocation of their own.
+/// A text and its tokens.
+///
+/// The tokens lie in the same allocation as the other fields. For that, a name is built with an array as
+/// `Tokens`, and its `Arc` is then coerced to the default, a slice.
 #[derive(Debug)]
-pub(crate) struct Name<T: ?Sized = [Token]> {
+pub(crate) struct Name<Tokens: ?Sized = [Token]> {
     /// The hash of all tokens.
     pub(crate) hash: u64,
     text: Box<str>,
     /// The number of tokens.
-    depth: u8,
+    token_count: u8,
     /// Whether no token is a wildcard.
     is_literal: bool,
-    /// The first `depth` entries are the tokens; the rest are empty.
-    tokens: T,
+    /// The first `token_count` entries are the tokens; the rest are empty.
+    tokens: Tokens,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -50,12 +52,16 @@ pub(crate) struct Token {
 }
 
 /// Extends the hash of a name by the hash of another token.
-pub(crate) const fn extend_hash(hash: u64, token: u64) -> u64 {
-    // Multiply by a large odd constant, and fold the two halves of the product into one.
-    let product = (hash ^ token) as u128 * 0xa076_1d64_78bd_642f_u128;
-    let mixed = (product >> 64) as u64 ^ product as u64;
-    // The tests use only a few different hashes, to show that the result does not depend on them.
-    if cfg!(test) { mixed & 7 } else { mixed }
+pub(crate) const fn extend_hash(hash: u64, token_hash: u64) -> u64 {
+    const LARGE_ODD_MULTIPLIER: u128 = 0xa076_1d64_78bd_642f;
+
+    let product = (hash ^ token_hash) as u128 * LARGE_ODD_MULTIPLIER;
+    let high_half = (product >> 64) as u64;
+    let low_half = product as u64;
+    let mixed = high_half ^ low_half;
+
+    // The tests use only eight different hashes, to show that matching is right despite collisions.
+    if cfg!(test) { mixed % 8 } else { mixed }
 }
 
 impl Name {
@@ -70,24 +76,20 @@ impl Name {
             return refuse("is longer than 255 bytes");
         }
 
-        // Only text with characters beyond ASCII is checked character by character.
-        let is_plain = text.bytes().all(|byte| (b'!'..=b'~').contains(&byte));
-        if !is_plain && text.chars().any(|char| char.is_whitespace() || char.is_control()) {
+        if has_space_or_control(text) {
             return refuse("has white space or a control character");
         }
 
         let mut tokens = [Token::default(); MAX_TOKENS];
-        let mut depth = 0;
+        let mut token_count = 0;
         let mut start = 0;
         let mut hash = EMPTY_HASH;
         let mut is_literal = true;
 
-        while start <= text.len() {
-            let rest = &text.as_bytes()[start..];
-            let token = &rest[..rest.iter().position(|byte| *byte == b'.').unwrap_or(rest.len())];
+        for token in text.as_bytes().split(|&byte| byte == b'.') {
             let end = start + token.len();
 
-            if depth == MAX_TOKENS {
+            if token_count == MAX_TOKENS {
                 return refuse("has more than 32 tokens");
             }
 
@@ -102,29 +104,30 @@ impl Name {
             is_literal &= !matches!(token, b"*" | b">");
             hash = extend_hash(hash, token_hash);
 
-            tokens[depth] = Token {
+            tokens[token_count] = Token {
                 hash: token_hash,
                 start: start as u8,
                 end: end as u8,
             };
 
-            depth += 1;
+            token_count += 1;
+            // Skip the dot.
             start = end + 1;
         }
 
-        let head = Name {
+        let without_tokens = Name {
             hash,
             text: text.into(),
-            depth: depth as u8,
+            token_count: token_count as u8,
             is_literal,
             tokens: (),
         };
 
         // Most names have few tokens. A name with more than 8 uses the maximum size.
-        Ok(match depth {
-            0..=4 => head.with_tokens::<4>(&tokens),
-            5..=8 => head.with_tokens::<8>(&tokens),
-            _ => head.with_tokens::<MAX_TOKENS>(&tokens),
+        Ok(match token_count {
+            0..=4 => without_tokens.with_tokens::<4>(&tokens),
+            5..=8 => without_tokens.with_tokens::<8>(&tokens),
+            _ => without_tokens.with_tokens::<MAX_TOKENS>(&tokens),
         })
     }
 
@@ -137,7 +140,7 @@ impl Name {
     }
 
     pub(crate) fn tokens(&self) -> &[Token] {
-        &self.tokens[..usize::from(self.depth)]
+        &self.tokens[..usize::from(self.token_count)]
     }
 
     /// Returns the text of a token.
@@ -147,25 +150,25 @@ impl Name {
 }
 
 impl Name<()> {
-    /// Allocates the name with an array of `N` tokens.
+    /// Allocates the name with the first `N` of these tokens.
     fn with_tokens<const N: usize>(self, tokens: &[Token]) -> Arc<Name> {
         let Self {
             hash,
             text,
-            depth,
+            token_count,
             is_literal,
             tokens: (),
         } = self;
 
-        let mut sized = [Token::default(); N];
-        sized.copy_from_slice(&tokens[..N]);
+        let mut array = [Token::default(); N];
+        array.copy_from_slice(&tokens[..N]);
 
         Arc::new(Name {
             hash,
             text,
-            depth,
+            token_count,
             is_literal,
-            tokens: sized,
+            tokens: array,
         })
     }
 }
@@ -204,11 +207,20 @@ impl Hash for Name {
     }
 }
 
+#[inline]
+fn has_space_or_control(text: &str) -> bool {
+    // Most names are printable ASCII, which is faster to check than characters.
+    if text.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return false;
+    }
+    text.chars().any(|char| char.is_whitespace() || char.is_control())
+}
+
 /// Creates an error that quotes the beginning of `text`.
 pub(crate) fn invalid(text: &str, kind: &'static str, reason: &str) -> Error {
     const MAX_QUOTED_CHARS: usize = 40;
 
-    let (quoted, rest) = match text.char_indices().nth(MAX_QUOTED_CHARS) {
+    let (quoted, ellipsis) = match text.char_indices().nth(MAX_QUOTED_CHARS) {
         Some((end, _)) => (&text[..end], ".."),
         None => (text, ""),
     };
@@ -217,6 +229,6 @@ pub(crate) fn invalid(text: &str, kind: &'static str, reason: &str) -> Error {
         ErrorKind::Invalid,
         "pubsub",
         kind,
-        format!("{quoted:?}{rest} {reason}"),
+        format!("{quoted:?}{ellipsis} {reason}"),
     )
 }

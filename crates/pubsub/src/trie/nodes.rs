@@ -1,5 +1,8 @@
 //! Records how patterns with wildcards continue after each prefix.
 //!
+//! A pattern consists of tokens separated by dots. `*` (a *star*) matches one token of a topic, a final `>`
+//! (the *tail*) one or more, and any other token (a *literal*) only itself.
+//!
 //! A search walks the tokens of a topic, and uses these counts to skip the patterns that do not exist. For
 //! example, `a.*.c` is counted twice: at the empty prefix as "a literal, and more follows", and at the prefix
 //! `a` as "a star, and more follows". Counts, rather than flags, let a pattern be removed again.
@@ -17,14 +20,15 @@ pub(super) struct Nodes {
     /// All other prefixes.
     others: HashTable<Node>,
     /// The number of patterns with wildcards.
-    patterns: u32,
+    wildcard_patterns: u32,
     /// Whether the pattern `>` exists.
-    pub(super) has_tail: bool,
+    pub(super) has_lone_tail: bool,
 }
 
 /// Counts how patterns continue after a prefix.
 #[derive(Clone, Debug)]
 pub(super) struct Node {
+    /// The hash of the prefix.
     pub(super) hash: u64,
     /// The next token is a literal.
     pub(super) literal: Continuations,
@@ -50,19 +54,19 @@ impl Nodes {
         Self {
             root: Node::new(EMPTY_HASH),
             others: HashTable::new(),
-            patterns: 0,
-            has_tail: false,
+            wildcard_patterns: 0,
+            has_lone_tail: false,
         }
     }
 
     /// Returns the node of the empty prefix, if there is any pattern with a wildcard.
     pub(super) fn root(&self) -> Option<&Node> {
-        (self.patterns > 0).then_some(&self.root)
+        (self.wildcard_patterns > 0).then_some(&self.root)
     }
 
     /// Returns the number of patterns with wildcards.
-    pub(super) fn patterns(&self) -> usize {
-        self.patterns as usize
+    pub(super) fn wildcard_patterns(&self) -> usize {
+        self.wildcard_patterns as usize
     }
 
     pub(super) fn len(&self) -> usize {
@@ -73,64 +77,46 @@ impl Nodes {
         self.others.find(hash, |node| node.hash == hash)
     }
 
-    /// Counts a new pattern with 1, or a removed one with -1. Patterns without wildcards need no nodes.
-    pub(super) fn count(&mut self, pattern: &Name, delta: i32) {
+    /// Counts a new pattern.
+    pub(super) fn add(&mut self, pattern: &Name) {
+        self.adjust_counts(pattern, 1);
+    }
+
+    /// Stops counting a pattern.
+    pub(super) fn remove(&mut self, pattern: &Name) {
+        self.adjust_counts(pattern, -1);
+    }
+
+    /// Adds `delta` to the count of a pattern at each of its prefixes.
+    fn adjust_counts(&mut self, pattern: &Name, delta: i32) {
+        // Patterns without wildcards need no nodes.
         if pattern.is_literal() {
             return;
         }
 
-        self.patterns = self.patterns.wrapping_add_signed(delta);
+        self.wildcard_patterns = self.wildcard_patterns.wrapping_add_signed(delta);
         if pattern.as_str() == ">" {
-            self.has_tail = delta > 0;
+            self.has_lone_tail = delta > 0;
             return;
         }
 
+        self.root.adjust_count(pattern, 0, delta);
+
+        // The longest prefix with a node leaves two tokens: the search finds the last token by the hash of
+        // the whole pattern.
         let tokens = pattern.tokens();
         let mut hash = EMPTY_HASH;
-        for (index, token) in tokens.iter().enumerate() {
-            let following = &tokens[index + 1..];
-            // The text of the last token, if it is the only one that follows.
-            let only_following = if let [last] = following {
-                pattern.text_of(*last)
-            } else {
-                ""
-            };
+        for prefix_len in 1..tokens.len() - 1 {
+            hash = extend_hash(hash, tokens[prefix_len - 1].hash);
 
-            let update = |node: &mut Node| {
-                let step = if pattern.text_of(*token) == "*" {
-                    &mut node.star
-                } else {
-                    &mut node.literal
-                };
-
-                let count = match only_following {
-                    ">" => &mut step.ends_with_tail,
-                    "*" => &mut step.ends_with_star,
-                    _ if following.is_empty() => &mut step.ends,
-                    _ => &mut step.continues,
-                };
-
-                *count = count.wrapping_add_signed(delta);
-            };
-
-            if index == 0 {
-                update(&mut self.root);
-            } else {
-                let entry = self
-                    .others
-                    .entry(hash, |node| node.hash == hash, |node| node.hash);
-                let mut entry = entry.or_insert_with(|| Node::new(hash));
-                update(entry.get_mut());
-                if entry.get().is_empty() {
-                    entry.remove();
-                }
+            let entry = self
+                .others
+                .entry(hash, |node| node.hash == hash, |node| node.hash);
+            let mut entry = entry.or_insert_with(|| Node::new(hash));
+            entry.get_mut().adjust_count(pattern, prefix_len, delta);
+            if entry.get().is_empty() {
+                entry.remove();
             }
-
-            // No further node is needed: the search finds the last token by the hash of the whole pattern.
-            if following.len() <= 1 {
-                return;
-            }
-            hash = extend_hash(hash, token.hash);
         }
     }
 }
@@ -144,9 +130,27 @@ impl Node {
         }
     }
 
+    /// Adds `delta` to the count for the way in which `pattern` continues after `prefix_len` tokens.
+    fn adjust_count(&mut self, pattern: &Name, prefix_len: usize, delta: i32) {
+        let tokens = pattern.tokens();
+        let counts = if pattern.text_of(tokens[prefix_len]) == "*" {
+            &mut self.star
+        } else {
+            &mut self.literal
+        };
+
+        let count = match tokens[prefix_len + 1..] {
+            [] => &mut counts.ends,
+            [last] if pattern.text_of(last) == ">" => &mut counts.ends_with_tail,
+            [last] if pattern.text_of(last) == "*" => &mut counts.ends_with_star,
+            _ => &mut counts.continues,
+        };
+
+        *count = count.wrapping_add_signed(delta);
+    }
+
     fn is_empty(&self) -> bool {
-        [&self.literal, &self.star]
-            .into_iter()
-            .all(|step| *step == Continuations::default())
+        let unused = Continuations::default();
+        self.literal == unused && self.star == unused
     }
 }

@@ -2,11 +2,11 @@
 //!
 //! A search guesses which patterns could match a topic, and looks each up by its hash. The comparison here
 //! confirms a hit without building the text of the guess: for the topic `a.b.c`, the pattern `a.*.>` is a
-//! [`Derivation`] with a star at the second token, a depth of 2, and a tail.
+//! [`Candidate`] of two tokens, of which the second is a star, and then the tail `>`.
 
 use crate::topic::name::Name;
 
-/// The length that fits in a cache line with the rest of an entry.
+/// The length that fits in a cache line together with the hash and the values of a pattern.
 const MAX_INLINE_LEN: usize = 38;
 
 /// The text of a pattern. Short texts are stored inline.
@@ -17,32 +17,32 @@ pub(super) enum PatternText {
     Boxed(Box<[u8]>),
 }
 
-/// Derives a pattern from a topic.
+/// A pattern that would match a topic, described by the tokens of the topic that wildcards replace.
 #[derive(Clone, Copy)]
-pub(super) struct Derivation {
+pub(super) struct Candidate {
     /// The tokens that `*` replaces. The lowest bit is the first token.
     pub(super) stars: u32,
     /// The number of tokens of the pattern, without a final `>`.
-    pub(super) depth: usize,
+    pub(super) token_count: usize,
     /// Whether `>` replaces the tokens after those.
     pub(super) has_tail: bool,
 }
 
-impl Derivation {
+impl Candidate {
     /// Describes a pattern with as many tokens as the topic.
-    pub(super) const fn exact(stars: u32, depth: usize) -> Self {
+    pub(super) const fn exact(stars: u32, token_count: usize) -> Self {
         Self {
             stars,
-            depth,
+            token_count,
             has_tail: false,
         }
     }
 
-    /// Describes a pattern that ends with `>` after `depth` tokens.
-    pub(super) const fn with_tail(stars: u32, depth: usize) -> Self {
+    /// Describes a pattern that ends with `>` after `token_count` tokens.
+    pub(super) const fn with_tail(stars: u32, token_count: usize) -> Self {
         Self {
             stars,
-            depth,
+            token_count,
             has_tail: true,
         }
     }
@@ -67,39 +67,37 @@ impl PatternText {
         }
     }
 
-    /// Returns whether this is the pattern that `derivation` derives from `topic`.
-    pub(super) fn is(&self, topic: &Name, derivation: Derivation) -> bool {
-        let text = topic.as_str().as_bytes();
+    /// Returns whether this is the text of a candidate for `topic`.
+    pub(super) fn is_candidate(&self, topic: &Name, candidate: Candidate) -> bool {
+        let topic_text = topic.as_str().as_bytes();
         let tokens = topic.tokens();
-        // `rest` is what is left of the pattern, and `from` is the byte of the topic that it has to match
-        // next.
-        let mut rest = self.as_bytes();
-        let mut from = 0;
+        // What is left of the pattern has to match the topic from `topic_offset` on.
+        let mut unmatched = self.as_bytes();
+        let mut topic_offset = 0;
 
-        // For each star, the pattern must repeat the topic up to that token, and then have `*`.
-        let mut stars = derivation.stars;
+        // For each star, the pattern must repeat the topic up to the replaced token, and then have `*`.
+        let mut stars = candidate.stars;
         while stars != 0 {
-            let range = tokens[stars.trailing_zeros() as usize].range();
-            let following = rest.strip_prefix(&text[from..range.start]);
-            match following.and_then(|following| following.strip_prefix(b"*")) {
-                Some(following) => {
-                    rest = following;
-                    from = range.end;
-                }
-                None => return false,
-            }
+            let replaced = tokens[stars.trailing_zeros() as usize].range();
+            let Some(from_star) = unmatched.strip_prefix(&topic_text[topic_offset..replaced.start]) else {
+                return false;
+            };
+            let Some(after_star) = from_star.strip_prefix(b"*") else {
+                return false;
+            };
 
+            unmatched = after_star;
+            topic_offset = replaced.end;
             // Clear the lowest bit.
             stars &= stars - 1;
         }
 
-        if !derivation.has_tail {
-            return rest == &text[from..];
+        if !candidate.has_tail {
+            return unmatched == &topic_text[topic_offset..];
         }
 
-        // Include the dot before the next token.
-        let end = tokens[derivation.depth].range().start;
-        rest.strip_suffix(b">")
-            .is_some_and(|rest| rest == &text[from..end])
+        // The pattern must repeat the topic up to the first token that `>` replaces, including the dot.
+        let tail_start = tokens[candidate.token_count].range().start;
+        unmatched.strip_suffix(b">") == Some(&topic_text[topic_offset..tail_start])
     }
 }

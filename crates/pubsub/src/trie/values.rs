@@ -1,6 +1,6 @@
-//! The values of one pattern.
+//! The values that a [`Trie`](crate::Trie) stores for one pattern.
 
-use std::slice;
+use std::{mem, slice};
 
 /// One or more values. Most patterns have one, which needs no allocation.
 #[derive(Clone)]
@@ -23,8 +23,8 @@ impl<T> Values<T> {
             Self::Many(values) => values.push(value),
             Self::One(_) => {
                 // Switch to a list, and move the first value into it.
-                if let Self::One(first) = std::mem::replace(self, Self::Many(Box::new(Vec::with_capacity(4))))
-                {
+                let previous = mem::replace(self, Self::Many(Box::new(Vec::with_capacity(4))));
+                if let Self::One(first) = previous {
                     self.push(first);
                 }
                 self.push(value);

@@ -69,6 +69,65 @@ fn each_policy_keeps_what_it_says() {
 }
 
 #[test]
+fn exactly_the_newest_messages_are_kept_at_any_capacity() {
+    for capacity in [100, 255, 256, 257, 400, 1_000] {
+        for published in (100..1_500).step_by(37) {
+            let bus = Memory::new();
+            let mut subscription = subscribe(&bus, "a", Overflow::DropOldest, capacity);
+            (0..100).for_each(|number| publish(&bus, "a", 0, number));
+            (0..TAKEN).for_each(|_| assert!(subscription.try_next().is_some()));
+            (100..published).for_each(|number| publish(&bus, "a", 0, number));
+
+            let lost = (published - TAKEN).saturating_sub(capacity);
+            let mut expected: Vec<_> = (TAKEN + lost..published)
+                .map(|number| number.to_string())
+                .collect();
+            if lost > 0 {
+                expected.insert(0, format!("-{lost}"));
+            }
+            assert_eq!(
+                read(&mut subscription),
+                expected.join(" "),
+                "{published} into {capacity}"
+            );
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 3)]
+async fn subscribers_on_other_threads_account_for_every_message() {
+    const MESSAGES: u64 = 20_000;
+
+    let bus = Memory::new();
+    let mut readers = tokio::task::JoinSet::new();
+    for capacity in [8, 8, 300, 300, 100_000, 100_000] {
+        let options = Options::new().capacity(capacity);
+        let mut subscription = bus.subscribe(&"a".parse().unwrap(), options).await.unwrap();
+
+        readers.spawn(async move {
+            let mut sequence = 0;
+            while sequence < MESSAGES {
+                match subscription.next().await {
+                    Some(Event::Message(message)) => {
+                        sequence += 1;
+                        assert_eq!(message.origin().sequence, sequence);
+                    }
+                    Some(Event::Lagged(lost)) if capacity < MESSAGES as usize => sequence += lost,
+                    other => panic!("{other:?} at a capacity of {capacity}"),
+                }
+            }
+        });
+    }
+
+    let topic = "a".parse().unwrap();
+    (0..MESSAGES).for_each(|_| bus.try_publish(Message::new(&topic, "")).unwrap());
+
+    // The bus stays open, so a reader that misses a wake-up never ends.
+    let ended = tokio::time::timeout(std::time::Duration::from_secs(60), readers.join_all());
+    ended.await.unwrap();
+}
+
+#[test]
 fn conflating_drops_the_oldest_key_for_a_new_one() {
     let bus = Memory::new();
     let mut subscription = subscribe(&bus, "a", Overflow::Conflate, 2);
