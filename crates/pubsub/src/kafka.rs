@@ -22,7 +22,7 @@ use std::{
     collections::HashMap,
     slice,
     sync::{
-        Arc, Weak,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -37,7 +37,6 @@ use tokio::{
 
 pub(crate) use self::names::is_prefix;
 use self::{
-    names::Discovery,
     producer::Producer,
     subscribe::Readers,
     topics::{PublishTarget, Topics, take_and_copy},
@@ -46,33 +45,28 @@ use crate::{Bus, Capability, Message, Options, Pattern, Subscription, backend::P
 
 mod builder;
 mod decoder;
-mod faults;
-mod group;
+mod discovery;
+mod fault;
 mod in_flight;
 mod names;
 mod offsets;
 mod partition_offset;
-mod partitions;
 mod poller;
 mod producer;
 mod reader;
+mod reader_state;
 mod record;
 mod removal;
 mod source;
 mod stats;
 mod subscribe;
+mod subscription_guard;
 mod topics;
 
 pub use builder::{Compression, KafkaBuilder};
 pub use stats::KafkaStats;
 
 const BACKEND: &str = KafkaBus::CAPABILITY.backend;
-
-/// The first delay before a new subscription looks for its Kafka topic again.
-const FIRST_DISCOVERY_DELAY: Duration = Duration::from_millis(20);
-/// A pattern that begins with a wildcard lists all Kafka topics at every discovery. Patterns with a later
-/// wildcard do so this many times less often.
-const DOTTED_LISTING_FACTOR: u32 = 10;
 
 /// A bus on Apache Kafka.
 ///
@@ -103,8 +97,9 @@ struct Inner {
     topics: Topics,
     /// The threads that poll consumers for the subscriptions.
     readers: Readers,
-    drain: Duration,
-    /// Notified of new subscriptions.
+    /// How long `close` waits for pending messages and acknowledgements.
+    drain_timeout: Duration,
+    /// Tells the task that discovers topics of a new subscription.
     new_subscription: Arc<Notify>,
     is_closed: AtomicBool,
 }
@@ -156,10 +151,17 @@ impl KafkaBus {
         validate(&message)?;
         let message = self.publisher.stamp(message);
 
+        // The first token of the topic names the Kafka topic, which is the target of the message.
         let token = message.topic().first_token();
         let target = match self.shared.topics.cached_target(token) {
             Some(target) => target,
-            None => self.shared.targets(slice::from_ref(&message)).await.remove(0)?,
+            None => {
+                let mut targets = self
+                    .shared
+                    .find_or_create_targets(slice::from_ref(&message))
+                    .await;
+                targets.remove(0)?
+            }
         };
 
         let sent = self.shared.producer.send(&target, &message).await;
@@ -170,40 +172,40 @@ impl KafkaBus {
     async fn send_all(&self, messages: Vec<Message>) -> Vec<Result<()>> {
         // Three steps can fail a message: validation, finding its Kafka topic, and sending. A result stays
         // `Ok` until one of them does.
-        let mut results: Vec<_> = messages
-            .iter()
-            .map(|message| self.ensure_open("publish").and_then(|()| validate(message)))
-            .collect();
-        let valid = messages
-            .into_iter()
-            .zip(&results)
-            .filter(|(_, result)| result.is_ok());
+        let mut results = Vec::with_capacity(messages.len());
+        let mut valid = Vec::with_capacity(messages.len());
+        for message in messages {
+            let result = self.ensure_open("publish").and_then(|()| validate(&message));
+            if result.is_ok() {
+                valid.push(self.publisher.stamp(message));
+            }
+            results.push(result);
+        }
 
-        let valid: Vec<_> = valid.map(|(message, _)| self.publisher.stamp(message)).collect();
-        let found = self.shared.targets(&valid).await;
+        let found_targets = self.shared.find_or_create_targets(&valid).await;
 
-        // Each message with a target is sent, and its outcome goes into its slot of `results`.
-        let mut result_slots = Vec::new();
+        // For each message that has a target: its entry in `results`, the message, and the target.
+        let mut pending_results = Vec::new();
         let mut sendable = Vec::new();
         let mut targets = Vec::new();
 
-        let valid_slots = results.iter_mut().filter(|result| result.is_ok());
-        for ((slot, message), target) in valid_slots.zip(valid).zip(found) {
+        let valid_results = results.iter_mut().filter(|result| result.is_ok());
+        for ((result, message), target) in valid_results.zip(valid).zip(found_targets) {
             match target {
                 Ok(target) => {
-                    result_slots.push(slot);
+                    pending_results.push(result);
                     sendable.push(message);
                     targets.push(target);
                 }
-                Err(error) => *slot = Err(error),
+                Err(error) => *result = Err(error),
             }
         }
 
-        let sent = self.shared.producer.send_all(&sendable, &targets).await;
-        for ((slot, sent), message) in result_slots.into_iter().zip(sent).zip(&sendable) {
-            self.shared
-                .forget_if_unavailable(&sent, message.topic().first_token());
-            *slot = sent;
+        let outcomes = self.shared.producer.send_all(&sendable, &targets).await;
+        for (index, outcome) in outcomes.into_iter().enumerate() {
+            let token = sendable[index].topic().first_token();
+            self.shared.forget_if_unavailable(&outcome, token);
+            *pending_results[index] = outcome;
         }
 
         results
@@ -233,50 +235,63 @@ impl Clone for KafkaBus {
 impl Inner {
     /// Returns the Kafka topic to which each message is sent, or the error for that message. Creates the
     /// topics that do not exist.
-    async fn targets(&self, messages: &[Message]) -> Vec<Result<Arc<PublishTarget>>> {
-        let mut cached = Vec::with_capacity(messages.len());
-        let mut missing = Vec::new();
+    async fn find_or_create_targets(&self, messages: &[Message]) -> Vec<Result<Arc<PublishTarget>>> {
+        let mut cached_targets: Vec<Option<Arc<PublishTarget>>> = Vec::with_capacity(messages.len());
+        let mut missing_tokens = Vec::new();
         let mut previous_token = "";
 
-        for token in messages.iter().map(|message| message.topic().first_token()) {
-            // Neighbours in a batch usually share their first token, which saves the lookup.
-            let previous = cached.last().filter(|_| token == previous_token).cloned();
-            let target = previous.unwrap_or_else(|| self.topics.cached_target(token));
-            if target.is_none() {
-                missing.push(token);
-            }
+        for message in messages {
+            let token = message.topic().first_token();
+            let target = match cached_targets.last() {
+                // Neighbours in a batch usually share their first token, which saves the lookup.
+                Some(previous_target) if token == previous_token => previous_target.clone(),
+                _ => self.topics.cached_target(token),
+            };
 
-            cached.push(target);
+            if target.is_none() {
+                missing_tokens.push(token);
+            }
+            cached_targets.push(target);
             previous_token = token;
         }
 
-        let mut created = HashMap::new();
-        if !missing.is_empty() {
-            missing.sort_unstable();
-            missing.dedup();
-            let (results, topics) = self.topics.find_or_create(&missing).await;
+        let mut new_targets = self.create_targets(missing_tokens).await;
 
-            // The subscriptions of this bus learn of the new topics now, not at the next discovery.
-            if !self.readers.is_empty() {
-                self.topics.wait_for_brokers(&topics).await;
-                self.readers.update(&topics.into());
-            }
-            created.extend(missing.into_iter().zip(results));
-        }
-
-        cached
-            .into_iter()
-            .zip(messages)
-            .map(|(target, message)| match target {
+        let mut targets = Vec::with_capacity(messages.len());
+        for (message, cached) in messages.iter().zip(cached_targets) {
+            targets.push(match cached {
                 Some(target) => Ok(target),
-                None => match created.get_mut(message.topic().first_token()) {
+                None => match new_targets.get_mut(message.topic().first_token()) {
                     Some(Ok(target)) => Ok(Arc::clone(target)),
                     Some(Err(error)) => Err(take_and_copy(error)),
-                    // Not reached: each token without a cached target has a result in `created`.
+                    // Not reached: each missing token has a result.
                     None => Err(closed("publish")),
                 },
-            })
-            .collect()
+            });
+        }
+        targets
+    }
+
+    /// Finds or creates the Kafka topics for these first tokens, and returns the result for each token.
+    async fn create_targets<'a>(
+        &self,
+        mut tokens: Vec<&'a str>,
+    ) -> HashMap<&'a str, Result<Arc<PublishTarget>>> {
+        if tokens.is_empty() {
+            return HashMap::new();
+        }
+
+        tokens.sort_unstable();
+        tokens.dedup();
+        let (targets, topics) = self.topics.find_or_create(&tokens).await;
+
+        // The subscriptions of this bus learn of the new topics now, not at the next discovery.
+        if !self.readers.is_empty() {
+            self.topics.wait_for_brokers(&topics).await;
+            self.readers.announce_topics(&topics.into());
+        }
+
+        tokens.into_iter().zip(targets).collect()
     }
 
     /// Forgets a Kafka topic that no longer exists, so that the next message finds or creates it.
@@ -285,45 +300,6 @@ impl Inner {
             && error.kind() == ErrorKind::Unavailable
         {
             self.topics.forget(token);
-        }
-    }
-
-    /// Looks for new and re-created Kafka topics, as long as the bus exists.
-    async fn discover(shared: Weak<Self>, interval: Duration, new_subscription: Arc<Notify>) {
-        let mut delay = interval;
-        // When all topics of the brokers were last listed.
-        let mut listed_at = Instant::now();
-        let mut next = listed_at + delay;
-
-        loop {
-            if timeout_at(next, new_subscription.notified()).await.is_ok() {
-                // The topic of a new subscription may be about to be created: check soon, then back off.
-                delay = FIRST_DISCOVERY_DELAY.min(interval);
-                next = next.min(Instant::now() + delay);
-                continue;
-            }
-
-            let Some(shared) = shared.upgrade() else { return };
-            let wanted = shared.readers.wanted();
-            let list_all = match wanted.others {
-                Discovery::None => false,
-                Discovery::Dotted => listed_at.elapsed() >= interval.saturating_mul(DOTTED_LISTING_FACTOR),
-                Discovery::Any => listed_at.elapsed() >= interval,
-            };
-
-            if list_all {
-                listed_at = Instant::now();
-            }
-
-            // The next round repeats a request that failed.
-            if let Ok(topics) = shared.topics.query_selection(wanted, list_all).await
-                && !topics.is_empty()
-            {
-                shared.readers.update(&topics.into());
-            }
-
-            delay = delay.saturating_mul(2).min(interval);
-            next = Instant::now() + delay;
         }
     }
 }
@@ -348,12 +324,10 @@ impl Bus for KafkaBus {
     async fn health(&self) -> Result<()> {
         self.ensure_open("health")?;
 
-        if let Some(error) = self
-            .shared
-            .readers
-            .fault()
-            .or_else(|| self.shared.producer.fault())
-        {
+        let Inner {
+            readers, producer, ..
+        } = &*self.shared;
+        if let Some(error) = readers.fault().or_else(|| producer.fault()) {
             return Err(error);
         }
 
@@ -363,20 +337,21 @@ impl Bus for KafkaBus {
     async fn close(&self) -> Result<()> {
         let shared = &self.shared;
         shared.is_closed.store(true, Ordering::Release);
-        let drain_deadline = Instant::now() + shared.drain;
+
+        let drain_deadline = Instant::now() + shared.drain_timeout;
         let readers = shared.readers.stop(drain_deadline);
+
+        // Pending messages are sent while the groups acknowledge theirs.
         let producer = Arc::clone(&shared.producer);
-        let drain = shared.drain;
-        let flushed = blocking("close", move || producer.close(drain)).await;
+        let drain_timeout = shared.drain_timeout;
+        let flushed = blocking("close", move || producer.close(drain_timeout)).await;
 
         // The readers commit the acknowledged messages, and leave their groups.
         let commit_deadline = drain_deadline + shared.kafka.request_timeout();
         let mut committed = Ok(());
         for reader in readers {
-            if timeout_at(commit_deadline, reader.wait_until_ended())
-                .await
-                .is_err()
-            {
+            let ended = timeout_at(commit_deadline, reader.state.wait_until_ended()).await;
+            if ended.is_err() {
                 let text = "the brokers did not confirm the offsets in time";
                 committed = Err(Error::new(ErrorKind::Timeout, BACKEND, "close", text));
             }

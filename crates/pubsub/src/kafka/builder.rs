@@ -7,7 +7,7 @@ use backends::{Kafka, Result};
 use tokio::sync::Notify;
 
 use super::{
-    Inner, KafkaBus,
+    Inner, KafkaBus, discovery,
     names::Names,
     producer::Producer,
     subscribe::Readers,
@@ -64,7 +64,9 @@ impl Compression {
 pub struct KafkaBuilder {
     prefix: String,
     topic_settings: TopicSettings,
+    /// The maximum number of messages that the brokers have yet to confirm.
     in_flight: u32,
+    /// How long a message waits for others to join its batch.
     linger: Duration,
     compression: Compression,
     /// Whether a message with a key and an empty payload becomes a tombstone.
@@ -73,6 +75,7 @@ pub struct KafkaBuilder {
     discovery: Duration,
     /// How long subscribers of a group may take to acknowledge, at a close or a rebalance.
     drain: Duration,
+    /// How long a member of a group may be silent before the group removes it.
     session: Duration,
 }
 
@@ -153,9 +156,9 @@ impl KafkaBuilder {
     /// wildcard lists all topics of the brokers each time, so choose a longer interval if there are
     /// thousands. A pattern with a later wildcard lists them a tenth as often, to find topics of other
     /// producers with dots in their names.
-    pub fn discovery(self, every: Duration) -> Self {
+    pub fn discovery(self, interval: Duration) -> Self {
         Self {
-            discovery: every.max(Duration::from_millis(10)),
+            discovery: interval.max(Duration::from_millis(10)),
             ..self
         }
     }
@@ -212,12 +215,12 @@ impl KafkaBuilder {
             producer,
             topics,
             readers,
-            drain: self.drain,
+            drain_timeout: self.drain,
             new_subscription: Arc::clone(&new_subscription),
             is_closed: false.into(),
         });
 
-        tokio::spawn(Inner::discover(
+        tokio::spawn(discovery::run(
             Arc::downgrade(&shared),
             self.discovery,
             new_subscription,

@@ -4,10 +4,10 @@
 //! lies in the buffer as `payload | key | headers | id`.
 //!
 //! A bus writes the topic, id and origin of a message as `CloudEvents` headers (`ce_*`). The decoder takes
-//! these out, and leaves the user's headers. A record without an origin comes from another producer than a
-//! bus.
+//! these out, and leaves the user's headers. The origin is the publisher and its sequence number; a record
+//! without one does not come from a bus.
 
-use std::{fmt::Write as _, mem};
+use std::fmt::Write as _;
 
 use backends::rdkafka_0_39::Record;
 use bytes::BytesMut;
@@ -26,7 +26,10 @@ use crate::{
 /// The approximate size of the buffers that messages share. A message that is kept also keeps its whole
 /// buffer in memory.
 const BUFFER_SIZE: usize = 16 * 1024;
+/// [`Headers`] store the length of a name in two bytes.
+const MAX_HEADER_NAME_LEN: usize = u16::MAX as usize;
 
+// The names of the headers that a bus writes, as bytes for use in a `match`.
 const ID: &[u8] = record::ID.as_bytes();
 const TYPE: &[u8] = record::TYPE.as_bytes();
 const ORIGIN: &[u8] = record::ORIGIN.as_bytes();
@@ -40,16 +43,15 @@ pub(super) struct Decoder {
     parts: Vec<MessageParts>,
 }
 
-/// What is needed to cut one message out of the buffer. The numbers are the lengths in bytes of its parts;
-/// `None` stands for an absent part.
+/// What is needed to cut one message out of the buffer. `None` stands for an absent part.
 #[derive(Debug)]
 struct MessageParts {
     topic: Topic,
     origin: Origin,
-    payload: usize,
-    key: Option<usize>,
-    id: Option<usize>,
-    headers: usize,
+    payload_len: usize,
+    key_len: Option<usize>,
+    headers_len: usize,
+    id_len: Option<usize>,
     receipt: Receipt,
 }
 
@@ -71,57 +73,40 @@ impl Decoder {
     /// Adds a record. Returns whether the caller should now [`take`](Self::take) the messages.
     pub(super) fn push(&mut self, source: &mut SourceTopic, record: &Record, receipt: Receipt) -> bool {
         let Self { buffer, parts } = self;
-        let start = buffer.len();
+        let record_start = buffer.len();
         buffer.extend_from_slice(record.payload());
         buffer.extend_from_slice(record.key().unwrap_or_default());
 
-        let before_headers = buffer.len();
-        let BusHeaders {
-            topic,
-            mut id,
-            mut origin,
-        } = split_headers(source, record, buffer);
-
-        let headers = buffer.len() - before_headers;
-
-        // A message without an id of its own carries its origin in the id header.
-        if origin.is_none() {
-            origin = id.and_then(parse_origin);
-            id = id.filter(|_| origin.is_none());
-        }
+        let headers_start = buffer.len();
+        let BusHeaders { topic, id, origin } = split_headers(source, record, buffer);
+        let headers_len = buffer.len() - headers_start;
 
         // With the prefix `shop.`, the Kafka topic `shop.staging.orders` belongs to another bus, whose prefix
         // is `shop.staging.`. Skip its message, but let the committed offset move past it.
-        if origin.is_some() && is_of_another_bus(record.topic(), &source.stem) {
-            buffer.truncate(start);
+        let is_from_bus = origin.is_some();
+        if is_from_bus && is_of_another_bus(record.topic(), &source.stem) {
+            buffer.truncate(record_start);
             receipt.acknowledge();
             return false;
         }
 
-        let before_id = buffer.len();
-        match id {
-            // Records of other producers have no id; their position identifies them.
-            None if origin.is_none() => {
-                _ = write!(
-                    buffer,
-                    "{}/{}/{}",
-                    record.topic(),
-                    record.partition(),
-                    record.offset()
-                );
+        let id_len = match id {
+            Some(id) => {
+                buffer.extend_from_slice(id);
+                Some(id.len())
             }
-            id => buffer.extend_from_slice(id.unwrap_or_default()),
-        }
+            // The origin serves as the id.
+            None if is_from_bus => None,
+            None => Some(write_address(record, buffer)),
+        };
 
-        // A message of a bus that has no id of its own stores none: its origin serves as the id.
-        let has_id = id.is_some() || origin.is_none();
         parts.push(MessageParts {
             topic: topic.unwrap_or_else(|| source.stem.clone()),
             origin: origin.unwrap_or_default(),
-            payload: record.payload().len(),
-            key: record.key().map(<[u8]>::len),
-            headers,
-            id: has_id.then(|| buffer.len() - before_id),
+            payload_len: record.payload().len(),
+            key_len: record.key().map(<[u8]>::len),
+            headers_len,
+            id_len,
             receipt,
         });
 
@@ -134,14 +119,14 @@ impl Decoder {
         self.buffer.reserve(BUFFER_SIZE);
 
         self.parts.drain(..).map(move |parts| {
-            let payload = bytes.split_to(parts.payload);
-            let key = parts.key.map(|len| bytes.split_to(len));
-            let headers = bytes.split_to(parts.headers);
-            let id = parts.id.map(|len| bytes.split_to(len));
-            let message = MessageBuilder::new(parts.topic, payload, parts.origin)
+            let payload = bytes.split_to(parts.payload_len);
+            let key = parts.key_len.map(|len| bytes.split_to(len));
+            let headers = bytes.split_to(parts.headers_len);
+            let id = parts.id_len.map(|len| bytes.split_to(len));
+
+            MessageBuilder::new(parts.topic, payload, parts.origin)
                 .key(key)
-                .id(id);
-            message
+                .id(id)
                 .headers(Headers::decode(headers).unwrap_or_default())
                 .receipt(parts.receipt)
                 .build()
@@ -168,18 +153,22 @@ fn split_headers<'a>(source: &mut SourceTopic, record: &'a Record, buffer: &mut 
                 true
             }
             TYPE if topic.is_none() => {
-                topic = source.topic(value);
+                topic = source.parse_topic(value);
                 topic.is_some()
             }
             ORIGIN if origin.is_none() => {
                 origin = parse_origin(value);
                 origin.is_some()
             }
-            // Only the first header of each of these names is skipped, and a source only if a bus wrote it.
-            SOURCE => !mem::replace(&mut has_source, true) && value == record::OWN_SOURCE.as_bytes(),
-            SPEC_VERSION => !mem::replace(&mut has_version, true),
-            // The length of a name must fit in two bytes.
-            _ => name.len() > u16::MAX.into(),
+            SOURCE if !has_source => {
+                has_source = true;
+                value == record::DEFAULT_SOURCE.as_bytes()
+            }
+            SPEC_VERSION if !has_version => {
+                has_version = true;
+                true
+            }
+            _ => name.len() > MAX_HEADER_NAME_LEN,
         };
 
         if !is_skipped {
@@ -187,5 +176,26 @@ fn split_headers<'a>(source: &mut SourceTopic, record: &'a Record, buffer: &mut 
         }
     }
 
+    // A message without an id of its own carries its origin in the id header.
+    if origin.is_none() {
+        origin = id.and_then(parse_origin);
+        if origin.is_some() {
+            id = None;
+        }
+    }
+
     BusHeaders { topic, id, origin }
+}
+
+/// Appends `topic/partition/offset`, which identifies a record without an id. Returns the length.
+fn write_address(record: &Record, buffer: &mut BytesMut) -> usize {
+    let start = buffer.len();
+    let _ = write!(
+        buffer,
+        "{}/{}/{}",
+        record.topic(),
+        record.partition(),
+        record.offset()
+    );
+    buffer.len() - start
 }

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use rdkafka::error::KafkaError;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// The messages in flight, in a bounded number. Each message has a ticket, which the driver's report returns.
+/// Tracks the messages in flight, and limits their number.
 ///
 /// A ticket is a number, so a message costs no allocation. The messages of a batch share one entry, which is
 /// woken once.
@@ -26,8 +26,8 @@ pub(super) struct InFlight {
 
 #[derive(Debug, Default)]
 struct Entries {
-    all: Vec<Entry>,
-    /// The unused indices of `all`.
+    slots: Vec<Entry>,
+    /// The unused indices of `slots`.
     free: Vec<u32>,
 }
 
@@ -46,31 +46,27 @@ struct Entry {
 
 /// A ticket has the index of an entry in its upper bits, and that of a message within the entry in these
 /// lower bits.
-const INDEX_BITS: u32 = usize::BITS / 2;
+const MESSAGE_INDEX_BITS: u32 = usize::BITS / 2;
+const MESSAGE_INDEX_MASK: usize = (1 << MESSAGE_INDEX_BITS) - 1;
 
 impl InFlight {
-    pub(super) fn new(in_flight: u32) -> Self {
+    pub(super) fn new(max_messages: u32) -> Self {
         Self {
             entries: Mutex::default(),
-            permits: Semaphore::new(in_flight as usize),
+            permits: Semaphore::new(max_messages as usize),
         }
     }
 
     /// Waits until this many more messages may be in flight. Returns `None` once this is closed.
     pub(super) async fn reserve(&self, messages: u32) -> Option<ReportFuture<'_>> {
-        self.permits
-            .acquire_many(messages)
-            .await
-            .ok()
-            .map(|permits| self.add_entry(permits, messages))
+        let permits = self.permits.acquire_many(messages).await.ok()?;
+        Some(self.add_entry(permits, messages))
     }
 
     /// Reserves this many messages, if they may be in flight now.
     pub(super) fn try_reserve(&self, messages: u32) -> Option<ReportFuture<'_>> {
-        self.permits
-            .try_acquire_many(messages)
-            .ok()
-            .map(|permits| self.add_entry(permits, messages))
+        let permits = self.permits.try_acquire_many(messages).ok()?;
+        Some(self.add_entry(permits, messages))
     }
 
     fn add_entry(&self, permits: SemaphorePermit<'_>, messages: u32) -> ReportFuture<'_> {
@@ -78,17 +74,14 @@ impl InFlight {
         permits.forget();
 
         let mut entries = self.entries.lock();
-        let entry = entries.free.pop().unwrap_or_else(|| {
-            entries.all.push(Entry::default());
-            entries.all.len() as u32 - 1
-        });
-        let state = &mut entries.all[entry as usize];
+        let entry_index = entries.allocate();
+        let entry = &mut entries.slots[entry_index as usize];
 
-        state.messages = messages;
-        state.unreported = messages;
+        entry.messages = messages;
+        entry.unreported = messages;
         ReportFuture {
             in_flight: self,
-            entry,
+            entry_index,
         }
     }
 
@@ -103,25 +96,26 @@ impl InFlight {
 
     /// Records that the message with this ticket is stored, or why not.
     pub(super) fn report(&self, ticket: usize, error: Option<KafkaError>) {
-        let entry = (ticket >> INDEX_BITS) as u32;
-        let message = ticket & ((1 << INDEX_BITS) - 1);
+        let entry_index = (ticket >> MESSAGE_INDEX_BITS) as u32;
+        let message_index = (ticket & MESSAGE_INDEX_MASK) as u32;
+
         let mut entries = self.entries.lock();
-        let state = &mut entries.all[entry as usize];
+        let entry = &mut entries.slots[entry_index as usize];
 
         if let Some(error) = error {
-            state.failed.push((message as u32, error));
+            entry.failed.push((message_index, error));
         }
 
-        state.unreported -= 1;
-        if state.unreported > 0 {
+        entry.unreported -= 1;
+        if entry.unreported > 0 {
             return;
         }
 
-        let messages = state.messages;
-        let waker = state.waker.take();
+        let messages = entry.messages;
+        let waker = entry.waker.take();
 
-        if state.is_abandoned {
-            entries.release(entry);
+        if entry.is_abandoned {
+            entries.release(entry_index);
         }
 
         drop(entries);
@@ -133,24 +127,35 @@ impl InFlight {
 }
 
 impl Entries {
-    fn release(&mut self, entry: u32) {
-        self.all[entry as usize] = Entry::default();
-        self.free.push(entry);
+    /// Returns the index of an unused entry.
+    fn allocate(&mut self) -> u32 {
+        if let Some(entry_index) = self.free.pop() {
+            return entry_index;
+        }
+
+        self.slots.push(Entry::default());
+        self.slots.len() as u32 - 1
+    }
+
+    fn release(&mut self, entry_index: u32) {
+        self.slots[entry_index as usize] = Entry::default();
+        self.free.push(entry_index);
     }
 }
 
-/// Resolves when all messages of an entry are reported, to the failed ones with their indices.
+/// Waits until all messages of an entry are reported. Its output is the index and the error of each message
+/// that failed.
 #[must_use]
 #[derive(Debug)]
 pub(super) struct ReportFuture<'a> {
     in_flight: &'a InFlight,
-    entry: u32,
+    entry_index: u32,
 }
 
 impl ReportFuture<'_> {
     /// Returns the ticket for the message with this index.
-    pub(super) fn ticket(&self, message: u32) -> usize {
-        (self.entry as usize) << INDEX_BITS | message as usize
+    pub(super) fn ticket(&self, message_index: u32) -> usize {
+        ((self.entry_index as usize) << MESSAGE_INDEX_BITS) | message_index as usize
     }
 }
 
@@ -159,14 +164,14 @@ impl Future for ReportFuture<'_> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let mut entries = self.in_flight.entries.lock();
-        let state = &mut entries.all[self.entry as usize];
-        if state.unreported == 0 {
-            return Poll::Ready(std::mem::take(&mut state.failed));
+        let entry = &mut entries.slots[self.entry_index as usize];
+        if entry.unreported == 0 {
+            return Poll::Ready(std::mem::take(&mut entry.failed));
         }
 
-        match &mut state.waker {
+        match &mut entry.waker {
             Some(waker) => waker.clone_from(cx.waker()),
-            waker => *waker = Some(cx.waker().clone()),
+            empty_slot @ None => *empty_slot = Some(cx.waker().clone()),
         }
         Poll::Pending
     }
@@ -175,12 +180,12 @@ impl Future for ReportFuture<'_> {
 impl Drop for ReportFuture<'_> {
     fn drop(&mut self) {
         let mut entries = self.in_flight.entries.lock();
-        let state = &mut entries.all[self.entry as usize];
-        if state.unreported == 0 {
-            entries.release(self.entry);
+        let entry = &mut entries.slots[self.entry_index as usize];
+        if entry.unreported == 0 {
+            entries.release(self.entry_index);
         } else {
-            state.is_abandoned = true;
-            state.waker = None;
+            entry.is_abandoned = true;
+            entry.waker = None;
         }
     }
 }

@@ -33,14 +33,14 @@ pub(super) struct TopicSelection {
     /// Topics with a known name, whether or not they exist.
     pub(super) names: BTreeSet<String>,
     /// Which further topics have to be found by listing.
-    pub(super) others: Discovery,
+    pub(super) listing: Listing,
     /// The patterns that may match topics whose names are not in `names`.
     pub(super) patterns: Vec<Pattern>,
 }
 
 /// Which topics to find by listing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Discovery {
+pub(super) enum Listing {
     /// The known names are all there is to read.
     #[default]
     None,
@@ -54,7 +54,7 @@ impl TopicSelection {
     /// Adds the topics for another subscription.
     pub(super) fn add(&mut self, other: Self) {
         self.names.extend(other.names);
-        self.others = self.others.max(other.others);
+        self.listing = self.listing.max(other.listing);
         self.patterns.extend(other.patterns);
     }
 
@@ -79,14 +79,11 @@ impl Names {
 
     /// Returns the Kafka topic for messages with this first token.
     pub(super) fn kafka_topic(&self, token: &str) -> Result<String> {
-        let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
-        let mut name = String::from(&*self.prefix);
-        let prefix_len = name.len();
-        name.push_str(token);
+        let mut name = format!("{}{token}", self.prefix);
 
-        if !token.bytes().all(is_legal) || name.starts_with(INTERNAL_PREFIX) {
-            name.truncate(prefix_len);
-            name.push_str(HEX_MARKER);
+        let is_token_legal = token.bytes().all(is_legal_in_token);
+        if !is_token_legal || name.starts_with(INTERNAL_PREFIX) {
+            name = format!("{}{HEX_MARKER}", self.prefix);
             for byte in token.bytes() {
                 let _ = write!(name, "{byte:02x}");
             }
@@ -104,12 +101,12 @@ impl Names {
     }
 
     /// Returns the Kafka topics that may hold messages for a pattern.
-    pub(super) fn wanted(&self, pattern: &Pattern) -> Result<TopicSelection> {
+    pub(super) fn select_topics(&self, pattern: &Pattern) -> Result<TopicSelection> {
         if begins_with_wildcard(pattern) {
             let patterns = vec![pattern.clone()];
             return Ok(TopicSelection {
                 names: BTreeSet::new(),
-                others: Discovery::Any,
+                listing: Listing::Any,
                 patterns,
             });
         }
@@ -121,7 +118,7 @@ impl Names {
             if matches!(token, "*" | ">") {
                 return Ok(TopicSelection {
                     names,
-                    others: Discovery::Dotted,
+                    listing: Listing::Dotted,
                     patterns: vec![pattern.clone()],
                 });
             }
@@ -134,7 +131,7 @@ impl Names {
 
         Ok(TopicSelection {
             names,
-            others: Discovery::None,
+            listing: Listing::None,
             patterns: Vec::new(),
         })
     }
@@ -142,22 +139,18 @@ impl Names {
     /// Returns the tokens with which all topics in a Kafka topic begin, or `None` if the bus does not read
     /// that topic.
     pub(super) fn stem(&self, kafka_topic: &str) -> Option<Topic> {
-        let name = kafka_topic
-            .strip_prefix(&*self.prefix)
-            .filter(|_| !kafka_topic.starts_with(INTERNAL_PREFIX))?;
+        if kafka_topic.starts_with(INTERNAL_PREFIX) {
+            return None;
+        }
 
+        let name = kafka_topic.strip_prefix(&*self.prefix)?;
         let Some(hex) = name.strip_prefix(HEX_MARKER) else {
             return Topic::parse(name).ok();
         };
 
-        let digits = hex
-            .as_bytes()
-            .chunks(2)
-            .map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok());
-        let token = String::from_utf8(digits.collect::<Option<_>>()?).ok()?;
-        Topic::parse(&token)
-            .ok()
-            .filter(|topic| topic.tokens().count() == 1)
+        let stem = Topic::parse(&decode_hex(hex)?).ok()?;
+        let is_one_token = stem.tokens().count() == 1;
+        is_one_token.then_some(stem)
     }
 }
 
@@ -177,27 +170,23 @@ pub(super) fn is_of_another_bus(kafka_topic: &str, stem: &Topic) -> bool {
 
 /// Returns whether Kafka accepts the name for a topic.
 pub(super) fn is_legal(name: &str) -> bool {
-    name.len() <= MAX_NAME_LEN
-        && name
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+    name.len() <= MAX_NAME_LEN && name.bytes().all(|byte| byte == b'.' || is_legal_in_token(byte))
 }
 
 /// Returns whether two different names differ only in `.` and `_`. Kafka then refuses to create the second
 /// topic.
 pub(super) fn names_collide(name: &str, other: &str) -> bool {
-    let same = |(a, b): (u8, u8)| a == b || [a, b] == *b"._" || [a, b] == *b"_.";
-    name != other && name.len() == other.len() && name.bytes().zip(other.bytes()).all(same)
+    name != other && name.replace('.', "_") == other.replace('.', "_")
 }
 
 /// Returns whether the pattern may match a topic that begins with `stem`.
 pub(super) fn may_match(pattern: &Pattern, stem: &Topic) -> bool {
-    let mut wanted = pattern.tokens();
+    let mut pattern_tokens = pattern.tokens();
     for token in stem.tokens() {
-        match wanted.next() {
+        match pattern_tokens.next() {
             Some(">") => return true,
             Some("*") => {}
-            Some(wanted) if wanted == token => {}
+            Some(literal) if literal == token => {}
             _ => return false,
         }
     }
@@ -206,8 +195,21 @@ pub(super) fn may_match(pattern: &Pattern, stem: &Topic) -> bool {
 }
 
 /// Returns whether the pattern begins with a wildcard, and so may match topics of any Kafka topic.
-pub(super) fn begins_with_wildcard(pattern: &Pattern) -> bool {
+fn begins_with_wildcard(pattern: &Pattern) -> bool {
     matches!(pattern.first_token(), "*" | ">")
+}
+
+fn is_legal_in_token(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-')
+}
+
+/// Decodes text that is written with two hexadecimal digits for each byte.
+fn decode_hex(hex: &str) -> Option<String> {
+    let mut bytes = Vec::with_capacity(hex.len() / 2);
+    for digits in hex.as_bytes().chunks(2) {
+        bytes.push(u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()?);
+    }
+    String::from_utf8(bytes).ok()
 }
 
 #[cfg(test)]
@@ -251,40 +253,40 @@ mod tests {
     }
 
     #[test]
-    fn what_a_pattern_may_find_is_named_where_it_can_be() {
+    fn a_pattern_selects_topics_by_name_where_possible() {
         let names = Names {
             prefix: "app.".into(),
         };
 
-        let check = |pattern: &str, expected: &[&str], others| {
-            let wanted = names.wanted(&pattern.parse().unwrap()).unwrap();
+        let check = |pattern: &str, expected: &[&str], listing| {
+            let wanted = names.select_topics(&pattern.parse().unwrap()).unwrap();
             assert_eq!(
                 (
                     wanted.names.iter().map(|name| &**name).collect::<Vec<_>>(),
-                    wanted.others
+                    wanted.listing
                 ),
-                (expected.to_vec(), others),
+                (expected.to_vec(), listing),
                 "{pattern}"
             );
         };
 
-        check("orders", &["app.orders"], Discovery::None);
+        check("orders", &["app.orders"], Listing::None);
 
         check(
             "orders.eu.new",
             &["app.orders", "app.orders.eu", "app.orders.eu.new"],
-            Discovery::None,
+            Listing::None,
         );
 
-        check("orders.eu.*", &["app.orders", "app.orders.eu"], Discovery::Dotted);
-        check("orders.é", &["app.orders"], Discovery::None);
-        check("orders.>", &["app.orders"], Discovery::Dotted);
-        check("*.eu", &[], Discovery::Any);
-        check(">", &[], Discovery::Any);
+        check("orders.eu.*", &["app.orders", "app.orders.eu"], Listing::Dotted);
+        check("orders.é", &["app.orders"], Listing::None);
+        check("orders.>", &["app.orders"], Listing::Dotted);
+        check("*.eu", &[], Listing::Any);
+        check(">", &[], Listing::Any);
     }
 
     #[test]
-    fn names_are_alike_that_differ_in_dots_alone() {
+    fn names_collide_if_they_differ_only_in_dots_and_underscores() {
         assert!(names_collide("a.b_c", "a_b.c"));
         assert!(
             !names_collide("a.b", "a.b") && !names_collide("a.b", "a-b") && !names_collide("a.b", "a.bc")

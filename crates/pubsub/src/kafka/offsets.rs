@@ -7,10 +7,10 @@ use std::collections::VecDeque;
 /// Offsets increase, but may skip numbers: transactions and compaction leave holes.
 #[derive(Debug)]
 pub(super) struct Offsets {
-    /// The offset and state of each message, in order, beginning with the first one that is not done.
-    pending: VecDeque<(i64, State)>,
+    /// The messages in order, beginning with the first one that is not done.
+    pending: VecDeque<PendingMessage>,
     /// The number of messages that subscribers hold and have not acknowledged.
-    taken: usize,
+    claimed: usize,
     /// The offset after the last message. Negative until the first message if the start of the partition is
     /// unknown.
     end: i64,
@@ -20,12 +20,18 @@ pub(super) struct Offsets {
     is_closed: bool,
 }
 
+#[derive(Debug)]
+struct PendingMessage {
+    offset: i64,
+    state: State,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     /// Waits to be read.
     Waiting,
     /// A subscriber holds the message.
-    Taken,
+    Claimed,
     /// Acknowledged, or dropped by the overflow policy.
     Done,
 }
@@ -35,7 +41,7 @@ impl Offsets {
     pub(super) fn new(start: i64) -> Self {
         Self {
             pending: VecDeque::new(),
-            taken: 0,
+            claimed: 0,
             end: start,
             committed: start,
             is_closed: false,
@@ -58,78 +64,94 @@ impl Offsets {
             // Also commit the start, so that the next member knows that the group has begun.
             self.committed = offset - 1;
         }
-        self.pending.push_back((offset, State::Waiting));
+        self.pending.push_back(PendingMessage {
+            offset,
+            state: State::Waiting,
+        });
         self.end = offset + 1;
     }
 
     /// Marks a message as held by a subscriber. Returns `false` if the partition has been revoked in the
     /// meantime.
-    pub(super) fn take(&mut self, offset: i64) -> bool {
-        if !self.is_closed
-            && let Some(index) = self.find(offset)
-            && self.pending[index].1 == State::Waiting
-        {
-            self.pending[index].1 = State::Taken;
-            self.taken += 1;
+    pub(super) fn claim(&mut self, offset: i64) -> bool {
+        if self.is_closed {
+            return false;
         }
 
-        !self.is_closed
+        if let Some(message) = self.find_mut(offset)
+            && message.state == State::Waiting
+        {
+            message.state = State::Claimed;
+            self.claimed += 1;
+        }
+        true
     }
 
     /// Marks a message as done. Repeated calls have no effect.
     pub(super) fn finish(&mut self, offset: i64) {
-        let Some(index) = self.find(offset) else { return };
-        if std::mem::replace(&mut self.pending[index].1, State::Done) == State::Taken {
-            self.taken -= 1;
+        let Some(message) = self.find_mut(offset) else {
+            return;
+        };
+
+        let was_claimed = message.state == State::Claimed;
+        message.state = State::Done;
+        if was_claimed {
+            self.claimed -= 1;
         }
 
         while self
             .pending
             .front()
-            .is_some_and(|&(_, state)| state == State::Done)
+            .is_some_and(|first| first.state == State::Done)
         {
             self.pending.pop_front();
         }
     }
 
-    /// Stops subscribers from taking more messages.
+    /// Stops subscribers from claiming more messages.
     pub(super) fn close(&mut self) {
         self.is_closed = true;
     }
 
     /// Returns whether subscribers hold no unacknowledged message.
     pub(super) fn is_idle(&self) -> bool {
-        self.taken == 0
+        self.claimed == 0
     }
 
-    /// Returns whether all messages are done, or subscribers hold none and can take no more.
+    /// Returns whether all messages are done, or subscribers hold none and can claim no more.
     pub(super) fn is_done(&self) -> bool {
-        self.pending.is_empty() || self.is_closed && self.is_idle()
+        self.pending.is_empty() || (self.is_closed && self.is_idle())
     }
 
     /// Returns the offset at which to continue after a crash. All messages before it are done.
-    pub(super) fn next(&self) -> i64 {
-        self.pending.front().map_or(self.end, |&(offset, _)| offset)
-    }
-
-    /// Returns the [`next`](Self::next) offset if it has advanced since the last call.
-    pub(super) fn take_uncommitted(&mut self) -> Option<i64> {
-        let next = self.next();
-        (next > self.committed).then(|| {
-            self.committed = next;
-            next
-        })
-    }
-
-    /// Returns the index of a message in `pending`. It is usually the first.
-    fn find(&self, offset: i64) -> Option<usize> {
+    pub(super) fn commit_offset(&self) -> i64 {
         match self.pending.front() {
-            Some(&(first, _)) if first == offset => Some(0),
-            _ => self
-                .pending
-                .binary_search_by_key(&offset, |&(offset, _)| offset)
-                .ok(),
+            Some(first) => first.offset,
+            None => self.end,
         }
+    }
+
+    /// Returns the [`commit_offset`](Self::commit_offset) if it has advanced since the last call.
+    pub(super) fn take_uncommitted(&mut self) -> Option<i64> {
+        let offset = self.commit_offset();
+        if offset <= self.committed {
+            return None;
+        }
+
+        self.committed = offset;
+        Some(offset)
+    }
+
+    fn find_mut(&mut self, offset: i64) -> Option<&mut PendingMessage> {
+        // It is usually the first message, which saves the search.
+        if self.pending.front()?.offset == offset {
+            return self.pending.front_mut();
+        }
+
+        let index = self
+            .pending
+            .binary_search_by_key(&offset, |message| message.offset);
+        self.pending.get_mut(index.ok()?)
     }
 }
 
@@ -138,14 +160,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_committed_is_the_lowest_that_is_not_done() {
+    fn the_lowest_unfinished_offset_is_committed() {
         let mut offsets = Offsets::new(5);
-        assert_eq!((offsets.next(), offsets.take_uncommitted()), (5, None));
+        assert_eq!((offsets.commit_offset(), offsets.take_uncommitted()), (5, None));
         [7, 8, 12].into_iter().for_each(|offset| offsets.push(offset));
 
         let mut finish = |offset, next| {
             offsets.finish(offset);
-            assert_eq!(offsets.next(), next, "after {offset}");
+            assert_eq!(offsets.commit_offset(), next, "after {offset}");
             offsets.take_uncommitted()
         };
 
@@ -171,16 +193,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_taken_away_is_idle_when_subscribers_are_done() {
+    fn a_revoked_partition_is_idle_when_subscribers_are_done() {
         let mut offsets = Offsets::new(0);
         [0, 1].into_iter().for_each(|offset| offsets.push(offset));
-        assert!(offsets.is_idle() && offsets.take(0) && !offsets.is_idle());
+        assert!(offsets.is_idle() && offsets.claim(0) && !offsets.is_idle());
         offsets.close();
-        assert!(!offsets.take(1));
+        assert!(!offsets.claim(1));
         assert!(!offsets.is_done());
         offsets.finish(0);
         assert_eq!(
-            (offsets.is_idle(), offsets.is_done(), offsets.next()),
+            (offsets.is_idle(), offsets.is_done(), offsets.commit_offset()),
             (true, true, 1)
         );
     }

@@ -1,9 +1,9 @@
 //! Sends messages to Kafka, and waits for their delivery reports.
 //!
 //! A *driver* is a producer of librdkafka. Its batch size is fixed, but each Kafka topic has its own size
-//! limit. So there is one driver for each of [`BATCH_SIZES`], and the index into that list is called the *size
-//! class*. When a broker refuses a batch as too large, the topic moves to the next class and the messages are
-//! sent again.
+//! limit. So there is one driver for each of [`BATCH_SIZES`], and the index into that list is called the
+//! *size class*. When a broker refuses a batch as too large, the topic moves to the next class and the
+//! messages are sent again.
 //!
 //! A driver that has had a fatal error accepts no more messages, and is replaced.
 
@@ -51,7 +51,9 @@ pub(super) struct Producer {
     /// One driver for each of [`BATCH_SIZES`], created when first needed. Nearly all topics use the first.
     drivers: [ArcSwapOption<Driver>; BATCH_SIZES.len()],
     /// When the last driver was created.
-    created_at: Mutex<Option<Instant>>,
+    driver_created_at: Mutex<Option<Instant>>,
+    /// Limits the unconfirmed messages, and gives each a *ticket*: a number by which its report finds the
+    /// caller.
     in_flight: Arc<InFlight>,
     max_in_flight: u32,
     request_timeout: Duration,
@@ -63,6 +65,14 @@ pub(super) struct Producer {
 }
 
 type Driver = ThreadedProducer<DeliveryReports>;
+
+/// Why a message of a batch was not stored.
+enum SendError {
+    /// The driver or a broker reported an error.
+    Failed(KafkaError),
+    /// The message was not sent, because the producer is closed or has too many messages in flight.
+    Rejected,
+}
 
 /// Receives the delivery reports of the driver.
 struct DeliveryReports(Arc<InFlight>);
@@ -97,7 +107,7 @@ impl Producer {
                 "message.timeout.ms",
                 request_timeout.as_millis().max(1).to_string(),
             )
-            .set("linger.ms", (linger.as_secs_f64() * 1e3).to_string())
+            .set("linger.ms", (linger.as_secs_f64() * 1000.0).to_string())
             .set("batch.num.messages", "100000")
             // `InFlight` limits the number of messages instead.
             .set("queue.buffering.max.messages", "0")
@@ -107,7 +117,7 @@ impl Producer {
         let producer = Self {
             config,
             drivers: Default::default(),
-            created_at: Mutex::default(),
+            driver_created_at: Mutex::default(),
             in_flight: Arc::new(InFlight::new(max_in_flight)),
             max_in_flight,
             request_timeout,
@@ -117,7 +127,7 @@ impl Producer {
 
         // Create the driver of the first size class now, so that refused settings fail here.
         producer
-            .working_driver(0)
+            .get_or_create_driver(0)
             .map_err(|error| kafka_error("connect", error))?;
         Ok(producer)
     }
@@ -129,12 +139,13 @@ impl Producer {
             let reports = self.reserve(1).await?;
             self.enqueue(target, message, size_class, reports.ticket(0));
 
-            match reports.await.pop() {
-                // The entry has one message, and so at most one error. The empty arm goes around the loop
-                // again.
-                Some((_, error)) if self.should_resend(&error, target, message, size_class) => {}
-                Some((_, error)) => return Err(kafka_error("publish", error)),
-                None => return Ok(()),
+            let Some((_, error)) = reports.await.pop() else {
+                return Ok(());
+            };
+
+            let should_resend = self.prepare_resend(&error, target, message, size_class);
+            if !should_resend {
+                return Err(kafka_error("publish", error));
             }
         }
     }
@@ -146,50 +157,55 @@ impl Producer {
         targets: &[Arc<PublishTarget>],
     ) -> Vec<Result<()>> {
         // The size class with which each message was last sent.
-        let mut tried = current_size_classes(targets);
-        let mut results = self.send_once(messages, targets, &tried).await;
-        loop {
-            let should_resend = |&index: &usize| match &results[index] {
-                Err(Some(error)) => {
-                    self.should_resend(error, &targets[index], &messages[index], tried[index])
-                }
-                _ => false,
-            };
+        let mut used_classes = current_size_classes(targets);
+        let mut results = self.send_once(messages, targets, &used_classes).await;
 
-            let to_resend: Vec<usize> = (0..results.len()).filter(should_resend).collect();
-            if to_resend.is_empty() {
+        loop {
+            let mut resend_indices = Vec::new();
+            for (index, result) in results.iter().enumerate() {
+                let Err(SendError::Failed(error)) = result else {
+                    continue;
+                };
+                let should_resend =
+                    self.prepare_resend(error, &targets[index], &messages[index], used_classes[index]);
+                if should_resend {
+                    resend_indices.push(index);
+                }
+            }
+
+            if resend_indices.is_empty() {
                 break;
             }
 
-            let pick = |&index: &usize| (messages[index].clone(), Arc::clone(&targets[index]));
-            let (messages, targets): (Vec<_>, Vec<_>) = to_resend.iter().map(pick).unzip();
-            let size_classes = current_size_classes(&targets);
+            let resend_messages = clone_at(messages, &resend_indices);
+            let resend_targets = clone_at(targets, &resend_indices);
+            let resend_classes = current_size_classes(&resend_targets);
+            let resend_results = self
+                .send_once(&resend_messages, &resend_targets, &resend_classes)
+                .await;
 
-            let sent = self.send_once(&messages, &targets, &size_classes).await;
-            for ((index, sent), size_class) in to_resend.into_iter().zip(sent).zip(size_classes) {
-                results[index] = sent;
-                tried[index] = size_class;
+            for (position, result) in resend_results.into_iter().enumerate() {
+                let index = resend_indices[position];
+                results[index] = result;
+                used_classes[index] = resend_classes[position];
             }
         }
 
-        let outcome = |error: Option<KafkaError>| match error {
-            Some(error) => kafka_error("publish", error),
-            None => self.rejection_error(),
-        };
-
-        results
-            .into_iter()
-            .map(|result| result.map_err(outcome))
-            .collect()
+        let results = results.into_iter().map(|result| match result {
+            Ok(()) => Ok(()),
+            Err(SendError::Failed(error)) => Err(kafka_error("publish", error)),
+            Err(SendError::Rejected) => Err(self.rejection_error()),
+        });
+        results.collect()
     }
 
-    /// Sends the messages once. The error `None` means that the producer accepts no more messages.
+    /// Sends the messages once, each through the driver of its size class.
     async fn send_once(
         &self,
         messages: &[Message],
         targets: &[Arc<PublishTarget>],
         size_classes: &[usize],
-    ) -> Vec<Result<(), Option<KafkaError>>> {
+    ) -> Vec<Result<(), SendError>> {
         let mut results = Vec::with_capacity(messages.len());
         let mut pending = Vec::new();
 
@@ -204,12 +220,12 @@ impl Producer {
                 break;
             };
 
-            for (ticket, index) in part.enumerate() {
+            for (index_in_part, index) in part.enumerate() {
                 self.enqueue(
                     &targets[index],
                     &messages[index],
                     size_classes[index],
-                    reports.ticket(ticket as u32),
+                    reports.ticket(index_in_part as u32),
                 );
 
                 results.push(Ok(()));
@@ -219,20 +235,20 @@ impl Producer {
         }
 
         for (first, reports) in pending {
-            for (index, error) in reports.await {
-                results[first + index as usize] = Err(Some(error));
+            for (index_in_part, error) in reports.await {
+                results[first + index_in_part as usize] = Err(SendError::Failed(error));
             }
         }
 
         // The messages that got no capacity were not sent.
-        results.resize_with(messages.len(), || Err(None));
+        results.resize_with(messages.len(), || Err(SendError::Rejected));
         results
     }
 
-    /// Waits at most `drain` until all messages are stored, then drops the rest.
-    pub(super) fn close(&self, drain: Duration) -> KafkaResult<()> {
+    /// Waits at most `drain_timeout` until all messages are stored, then drops the rest.
+    pub(super) fn close(&self, drain_timeout: Duration) -> KafkaResult<()> {
         self.in_flight.close();
-        let deadline = Instant::now() + drain;
+        let deadline = Instant::now() + drain_timeout;
 
         // Every driver is flushed, even after an error.
         let mut result = Ok(());
@@ -249,14 +265,15 @@ impl Producer {
             return None;
         }
 
-        let failed = |size_class: usize| {
-            let driver = self.drivers[size_class].load_full()?;
-            Some((size_class, fatal_error(&driver)?))
-        };
+        for (size_class, slot) in self.drivers.iter().enumerate() {
+            let Some(error) = slot.load_full().and_then(|driver| fatal_error(&driver)) else {
+                continue;
+            };
 
-        let (size_class, error) = (0..BATCH_SIZES.len()).find_map(failed)?;
-        let _ = self.working_driver(size_class);
-        Some(kafka_error("health", error))
+            let _ = self.get_or_create_driver(size_class);
+            return Some(kafka_error("health", error));
+        }
+        None
     }
 
     /// Waits until this many more messages may be in flight, at most for the request timeout.
@@ -265,7 +282,10 @@ impl Producer {
             return Ok(reports);
         }
         let reserved = timeout(self.request_timeout, self.in_flight.reserve(messages)).await;
-        reserved.ok().flatten().ok_or_else(|| self.rejection_error())
+        match reserved {
+            Ok(Some(reports)) => Ok(reports),
+            Ok(None) | Err(_) => Err(self.rejection_error()),
+        }
     }
 
     /// Returns why no more messages are accepted.
@@ -283,7 +303,7 @@ impl Producer {
 
     /// Returns whether to send a message again, because the failure was not caused by the message itself.
     /// After a batch that was too large, this moves the target to the next size class.
-    fn should_resend(
+    fn prepare_resend(
         &self,
         error: &KafkaError,
         target: &PublishTarget,
@@ -306,23 +326,7 @@ impl Producer {
 
     /// Passes a copy of the message to the driver. If the driver refuses it, that is reported at once.
     fn enqueue(&self, target: &PublishTarget, message: &Message, size_class: usize, ticket: usize) {
-        let mut record = BaseRecord::with_opaque_to(&target.name, ticket).headers(record::headers(message));
-        // A tombstone is a record without a payload.
-        if !(self.has_tombstones && message.payload().is_empty() && message.key().is_some()) {
-            record = record.payload(&message.payload()[..]);
-        }
-
-        match message.key().filter(|key| !key.is_empty()) {
-            Some(key) => record = record.key(&key[..]),
-            // Without a key, or with an empty one, choose the partition by topic, so that messages of one
-            // topic keep their order.
-            None => {
-                let partition =
-                    xxh3_64(message.topic().as_str().as_bytes()) % target.partitions.max(1) as u64;
-                record = record.partition(partition as i32);
-                record.key = message.key().map(|key| &key[..]);
-            }
-        }
+        let record = self.build_record(target, message, ticket);
 
         // The record comes back if this size class has no working driver.
         let record = match &*self.drivers[size_class].load() {
@@ -337,7 +341,7 @@ impl Producer {
             },
         };
 
-        let sent = self.working_driver(size_class).and_then(|driver| {
+        let sent = self.get_or_create_driver(size_class).and_then(|driver| {
             // The message was not sent, so the driver's permanent failure is the reason.
             driver
                 .send(record)
@@ -349,13 +353,39 @@ impl Producer {
         }
     }
 
+    #[inline]
+    fn build_record<'a>(
+        &self,
+        target: &'a PublishTarget,
+        message: &'a Message,
+        ticket: usize,
+    ) -> BaseRecord<'a, [u8], [u8], usize> {
+        let mut record = BaseRecord::with_opaque_to(&target.name, ticket).headers(record::headers(message));
+        record.key = message.key().map(|key| &key[..]);
+
+        // A tombstone is a record with a key and no payload.
+        let could_be_tombstone = record.key.is_some() && message.payload().is_empty();
+        if !(self.has_tombstones && could_be_tombstone) {
+            record.payload = Some(&message.payload()[..]);
+        }
+
+        // Without a key, or with an empty one, choose the partition by topic, so that messages of one topic
+        // keep their order.
+        if record.key.is_none_or(<[u8]>::is_empty) {
+            let topic_hash = xxh3_64(message.topic().as_str().as_bytes());
+            let partition_count = target.partitions.max(1) as u64;
+            record.partition = Some((topic_hash % partition_count) as i32);
+        }
+        record
+    }
+
     /// Returns the current driver, or a new one if that has failed and none was created within
     /// [`MIN_DRIVER_AGE`].
-    fn working_driver(&self, size_class: usize) -> KafkaResult<Arc<Driver>> {
-        let mut created_at = self.created_at.lock();
+    fn get_or_create_driver(&self, size_class: usize) -> KafkaResult<Arc<Driver>> {
+        let mut created_at = self.driver_created_at.lock();
+        let is_too_soon_to_replace = created_at.is_some_and(|at| at.elapsed() < MIN_DRIVER_AGE);
         if let Some(driver) = self.drivers[size_class].load_full()
-            && (fatal_error(&driver).is_none()
-                || created_at.is_some_and(|created_at| created_at.elapsed() < MIN_DRIVER_AGE))
+            && (is_too_soon_to_replace || fatal_error(&driver).is_none())
         {
             return Ok(driver);
         }
@@ -380,6 +410,11 @@ fn current_size_classes(targets: &[Arc<PublishTarget>]) -> Vec<usize> {
         .iter()
         .map(|target| target.size_class.load(Ordering::Relaxed))
         .collect()
+}
+
+/// Returns clones of the items at these indices.
+fn clone_at<T: Clone>(items: &[T], indices: &[usize]) -> Vec<T> {
+    indices.iter().map(|&index| items[index].clone()).collect()
 }
 
 /// Returns the error if the driver has failed permanently and accepts no more messages.
@@ -409,7 +444,7 @@ mod tests {
 
     /// A driver that was denied a right it depends on never accepts a message again.
     #[tokio::test(start_paused = true)]
-    async fn a_driver_that_failed_for_good_is_told_and_replaced() {
+    async fn a_driver_that_failed_permanently_is_reported_and_replaced() {
         let brokers = MockCluster::new(1).unwrap();
         brokers.create_topic("orders", 1, 1).unwrap();
         let refused = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_CLUSTER_AUTHORIZATION_FAILED];
@@ -447,7 +482,7 @@ mod tests {
     /// After a broker has refused the first request to a partition, it may accept the second one. It then
     /// accepts no request with the number of the first, and the driver reports both as stored.
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_message_that_is_lost_is_not_told_to_be_stored() {
+    async fn a_message_that_is_lost_is_not_reported_as_stored() {
         let brokers = MockCluster::new(1).unwrap();
         brokers.create_topic("orders", 1, 1).unwrap();
 

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | topic | `ce_type`; its first token names the Kafka topic |
 //! | id | `ce_id` |
-//! | origin | `ce_id` if the message has no id of its own, otherwise `ce_pubsuborigin` |
+//! | origin (publisher and sequence number) | `ce_id` if the message has no id of its own, otherwise `ce_pubsuborigin` |
 //! | key | key |
 //! | headers | headers |
 //! | payload | value |
@@ -25,7 +25,7 @@ pub(super) const ID: &str = "ce_id";
 pub(super) const ORIGIN: &str = "ce_pubsuborigin";
 
 /// The `ce_source` of messages that have none of their own.
-pub(super) const OWN_SOURCE: &str = "pubsub";
+pub(super) const DEFAULT_SOURCE: &str = "pubsub";
 
 /// Enough bytes for the text of any origin.
 const MAX_ORIGIN_LEN: usize = 40;
@@ -43,16 +43,19 @@ pub(super) fn headers(message: &Message) -> OwnedHeaders {
 
     // A decoder takes the first header of each name for that of the bus. So where a user's header could be
     // mistaken for one, the bus writes its own before it.
-    if user_headers
-        .get(SOURCE)
-        .is_none_or(|source| source == OWN_SOURCE.as_bytes())
-    {
-        headers = headers.insert(header(SOURCE, OWN_SOURCE.as_bytes()));
+    let user_source = user_headers.get(SOURCE);
+    if user_source.is_none_or(|source| source == DEFAULT_SOURCE.as_bytes()) {
+        headers = headers.insert(header(SOURCE, DEFAULT_SOURCE.as_bytes()));
     }
 
-    let id = message.explicit_id();
-    headers = headers.insert(header(ID, id.map_or(origin, |id| &id[..])));
-    if id.is_some() || user_headers.get(ORIGIN).is_some() {
+    let explicit_id = message.explicit_id();
+    let id = match explicit_id {
+        Some(id) => &id[..],
+        None => origin,
+    };
+    headers = headers.insert(header(ID, id));
+
+    if explicit_id.is_some() || user_headers.get(ORIGIN).is_some() {
         headers = headers.insert(header(ORIGIN, origin));
     }
 
@@ -72,23 +75,22 @@ fn header<'a>(key: &'a str, value: &'a [u8]) -> Header<'a, &'a [u8]> {
 
 /// Writes the same text as the `Display` of [`Origin`].
 fn write_origin(origin: Origin, buffer: &mut [u8; MAX_ORIGIN_LEN]) -> &[u8] {
-    let mut rest = &mut buffer[..];
-    let _ = write!(rest, "{origin}");
-    let len = MAX_ORIGIN_LEN - rest.len();
+    let mut unwritten = &mut buffer[..];
+    let _ = write!(unwritten, "{origin}");
+    let len = MAX_ORIGIN_LEN - unwritten.len();
     &buffer[..len]
 }
 
 /// Parses the text of an origin: the publisher in 16 hexadecimal digits, `-`, and the sequence number.
 pub(super) fn parse_origin(text: &[u8]) -> Option<Origin> {
-    let (publisher, sequence) = text.split_at_checked(16)?;
-    let publisher = publisher.iter().try_fold(0, |number: u64, &digit| {
-        Some(number << 4 | u64::from((digit as char).to_digit(16)?))
-    })?;
+    let (hex_digits, remainder) = text.split_at_checked(16)?;
+    let decimal_digits = remainder.strip_prefix(b"-")?;
 
-    let (b'-', sequence) = sequence.split_first()? else {
-        return None;
-    };
+    let mut publisher = 0;
+    for &digit in hex_digits {
+        publisher = publisher * 16 + u64::from(char::from(digit).to_digit(16)?);
+    }
 
-    let sequence = str::from_utf8(sequence).ok()?.parse().ok()?;
+    let sequence = str::from_utf8(decimal_digits).ok()?.parse().ok()?;
     Some(Origin { publisher, sequence })
 }

@@ -32,25 +32,29 @@ impl KafkaBus {
         }
 
         let existing = self.shared.kafka.topic_names(OP).await?;
-        let ours: Vec<&str> = existing
+        let with_prefix: Vec<&str> = existing
             .iter()
             .map(|name| &**name)
             .filter(|name| name.starts_with(prefix))
             .collect();
 
-        if ours.is_empty() {
+        if with_prefix.is_empty() {
             return Ok(());
         }
 
         let (admin, options) = admin(&self.shared.kafka, OP)?;
-        let removed = admin
-            .delete_topics(&ours, &options)
+        let results = admin
+            .delete_topics(&with_prefix, &options)
             .await
             .map_err(|error| kafka_error(OP, error))?;
 
-        removed.into_iter().try_for_each(|removed| match removed {
-            Ok(_) | Err((_, RDKafkaErrorCode::UnknownTopicOrPartition)) => Ok(()),
-            Err((_, code)) => Err(kafka_error(OP, KafkaError::AdminOp(code))),
-        })
+        for result in results {
+            match result {
+                // A topic that no longer exists needs no deletion.
+                Ok(_) | Err((_, RDKafkaErrorCode::UnknownTopicOrPartition)) => {}
+                Err((_, code)) => return Err(kafka_error(OP, KafkaError::AdminOp(code))),
+            }
+        }
+        Ok(())
     }
 }

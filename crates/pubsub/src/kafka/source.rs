@@ -27,45 +27,54 @@ const MAX_CACHED_TOPICS: usize = 10_000;
 /// The leader epoch before the first record has arrived.
 const NO_EPOCH: i32 = -1;
 
-/// The sources by the name of the Kafka topic.
-pub(super) type Sources = HashMap<Box<str>, SourceTopic>;
+/// The id of a topic that was not listed yet, or whose brokers have no topic ids.
+pub(super) const UNKNOWN_TOPIC_ID: u128 = 0;
 
-/// A Kafka topic.
+/// The number of low bits of a position that hold the offset. The bits above hold the number of the
+/// partition.
+const OFFSET_BITS: u32 = 48;
+const OFFSET_MASK: u64 = (1 << OFFSET_BITS) - 1;
+
+/// The Kafka topics that a consumer reads.
+#[derive(Debug, Default)]
+pub(super) struct Sources {
+    pub(super) by_name: HashMap<Box<str>, SourceTopic>,
+}
+
+/// A Kafka topic that is read.
 #[derive(Debug)]
 pub(super) struct SourceTopic {
     /// The tokens with which all its topics begin.
     pub(super) stem: Topic,
-    /// The partitions that are read.
+    /// The partitions that are read, by their id in the topic.
     pub(super) partitions: HashMap<i32, Partition>,
-    /// The parsed topics by name; `None` for names that do not begin with the stem.
-    topics: HashMap<Box<[u8]>, Option<Topic>>,
+    /// Caches topics of the bus by their text. `None` marks a text that is no topic with this stem.
+    parsed_topics: HashMap<Box<[u8]>, Option<Topic>>,
 }
 
+/// A partition that is read.
 #[derive(Debug)]
 pub(super) struct Partition {
-    /// The number of the partition, in the upper bits of its messages' positions.
-    number: u64,
+    /// The upper bits of the positions of its messages: the number that the reader gave the partition.
+    position_prefix: u64,
+    /// Whether the driver fetches the partition. If not, it still has to be assigned.
+    pub(super) is_assigned: bool,
     /// Tracks the next offset, and detects records that do not continue the partition.
     pub(super) reader: PartitionReader,
     /// Whether the reader is at the committed offset of the group, and no record has arrived yet.
     pub(super) is_resumed: bool,
-    /// The log in which messages are acknowledged, if they are.
-    pub(super) log: Option<Arc<AckLog>>,
-    /// Records from this offset on are held back for a subscription that starts there. `i64::MAX` holds back
-    /// none.
-    pub(super) deferred_from: i64,
+    /// `None` if the acknowledgements of its messages are not tracked.
+    pub(super) ack_log: Option<Arc<AckLog>>,
+    /// Records from this offset on are held back for a new subscription that starts there.
+    pub(super) deferred_from: Option<i64>,
     /// The next offset at the last check for partitions without progress.
     pub(super) last_checked_offset: i64,
     /// Whether the next record does not exist.
     pub(super) is_out_of_range: bool,
     /// Nonzero after the driver has restarted the partition of a re-created topic. It counts down with each
     /// listing of topics. Until it is 0, a new topic id does not restart the partition again.
-    pub(super) restart_grace: u8,
+    pub(super) grace_listings: u8,
 }
-
-/// The number of low bits of a position that hold the offset. The bits above hold the number of the
-/// partition.
-pub(super) const OFFSET_BITS: u32 = 48;
 
 /// Receives the acknowledgements for a partition.
 #[derive(Debug)]
@@ -74,99 +83,88 @@ pub(super) struct AckLog {
     pub(super) name: Arc<str>,
     pub(super) topic: Box<str>,
     pub(super) partition: i32,
-    /// The id of the topic, or 0 if it is unknown.
+    /// The id of the topic, or [`UNKNOWN_TOPIC_ID`].
     pub(super) topic_id: u128,
     pub(super) offsets: Mutex<Offsets>,
     /// The leader epoch of the last record.
-    pub(super) epoch: AtomicI32,
+    pub(super) leader_epoch: AtomicI32,
 }
 
-impl AckLog {
-    fn new(name: Arc<str>, topic: Box<str>, partition: i32, topic_id: u128, offsets: Offsets) -> Self {
-        Self {
-            name,
-            topic,
-            partition,
-            topic_id,
-            offsets: Mutex::new(offsets),
-            epoch: AtomicI32::new(NO_EPOCH),
-        }
-    }
-}
-
-impl Acknowledge for AckLog {
-    fn take(&self, position: u64) -> bool {
-        self.offsets.lock().take(offset(position))
+impl Sources {
+    pub(super) fn partition_mut(&mut self, topic: &str, id: i32) -> Option<&mut Partition> {
+        self.by_name.get_mut(topic)?.partitions.get_mut(&id)
     }
 
-    fn acknowledge(&self, position: u64) {
-        self.offsets.lock().finish(offset(position));
-    }
-}
-
-/// Returns the offset in a position.
-pub(super) fn offset(position: u64) -> i64 {
-    (position & ((1 << OFFSET_BITS) - 1)) as i64
-}
-
-impl SourceTopic {
-    pub(super) fn new(names: &Names, kafka_topic: &str) -> Option<Self> {
-        let stem = names.stem(kafka_topic)?;
-        Some(Self {
-            stem,
-            partitions: HashMap::new(),
-            topics: HashMap::new(),
+    /// Iterates over all partitions, each with the name of its topic and its id.
+    pub(super) fn partitions(&self) -> impl Iterator<Item = (&str, i32, &Partition)> {
+        self.by_name.iter().flat_map(|(topic, source)| {
+            let partitions = source.partitions.iter();
+            partitions.map(move |(&id, partition)| (&**topic, id, partition))
         })
     }
 
-    /// Returns the topic with this name, if it begins with the stem.
-    pub(super) fn topic(&mut self, name: &[u8]) -> Option<Topic> {
-        if let Some(topic) = self.topics.get(name) {
+    /// Iterates mutably over all partitions, each with the name of its topic and its id.
+    pub(super) fn partitions_mut(&mut self) -> impl Iterator<Item = (&str, i32, &mut Partition)> {
+        self.by_name.iter_mut().flat_map(|(topic, source)| {
+            let partitions = source.partitions.iter_mut();
+            partitions.map(move |(&id, partition)| (&**topic, id, partition))
+        })
+    }
+
+    /// Returns the name of the Kafka topic if there is exactly one.
+    pub(super) fn only_topic(&self) -> Option<&str> {
+        if self.by_name.len() != 1 {
+            return None;
+        }
+        self.by_name.keys().next().map(|topic| &**topic)
+    }
+
+    /// Returns the Kafka topic with this name, and adds it if it is new. Returns `None` if the bus does not
+    /// read such a topic.
+    pub(super) fn get_or_add(&mut self, names: &Names, kafka_topic: &str) -> Option<&mut SourceTopic> {
+        if !self.by_name.contains_key(kafka_topic) {
+            let source = SourceTopic {
+                stem: names.stem(kafka_topic)?,
+                partitions: HashMap::new(),
+                parsed_topics: HashMap::new(),
+            };
+            self.by_name.insert(kafka_topic.into(), source);
+        }
+
+        self.by_name.get_mut(kafka_topic)
+    }
+}
+
+impl SourceTopic {
+    /// Parses a topic of the bus, or finds it in the cache. Returns `None` unless it begins with the stem.
+    pub(super) fn parse_topic(&mut self, text: &[u8]) -> Option<Topic> {
+        if let Some(topic) = self.parsed_topics.get(text) {
             return topic.clone();
         }
 
-        let begins_with_stem = |topic: &Topic| {
-            let mut tokens = topic.tokens();
-            self.stem.tokens().all(|token| tokens.next() == Some(token))
-        };
-
-        let topic = str::from_utf8(name)
-            .ok()
-            .and_then(|name| Topic::parse(name).ok())
-            .filter(begins_with_stem);
-
-        if self.topics.len() == MAX_CACHED_TOPICS {
-            self.topics.clear();
+        if self.parsed_topics.len() == MAX_CACHED_TOPICS {
+            self.parsed_topics.clear();
         }
 
-        self.topics.insert(name.into(), topic.clone());
+        let topic = parse_with_stem(text, &self.stem);
+        self.parsed_topics.insert(text.into(), topic.clone());
         topic
     }
 }
 
 impl Partition {
-    /// Creates a partition that is read from this offset on.
-    pub(super) fn new(start: &PartitionOffset, topic_id: u128, number: usize, is_acknowledged: bool) -> Self {
-        let PartitionOffset {
-            topic,
-            partition,
-            offset: next,
-        } = start.clone();
-
-        let name = start.log_name().into();
-        let log = || Arc::new(AckLog::new(name, topic, partition, topic_id, Offsets::new(next)));
-        let number = (number as u64) << OFFSET_BITS;
-        let log = is_acknowledged.then(log);
-
+    /// Creates a partition that is read from `start` on. `number` stands for it in positions.
+    pub(super) fn new(start: &PartitionOffset, number: usize) -> Self {
         Self {
-            number,
-            reader: PartitionReader::new(next, NO_EPOCH),
+            position_prefix: (number as u64) << OFFSET_BITS,
+            is_assigned: false,
+            reader: PartitionReader::new(start.offset, NO_EPOCH),
             is_resumed: false,
-            log,
-            deferred_from: i64::MAX,
-            last_checked_offset: next,
+            ack_log: None,
+            deferred_from: None,
+            last_checked_offset: start.offset,
             is_out_of_range: false,
-            restart_grace: 0,
+            grace_listings: 0,
         }
     }
 
@@ -182,42 +180,94 @@ impl Partition {
         self.reader.next_offset() > 0
     }
 
+    /// Returns whether the record at this offset is held back for a new subscription.
+    pub(super) fn is_deferred(&self, offset: i64) -> bool {
+        self.deferred_from.is_some_and(|first| offset >= first)
+    }
+
     /// Restarts a partition whose records were replaced by others.
     pub(super) fn restart(&mut self, offset: i64, topic_id: u128) {
         self.reader.reset(offset);
         self.is_resumed = false;
-        self.deferred_from = i64::MAX;
+        self.deferred_from = None;
 
         // Subscribers may still acknowledge old messages in the old log, which is no longer committed.
-        self.log = self.log.take().map(|log| {
-            let name = Arc::clone(&log.name);
-            let topic = log.topic.clone();
-            let partition = log.partition;
-            Arc::new(AckLog::new(
-                name,
-                topic,
-                partition,
-                topic_id,
-                Offsets::restarted(offset),
-            ))
-        });
+        if let Some(log) = &mut self.ack_log {
+            *log = Arc::new(log.restarted(offset, topic_id));
+        }
     }
 
-    /// Records that a record has arrived, and returns its receipt.
+    /// Moves past a record that has arrived, and returns its receipt.
     pub(super) fn advance(&mut self, record: &Record) -> Receipt {
         let offset = record.offset();
         self.reader.advance(record);
         self.is_resumed = false;
 
-        let log = self.log.as_ref().map(|log| {
-            log.epoch.store(self.reader.leader_epoch(), Ordering::Relaxed);
-            log.offsets.lock().push(offset);
-            Arc::clone(log) as Arc<dyn Acknowledge>
-        });
+        let mut receipt = Receipt {
+            log: None,
+            place: self.position_prefix | offset as u64,
+        };
 
-        Receipt {
-            log,
-            place: self.number | offset as u64,
+        if let Some(log) = &self.ack_log {
+            log.leader_epoch
+                .store(self.reader.leader_epoch(), Ordering::Relaxed);
+            log.offsets.lock().push(offset);
+            receipt.log = Some(Arc::clone(log) as Arc<dyn Acknowledge>);
+        }
+        receipt
+    }
+}
+
+impl AckLog {
+    /// Creates the log of a partition that is read from `start` on.
+    pub(super) fn new(start: &PartitionOffset, topic_id: u128) -> Self {
+        Self {
+            name: start.partition_name().into(),
+            topic: start.topic.clone(),
+            partition: start.partition,
+            topic_id,
+            offsets: Mutex::new(Offsets::new(start.offset)),
+            leader_epoch: AtomicI32::new(NO_EPOCH),
         }
     }
+
+    /// Creates an empty log for the same partition, which is now read from `offset` on.
+    fn restarted(&self, offset: i64, topic_id: u128) -> Self {
+        Self {
+            name: Arc::clone(&self.name),
+            topic: self.topic.clone(),
+            partition: self.partition,
+            topic_id,
+            offsets: Mutex::new(Offsets::restarted(offset)),
+            leader_epoch: AtomicI32::new(NO_EPOCH),
+        }
+    }
+}
+
+impl Acknowledge for AckLog {
+    fn take(&self, position: u64) -> bool {
+        self.offsets.lock().claim(offset_of(position))
+    }
+
+    fn acknowledge(&self, position: u64) {
+        self.offsets.lock().finish(offset_of(position));
+    }
+}
+
+/// Returns the offset in a position.
+pub(super) fn offset_of(position: u64) -> i64 {
+    (position & OFFSET_MASK) as i64
+}
+
+/// Returns the number of the partition in a position.
+pub(super) fn partition_number_of(position: u64) -> usize {
+    (position >> OFFSET_BITS) as usize
+}
+
+/// Parses a topic that must begin with the tokens of `stem`.
+fn parse_with_stem(text: &[u8], stem: &Topic) -> Option<Topic> {
+    let topic = Topic::parse(str::from_utf8(text).ok()?).ok()?;
+    let stem_len = stem.tokens().count();
+    let has_stem = topic.tokens().take(stem_len).eq(stem.tokens());
+    has_stem.then_some(topic)
 }

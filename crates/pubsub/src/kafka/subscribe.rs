@@ -11,7 +11,7 @@
 use std::{
     fmt,
     sync::{Arc, Weak},
-    time::{Duration, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use backends::{
@@ -21,7 +21,7 @@ use backends::{
 use parking_lot::Mutex;
 use rdkafka::{
     ClientConfig, Offset, TopicPartitionList, config::RDKafkaLogLevel, consumer::Consumer as _,
-    error::KafkaResult, topic_partition_list::TopicPartitionListElem,
+    error::KafkaResult,
 };
 use tokio::{
     sync::Mutex as AsyncMutex,
@@ -29,20 +29,23 @@ use tokio::{
 };
 
 use super::{
-    faults::Fault,
-    group::GroupState,
+    fault::Fault,
     names::{Names, TopicSelection},
-    partition_offset::PartitionOffset,
-    poller::Role,
-    reader::{Consumer, Reader, ReaderState},
+    partition_offset::{PartitionOffset, StartOffsets},
+    poller::{GroupState, Role},
+    reader::Reader,
+    reader_state::{Consumer, ReaderState},
     stats::ReceivedCounts,
     topics::{KafkaTopic, RETRY_INTERVAL},
 };
-use crate::{Acks, Options, Overflow, Pattern, Start, Subscription};
+use crate::{Acks, Options, Overflow, Pattern, Position, Start, Subscription};
 
 /// The driver leaves the group after this time without a poll, or after the session timeout if that is
 /// longer.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(300);
+
+/// The offset in a response of the brokers if there is no such record.
+const NO_OFFSET: i64 = -1;
 
 /// The readers of a bus.
 pub(super) struct Readers {
@@ -50,11 +53,11 @@ pub(super) struct Readers {
     names: Arc<Names>,
     request_timeout: Duration,
     /// How long subscribers of a group may take to acknowledge messages of revoked partitions.
-    drain: Duration,
+    drain_timeout: Duration,
     /// The reader for all subscriptions that only need new messages.
     shared: AsyncMutex<Option<Reader>>,
     /// Every reader that was started. One that has ended can no longer be upgraded.
-    all: Mutex<Vec<Weak<ReaderState>>>,
+    started: Mutex<Vec<Weak<ReaderState>>>,
     received: Arc<ReceivedCounts>,
 }
 
@@ -63,8 +66,8 @@ impl Readers {
         mut config: ClientConfig,
         names: Arc<Names>,
         request_timeout: Duration,
-        drain: Duration,
-        session: Duration,
+        drain_timeout: Duration,
+        session_timeout: Duration,
     ) -> Self {
         config
             // A consumer needs a group id to assign partitions. Nothing is committed under this one.
@@ -73,18 +76,22 @@ impl Readers {
             .set("enable.auto.offset.store", "false")
             // Deleted records are reported as an error, so that subscriptions get a gap.
             .set("auto.offset.reset", "error")
-            .set("session.timeout.ms", session.as_millis().to_string())
+            .set("session.timeout.ms", session_timeout.as_millis().to_string())
             // The reader always polls in time, but the driver requires this to be at least the session
-            // time-out.
+            // timeout.
             .set(
                 "max.poll.interval.ms",
-                session.max(MAX_POLL_INTERVAL).as_millis().to_string(),
+                session_timeout.max(MAX_POLL_INTERVAL).as_millis().to_string(),
             )
             // Three heartbeats fit into a session timeout.
-            .set("heartbeat.interval.ms", (session / 3).as_millis().to_string())
+            .set(
+                "heartbeat.interval.ms",
+                (session_timeout / 3).as_millis().to_string(),
+            )
             .set("partition.assignment.strategy", "cooperative-sticky")
             // A newly assigned partition is fetched only after the current request.
             .set("fetch.wait.max.ms", "100")
+            // The driver prefetches up to 32 MiB. When that much is queued, it checks again after 5 ms.
             .set("fetch.queue.backoff.ms", "5")
             .set("queued.max.messages.kbytes", "32768");
 
@@ -92,9 +99,9 @@ impl Readers {
             config,
             names,
             request_timeout,
-            drain,
+            drain_timeout,
             shared: AsyncMutex::default(),
-            all: Mutex::default(),
+            started: Mutex::default(),
             received: Arc::default(),
         }
     }
@@ -106,26 +113,26 @@ impl Readers {
         options: &Options,
         topics: Vec<KafkaTopic>,
     ) -> Result<Subscription> {
-        // With `Conflate`, messages are acknowledged out of order, because a newer message replaces one in
-        // the middle of the queue.
-        let acknowledges = options.acks == Acks::Manual || options.overflow == Some(Overflow::Conflate);
-        let can_share =
-            options.start == Start::New && !acknowledges && options.overflow != Some(Overflow::Block);
-
         if let Some(group) = &options.group {
             return self.subscribe_as_member(group, pattern, options, &topics).await;
         }
 
-        let reader = if can_share {
-            self.shared_reader().await?
-        } else {
-            self.start(self.config.clone(), Role::Own { acknowledges })
+        // With `Conflate`, messages are acknowledged out of order, because a newer message replaces one in
+        // the middle of the queue.
+        let tracks_acks = options.acks == Acks::Manual || options.overflow == Some(Overflow::Conflate);
+        let replays = options.start != Start::New;
+        let blocks = options.overflow == Some(Overflow::Block);
+
+        let reader = if replays || blocks || tracks_acks {
+            self.start_reader(self.config.clone(), Role::Dedicated { tracks_acks })
                 .await?
+        } else {
+            self.shared_reader().await?
         };
 
         // Announce the topics first. The other subscriptions of this reader read new topics from the
         // beginning; this subscription starts at its own offsets.
-        reader.update(topics.clone().into());
+        reader.announce_topics(topics.clone().into());
         let start_offsets = self.start_offsets(&reader, &options.start, &topics).await?;
         reader.join(pattern, options, start_offsets).await
     }
@@ -133,12 +140,15 @@ impl Readers {
     /// Returns the shared reader, and starts it if it does not run.
     async fn shared_reader(&self) -> Result<Reader> {
         let mut shared = self.shared.lock().await;
-        match &*shared {
-            Some(reader) if !reader.has_ended() => Ok(reader.clone()),
-            _ => Ok(shared
-                .insert(self.start(self.config.clone(), Role::Shared).await?)
-                .clone()),
+        if let Some(reader) = &*shared
+            && !reader.state.has_ended()
+        {
+            return Ok(reader.clone());
         }
+
+        let reader = self.start_reader(self.config.clone(), Role::Shared).await?;
+        *shared = Some(reader.clone());
+        Ok(reader)
     }
 
     /// Subscribes as a new member of a group. Messages that it leaves unacknowledged go to the other members.
@@ -156,31 +166,31 @@ impl Readers {
             .set("auto.offset.reset", "earliest");
         refresh_topics(&mut config);
 
-        let names = topics.iter().map(|topic| topic.name.clone()).collect();
-        let reader = self
-            .start(
-                config,
-                Role::Member(GroupState::new(names, self.drain, options.capacity)),
-            )
-            .await?;
+        let topic_names = topics.iter().map(|topic| topic.name.clone()).collect();
+        let state = GroupState::new(topic_names, self.drain_timeout, options.capacity);
+        let reader = self.start_reader(config, Role::Member(state)).await?;
 
-        reader.update(topics.into());
+        reader.announce_topics(topics.into());
         let starts = self.new_group_offsets(&reader, &options.start, topics).await?;
         // Only a new group has start offsets.
-        let is_first = !starts.is_empty();
-        // `false`: a member gets no gap for requested messages that no longer exist.
-        let subscription = reader.join(pattern, options, (starts, false)).await?;
+        let is_new_group = !starts.is_empty();
+        // A member gets no gap for requested messages that no longer exist.
+        let subscription = reader
+            .join(pattern, options, StartOffsets::complete(starts))
+            .await?;
 
-        if is_first {
+        if is_new_group {
             // Until this member has joined, another first member could still set a later start for the group.
-            let _ = timeout(self.request_timeout, reader.wait_until_joined()).await;
+            let _ = timeout(self.request_timeout, reader.state.wait_until_joined()).await;
         }
         Ok(subscription)
     }
 
-    /// Returns where a new group starts, and nothing for an existing one, which reads new partitions from
-    /// their beginning. The member that is assigned a partition decides whether the group is new there, since
-    /// another one may read it meanwhile.
+    /// Returns where a new group starts, or no offsets if the group exists. An existing group reads new
+    /// partitions from their beginning.
+    ///
+    /// Another member may start the group meanwhile. So the offsets apply only to partitions that still have
+    /// no committed offset when they are assigned.
     async fn new_group_offsets(
         &self,
         reader: &Reader,
@@ -192,66 +202,53 @@ impl Readers {
         }
 
         let request_timeout = self.request_timeout;
-        let committed = self.with_retries(|| {
-            let consumer = reader.consumer()?;
-            let all = topics.to_vec();
+        let owned_topics = topics.to_vec();
+        let query =
+            move |consumer: &Consumer| has_committed_offsets(consumer, &owned_topics, request_timeout);
 
-            Ok(move || {
-                let committed =
-                    consumer.committed_offsets(partitions(&all, Offset::Invalid)?, request_timeout)?;
-                committed
-                    .elements()
-                    .iter()
-                    .try_for_each(TopicPartitionListElem::error)?;
-                Ok(committed)
-            })
-        });
-
-        let committed = committed.await?;
-        let group_exists = committed
-            .elements()
-            .iter()
-            .any(|element| element.offset() != Offset::Invalid);
+        let group_exists = self.query_with_retries(reader, query).await?;
         if group_exists {
             return Ok(Vec::new());
         }
 
-        let (offsets, _is_truncated) = self.start_offsets(reader, start, topics).await?;
-        Ok(offsets)
+        Ok(self.start_offsets(reader, start, topics).await?.offsets)
     }
 
-    /// Returns the start in each partition, and whether earlier records were requested but no longer exist.
+    /// Returns where `start` lies in each partition of these topics.
     async fn start_offsets(
         &self,
         reader: &Reader,
         start: &Start,
         topics: &[KafkaTopic],
-    ) -> Result<(Vec<PartitionOffset>, bool)> {
+    ) -> Result<StartOffsets> {
         if topics.is_empty() {
-            return Ok((Vec::new(), false));
+            return Ok(StartOffsets::default());
         }
 
         let request_timeout = self.request_timeout;
-        let start_offsets = self.with_retries(|| {
-            let consumer = reader.consumer()?;
-            let start = start.clone();
-            let topics = topics.to_vec();
-            Ok(move || query_start_offsets(&consumer, &start, &topics, request_timeout))
-        });
-        start_offsets.await
+        let start = start.clone();
+        let topics = topics.to_vec();
+        let query =
+            move |consumer: &Consumer| query_start_offsets(consumer, &start, &topics, request_timeout);
+
+        self.query_with_retries(reader, query).await
     }
 
-    /// Repeats a query until brokers are available. The partitions of a new topic have no leader at first,
-    /// and the first group of a cluster has no coordinator. `prepare_query` creates the blocking call for
-    /// each attempt.
-    async fn with_retries<T: Send + 'static, Q: FnOnce() -> KafkaResult<T> + Send + 'static>(
+    /// Runs a blocking query on the consumer of a reader, and repeats it until brokers are available. The
+    /// partitions of a new topic have no leader at first, and the first group of a cluster has no
+    /// coordinator.
+    async fn query_with_retries<T: Send + 'static>(
         &self,
-        prepare_query: impl Fn() -> Result<Q> + Send + Sync,
+        reader: &Reader,
+        query: impl FnOnce(&Consumer) -> KafkaResult<T> + Clone + Send + 'static,
     ) -> Result<T> {
-        let until = Instant::now() + self.request_timeout;
+        let deadline = Instant::now() + self.request_timeout;
         loop {
-            match blocking("subscribe", prepare_query()?).await {
-                Err(error) if error.kind() == ErrorKind::Unavailable && Instant::now() < until => {
+            let consumer = reader.consumer()?;
+            let attempt = query.clone();
+
+            match blocking("subscribe", move || attempt(&consumer)).await {
+                Err(error) if error.kind() == ErrorKind::Unavailable && Instant::now() < deadline => {
                     sleep(RETRY_INTERVAL).await;
                 }
                 result => return result,
@@ -259,7 +256,7 @@ impl Readers {
         }
     }
 
-    async fn start(&self, mut config: ClientConfig, role: Role) -> Result<Reader> {
+    async fn start_reader(&self, mut config: ClientConfig, role: Role) -> Result<Reader> {
         if !matches!(role, Role::Member(_)) {
             // A reader outside of a group takes records in batches. The driver then prints its log messages
             // itself, so turn them off.
@@ -267,9 +264,9 @@ impl Readers {
         }
 
         let reader = Reader::start(config, Arc::clone(&self.names), Arc::clone(&self.received), role).await?;
-        let mut all = self.all.lock();
-        all.retain(|reader| reader.strong_count() > 0);
-        all.push(Arc::downgrade(&reader.0));
+        let mut started = self.started.lock();
+        started.retain(|reader| reader.strong_count() > 0);
+        started.push(Arc::downgrade(&reader.state));
         Ok(reader)
     }
 
@@ -278,98 +275,150 @@ impl Readers {
     }
 
     /// Returns the topics that subscriptions read or wait for.
-    pub(super) fn wanted(&self) -> TopicSelection {
-        self.live().fold(TopicSelection::default(), |mut all, reader| {
-            all.add(reader.0.wanted.lock().clone());
-            all
-        })
+    pub(super) fn wanted_topics(&self) -> TopicSelection {
+        let mut wanted = TopicSelection::default();
+        for reader in self.running() {
+            wanted.add(reader.state.wanted_topics.lock().clone());
+        }
+        wanted
     }
 
     /// Returns whether there are no readers.
     pub(super) fn is_empty(&self) -> bool {
-        self.all.lock().iter().all(|reader| reader.strong_count() == 0)
+        self.started
+            .lock()
+            .iter()
+            .all(|reader| reader.strong_count() == 0)
     }
 
     /// Notifies all readers of the topics that exist.
-    pub(super) fn update(&self, topics: &Arc<[KafkaTopic]>) {
+    pub(super) fn announce_topics(&self, topics: &Arc<[KafkaTopic]>) {
         if !topics.is_empty() {
-            for reader in self.live() {
-                reader.update(Arc::clone(topics));
+            for reader in self.running() {
+                reader.announce_topics(Arc::clone(topics));
             }
         }
     }
 
     /// Returns the first fault that keeps messages from a subscription.
     pub(super) fn fault(&self) -> Option<Error> {
-        self.live()
-            .find_map(|reader| reader.0.faults.lock().first().map(Fault::error))
+        self.running()
+            .iter()
+            .find_map(|reader| reader.state.faults.lock().first().map(Fault::error))
     }
 
-    /// Ends all subscriptions. Groups may acknowledge their messages until the given time.
-    pub(super) fn stop(&self, until: Instant) -> Vec<Reader> {
-        self.live().inspect(|reader| reader.stop(until)).collect()
+    /// Ends all subscriptions, and returns their readers. Groups may acknowledge their messages until
+    /// `deadline`.
+    pub(super) fn stop(&self, deadline: Instant) -> Vec<Reader> {
+        let readers = self.running();
+        for reader in &readers {
+            reader.stop(deadline);
+        }
+        readers
     }
 
-    fn live(&self) -> impl Iterator<Item = Reader> + use<> {
-        let all: Vec<_> = self.all.lock().iter().filter_map(Weak::upgrade).collect();
-        all.into_iter().map(Reader)
+    fn running(&self) -> Vec<Reader> {
+        let started = self.started.lock();
+        let states = started.iter().filter_map(Weak::upgrade);
+        states.map(|state| Reader { state }).collect()
     }
 }
 
 impl fmt::Debug for Readers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.live()).finish()
+        f.debug_list().entries(self.running()).finish()
     }
 }
 
-/// Queries the brokers for the start in each partition, which blocks. Also returns whether earlier records
-/// were requested but no longer exist.
+/// Queries whether the group of the consumer has committed an offset in any of these topics. This blocks.
+fn has_committed_offsets(consumer: &Consumer, topics: &[KafkaTopic], timeout: Duration) -> KafkaResult<bool> {
+    let committed = consumer.committed_offsets(all_partitions(topics, Offset::Invalid)?, timeout)?;
+    let elements = committed.elements();
+    for element in &elements {
+        element.error()?;
+    }
+
+    Ok(elements.iter().any(|element| element.offset() != Offset::Invalid))
+}
+
+/// Queries the brokers for where `start` lies in each partition. This blocks.
 fn query_start_offsets(
     consumer: &Consumer,
     start: &Start,
     topics: &[KafkaTopic],
-    request_timeout: Duration,
-) -> KafkaResult<(Vec<PartitionOffset>, bool)> {
-    let query =
-        |offset| parse_offsets(&consumer.offsets_for_times(partitions(topics, offset)?, request_timeout)?);
-    match start {
-        // These values in place of a time select the ends of a partition.
-        Start::New => Ok((query(Offset::End)?, false)),
-        Start::Beginning => Ok((query(Offset::Beginning)?, false)),
+    timeout: Duration,
+) -> KafkaResult<StartOffsets> {
+    let query = |time| offsets_for_time(consumer, topics, time, timeout);
+
+    Ok(match start {
+        Start::New => StartOffsets::complete(query(Offset::End)?),
+        Start::Beginning => StartOffsets::complete(query(Offset::Beginning)?),
         Start::At(time) => {
-            let millis = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-            let mut start_offsets = query(Offset::Offset(millis as i64))?;
-
-            let ends = query(Offset::End)?;
-            for (position, end) in start_offsets.iter_mut().zip(ends) {
+            let mut starts = query(as_timestamp(*time))?;
+            for (start, end) in starts.iter_mut().zip(query(Offset::End)?) {
                 // No record is that recent, so start at the end.
-                if position.offset < 0 {
-                    *position = end;
+                if start.offset < 0 {
+                    *start = end;
                 }
             }
-
-            Ok((start_offsets, false))
+            StartOffsets::complete(starts)
         }
-        Start::After(position) => {
-            let mut start_offsets = query(Offset::Beginning)?;
-            let mut is_truncated = false;
-            for partition in &mut start_offsets {
-                let log = partition.log_name();
-                // `partition.offset` is the oldest stored record. A partition that the position lacks starts
-                // there.
-                if let Some((_, offset)) = position.iter().find(|(name, _)| *name == log) {
-                    is_truncated |= (offset as i64) < partition.offset;
-                    partition.offset = partition.offset.max(offset as i64);
-                }
-            }
+        Start::After(position) => continue_after(position, query(Offset::Beginning)?),
+    })
+}
 
-            Ok((start_offsets, is_truncated))
+/// Returns the offsets of `position`, but none before the `oldest` stored record of a partition. A partition
+/// that the position lacks starts with that record.
+fn continue_after(position: &Position, oldest: Vec<PartitionOffset>) -> StartOffsets {
+    let mut starts = StartOffsets::complete(oldest);
+    for start in &mut starts.offsets {
+        let partition_name = start.partition_name();
+        let Some((_, requested)) = position.iter().find(|(name, _)| *name == partition_name) else {
+            continue;
+        };
+
+        let requested = requested as i64;
+        if requested < start.offset {
+            starts.is_truncated = true;
+        } else {
+            start.offset = requested;
         }
     }
+
+    starts
+}
+
+/// Queries the first offset at or after a time in each partition. The driver takes the time as an [`Offset`]:
+/// a [timestamp](as_timestamp), or `Beginning` or `End` for the ends of the partition.
+fn offsets_for_time(
+    consumer: &Consumer,
+    topics: &[KafkaTopic],
+    time: Offset,
+    timeout: Duration,
+) -> KafkaResult<Vec<PartitionOffset>> {
+    let response = consumer.offsets_for_times(all_partitions(topics, time)?, timeout)?;
+
+    let mut offsets = Vec::new();
+    for element in response.elements() {
+        element.error()?;
+        offsets.push(PartitionOffset {
+            topic: element.topic().into(),
+            partition: element.partition(),
+            offset: element.offset().to_raw().unwrap_or(NO_OFFSET),
+        });
+    }
+
+    Ok(offsets)
+}
+
+/// Returns the milliseconds since 1970, in the form that the driver expects.
+fn as_timestamp(time: SystemTime) -> Offset {
+    let millis = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+    Offset::Offset(millis as i64)
 }
 
 /// Returns all partitions of the topics, each with this offset.
-fn partitions(topics: &[KafkaTopic], offset: Offset) -> KafkaResult<TopicPartitionList> {
+fn all_partitions(topics: &[KafkaTopic], offset: Offset) -> KafkaResult<TopicPartitionList> {
     let mut list = TopicPartitionList::new();
     for topic in topics {
         for partition in 0..topic.partitions {
@@ -378,20 +427,4 @@ fn partitions(topics: &[KafkaTopic], offset: Offset) -> KafkaResult<TopicPartiti
     }
 
     Ok(list)
-}
-
-/// Parses the response of the brokers. The offset is -1 if there is no such record.
-fn parse_offsets(list: &TopicPartitionList) -> KafkaResult<Vec<PartitionOffset>> {
-    let position = |element: &TopicPartitionListElem<'_>| {
-        element.error()?;
-        let offset = element.offset().to_raw().unwrap_or(-1);
-
-        Ok(PartitionOffset {
-            topic: element.topic().into(),
-            partition: element.partition(),
-            offset,
-        })
-    };
-
-    list.elements().iter().map(position).collect()
 }

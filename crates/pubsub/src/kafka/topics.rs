@@ -12,23 +12,24 @@ use std::{
 };
 
 use backends::{Error, ErrorKind, Kafka, Result, Retry, rdkafka_0_39::kafka_error};
-use parking_lot::{Mutex as SyncMutex, RwLock};
+use parking_lot::{Mutex, RwLock};
 use rdkafka::{
     admin::{
-        AdminClient, AdminOptions, NewTopic, OwnedResourceSpecifier, ResourceSpecifier, TopicReplication,
+        AdminClient, AdminOptions, ConfigResource, NewTopic, OwnedResourceSpecifier, ResourceSpecifier,
+        TopicReplication,
     },
     client::DefaultClientContext,
     error::KafkaError,
     types::RDKafkaErrorCode as Code,
 };
 use tokio::{
-    sync::Mutex,
+    sync::Mutex as AsyncMutex,
     time::{Instant, sleep, timeout},
 };
 
 use super::{
     BACKEND,
-    names::{Discovery, Names, TopicSelection, is_legal, names_collide},
+    names::{Listing, Names, TopicSelection, is_legal, names_collide},
     producer::BATCH_SIZES,
 };
 use crate::Pattern;
@@ -72,18 +73,28 @@ pub(super) struct Topics {
     topic_settings: TopicSettings,
     kafka: Kafka,
     request_timeout: Duration,
-    /// The targets by the first token of their topics.
-    known: RwLock<HashMap<Box<str>, Arc<PublishTarget>>>,
+    /// The cache of targets, by the first token of their messages.
+    targets: RwLock<HashMap<Box<str>, Arc<PublishTarget>>>,
     /// The topics that all brokers know, by name, with their ids.
-    propagated: SyncMutex<HashMap<Box<str>, u128>>,
+    propagated: Mutex<HashMap<Box<str>, u128>>,
     /// The client that creates topics; created when a message is first published.
-    admin: Mutex<Option<TopicAdmin>>,
+    admin: AsyncMutex<Option<TopicAdmin>>,
 }
 
 type TopicAdmin = AdminClient<DefaultClientContext>;
 
 /// The result of a query for each name.
 type TopicResults = HashMap<String, Result<KafkaTopic>>;
+
+/// What was learned while topics were prepared for publishing, by the name of the topic.
+#[derive(Default)]
+struct PreparedTopics {
+    results: TopicResults,
+    /// The index in [`BATCH_SIZES`] of the largest batch that each topic accepts.
+    size_classes: HashMap<String, usize>,
+    /// The error that ended the preparation early. It applies to all topics without a result.
+    failure: Option<Error>,
+}
 
 impl Topics {
     pub(super) fn new(names: Arc<Names>, topic_settings: TopicSettings, kafka: Kafka) -> Self {
@@ -93,26 +104,26 @@ impl Topics {
             topic_settings,
             kafka,
             request_timeout,
-            known: RwLock::default(),
-            propagated: SyncMutex::default(),
-            admin: Mutex::new(None),
+            targets: RwLock::default(),
+            propagated: Mutex::default(),
+            admin: AsyncMutex::new(None),
         }
     }
 
     /// Returns the cached target for messages with this first token.
     pub(super) fn cached_target(&self, token: &str) -> Option<Arc<PublishTarget>> {
-        self.known.read().get(token).cloned()
+        self.targets.read().get(token).cloned()
     }
 
     /// Forgets a topic that no longer exists.
     pub(super) fn forget(&self, token: &str) {
-        self.known.write().remove(token);
+        self.targets.write().remove(token);
     }
 
     /// Returns the existing topics that a pattern may match.
     pub(super) async fn find(&self, pattern: &Pattern) -> Result<Vec<KafkaTopic>> {
-        let wanted = self.names.wanted(pattern)?;
-        let list_all = wanted.others != Discovery::None;
+        let wanted = self.names.select_topics(pattern)?;
+        let list_all = wanted.listing != Listing::None;
         self.query_selection(wanted, list_all).await
     }
 
@@ -125,34 +136,29 @@ impl Topics {
     ) -> Result<Vec<KafkaTopic>> {
         let mut names = mem::take(&mut wanted.names);
         if list_all {
-            let is_wanted = |name: &String| {
-                self.names
-                    .stem(name)
-                    .is_some_and(|stem| wanted.may_match_stem(&stem))
-            };
-            names.extend(
-                self.kafka
-                    .topic_names("subscribe")
-                    .await?
-                    .into_iter()
-                    .filter(is_wanted),
-            );
+            for name in self.kafka.topic_names("subscribe").await? {
+                if let Some(stem) = self.names.stem(&name)
+                    && wanted.may_match_stem(&stem)
+                {
+                    names.insert(name);
+                }
+            }
         }
 
         let mut results = TopicResults::new();
         self.describe("subscribe", names, &mut results).await?;
 
         let mut found = Vec::new();
-        let mut refused = None;
+        let mut last_error = None;
         for result in results.into_values() {
             match result {
                 Ok(topic) => found.push(topic),
-                Err(error) => refused = Some(error),
+                Err(error) => last_error = Some(error),
             }
         }
 
         self.wait_for_brokers(&found).await;
-        match refused {
+        match last_error {
             Some(error) if found.is_empty() => Err(error),
             _ => Ok(found),
         }
@@ -160,21 +166,22 @@ impl Topics {
 
     /// Waits until all brokers know new topics, because consumer groups could leave them out otherwise.
     pub(super) async fn wait_for_brokers(&self, topics: &[KafkaTopic]) {
-        let mut new = topics.to_vec();
+        let mut new_topics = topics.to_vec();
         {
             let propagated = self.propagated.lock();
-            new.retain(|topic| propagated.get(&topic.name) != Some(&topic.id));
+            new_topics.retain(|topic| propagated.get(&topic.name) != Some(&topic.id));
+        }
+        if new_topics.is_empty() {
+            return;
         }
 
-        if !new.is_empty() {
-            let names = new.iter().map(|topic| String::from(&*topic.name)).collect();
-            self.kafka
-                .wait_for_brokers(names, self.request_timeout.min(PROPAGATION_TIMEOUT))
-                .await;
-            self.propagated
-                .lock()
-                .extend(new.into_iter().map(|topic| (topic.name, topic.id)));
-        }
+        let names = new_topics.iter().map(|topic| topic.name.to_string()).collect();
+        self.kafka
+            .wait_for_brokers(names, self.request_timeout.min(PROPAGATION_TIMEOUT))
+            .await;
+
+        let ids = new_topics.into_iter().map(|topic| (topic.name, topic.id));
+        self.propagated.lock().extend(ids);
     }
 
     /// Returns the target for each first token, and the current state of their topics. Creates missing
@@ -187,61 +194,72 @@ impl Topics {
         // the first one created. If that call uses up the deadline, the others fail as well instead of trying
         // in turn.
         let Ok(mut admin) = timeout(self.request_timeout, self.admin.lock()).await else {
-            return (
-                tokens.iter().map(|_| Err(creation_timeout())).collect(),
-                Vec::new(),
-            );
+            let errors = tokens.iter().map(|_| Err(creation_timeout())).collect();
+            return (errors, Vec::new());
         };
 
         // Look into the cache again: the call that held the lock before may have filled it.
-        let known: Vec<_> = tokens.iter().map(|token| self.cached_target(token)).collect();
-        let unknown = tokens.iter().zip(&known).filter(|(_, known)| known.is_none());
-        let names = unknown
-            .filter_map(|(token, _)| self.names.kafka_topic(token).ok())
-            .collect();
-        let mut results = TopicResults::new();
-        let mut size_classes = HashMap::new();
-        let mut failure = self
-            .prepare_topics(&mut admin, names, &mut results, &mut size_classes)
-            .await
-            .err();
-
-        let mut topics = Vec::new();
-        let target = |(token, known): (&&str, Option<_>)| -> Result<_> {
-            if let Some(target) = known {
-                return Ok(target);
+        let cached_targets: Vec<_> = tokens.iter().map(|token| self.cached_target(token)).collect();
+        let mut names = BTreeSet::new();
+        for (token, cached) in tokens.iter().zip(&cached_targets) {
+            if cached.is_none()
+                && let Ok(name) = self.names.kafka_topic(token)
+            {
+                names.insert(name);
             }
+        }
 
-            let name = self.names.kafka_topic(token)?;
-            let result = results.remove(&name);
-            // A topic without a result shares the failure of the whole request, or did not appear in time.
-            let topic = result
-                .unwrap_or_else(|| Err(failure.as_mut().map_or_else(creation_timeout, take_and_copy)))?;
-            let size_class = size_classes.get(&name).copied().unwrap_or_default().into();
+        let mut prepared = PreparedTopics::default();
+        if let Err(error) = self.prepare_topics(&mut admin, names, &mut prepared).await {
+            prepared.failure = Some(error);
+        }
 
-            let target = Arc::new(PublishTarget {
-                name: name.into(),
-                partitions: topic.partitions,
-                size_class,
+        let mut targets = Vec::with_capacity(tokens.len());
+        let mut topics = Vec::new();
+        for (token, cached) in tokens.iter().zip(cached_targets) {
+            targets.push(match cached {
+                Some(target) => Ok(target),
+                None => self.cache_target(token, &mut prepared, &mut topics),
             });
-
-            topics.push(topic);
-            self.known.write().insert((*token).into(), Arc::clone(&target));
-            Ok(target)
-        };
-
-        let targets = tokens.iter().zip(known).map(target).collect();
+        }
         (targets, topics)
     }
 
-    /// Creates those of `names` that are missing, and waits until all accept messages. Records the outcome
-    /// for each topic in `results`, and the largest batch that it accepts in `size_classes`.
+    /// Moves the topic for a first token from `prepared` to `topics`, and caches and returns its target.
+    fn cache_target(
+        &self,
+        token: &str,
+        prepared: &mut PreparedTopics,
+        topics: &mut Vec<KafkaTopic>,
+    ) -> Result<Arc<PublishTarget>> {
+        let name = self.names.kafka_topic(token)?;
+        let Some(result) = prepared.results.remove(&name) else {
+            return Err(match &mut prepared.failure {
+                Some(failure) => take_and_copy(failure),
+                None => creation_timeout(),
+            });
+        };
+
+        let topic = result?;
+        // Without a known limit, start with the largest batches.
+        let size_class = prepared.size_classes.get(&name).copied().unwrap_or(0);
+        let target = Arc::new(PublishTarget {
+            name: name.into(),
+            partitions: topic.partitions,
+            size_class: AtomicUsize::new(size_class),
+        });
+
+        topics.push(topic);
+        self.targets.write().insert(token.into(), Arc::clone(&target));
+        Ok(target)
+    }
+
+    /// Creates those of `names` that are missing, and waits until all accept messages.
     async fn prepare_topics(
         &self,
         admin: &mut Option<TopicAdmin>,
         names: BTreeSet<String>,
-        results: &mut TopicResults,
-        size_classes: &mut HashMap<String, usize>,
+        prepared: &mut PreparedTopics,
     ) -> Result<()> {
         if names.is_empty() {
             return Ok(());
@@ -249,27 +267,21 @@ impl Topics {
 
         let admin = match admin {
             Some(admin) => admin,
-            none => {
+            empty_slot @ None => {
                 let admin = self.kafka.client_config().create();
-                none.insert(admin.map_err(|error| kafka_error("publish", error))?)
+                empty_slot.insert(admin.map_err(|error| kafka_error("publish", error))?)
             }
         };
 
+        let PreparedTopics {
+            results,
+            size_classes,
+            ..
+        } = prepared;
         let missing = self.describe("publish", names, results).await?;
-        // If no topic is missing, `missing` serves as the empty set.
-        let mut created = if missing.is_empty() {
-            missing
-        } else {
-            self.create(admin, missing, results).await?
-        };
-
-        // The broker that responds to the query may learn of new topics later than the controller.
-        let until = Instant::now() + self.request_timeout;
-        while !created.is_empty() && Instant::now() < until {
-            created = self.describe("publish", created, results).await?;
-            if !created.is_empty() {
-                sleep(RETRY_INTERVAL).await;
-            }
+        if !missing.is_empty() {
+            let created = self.create(admin, missing, results).await?;
+            self.wait_until_described(created, results).await?;
         }
 
         tokio::join!(
@@ -279,17 +291,38 @@ impl Topics {
         Ok(())
     }
 
+    /// Queries new topics until all are in `results`, or the time is up. The broker that responds may learn
+    /// of them later than the controller.
+    async fn wait_until_described(
+        &self,
+        mut missing: BTreeSet<String>,
+        results: &mut TopicResults,
+    ) -> Result<()> {
+        let deadline = Instant::now() + self.request_timeout;
+        while !missing.is_empty() && Instant::now() < deadline {
+            missing = self.describe("publish", missing, results).await?;
+            if !missing.is_empty() {
+                sleep(RETRY_INTERVAL).await;
+            }
+        }
+        Ok(())
+    }
+
     /// Waits for the leaders of new partitions, because messages that arrive earlier may be lost.
     async fn wait_for_leaders(&self, topics: &TopicResults) {
-        let existing = topics
-            .iter()
-            .filter_map(|(name, topic)| Some((name.clone(), topic.as_ref().ok()?.partitions)));
+        let mut partition_counts = Vec::new();
+        for (name, topic) in topics {
+            if let Ok(topic) = topic {
+                partition_counts.push((name.clone(), topic.partitions));
+            }
+        }
+
         self.kafka
-            .wait_for_leaders(existing.collect(), self.request_timeout.min(PROPAGATION_TIMEOUT))
+            .wait_for_leaders(partition_counts, self.request_timeout.min(PROPAGATION_TIMEOUT))
             .await;
     }
 
-    /// Creates these topics, and returns those that now exist.
+    /// Creates these topics, and returns those that now exist. Adds the errors of the others to `results`.
     async fn create(
         &self,
         admin: &TopicAdmin,
@@ -300,7 +333,7 @@ impl Topics {
             partitions,
             replication,
         } = self.topic_settings;
-        let new: Vec<_> = names
+        let new_topics: Vec<_> = names
             .iter()
             .map(|name| NewTopic::new(name, partitions, TopicReplication::Fixed(replication)))
             .collect();
@@ -309,23 +342,18 @@ impl Topics {
             .operation_timeout(Some(self.request_timeout))
             .request_timeout(Some(self.request_timeout));
         let responses = admin
-            .create_topics(&new, &options)
+            .create_topics(&new_topics, &options)
             .await
             .map_err(|error| kafka_error("publish", error))?;
 
         let mut created = BTreeSet::new();
         for response in responses {
             match response {
-                Ok(name) | Err((name, Code::TopicAlreadyExists)) => _ = created.insert(name),
+                Ok(name) | Err((name, Code::TopicAlreadyExists)) => {
+                    created.insert(name);
+                }
                 Err((name, code)) => {
-                    let collision = if code == Code::InvalidTopic {
-                        self.collision_error(&name).await
-                    } else {
-                        None
-                    };
-
-                    let error =
-                        collision.unwrap_or_else(|| kafka_error("publish", KafkaError::AdminOp(code)));
+                    let error = self.creation_error(&name, code).await;
                     results.insert(name, Err(error));
                 }
             }
@@ -334,19 +362,29 @@ impl Topics {
         Ok(created)
     }
 
+    /// Returns the error for a topic that the brokers refused to create.
+    async fn creation_error(&self, name: &str, code: Code) -> Error {
+        if code == Code::InvalidTopic
+            && let Some(error) = self.collision_error(name).await
+        {
+            return error;
+        }
+        kafka_error("publish", KafkaError::AdminOp(code))
+    }
+
     /// Explains a refusal when the name collides with that of another topic.
     async fn collision_error(&self, name: &str) -> Option<Error> {
         if !is_legal(name) {
             return None;
         }
 
-        let until = Instant::now() + self.request_timeout;
+        let deadline = Instant::now() + self.request_timeout;
         let other = loop {
             let all = self.kafka.topic_names("publish").await.ok()?;
             match all.into_iter().find(|other| names_collide(name, other)) {
                 Some(other) => break other,
                 // The broker that responds to the query may learn of a new topic later than the controller.
-                None if Instant::now() < until => sleep(RETRY_INTERVAL).await,
+                None if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
                 None => return None,
             }
         };
@@ -378,21 +416,12 @@ impl Topics {
             .describe_configs(&resources, &options)
             .await
             .unwrap_or_default();
-        for settings in configs.into_iter().flatten() {
-            let max_bytes = settings
-                .get("max.message.bytes")
-                .and_then(|entry| entry.value.as_deref());
-            let max_bytes = max_bytes.and_then(|value| value.parse::<usize>().ok());
 
-            let OwnedResourceSpecifier::Topic(name) = settings.specifier else {
-                continue;
-            };
-
-            // Choose the largest batch size within the limit.
-            let size_class = BATCH_SIZES
-                .iter()
-                .position(|&bytes| max_bytes.is_none_or(|max_bytes| bytes <= max_bytes));
-            size_classes.insert(name, size_class.unwrap_or(BATCH_SIZES.len() - 1));
+        for config in configs.into_iter().flatten() {
+            let size_class = size_class_of(&config);
+            if let OwnedResourceSpecifier::Topic(name) = config.specifier {
+                size_classes.insert(name, size_class);
+            }
         }
     }
 
@@ -420,13 +449,31 @@ impl Topics {
                     };
                     results.insert(name, Ok(topic));
                 }
-                Ok(_) => _ = missing.insert(name),
-                Err(error) => _ = results.insert(name, Err(error)),
+                Ok(_) => {
+                    missing.insert(name);
+                }
+                Err(error) => {
+                    results.insert(name, Err(error));
+                }
             }
         }
 
         Ok(missing)
     }
+}
+
+/// Returns the index of the largest of [`BATCH_SIZES`] within the size limit of a topic.
+fn size_class_of(config: &ConfigResource) -> usize {
+    let limit = config
+        .get("max.message.bytes")
+        .and_then(|entry| entry.value.as_deref());
+    let max_bytes = limit.and_then(|text| text.parse().ok()).unwrap_or(usize::MAX);
+
+    let smallest_class = BATCH_SIZES.len() - 1;
+    BATCH_SIZES
+        .iter()
+        .position(|&bytes| bytes <= max_bytes)
+        .unwrap_or(smallest_class)
 }
 
 /// Takes the error, which cannot be cloned, and leaves an equivalent one for later messages.

@@ -8,85 +8,48 @@
 
 use std::time::Duration;
 
-use backends::{Error, ErrorKind, Retry, rdkafka_0_39::kafka_error};
-use rdkafka::{
-    TopicPartitionList, consumer::Consumer as _, error::KafkaError, types::RDKafkaErrorCode as Code,
-};
+use backends::Retry;
+use rdkafka::{TopicPartitionList, consumer::Consumer as _, types::RDKafkaErrorCode as Code};
 use tokio::time::Instant;
 
-use super::{
-    BACKEND,
-    names::may_match,
-    poller::{Poller, Role},
+use super::Poller;
+use crate::{
+    Pattern,
+    kafka::{
+        fault::{Fault, consumer_error},
+        names::may_match,
+    },
 };
-use crate::{Cause, Pattern};
 
 /// How often the driver is made to report its errors again. It retries every 5 s itself.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// A fault that was not reported for this long is over.
 const FAULT_EXPIRY: Duration = Duration::from_secs(20);
 
-/// An error that the driver reported for a topic.
-#[derive(Debug)]
-pub(super) struct Fault {
-    /// The Kafka topic; empty if the driver did not name it.
-    topic: Box<str>,
-    code: Code,
-    reported_at: Instant,
-}
-
-impl Fault {
-    /// Returns the fault as the error of `health`.
-    pub(super) fn error(&self) -> Error {
-        let error = kafka_error("health", KafkaError::MessageConsumption(self.code));
-        let topic = if self.topic.is_empty() {
-            "a Kafka topic"
-        } else {
-            &*self.topic
-        };
-
-        let text = match self.cause() {
-            Cause::Forbidden => format!("this process may not read {topic}"),
-            _ => format!("{topic} can't be read"),
-        };
-        Error::new(error.kind(), BACKEND, "health", text).with_source(error)
-    }
-
-    fn cause(&self) -> Cause {
-        let error = kafka_error("health", KafkaError::MessageConsumption(self.code));
-        if error.kind() == ErrorKind::Config {
-            Cause::Forbidden
-        } else {
-            Cause::Unreadable
-        }
-    }
-}
-
 impl Poller {
-    /// Records an error. The driver recovers from most of them by itself.
+    /// Handles an error that the driver has reported for a partition.
     pub(super) fn on_error(&mut self, topic: &str, partition: i32, code: Code) {
-        let source = self.sources.get_mut(topic);
-        let failed = source.and_then(|source| source.partitions.get_mut(&partition));
-        if let Some(failed) = failed {
-            failed.reader.fail();
+        if let Some(partition) = self.sources.partition_mut(topic, partition) {
+            partition.reader.fail();
         }
 
-        // A fatal error ends all subscriptions. `AutoOffsetReset` means that the next record does not exist.
         match code {
-            Code::Fatal => return self.hub.close(),
-            Code::AutoOffsetReset => return self.mark_out_of_range(topic, partition),
-            // A transient error is no fault.
-            _ if kafka_error("health", KafkaError::MessageConsumption(code)).retry() != Retry::Never => {
-                return;
-            }
+            // A fatal error ends all subscriptions.
+            Code::Fatal => self.hub.close(),
+            // The next record does not exist.
+            Code::AutoOffsetReset => self.mark_out_of_range(topic, partition),
+            _ if consumer_error(code).retry() == Retry::Never => self.add_fault(topic, code),
+            // The driver recovers from a transient error by itself.
             _ => {}
         }
+    }
 
-        // For members of a group, the driver does not name the topic. Most members have only one.
-        let mut names = self.sources.keys();
-        let topic = match (names.next(), names.next()) {
-            (Some(only), None) if topic.is_empty() => only.clone(),
-            _ => topic.into(),
+    /// Records a fault, and reports it to the subscriptions if it is new.
+    fn add_fault(&mut self, topic: &str, code: Code) {
+        // For members of a group, the driver does not name the topic. Most members read only one.
+        let topic = match self.sources.only_topic() {
+            Some(only_topic) if topic.is_empty() => only_topic.into(),
+            _ => Box::<str>::from(topic),
         };
 
         // A topic has at most one fault. A repeated report only renews it.
@@ -123,10 +86,13 @@ impl Poller {
 
     /// Reports a gap to the selected subscriptions, if they may match messages of the faulty topic.
     fn report_fault(&self, fault: &Fault, is_selected: impl Fn(&Pattern) -> bool) {
+        // The stem is the tokens with which all messages of the Kafka topic begin. Without one, any pattern
+        // may be affected.
         let stem = self.names.stem(&fault.topic);
-        let concerns = |pattern: &Pattern| stem.as_ref().is_none_or(|stem| may_match(pattern, stem));
-        self.hub
-            .gap_where(fault.cause(), |pattern| is_selected(pattern) && concerns(pattern));
+        self.hub.gap_where(fault.cause(), |pattern| match &stem {
+            Some(stem) => is_selected(pattern) && may_match(pattern, stem),
+            None => is_selected(pattern),
+        });
     }
 
     /// Clears the fault of a topic, after a record of it arrived.
@@ -168,41 +134,31 @@ impl Poller {
     /// which errors it has reported for them.
     fn restart_idle_partitions(&mut self) {
         let mut idle = TopicPartitionList::new();
-        for (name, source) in &mut self.sources {
-            for (&number, partition) in &mut source.partitions {
-                if partition.last_checked_offset == partition.reader.next_offset() {
-                    idle.add_partition(name, number);
-                }
-                partition.last_checked_offset = partition.reader.next_offset();
+        for (topic, id, partition) in self.sources.partitions_mut() {
+            let next_offset = partition.reader.next_offset();
+            if partition.last_checked_offset == next_offset {
+                idle.add_partition(topic, id);
             }
+            partition.last_checked_offset = next_offset;
         }
 
         // The calls fail only for partitions that are no longer assigned, which report nothing.
-        let _ = self
-            .consumer
-            .pause(&idle)
-            .and_then(|()| self.consumer.resume(&idle));
+        if self.consumer.pause(&idle).is_ok() {
+            let _ = self.consumer.resume(&idle);
+        }
     }
 
     /// Rewinds failed partitions to their next record. The driver reports errors that persist again.
     pub(super) fn rewind_failed(&mut self) {
         let mut failed = TopicPartitionList::new();
-        for (name, source) in &mut self.sources {
-            for (&number, partition) in &mut source.partitions {
-                if let Some(offset) = partition.reader.take_rewind() {
-                    let _ = failed.add_partition_offset(name, number, offset);
-                }
+        for (topic, id, partition) in self.sources.partitions_mut() {
+            if let Some(offset) = partition.reader.take_rewind() {
+                let _ = failed.add_partition_offset(topic, id, offset);
             }
         }
 
         if failed.count() > 0 {
-            // The call fails only for partitions that are no longer assigned, which deliver nothing anyway.
-            let _ = self.reassign(&failed);
+            self.reassign(&failed);
         }
-    }
-
-    /// Returns whether this reader is a member of a consumer group.
-    pub(super) fn is_member(&self) -> bool {
-        matches!(self.role, Role::Member(_))
     }
 }

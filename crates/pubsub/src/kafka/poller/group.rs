@@ -7,7 +7,7 @@
 //!
 //! Each partition has an [`AckLog`], which knows the offset to commit. The metadata of a commit is the id of
 //! the topic in hexadecimal, so that offsets of a deleted topic are not applied to a new one of the same
-//! name. The id 0 means that it is unknown.
+//! name.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -27,18 +27,20 @@ use rdkafka::{
     Offset, TopicPartitionList,
     consumer::{CommitMode, Consumer as _},
     error::KafkaResult,
+    topic_partition_list::TopicPartitionListElem,
 };
 use tokio::time::Instant;
 
-use super::{
-    names::may_match,
-    partition_offset::PartitionOffset,
-    poller::{BROKER_TIMEOUT, Poller, Role},
-    reader::Consumer,
-    source::{AckLog, Partition, SourceTopic},
-    topics::KafkaTopic,
+use super::{BROKER_TIMEOUT, Poller, Role};
+use crate::{
+    backend::DeliveryBatch,
+    kafka::{
+        partition_offset::PartitionOffset,
+        reader_state::Consumer,
+        source::{AckLog, Partition, UNKNOWN_TOPIC_ID},
+        topics::KafkaTopic,
+    },
 };
-use crate::backend::DeliveryBatch;
 
 /// How often acknowledged offsets are committed.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(100);
@@ -48,11 +50,13 @@ const UNKNOWN_OFFSET: i64 = -1;
 
 /// The state of a group member.
 #[derive(Debug)]
-pub(super) struct GroupState {
+pub(crate) struct GroupState {
     /// How long subscribers may take to acknowledge messages of revoked partitions.
-    drain: Duration,
+    drain_timeout: Duration,
     /// The topics that the group shares.
     pub(super) topics: HashSet<Box<str>>,
+    /// Whether topics were added to which the consumer has not subscribed yet.
+    has_unsubscribed_topics: bool,
     /// Where a new group starts. Partitions that are not listed here start with their first record.
     pub(super) starts: Vec<PartitionOffset>,
     revoked: Option<RevokedPartitions>,
@@ -60,8 +64,7 @@ pub(super) struct GroupState {
     /// How many messages may be delivered between two commits. This limits how many are repeated after a
     /// crash.
     max_uncommitted: usize,
-    /// How many messages were delivered since the last commit.
-    delivered: usize,
+    delivered_since_commit: usize,
 }
 
 /// Partitions that the group revoked.
@@ -76,7 +79,7 @@ struct RevokedPartitions {
 
 /// Where a member starts in the partitions that were assigned to it.
 #[derive(Default)]
-struct StartOffsets {
+struct AssignedOffsets {
     /// The offsets that the group has committed, with their leader epochs.
     resumed: TopicPartitionList,
     /// The starts of the partitions for which the group has committed nothing.
@@ -85,16 +88,16 @@ struct StartOffsets {
 
 impl GroupState {
     /// Creates the state of a member that shares these topics.
-    pub(super) fn new(topics: HashSet<Box<str>>, drain: Duration, max_uncommitted: usize) -> Self {
-        let starts = Vec::new();
+    pub(crate) fn new(topics: HashSet<Box<str>>, drain_timeout: Duration, max_uncommitted: usize) -> Self {
         Self {
-            drain,
+            drain_timeout,
             topics,
-            starts,
+            has_unsubscribed_topics: false,
+            starts: Vec::new(),
             revoked: None,
             committed_at: Instant::now(),
             max_uncommitted,
-            delivered: 0,
+            delivered_since_commit: 0,
         }
     }
 }
@@ -102,7 +105,7 @@ impl GroupState {
 impl Poller {
     /// Subscribes the consumer to the topics that the pattern may match.
     pub(super) fn subscribe_consumer(&mut self) -> Result<()> {
-        let Role::Member(group) = &self.role else {
+        let Role::Member(group) = &mut self.role else {
             return Ok(());
         };
 
@@ -113,35 +116,30 @@ impl Poller {
 
         self.consumer
             .subscribe(&topics)
-            .map_err(|error| kafka_error("subscribe", error))
+            .map_err(|error| kafka_error("subscribe", error))?;
+        group.has_unsubscribed_topics = false;
+        Ok(())
     }
 
-    /// Adds new topics to those that the group shares.
+    /// Adds the wanted topics of a listing to those that the group shares.
     pub(super) fn add_group_topics(&mut self, topics: &[KafkaTopic]) {
-        let Self {
-            wanted,
-            names,
-            role: Role::Member(group),
-            ..
-        } = self
-        else {
+        let wanted: Vec<_> = topics
+            .iter()
+            .filter(|topic| self.is_wanted(&topic.name))
+            .collect();
+        let Role::Member(group) = &mut self.role else {
             return;
         };
 
-        let is_wanted = |topic: &&KafkaTopic| {
-            let stem = names.stem(&topic.name);
-            stem.is_some_and(|stem| wanted.keys().any(|pattern| may_match(pattern, &stem)))
-        };
+        for topic in wanted {
+            let is_new = group.topics.insert(topic.name.clone());
+            group.has_unsubscribed_topics |= is_new;
+        }
 
-        let before = group.topics.len();
-        group
-            .topics
-            .extend(topics.iter().filter(is_wanted).map(|topic| topic.name.clone()));
-
-        if group.topics.len() > before {
-            // If this fails, it is repeated only when a further topic is added.
+        if group.has_unsubscribed_topics {
+            // No caller waits for the result. After a failure, the next listing tries again.
             let _ = self.subscribe_consumer();
-            self.publish_selection();
+            self.share_wanted_topics();
         }
     }
 
@@ -169,8 +167,8 @@ impl Poller {
         let loaded = self
             .load_committed_offsets(&mut partitions)
             .map_err(|error| kafka_error("subscribe", error));
-        let StartOffsets { resumed, initial } = match loaded {
-            Ok(found) => found,
+        let AssignedOffsets { resumed, initial } = match loaded {
+            Ok(offsets) => offsets,
             // Without the offsets of the group, a member would repeat messages or leave some out. So the
             // assignment is put back, and a later round tries again.
             Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Timeout) => {
@@ -178,15 +176,15 @@ impl Poller {
                 return thread::park_timeout(COMMIT_INTERVAL);
             }
             // After any other error, the driver chooses the offsets.
-            Err(_) => StartOffsets::default(),
+            Err(_) => AssignedOffsets::default(),
         };
 
         for element in partitions.elements() {
-            self.add_partition(element.topic(), element.partition(), &resumed);
+            self.add_group_partition(element.topic(), element.partition(), &resumed);
         }
 
         // Share the new logs, and then confirm the assignment to the driver, which starts to fetch.
-        self.publish_logs();
+        self.share_ack_logs();
         Rebalance::Assigned(partitions.clone()).accept(&self.consumer);
 
         if resumed.count() > 0 {
@@ -201,39 +199,46 @@ impl Poller {
         }
 
         self.pause_if_stalled(&partitions);
-        // Closing the semaphore wakes the call that waits in `subscribe`.
-        self.state.joined.close();
+        self.state.mark_joined();
     }
 
     /// Creates the state of an assigned partition. It continues at its offset in `resumed`, if it has one.
-    fn add_partition(&mut self, topic: &str, partition: i32, resumed: &TopicPartitionList) {
-        let Some(new_source) = SourceTopic::new(&self.names, topic) else {
+    fn add_group_partition(&mut self, topic: &str, id: i32, resumed: &TopicPartitionList) {
+        let topic_id = self.topic_id(topic);
+        let Some(source) = self.sources.get_or_add(&self.names, topic) else {
             return;
         };
 
         let start = PartitionOffset {
             topic: topic.into(),
-            partition,
+            partition: id,
             offset: UNKNOWN_OFFSET,
         };
-        let number = self.state.numbers.lock().number_of(start.log_name());
-        // `true`: the messages of a group are always acknowledged, so the partition needs an `AckLog`.
-        let mut state = Partition::new(&start, self.topic_id(topic), number, true);
+        let number = self
+            .state
+            .partition_numbers
+            .lock()
+            .get_or_assign(start.partition_name());
 
-        let committed = resumed
-            .find_partition(topic, partition)
-            .map(|element| element.offset());
-        if let Some(Offset::Offset(next)) = committed {
-            state.resume(next);
+        let mut partition = Partition::new(&start, number);
+        partition.is_assigned = true;
+        partition.ack_log = Some(Arc::new(AckLog::new(&start, topic_id)));
+
+        if let Some(element) = resumed.find_partition(topic, id)
+            && let Offset::Offset(committed) = element.offset()
+        {
+            partition.resume(committed);
         }
 
-        let source = self.sources.entry(start.topic).or_insert(new_source);
-        source.partitions.insert(partition, state);
+        source.partitions.insert(id, partition);
     }
 
     /// Looks up the committed offsets of the group, and sets the start of each of `partitions`.
-    fn load_committed_offsets(&mut self, partitions: &mut TopicPartitionList) -> KafkaResult<StartOffsets> {
-        let mut starts = StartOffsets::default();
+    fn load_committed_offsets(
+        &mut self,
+        partitions: &mut TopicPartitionList,
+    ) -> KafkaResult<AssignedOffsets> {
+        let mut starts = AssignedOffsets::default();
         if partitions.count() == 0 {
             return Ok(starts);
         }
@@ -247,30 +252,28 @@ impl Poller {
             element.error()?;
             let topic = element.topic();
             let partition = element.partition();
-            let id = self.topic_id(topic);
-            let committed_id = u128::from_str_radix(element.metadata(), 16);
+            let topic_id = self.topic_id(topic);
 
-            if id != 0 && committed_id.is_ok_and(|committed_id| committed_id != id) {
-                // The offset belongs to a deleted topic of the same name.
+            if is_of_deleted_topic(element, topic_id) {
                 let _ = partitions.set_partition_offset(topic, partition, Offset::Offset(0));
                 self.report_expired(topic);
-            } else if let next @ Offset::Offset(_) = element.offset() {
+            } else if matches!(element.offset(), Offset::Offset(_)) {
                 // The group continues where it stopped.
-                partitions.set_partition_offset(topic, partition, next)?;
-                starts.resumed.add_partition_offset(topic, partition, next)?;
+                partitions.set_partition_offset(topic, partition, element.offset())?;
+                starts
+                    .resumed
+                    .add_partition_offset(topic, partition, element.offset())?;
                 epochs.push(epoch);
             } else {
                 // The group is new in this partition.
-                let start = self.start_of(topic, partition);
+                let start = self.new_group_start(topic, partition);
                 if let Some(start) = start {
                     partitions.set_partition_offset(topic, partition, Offset::Offset(start))?;
                 }
 
                 let mut initial = starts.initial.add_partition(topic, partition);
-                initial.set_offset(Offset::Offset(start.unwrap_or_default()))?;
-                if id != 0 {
-                    initial.set_metadata(format!("{id:x}"));
-                }
+                initial.set_offset(Offset::Offset(start.unwrap_or(0)))?;
+                set_topic_id(&mut initial, topic_id);
             }
         }
 
@@ -278,8 +281,8 @@ impl Poller {
         Ok(starts)
     }
 
-    /// Returns where a new group starts in this partition, unless with the first record.
-    fn start_of(&self, topic: &str, partition: i32) -> Option<i64> {
+    /// Returns where a new group starts in this partition. `None` stands for the first record.
+    fn new_group_start(&self, topic: &str, partition: i32) -> Option<i64> {
         let Role::Member(group) = &self.role else {
             return None;
         };
@@ -296,31 +299,33 @@ impl Poller {
     fn begin_revocation(&mut self, partitions: TopicPartitionList) {
         let mut logs = Vec::new();
         for element in partitions.elements() {
-            let source = self.sources.get_mut(element.topic());
-            let partition = source.and_then(|source| source.partitions.remove(&element.partition()));
-            logs.extend(partition.and_then(|partition| partition.log));
+            if let Some(source) = self.sources.by_name.get_mut(element.topic())
+                && let Some(partition) = source.partitions.remove(&element.partition())
+            {
+                logs.extend(partition.ack_log);
+            }
         }
 
         for log in &logs {
             log.offsets.lock().close();
         }
-        self.publish_logs();
+        self.share_ack_logs();
 
         let Role::Member(group) = &mut self.role else {
             return;
         };
 
         // If other members already own the partitions, this member can no longer commit.
-        let drain = if self.consumer.assignment_lost() {
+        let drain_timeout = if self.consumer.assignment_lost() {
             Duration::ZERO
         } else {
-            group.drain
+            group.drain_timeout
         };
 
         group.revoked = Some(RevokedPartitions {
             partitions,
             logs,
-            deadline: Instant::now() + drain,
+            deadline: Instant::now() + drain_timeout,
         });
     }
 
@@ -334,7 +339,7 @@ impl Poller {
             return;
         };
 
-        commit(&self.consumer, &revoked.logs, CommitMode::Sync);
+        commit_logs(&self.consumer, &revoked.logs, CommitMode::Sync);
         Rebalance::Revoked(revoked.partitions).accept(&self.consumer);
     }
 
@@ -345,20 +350,20 @@ impl Poller {
         };
 
         group.committed_at = Instant::now();
-        group.delivered = 0;
-        let logs = self.state.logs.lock().clone();
-        commit(&self.consumer, &logs, mode);
+        group.delivered_since_commit = 0;
+        let logs = self.state.ack_logs.lock().clone();
+        commit_logs(&self.consumer, &logs, mode);
     }
 
     /// Counts a delivered message, and commits when `max_uncommitted` is reached.
-    pub(super) fn count_delivery(&mut self, batch: &mut DeliveryBatch) {
+    pub(super) fn count_delivery_and_commit(&mut self, batch: &mut DeliveryBatch) {
         let Role::Member(group) = &mut self.role else {
             return;
         };
 
-        group.delivered += 1;
+        group.delivered_since_commit += 1;
 
-        if group.delivered >= group.max_uncommitted {
+        if group.delivered_since_commit >= group.max_uncommitted {
             // The commit takes a while, during which subscribers can read.
             batch.wake();
             self.commit(CommitMode::Sync);
@@ -366,9 +371,9 @@ impl Poller {
     }
 
     /// Stops handing out messages.
-    pub(super) fn close_logs(&self) {
+    pub(super) fn close_ack_logs(&self) {
         if self.is_member() {
-            for log in self.state.logs.lock().iter() {
+            for log in self.state.ack_logs.lock().iter() {
                 log.offsets.lock().close();
             }
         }
@@ -376,7 +381,7 @@ impl Poller {
 
     /// Commits and leaves the group. The thread does this last.
     pub(super) fn leave_group(&mut self) {
-        self.close_logs();
+        self.close_ack_logs();
         self.finish_revocation();
         self.commit(CommitMode::Sync);
         self.consumer.context().close(&self.consumer);
@@ -384,12 +389,12 @@ impl Poller {
 
     /// Shares the logs of the current partitions with the subscriptions, which compute their position from
     /// them.
-    pub(super) fn publish_logs(&self) {
-        let partitions = self
+    pub(super) fn share_ack_logs(&self) {
+        let logs = self
             .sources
-            .values()
-            .flat_map(|source| source.partitions.values());
-        *self.state.logs.lock() = partitions.filter_map(|partition| partition.log.clone()).collect();
+            .partitions()
+            .filter_map(|(_, _, partition)| partition.ack_log.clone());
+        *self.state.ack_logs.lock() = logs.collect();
     }
 }
 
@@ -402,27 +407,26 @@ impl RevokedPartitions {
 
 /// Commits what was acknowledged since the last commit. A synchronous commit includes all offsets, because an
 /// earlier asynchronous one may have failed.
-fn commit(consumer: &Consumer, logs: &[Arc<AckLog>], mode: CommitMode) {
+fn commit_logs(consumer: &Consumer, logs: &[Arc<AckLog>], mode: CommitMode) {
     let mut list = TopicPartitionList::new();
     let mut epochs = Vec::new();
+
     for log in logs {
         let mut offsets = log.offsets.lock();
         let uncommitted = offsets.take_uncommitted();
-
-        let next = if matches!(mode, CommitMode::Sync) {
-            Some(offsets.next())
-        } else {
-            uncommitted
+        let offset = match mode {
+            CommitMode::Sync => Some(offsets.commit_offset()),
+            CommitMode::Async => uncommitted,
         };
 
         // The offset is negative while the start of the partition is unknown.
-        if let Some(next) = next.filter(|&next| next >= 0) {
+        if let Some(offset) = offset
+            && offset >= 0
+        {
             let mut element = list.add_partition(&log.topic, log.partition);
-            let _ = element.set_offset(Offset::Offset(next));
-            if log.topic_id != 0 {
-                element.set_metadata(format!("{:x}", log.topic_id));
-            }
-            epochs.push(log.epoch.load(Ordering::Relaxed));
+            let _ = element.set_offset(Offset::Offset(offset));
+            set_topic_id(&mut element, log.topic_id);
+            epochs.push(log.leader_epoch.load(Ordering::Relaxed));
         }
     }
 
@@ -431,4 +435,17 @@ fn commit(consumer: &Consumer, logs: &[Arc<AckLog>], mode: CommitMode) {
         // Messages whose commit fails are delivered again.
         let _ = commit_offsets(consumer, &list, mode);
     }
+}
+
+/// Writes the id of the topic into the metadata of an offset that is to be committed.
+fn set_topic_id(element: &mut TopicPartitionListElem<'_>, topic_id: u128) {
+    if topic_id != UNKNOWN_TOPIC_ID {
+        element.set_metadata(format!("{topic_id:x}"));
+    }
+}
+
+/// Returns whether a committed offset belongs to an earlier topic of the same name.
+fn is_of_deleted_topic(committed: &TopicPartitionListElem<'_>, current_id: u128) -> bool {
+    let committed_id = u128::from_str_radix(committed.metadata(), 16);
+    current_id != UNKNOWN_TOPIC_ID && committed_id.is_ok_and(|id| id != current_id)
 }
