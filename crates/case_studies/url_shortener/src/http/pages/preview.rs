@@ -26,15 +26,11 @@ pub(in crate::http) fn show(service: &Service, found: &DetailedLink, request: &R
         return preview_page(service, found, None);
     }
 
-    let forms = service
-        .access
-        .may(request.headers(), Role::Write)
-        .then(|| change_form(found, None));
-    preview_page(
-        service,
-        found,
-        Some(&owner_tools(&found.link.code, forms.as_deref())),
-    )
+    let may_write = service.access.may(request.headers(), Role::Write);
+    let form = may_write.then(|| change_form(found, None));
+    let tools = owner_tools(&found.link.code, form.as_deref());
+
+    preview_page(service, found, Some(&tools))
 }
 
 /// Changes a link and shows it, or shows the form again with the reason and the URL that was typed.
@@ -146,18 +142,20 @@ fn change_form(DetailedLink { link, details }: &DetailedLink, refused: Option<(&
 }
 
 fn remove_form(code: &Code) -> String {
-    // Only an alias can be freed for another link. This goes by the form of the code, seven letters or
-    // digits, so an alias of that form counts as generated.
-    let is_generated = Numbering::Sequential.number(code).is_some();
-    let free = if is_generated {
-        ""
+    // Only an alias can be freed for another link. An alias of seven letters and digits looks like a
+    // generated code, so the form offers this for both; for a generated code, the store ignores it.
+    let looks_generated = Numbering::Sequential.number(code).is_some();
+    let label = if looks_generated {
+        "If you chose its name, that may be given to another link"
     } else {
-        "<p><label><input type=\"checkbox\" name=\"free\"> Its name may be given to another link</label></p>\n"
+        "Its name may be given to another link"
     };
 
     format!(
         "<details>{SUMMARY}Remove it</summary>\n\
          <form method=\"post\" action=\"remove\"><input type=\"hidden\" name=\"code\" value=\"{code}\">\n\
-         <p>It will lead nowhere.</p>\n{free}<button>Remove for ever</button></form></details>\n"
+         <p>It will lead nowhere.</p>\n\
+         <p><label><input type=\"checkbox\" name=\"free\"> {label}</label></p>\n\
+         <button>Remove for ever</button></form></details>\n"
     )
 }

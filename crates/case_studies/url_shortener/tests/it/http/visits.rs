@@ -309,6 +309,25 @@ async fn a_link_is_changed_and_its_name_given_again() {
 }
 
 #[tokio::test]
+async fn the_preview_can_free_an_alias_that_looks_like_a_generated_code() {
+    let site = Site::new();
+    let link = json!({"url": "https://example.com/", "alias": "summer1"});
+    site.make(&link).await;
+    let generated = site.make(&json!({"url": "https://example.com/"})).await;
+
+    assert!(site.get("/summer1+").await.text.contains("name=\"free\""));
+
+    let form = ["content-type: application/x-www-form-urlencoded"];
+    for code in ["summer1", &generated] {
+        let fields = format!("code={code}&free=on");
+        assert_eq!(site.ask("POST /remove", &form, &fields).await.status, 303);
+    }
+
+    assert_eq!(site.post(&[], &link).await.status, 201);
+    assert_eq!(site.get(&format!("/{generated}")).await.status, 410);
+}
+
+#[tokio::test]
 async fn bots_count_apart_from_people() {
     let site = Site::new();
     site.make(&json!({"url": "https://example.com/", "alias": "s"}))
