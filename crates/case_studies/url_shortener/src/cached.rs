@@ -39,18 +39,11 @@ struct LinkSource<S>(S);
 // The cache never replaces an entry by one with a lower version. A link has only these two versions, so a
 // slow load cannot bring a removed link back. Other changes need no version: they invalidate the entry, which
 // also discards loads in progress.
-const LIVE: Version = version(1);
-const REMOVED: Version = version(2);
+const LIVE: Version = Version::new(1).unwrap();
+const REMOVED: Version = Version::new(2).unwrap();
 
 /// The number of links that are read at once when all links of an owner are needed.
 const PAGE_SIZE: usize = 2_000;
-
-const fn version(number: u64) -> Version {
-    match Version::new(number) {
-        Some(version) => version,
-        None => Version::MAX,
-    }
-}
 
 impl<S: Store> Cached<S> {
     /// Caches at most `links` links of `store`. Starts a thread that reads the clock.
@@ -73,30 +66,39 @@ impl<S: Store> Cached<S> {
         &self.cache.source().0
     }
 
-    /// Runs a write to a link, and then drops its entry from the cache. `Floor::UNKNOWN` tells the cache that
-    /// the write has no version.
-    async fn write<T>(&self, code: &Code, write: impl Future<Output = Result<T>> + Send) -> Result<T> {
-        let mut entry = StaleEntry(Some((self.cache.clone(), *code)));
+    /// Runs a write to a link, and then drops its entry from the cache. A `Floor` tells the cache which
+    /// versions of an entry are stale; it is unknown, since the write has no version.
+    async fn write_and_invalidate<T>(
+        &self,
+        code: &Code,
+        write: impl Future<Output = Result<T>> + Send,
+    ) -> Result<T> {
+        let mut guard = InvalidateOnDrop(Some((self.cache.clone(), *code)));
         let written = write.await;
         // This fails only if the cache is closed.
         let _ = self.cache.invalidate(code, Floor::UNKNOWN).await;
 
-        // Disarm the guard.
-        entry.0 = None;
+        guard.disarm();
         written
     }
 }
 
 /// A guard that invalidates the entry of a link if the write to it is cancelled, since the link may have
 /// changed.
-struct StaleEntry<S: Store>(Option<(LinkCache<S>, Code)>);
+struct InvalidateOnDrop<S: Store>(Option<(LinkCache<S>, Code)>);
 
-impl<S: Store> Drop for StaleEntry<S> {
+impl<S: Store> InvalidateOnDrop<S> {
+    fn disarm(&mut self) {
+        self.0 = None;
+    }
+}
+
+impl<S: Store> Drop for InvalidateOnDrop<S> {
     fn drop(&mut self) {
-        if let Some((links, code)) = self.0.take()
+        if let Some((cache, code)) = self.0.take()
             && let Ok(runtime) = Handle::try_current()
         {
-            runtime.spawn(async move { links.invalidate(&code, Floor::UNKNOWN).await });
+            runtime.spawn(async move { cache.invalidate(&code, Floor::UNKNOWN).await });
         }
     }
 }
@@ -113,11 +115,11 @@ impl<S: Store> Cached<S> {
     ) -> Result<Option<Vec<Arc<DetailedLink>>>> {
         /// The number of newest links that every search reads from the store, since another process may have
         /// created them.
-        const NEWEST: usize = 100;
+        const NEWEST_LINKS: usize = 100;
 
-        self.load_texts(owner);
-        let newest = self.store().search(owner, "", None, NEWEST).await?;
-        if !self.texts.add_newest(owner, &newest, NEWEST) {
+        self.spawn_text_loader(owner);
+        let newest = self.store().search(owner, "", None, NEWEST_LINKS).await?;
+        if !self.texts.add_newest(owner, &newest, NEWEST_LINKS) {
             return Ok(None);
         }
 
@@ -135,8 +137,12 @@ impl<S: Store> Cached<S> {
             last = codes.last().copied();
             // Another process may have changed or removed them.
             for link in self.cache.get_many(&codes).await {
-                let owned = link?.filter(|current| !current.link.is_removed && *current.link.owner == *owner);
-                found.extend(owned.filter(|current| pattern.matches(current)));
+                let Some(current) = link? else { continue };
+
+                let is_still_owned = !current.link.is_removed && *current.link.owner == *owner;
+                if is_still_owned && pattern.matches(&current) {
+                    found.push(current);
+                }
             }
         }
 
@@ -144,7 +150,7 @@ impl<S: Store> Cached<S> {
     }
 
     /// Reads the texts of an owner's links in the background, unless they are fresh.
-    fn load_texts(&self, owner: &str) {
+    fn spawn_text_loader(&self, owner: &str) {
         if !self.texts.start_loading(owner) {
             return;
         }
@@ -237,7 +243,9 @@ impl<S: Store> Store for Cached<S> {
     }
 
     async fn change(&self, code: &Code, owner: &str, change: &Change<'_>) -> Result<bool> {
-        let is_changed = self.write(code, self.store().change(code, owner, change)).await?;
+        let is_changed = self
+            .write_and_invalidate(code, self.store().change(code, owner, change))
+            .await?;
         if is_changed && let Some(link) = self.cache.get(code).await? {
             self.texts.change(&link);
         }
@@ -245,7 +253,8 @@ impl<S: Store> Store for Cached<S> {
     }
 
     async fn free(&self, alias: &Code, owner: &str) -> Result<bool> {
-        self.write(alias, self.store().free(alias, owner)).await
+        self.write_and_invalidate(alias, self.store().free(alias, owner))
+            .await
     }
 
     async fn search(
@@ -261,7 +270,7 @@ impl<S: Store> Store for Cached<S> {
             if links.len() == limit {
                 // The owner has more than a page of links, and may search them next. So their texts are read
                 // ahead.
-                self.load_texts(owner);
+                self.spawn_text_loader(owner);
             }
             return Ok(links);
         }
@@ -283,6 +292,7 @@ impl<S: Store> Store for Cached<S> {
             return self.store().remove(code, owner).await;
         }
 
+        // The cache calls `LinkSource::store`, which removes the link from the store.
         match self.cache.write(code, Arc::new(link.into())).await {
             Ok(_) => Ok(true),
             Err(WriteError::Source(error) | WriteError::Closed(error)) => Err(error),

@@ -74,7 +74,9 @@ impl Referrer {
         let host = host.strip_prefix("www.").unwrap_or(host);
 
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-');
-        if is_web && (1..=100).contains(&host.len()) && host.bytes().all(is_allowed) {
+        let is_valid_host = (1..=100).contains(&host.len()) && host.bytes().all(is_allowed);
+
+        if is_web && is_valid_host {
             Self(host.to_ascii_lowercase().into())
         } else {
             Self::other()
@@ -126,11 +128,11 @@ pub struct Batch {
     pub number: u64,
     /// Whether this is the last batch of the writer.
     pub is_last: bool,
-    /// The number of clicks offered.
+    /// The number of clicks that redirects have reported, including dropped ones.
     pub offered: u64,
     /// The number of clicks dropped because the queue was full.
     pub dropped: u64,
-    /// The other clicks, with the count of each.
+    /// The clicks that were not dropped, with the count of each.
     pub clicks: Vec<(Click, u64)>,
 }
 
@@ -168,7 +170,7 @@ pub(super) struct ClickQueue {
     /// The maximum number of clicks that may wait in each shard.
     shard_capacity: usize,
     /// Batches that the store has not confirmed.
-    unsent: Mutex<Vec<Batch>>,
+    unconfirmed: Mutex<Vec<Batch>>,
     /// The id of this process in its batches.
     writer: u64,
     next_batch: AtomicU64,
@@ -195,23 +197,23 @@ impl ClickQueue {
         Self {
             shards: Default::default(),
             shard_capacity: capacity.div_ceil(SHARDS),
-            unsent: Mutex::default(),
+            unconfirmed: Mutex::default(),
             writer: new_writer_id(),
             next_batch: AtomicU64::new(0),
             flush_lock: tokio::sync::Mutex::default(),
         }
     }
 
-    /// Takes a click, or counts it as dropped. Never waits for the store.
+    /// Queues a click, or counts it as dropped. Never waits for the store.
     #[inline]
     pub(super) fn offer(&self, click: Click) {
-        let mut waiting = self.shards[thread_shard(SHARDS)].0.lock();
-        waiting.offered += 1;
+        let mut pending = self.shards[thread_shard(SHARDS)].0.lock();
+        pending.offered += 1;
 
-        if waiting.clicks.len() < self.shard_capacity {
-            waiting.clicks.push(click);
+        if pending.clicks.len() < self.shard_capacity {
+            pending.clicks.push(click);
         } else {
-            waiting.dropped += 1;
+            pending.dropped += 1;
         }
     }
 
@@ -219,13 +221,13 @@ impl ClickQueue {
     pub(super) fn waiting(&self) -> ClickTotals {
         let mut totals = ClickTotals::default();
         for Shard(shard) in &self.shards {
-            let waiting = shard.lock();
-            totals.offered += waiting.offered;
-            totals.dropped += waiting.dropped;
-            totals.waiting += waiting.clicks.len() as u64;
+            let pending = shard.lock();
+            totals.offered += pending.offered;
+            totals.dropped += pending.dropped;
+            totals.waiting += pending.clicks.len() as u64;
         }
 
-        for batch in &*self.unsent.lock() {
+        for batch in &*self.unconfirmed.lock() {
             totals.offered += batch.offered;
             totals.dropped += batch.dropped;
             totals.waiting += batch.counted();
@@ -237,7 +239,7 @@ impl ClickQueue {
     /// Returns the unconfirmed batches for repetition, or else a batch of the new clicks. It is empty if
     /// there is nothing to report.
     pub(super) fn take(&self, is_last: bool) -> InFlight<'_> {
-        let mut batches = mem::take(&mut *self.unsent.lock());
+        let mut batches = mem::take(&mut *self.unconfirmed.lock());
         if batches.is_empty() {
             batches.extend(self.drain(is_last));
         }
@@ -251,16 +253,17 @@ impl ClickQueue {
 
         let mut clicks: HashMap<Click, u64> = HashMap::new();
         for Shard(shard) in &self.shards {
-            let waiting = mem::take(&mut *shard.lock());
-            offered += waiting.offered;
-            dropped += waiting.dropped;
-            for click in waiting.clicks {
+            let pending = mem::take(&mut *shard.lock());
+            offered += pending.offered;
+            dropped += pending.dropped;
+            for click in pending.clicks {
                 *clicks.entry(click).or_default() += 1;
             }
         }
 
         // Send the first batch even if it is empty: it registers the writer.
-        if offered == 0 && !is_last && self.next_batch.load(Ordering::Relaxed) > 0 {
+        let is_first = self.next_batch.load(Ordering::Relaxed) == 0;
+        if offered == 0 && !is_first && !is_last {
             return None;
         }
 
@@ -281,9 +284,11 @@ impl ClickQueue {
 
 /// A random number for a writer of batches.
 pub(super) fn new_writer_id() -> u64 {
-    let both = u128::from_le_bytes(Key::random().to_bytes());
+    let random = u128::from_le_bytes(Key::random().to_bytes());
+    let folded = random as u64 ^ (random >> 64) as u64;
+
     // The id has 63 bits, since SQL integers are signed.
-    (both as u64 ^ (both >> 64) as u64) >> 1
+    folded >> 1
 }
 
 /// Batches in flight. Those that are not confirmed when this is dropped return to the queue and are sent
@@ -308,7 +313,7 @@ impl InFlight<'_> {
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
         if !self.batches.is_empty() {
-            self.queue.unsent.lock().append(&mut self.batches);
+            self.queue.unconfirmed.lock().append(&mut self.batches);
         }
     }
 }

@@ -46,22 +46,22 @@ pub struct Change<'a> {
 /// A text to search for in links, ignoring case.
 #[derive(Clone, Debug)]
 pub(super) struct Pattern {
-    lower: String,
-    /// The text as URLs contain it, if it is not ASCII.
+    lowercase: String,
+    /// The percent-encoded text, as URLs contain it; `None` if the text is ASCII.
     encoded: Option<String>,
 }
 
 impl Pattern {
     pub(super) fn new(text: &str) -> Self {
-        let lower = text.trim().to_lowercase();
-        let encoded = (!lower.is_ascii()).then(|| percent_encode(&lower));
-        Self { lower, encoded }
+        let lowercase = text.trim().to_lowercase();
+        let encoded = (!lowercase.is_ascii()).then(|| percent_encode(&lowercase));
+        Self { lowercase, encoded }
     }
 
     /// The texts that a link may contain, in lower case.
     #[cfg(feature = "cache")]
     pub(super) fn texts(&self) -> impl Iterator<Item = &str> {
-        [Some(&self.lower), self.encoded.as_ref()]
+        [Some(&self.lowercase), self.encoded.as_ref()]
             .into_iter()
             .flatten()
             .map(String::as_str)
@@ -76,27 +76,28 @@ impl Pattern {
     /// Whether the URL or the title of a link contains the text.
     #[inline]
     pub(super) fn is_in(&self, url: &str, title: &str) -> bool {
-        if contains_ignoring_case(url, self.encoded.as_deref().unwrap_or(&self.lower)) {
+        let as_in_url = self.encoded.as_deref().unwrap_or(&self.lowercase);
+        if contains_ignoring_case(url, as_in_url) {
             return true;
         }
 
         // Only a title that is not ASCII needs a copy in lower case.
         if title.is_ascii() {
-            contains_ignoring_case(title, &self.lower)
+            contains_ignoring_case(title, &self.lowercase)
         } else {
-            title.to_lowercase().contains(&self.lower)
+            title.to_lowercase().contains(&self.lowercase)
         }
     }
 
     /// Whether the code of a link contains the text.
     #[inline]
     pub(super) fn is_in_code(&self, code: &Code) -> bool {
-        contains_ignoring_case(code.as_str(), &self.lower)
+        contains_ignoring_case(code.as_str(), &self.lowercase)
     }
 
     /// Whether a code can contain the text.
     pub(super) fn fits_code(&self) -> bool {
-        self.lower.is_empty() || Code::new(&self.lower).is_some()
+        self.lowercase.is_empty() || Code::new(&self.lowercase).is_some()
     }
 }
 
@@ -115,19 +116,17 @@ fn percent_encode(text: &str) -> String {
     encoded
 }
 
-/// Whether a text contains another one, which is in lower case. Only ASCII letters match in both cases.
-fn contains_ignoring_case(text: &str, lower: &str) -> bool {
-    let Some((&first, rest)) = lower.as_bytes().split_first() else {
+/// Whether `text` contains the text `lowercase`, which is in lower case. Only ASCII letters match in both
+/// cases.
+fn contains_ignoring_case(text: &str, lowercase: &str) -> bool {
+    let needle = lowercase.as_bytes();
+    let Some((&first_byte, other_bytes)) = needle.split_first() else {
         return true;
     };
 
-    let text = text.as_bytes();
-    let Some(last) = text.len().checked_sub(lower.len()) else {
-        return false;
-    };
-
-    (0..=last).any(|at| {
-        text[at].to_ascii_lowercase() == first && text[at + 1..=at + rest.len()].eq_ignore_ascii_case(rest)
+    // Comparing the first byte alone rules out most positions quickly.
+    text.as_bytes().windows(needle.len()).any(|window| {
+        window[0].to_ascii_lowercase() == first_byte && window[1..].eq_ignore_ascii_case(other_bytes)
     })
 }
 

@@ -53,9 +53,9 @@ impl DiskStore {
         disk.migrate("url_shortener", MIGRATIONS).await?;
 
         // The key of an existing store stays.
-        let new = Key::random().to_bytes();
+        let new_key = Key::random().to_bytes();
         let key = disk.write("open", move |connection| {
-            connection.execute("INSERT OR IGNORE INTO short_key VALUES (1, ?1)", [new])?;
+            connection.execute("INSERT OR IGNORE INTO short_key VALUES (1, ?1)", [new_key])?;
             connection.query_row("SELECT key FROM short_key", [], |row| row.get(0))
         });
         let numbering = Numbering::Scattered(Key::from_bytes(key.await?));
@@ -98,10 +98,10 @@ impl Store for DiskStore {
 
             let sql = "UPDATE short_links SET url = '', title = '', is_shared = 0, is_removed = 1
                 WHERE number = ?1 AND owner = ?2 AND NOT is_removed";
-            let is_removed = connection
+            let changed_rows = connection
                 .prepare_cached(sql)?
-                .execute(params![number.cast_signed(), owner])?
-                > 0;
+                .execute(params![number.cast_signed(), owner])?;
+            let is_removed = changed_rows > 0;
 
             if is_removed {
                 clicks::delete(connection, &code)?;
@@ -119,7 +119,7 @@ impl Store for DiskStore {
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
 
         let links = self.disk.read("list", move |connection| {
-            let Some(after) = list_bound(connection, numbering, after.as_ref())? else {
+            let Some(below_number) = list_bound(connection, numbering, after.as_ref())? else {
                 return Ok(Vec::new());
             };
 
@@ -127,7 +127,7 @@ impl Store for DiskStore {
                 "{SELECT_LINK} WHERE owner = ?1 AND number < ?2 AND NOT is_removed ORDER BY number DESC LIMIT ?3"
             );
             let mut statement = connection.prepare_cached(&sql)?;
-            let links = statement.query_map(params![owner, after.cast_signed(), limit], |row| {
+            let links = statement.query_map(params![owner, below_number.cast_signed(), limit], |row| {
                 parse_link(row, numbering)
             })?;
 
@@ -183,10 +183,10 @@ impl Store for DiskStore {
 
         let freed = self.disk.write("free", move |connection| {
             let sql = "DELETE FROM short_links WHERE alias = ?1 AND owner = ?2 AND is_removed";
-            let is_freed = connection
+            let deleted_rows = connection
                 .prepare_cached(sql)?
-                .execute([alias.as_str(), &owner])?
-                > 0;
+                .execute([alias.as_str(), &owner])?;
+            let is_freed = deleted_rows > 0;
 
             if is_freed {
                 // Clicks may have arrived after the link was removed.
@@ -212,7 +212,7 @@ impl Store for DiskStore {
         let pattern = Pattern::new(text);
 
         let found = self.disk.read("search", move |connection| {
-            let Some(after) = list_bound(connection, numbering, after.as_ref())? else {
+            let Some(below_number) = list_bound(connection, numbering, after.as_ref())? else {
                 return Ok(Vec::new());
             };
 
@@ -220,7 +220,7 @@ impl Store for DiskStore {
                 "{SELECT_LINK} WHERE owner = ?1 AND number < ?2 AND NOT is_removed ORDER BY number DESC"
             );
             let mut statement = connection.prepare_cached(&sql)?;
-            let mut rows = statement.query(params![owner, after.cast_signed()])?;
+            let mut rows = statement.query(params![owner, below_number.cast_signed()])?;
             let mut found = Vec::new();
             // Computing the code of a row is slow, and needless if no code can contain the text.
             let fits_code = pattern.fits_code();
@@ -228,8 +228,11 @@ impl Store for DiskStore {
             while found.len() < limit
                 && let Some(row) = rows.next()?
             {
-                let is_found = pattern.is_in(row.get_ref(URL)?.as_str()?, row.get_ref(TITLE)?.as_str()?)
-                    || fits_code && pattern.is_in_code(&parse_code(row, numbering)?);
+                let url = row.get_ref(URL)?.as_str()?;
+                let title = row.get_ref(TITLE)?.as_str()?;
+
+                let is_found = pattern.is_in(url, title)
+                    || (fits_code && pattern.is_in_code(&parse_code(row, numbering)?));
                 if is_found {
                     found.push(parse_detailed(row, numbering)?);
                 }

@@ -68,7 +68,8 @@ pub use service::table::DateOrder;
 pub struct Service {
     shortener: Shortener,
     access: Access,
-    creates: RateLimiter<rate_limiter::Memory<String>>,
+    /// Limits how many links each owner creates.
+    create_limiter: RateLimiter<rate_limiter::Memory<String>>,
     redirect: Redirect,
     /// Imports run one at a time: each holds its file in memory, and two of one file would both add its
     /// clicks.
@@ -125,7 +126,7 @@ impl Service {
         Self {
             shortener,
             access,
-            creates: RateLimiter::in_memory(limit),
+            create_limiter: RateLimiter::in_memory(limit),
             redirect: Redirect::default(),
             import_lock: Mutex::new(()),
         }
@@ -156,7 +157,7 @@ impl Service {
     /// `Config` for a quota that the rate limiter cannot represent.
     pub fn creates(self, quota: Quota) -> Result<Self> {
         Ok(Self {
-            creates: RateLimiter::in_memory(Limit::token_bucket(quota)?),
+            create_limiter: RateLimiter::in_memory(Limit::token_bucket(quota)?),
             ..self
         })
     }
@@ -237,22 +238,32 @@ impl Service {
         url.split_once("://").map_or("", |(_, rest)| rest).to_owned()
     }
 
-    /// Whether a link would lead back to this service: to the port of the public URL or, if that has none, to
-    /// the default port of `http` or `https`, and to its path.
-    fn is_own(&self, target: &Target<'_>) -> bool {
-        let own = self.public_url();
-        let host = target.host();
-        let port = |url: &Url| url.port().filter(|port| ![80, 443].contains(port));
-
-        let (Ok(target), Ok(base)) = (Url::parse(target.as_str()), Url::parse(own.as_str())) else {
+    /// Whether a link would lead back to this service: to the host and port of the public URL, and to its
+    /// path or below.
+    fn is_own_url(&self, target: &Target<'_>) -> bool {
+        let public_url = self.public_url();
+        let (Ok(parsed_target), Ok(parsed_public)) =
+            (Url::parse(target.as_str()), Url::parse(public_url.as_str()))
+        else {
             return false;
         };
 
-        let below = target.path().strip_prefix(own.path());
-        host.strip_suffix('.').unwrap_or(host) == own.host()
-            && port(&target) == port(&base)
-            && below.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        // `example.com.` is the same host as `example.com`.
+        let host = target.host();
+        let is_same_host = host.strip_suffix('.').unwrap_or(host) == public_url.host();
+        let is_same_port = custom_port(&parsed_target) == custom_port(&parsed_public);
+        let is_within_path = match parsed_target.path().strip_prefix(public_url.path()) {
+            Some(subpath) => subpath.is_empty() || subpath.starts_with('/'),
+            None => false,
+        };
+
+        is_same_host && is_same_port && is_within_path
     }
+}
+
+/// The port of a URL, unless it is the default one of `http` or `https`.
+fn custom_port(url: &Url) -> Option<u16> {
+    url.port().filter(|port| !matches!(port, 80 | 443))
 }
 
 /// A path and its handlers.

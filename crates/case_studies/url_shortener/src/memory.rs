@@ -23,7 +23,7 @@ use hashbrown::{DefaultHashBuilder, HashTable, hash_table::Entry};
 use parking_lot::Mutex;
 
 use self::{
-    aliases::Aliases,
+    aliases::{Aliases, ClaimError},
     changes::Changes,
     clicks::ClickTable,
     numbers::NumberAllocator,
@@ -137,10 +137,9 @@ impl Memory {
         for (batch, codes) in codes.chunks(PREFETCH_BATCH).enumerate() {
             let urls = self.prefetch(codes, now);
             for (index, (url, code)) in urls.into_iter().zip(codes).enumerate() {
-                on_url(
-                    PREFETCH_BATCH * batch + index,
-                    url.or_else(|| self.resolve(code, now)),
-                );
+                // Aliases and changed URLs are not prefetched.
+                let url = url.or_else(|| self.resolve(code, now));
+                on_url(PREFETCH_BATCH * batch + index, url);
             }
         }
     }
@@ -153,11 +152,11 @@ impl Memory {
     pub fn create_now(&self, new: &NewLink<'_>, now: Time) -> Result<Created> {
         let owner = self.owners.id_or_insert(new.owner).ok_or_else(|| full(BACKEND))?;
         match new.request {
-            None => self.create_for(owner, new, now),
+            None => self.create_for_owner(owner, new, now),
             Some(request) => self
                 .responses
                 .lock()
-                .get_or_create(owner, request, now, || self.create_for(owner, new, now)),
+                .get_or_create(owner, request, now, || self.create_for_owner(owner, new, now)),
         }
     }
 
@@ -169,7 +168,9 @@ impl Memory {
 
     /// The URLs of live links with a generated code and their first URL; `None` for all other codes.
     ///
-    /// Each `black_box` makes the CPU load the memory of all links without waiting for any one of them.
+    /// It reads first all slots, and then all URLs, into a checksum that `black_box` keeps the compiler from
+    /// removing. These reads do not depend on each other, so the CPU waits for their cache misses in
+    /// parallel.
     #[inline]
     fn prefetch(&self, codes: &[Code], now: Time) -> [Option<&str>; PREFETCH_BATCH] {
         let mut numbers = [None; PREFETCH_BATCH];
@@ -179,26 +180,36 @@ impl Memory {
         for (slot, number) in slots.iter_mut().zip(numbers) {
             *slot = number.and_then(|number| self.slots.get(u32::try_from(number).ok()?));
         }
-        black_box(slots.iter().flatten().fold(0, |all, slot| all ^ slot.owner()));
+        black_box(
+            slots
+                .iter()
+                .flatten()
+                .fold(0, |checksum, slot| checksum ^ slot.owner()),
+        );
 
         let mut urls = [None; PREFETCH_BATCH];
         for (url, slot) in urls.iter_mut().zip(slots) {
-            let usual = slot.filter(|slot| slot.has_code() && !slot.has_changed_url() && slot.is_live(now));
-            *url = usual.and_then(Slot::first_url);
+            if let Some(slot) = slot
+                && slot.has_code()
+                && !slot.has_changed_url()
+                && slot.is_live(now)
+            {
+                *url = slot.first_url();
+            }
         }
         black_box(
             urls.iter()
                 .flatten()
-                .fold(0, |all, url| all ^ touch_both_ends(url)),
+                .fold(0, |checksum, url| checksum ^ touch_both_ends(url)),
         );
 
         urls
     }
 
     #[inline]
-    fn create_for(&self, owner: u32, new: &NewLink<'_>, now: Time) -> Result<Created> {
+    fn create_for_owner(&self, owner: u32, new: &NewLink<'_>, now: Time) -> Result<Created> {
         if let Some(alias) = &new.alias {
-            return self.create_named(owner, alias, new, now);
+            return self.create_with_alias(owner, alias, new, now);
         }
         if new.is_shared() {
             return self.create_shared(owner, new, now);
@@ -218,17 +229,9 @@ impl Memory {
         let hash = (full_hash >> 32) as u32;
 
         let mut shard = self.shared[full_hash as usize % SHARDS].0.lock();
-        let entry = shard.entry(
-            spread(hash),
-            |other| {
-                other.hash == hash
-                    && self
-                        .slots
-                        .get(other.number)
-                        .is_some_and(|slot| slot.is_plain_link_to(owner, url))
-            },
-            |other| spread(other.hash),
-        );
+        let is_same_link =
+            |entry: &SharedEntry| entry.hash == hash && self.is_plain_link_to(entry.number, owner, url);
+        let entry = shard.entry(spread(hash), is_same_link, |entry| spread(entry.hash));
 
         if let Entry::Occupied(entry) = &entry {
             let number = entry.get().number;
@@ -248,7 +251,15 @@ impl Memory {
         Ok(Created::New(code))
     }
 
-    fn create_named(&self, owner: u32, alias: &Code, new: &NewLink<'_>, now: Time) -> Result<Created> {
+    /// Whether the link with this number has this owner and URL, and neither an alias nor a changed URL.
+    #[inline]
+    fn is_plain_link_to(&self, number: u32, owner: u32, url: &str) -> bool {
+        self.slots
+            .get(number)
+            .is_some_and(|slot| slot.is_plain_link_to(owner, url))
+    }
+
+    fn create_with_alias(&self, owner: u32, alias: &Code, new: &NewLink<'_>, now: Time) -> Result<Created> {
         if let Some(holder) = self.aliases.number_of(alias) {
             return Ok(self.compare_with_holder(holder, owner, alias, new));
         }
@@ -269,22 +280,23 @@ impl Memory {
                 self.owners.push_link(owner, number, &self.list_entries);
                 Ok(Created::New(*alias))
             }
-            Err(Some(holder)) => Ok(self.compare_with_holder(holder, owner, alias, new)),
+            Err(ClaimError::HeldBy(holder)) => Ok(self.compare_with_holder(holder, owner, alias, new)),
             // The alias has become the code of a number meanwhile.
-            Err(None) => Ok(Created::AliasTaken),
+            Err(ClaimError::IsAssignedCode) => Ok(Created::AliasTaken),
         }
     }
 
     /// The response to a request for an alias that the link with the number `holder` has.
     fn compare_with_holder(&self, holder: u32, owner: u32, alias: &Code, new: &NewLink<'_>) -> Created {
-        let is_same = self.slots.get(holder).is_some_and(|slot| {
-            slot.owner() == owner
-                && self.current_url(holder, slot) == Some(new.target.as_str())
-                && slot.is_permanent()
-                && new.expires.is_none()
-        });
+        let Some(slot) = self.slots.get(holder) else {
+            return Created::AliasTaken;
+        };
 
-        if is_same {
+        let is_same_link =
+            slot.owner() == owner && self.current_url(holder, slot) == Some(new.target.as_str());
+        let are_both_permanent = slot.is_permanent() && new.expires.is_none();
+
+        if is_same_link && are_both_permanent {
             Created::Same(*alias)
         } else {
             Created::AliasTaken
@@ -308,20 +320,19 @@ impl Memory {
     /// Stores a link under a new number, whose code has not been returned to any caller yet.
     #[inline]
     fn fill_slot(&self, number: u32, owner: u32, new: &NewLink<'_>, now: Time) {
-        self.list_entries
-            .get_or_init(number)
-            .created
-            .store(to_stored(now), Relaxed);
+        let entry = self.list_entries.get_or_init(number);
+        entry.created.store(to_stored(now), Relaxed);
+
+        let has_code = new.alias.is_none();
         self.slots
             .get_or_init(number)
-            .fill(new.target.as_str(), owner, new.expires, new.alias.is_none());
+            .fill(new.target.as_str(), owner, new.expires, has_code);
     }
 
     /// Stores the changed URL of a link in a slot of its own, to which no code leads; returns its number.
     fn store_changed_url(&self, url: &str) -> Result<u32> {
         let number = u32::try_from(self.numbers.take()).map_err(|_| full(BACKEND))?;
-        // No owner, no expiry and no code.
-        self.slots.get_or_init(number).fill(url, 0, None, false);
+        self.slots.get_or_init(number).fill_with_url_only(url);
         Ok(number)
     }
 
@@ -422,12 +433,9 @@ impl Memory {
 
     /// The number of the link that the same owner created before this one.
     fn previous(&self, number: u32) -> Option<u32> {
-        self.list_entries
-            .get(number)?
-            .previous
-            .load(Acquire)
-            // The field holds the number plus one, and 0 at the end of the list.
-            .checked_sub(1)
+        let previous_plus_one = self.list_entries.get(number)?.previous.load(Acquire);
+        // 0 marks the end of the list.
+        previous_plus_one.checked_sub(1)
     }
 
     fn check_open(&self, op: &'static str) -> Result<()> {
@@ -473,9 +481,11 @@ impl Store for Memory {
     async fn remove(&self, code: &Code, owner: &str) -> Result<bool> {
         self.check_open("remove")?;
 
-        let is_removed = self
-            .owned_slot(code, owner)
-            .is_some_and(|(_, slot)| slot.remove());
+        let Some((_, slot)) = self.owned_slot(code, owner) else {
+            return Ok(false);
+        };
+
+        let is_removed = slot.remove();
         if is_removed {
             self.clicks.lock().delete(code);
         }
@@ -504,11 +514,13 @@ impl Store for Memory {
             return Ok(false);
         };
 
-        let new_url = change
-            .target
-            .map(Target::as_str)
-            .filter(|url| self.current_url(number, slot) != Some(url));
-        let url_slot = new_url.map(|url| self.store_changed_url(url)).transpose()?;
+        let mut url_slot = None;
+        if let Some(url) = change.target.map(Target::as_str)
+            && self.current_url(number, slot) != Some(url)
+        {
+            url_slot = Some(self.store_changed_url(url)?);
+        }
+
         let is_changed = self
             .changes
             .apply(number, change, url_slot, || !slot.is_removed());

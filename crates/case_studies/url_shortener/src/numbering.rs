@@ -26,7 +26,7 @@ pub struct Key([u64; 2]);
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 const NO_DIGIT: u8 = 0xff;
 /// The value of each byte as a digit, or `NO_DIGIT`.
-const VALUES: [u8; 256] = {
+const DIGIT_VALUES: [u8; 256] = {
     let mut values = [NO_DIGIT; 256];
     let mut value = 0;
     while value < DIGITS.len() {
@@ -38,13 +38,13 @@ const VALUES: [u8; 256] = {
 };
 
 /// The number of combinations of the first three digits.
-const HIGH: u64 = 62 * 62 * 62;
+const HIGH_RANGE: u64 = 62 * 62 * 62;
 /// The number of combinations of the last four digits.
-const LOW: u64 = 62 * HIGH;
+const LOW_RANGE: u64 = 62 * HIGH_RANGE;
 
 impl Numbering {
     /// The number of codes: 62^7.
-    pub const CODES: u64 = HIGH * LOW;
+    pub const CODES: u64 = HIGH_RANGE * LOW_RANGE;
 
     /// The code of `number`; `None` if the codes are used up.
     #[inline]
@@ -54,7 +54,7 @@ impl Numbering {
             return None;
         }
 
-        let halves = (number / LOW, number % LOW);
+        let halves = (number / LOW_RANGE, number % LOW_RANGE);
         let (high, low) = match self {
             Self::Sequential => halves,
             Self::Scattered(key) => key.scatter(halves),
@@ -64,13 +64,12 @@ impl Numbering {
         let low = low as u32;
         let digit = |value: u32| DIGITS[value as usize];
 
-        // 3,844 is 62^2, and 238,328 is 62^3.
         Some(Code::from_ascii(&[
-            digit(high / 3_844),
+            digit(high / (62 * 62)),
             digit(high / 62 % 62),
             digit(high % 62),
-            digit(low / 238_328),
-            digit(low / 3_844 % 62),
+            digit(low / (62 * 62 * 62)),
+            digit(low / (62 * 62) % 62),
             digit(low / 62 % 62),
             digit(low % 62),
         ]))
@@ -90,7 +89,10 @@ impl Numbering {
         match self {
             Self::Sequential => 0,
             // The rounds never hash this input, so its hash says nothing about any code.
-            Self::Scattered(key) => (key.sip([u64::MAX])[0] >> 32) as u32,
+            Self::Scattered(key) => {
+                let [hash] = key.sip_hash([u64::MAX]);
+                (hash >> 32) as u32
+            }
         }
     }
 
@@ -98,13 +100,13 @@ impl Numbering {
     /// hash is a long chain of dependent steps, and the CPU can run several chains in parallel.
     #[inline]
     pub(super) fn number_each(&self, codes: &[Code], numbers: &mut [Option<u64>]) {
-        let (fours, rest) = codes.as_chunks::<4>();
-        let (of_fours, of_rest) = numbers.as_chunks_mut::<4>();
-        for (numbers, codes) in of_fours.iter_mut().zip(fours) {
+        let (code_groups, remaining_codes) = codes.as_chunks::<4>();
+        let (number_groups, remaining_numbers) = numbers.as_chunks_mut::<4>();
+        for (numbers, codes) in number_groups.iter_mut().zip(code_groups) {
             *numbers = self.numbers_of(codes);
         }
 
-        for (number, code) in of_rest.iter_mut().zip(rest) {
+        for (number, code) in remaining_numbers.iter_mut().zip(remaining_codes) {
             *number = self.number(code);
         }
     }
@@ -117,7 +119,7 @@ impl Numbering {
 
         let mut numbers = [None; N];
         for (index, code) in codes.iter().enumerate() {
-            if let Some(halves) = halves(code) {
+            if let Some(halves) = parse_halves(code) {
                 (high[index], low[index]) = halves;
                 // Marks the code as valid; its number follows below.
                 numbers[index] = Some(0);
@@ -129,7 +131,9 @@ impl Numbering {
         }
 
         for (index, number) in numbers.iter_mut().enumerate() {
-            *number = number.map(|_| high[index] * LOW + low[index]);
+            if number.is_some() {
+                *number = Some(high[index] * LOW_RANGE + low[index]);
+            }
         }
         numbers
     }
@@ -137,12 +141,12 @@ impl Numbering {
 
 /// The first three and the last four digits of a code, as numbers; `None` if the text is not seven digits.
 #[inline]
-fn halves(code: &Code) -> Option<(u64, u64)> {
+fn parse_halves(code: &Code) -> Option<(u64, u64)> {
     let &[a, b, c, d, e, f, g] = code.as_bytes() else {
         return None;
     };
 
-    let value = |digit: u8| u64::from(VALUES[usize::from(digit)]);
+    let value = |digit: u8| u64::from(DIGIT_VALUES[usize::from(digit)]);
     let a = value(a);
     let b = value(b);
     let c = value(c);
@@ -151,15 +155,18 @@ fn halves(code: &Code) -> Option<(u64, u64)> {
     let f = value(f);
     let g = value(g);
 
-    // Digits are below 64, and `NO_DIGIT` is not.
+    // One comparison checks all seven: digits are below 64, so their bitwise or is too, and `NO_DIGIT` is
+    // not.
     let is_code = (a | b | c | d | e | f | g) < 64;
 
-    is_code.then_some(((a * 62 + b) * 62 + c, ((d * 62 + e) * 62 + f) * 62 + g))
+    let high = (a * 62 + b) * 62 + c;
+    let low = ((d * 62 + e) * 62 + f) * 62 + g;
+    is_code.then_some((high, low))
 }
 
 /// A Feistel network over the first three and the last four digits, like FF1 of NIST SP 800-38G: each round
-/// adds a keyed hash of one half to the other. It works in the ranges of the digits, so it needs no cycle
-/// walking.
+/// adds a keyed hash of one half to the other. Each sum is taken modulo the range of its half, so every
+/// result is a valid code.
 impl Key {
     /// There are six rounds, in pairs: round `n` of this list changes `high`, and round `n + 1` changes
     /// `low`.
@@ -182,8 +189,11 @@ impl Key {
     #[inline]
     fn scatter(self, (mut high, mut low): (u64, u64)) -> (u64, u64) {
         for round in Self::ROUNDS {
-            high = add_modulo(high, self.hash(round, [low], HIGH)[0], HIGH);
-            low = add_modulo(low, self.hash(round + 1, [high], LOW)[0], LOW);
+            let [hash_of_low] = self.round_function(round, [low], HIGH_RANGE);
+            high = add_modulo(high, hash_of_low, HIGH_RANGE);
+
+            let [hash_of_high] = self.round_function(round + 1, [high], LOW_RANGE);
+            low = add_modulo(low, hash_of_high, LOW_RANGE);
         }
         (high, low)
     }
@@ -192,20 +202,20 @@ impl Key {
     #[inline]
     fn unscatter<const N: usize>(self, high: &mut [u64; N], low: &mut [u64; N]) {
         for round in Self::ROUNDS.into_iter().rev() {
-            subtract_each(low, self.hash(round + 1, *high, LOW), LOW);
-            subtract_each(high, self.hash(round, *low, HIGH), HIGH);
+            subtract_each(low, self.round_function(round + 1, *high, LOW_RANGE), LOW_RANGE);
+            subtract_each(high, self.round_function(round, *low, HIGH_RANGE), HIGH_RANGE);
         }
     }
 
     /// A keyed hash of each half, below `bound`. The halves are below 2^24.
     #[inline]
-    fn hash<const N: usize>(self, round: u64, mut halves: [u64; N], bound: u64) -> [u64; N] {
+    fn round_function<const N: usize>(self, round: u64, mut halves: [u64; N], bound: u64) -> [u64; N] {
         for half in &mut halves {
             // The round is part of the input, so each round has a hash function of its own.
             *half |= round << 32;
         }
 
-        let mut hashes = self.sip(halves);
+        let mut hashes = self.sip_hash(halves);
         // The high half of the product is below `bound`, without a division.
         for hash in &mut hashes {
             *hash = ((u128::from(*hash) * u128::from(bound)) >> 64) as u64;
@@ -215,7 +225,7 @@ impl Key {
 
     /// SipHash-1-3 of eight bytes each (Aumasson and Bernstein, 2012).
     #[inline]
-    fn sip<const N: usize>(self, mut words: [u64; N]) -> [u64; N] {
+    fn sip_hash<const N: usize>(self, mut words: [u64; N]) -> [u64; N] {
         /// The last block of a message of eight bytes: only its length.
         const END: u64 = 8 << 56;
 
@@ -227,6 +237,8 @@ impl Key {
             k1 ^ 0x7465_6462_7974_6573,
         ];
 
+        // Compression: one round for the word, and one for the last block. The constants are those of the
+        // paper.
         let mut states = [state; N];
         for (index, state) in states.iter_mut().enumerate() {
             state[3] ^= words[index];
@@ -241,6 +253,7 @@ impl Key {
             state[2] ^= 0xff;
         }
 
+        // Finalization: three rounds.
         for _ in 0..3 {
             for state in &mut states {
                 *state = sip_round(*state);
@@ -303,7 +316,7 @@ mod tests {
             // SipHash-1-3 with a key of zeros.
             let mut hasher = std::hash::DefaultHasher::new();
             hasher.write_u64(word.to_le());
-            assert_eq!(Key([0, 0]).sip([word]), [hasher.finish()]);
+            assert_eq!(Key([0, 0]).sip_hash([word]), [hasher.finish()]);
         }
     }
 

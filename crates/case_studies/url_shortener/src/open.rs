@@ -14,12 +14,16 @@ use super::RedisStore;
 use super::{Cached, DiskStore};
 use super::{DynStore, Key, Memory, Numbering};
 
+/// The number of links that are cached in front of a directory.
+#[cfg(feature = "disk")]
+const DISK_CACHE_LINKS: usize = 100_000;
+
 /// Opens a store of links on `backend`: in memory, in a directory, or on Redis, ScyllaDB, Cassandra or
 /// PostgreSQL.
 ///
-/// On a server, `name` tells the store from others there, as it does for `RedisStore::open`. Wrap such a
-/// store in a `Cached`, so that redirects need no round trip. A directory has one store, whatever the name
-/// is, and comes with a cache of 100,000 links.
+/// On a server, `name` distinguishes the store from others there, as it does for `RedisStore::open`. Wrap
+/// such a store in a `Cached`, so that redirects need no round trip. A directory has one store, whatever the
+/// name is, and comes with a cache of 100,000 links.
 ///
 /// ```
 /// use url_shortener::{Shortener, CreateRequest};
@@ -60,11 +64,15 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSto
         Storage::Memory => {
             // Everyone who opens this name on this backend gets the same store, until it is closed.
             let health = async |store: Arc<dyn DynStore>| store.as_ref().health().await;
-            let make = || Ok(Arc::new(Memory::new(Numbering::Scattered(Key::random()))) as Arc<dyn DynStore>);
-            backend.in_memory(name, health, make).await?
+            let create_store =
+                || Ok(Arc::new(Memory::new(Numbering::Scattered(Key::random()))) as Arc<dyn DynStore>);
+            backend.in_memory(name, health, create_store).await?
         }
         #[cfg(feature = "disk")]
-        Storage::Disk(disk) => Arc::new(Cached::new(DiskStore::open(disk.clone()).await?, 100_000)?),
+        Storage::Disk(disk) => Arc::new(Cached::new(
+            DiskStore::open(disk.clone()).await?,
+            DISK_CACHE_LINKS,
+        )?),
         #[cfg(feature = "redis")]
         Storage::Redis(redis) => Arc::new(RedisStore::open(redis.clone(), name).await?),
         #[cfg(feature = "scylla")]

@@ -30,6 +30,8 @@ use super::{
 const BACKEND: &str = "postgres";
 /// How many numbers for codes a process takes at once. Those that it does not use are lost.
 const NUMBERS_PER_RANGE: u64 = 256;
+/// The number of links that a search reads at once, since few of them may match.
+const SEARCH_PAGE_SIZE: usize = 1_000;
 
 /// The tables and functions. Released entries never change.
 const MIGRATIONS: &[&str] = &[include_str!("postgres/links1.sql")];
@@ -52,9 +54,9 @@ mod outcome {
 pub struct PostgresStore {
     postgres: Postgres,
     /// The number of the store, with which the key of every row begins.
-    store: i32,
+    store_id: i32,
     numbering: Numbering,
-    /// Numbers that this process has taken.
+    /// Numbers for codes that this process has reserved, and not used yet.
     numbers: Arc<Mutex<Range<u64>>>,
 }
 
@@ -83,14 +85,12 @@ impl PostgresStore {
             .query("open", select, &[(&name, Type::TEXT)])
             .await
             .map_err(Error::mark_idempotent)?;
-        let row = rows
-            .first()
-            .ok_or_else(|| Error::unexpected_reply(BACKEND, "open"))?;
+        let row = first_row("open", &rows)?;
         let key = column::<&[u8]>("open", row, 1)?.try_into();
         let key = key.map_err(|_| Error::unexpected_reply(BACKEND, "open"))?;
 
         Ok(Self {
-            store: column("open", row, 0)?,
+            store_id: column("open", row, 0)?,
             postgres,
             numbering: Numbering::Scattered(Key::from_bytes(key)),
             numbers: Arc::default(),
@@ -104,10 +104,19 @@ impl PostgresStore {
         migration(schema, "url_shortener", MIGRATIONS)
     }
 
-    /// Runs a statement whose first argument is the number of the store.
-    async fn query(&self, op: &'static str, sql: &str, more: &[Value<'_>]) -> Result<Vec<Row>> {
-        let store: [Value<'_>; 1] = [(&self.store, Type::INT4)];
-        self.postgres.query(op, sql, &[&store, more].concat()).await
+    /// Runs a statement whose first argument is the number of the store. `op` names the operation in errors.
+    async fn query(&self, op: &'static str, sql: &str, other_values: &[Value<'_>]) -> Result<Vec<Row>> {
+        let store: [Value<'_>; 1] = [(&self.store_id, Type::INT4)];
+        self.postgres
+            .query(op, sql, &[&store, other_values].concat())
+            .await
+    }
+
+    /// Runs a read-only statement like [`query`](Self::query), and marks its errors as safe to retry.
+    async fn select(&self, op: &'static str, sql: &str, other_values: &[Value<'_>]) -> Result<Vec<Row>> {
+        self.query(op, sql, other_values)
+            .await
+            .map_err(Error::mark_idempotent)
     }
 
     /// Identifies these links among all others, including those with the same name on another server.
@@ -122,29 +131,27 @@ impl PostgresStore {
         let mut numbers = self.numbers.lock().await;
         loop {
             let Some(number) = numbers.next() else {
-                let update =
-                    "UPDATE patterns.short_stores1 SET next = next + $2 WHERE store = $1 RETURNING next";
-                let rows = self
-                    .query(
-                        "create",
-                        update,
-                        &[(&NUMBERS_PER_RANGE.cast_signed(), Type::INT8)],
-                    )
-                    .await?;
-                let row = rows
-                    .first()
-                    .ok_or_else(|| Error::unexpected_reply(BACKEND, "create"))?;
-                let end = column::<i64>("create", row, 0)?.unsigned_abs();
-
-                *numbers = end.saturating_sub(NUMBERS_PER_RANGE)..end;
+                *numbers = self.reserve_numbers().await?;
                 continue;
             };
 
-            match self.numbering.code(number) {
-                Some(code) if is_barred(&code) => {}
-                code => return Ok(code),
+            let Some(code) = self.numbering.code(number) else {
+                return Ok(None);
+            };
+            if !is_barred(&code) {
+                return Ok(Some(code));
             }
         }
+    }
+
+    /// Reserves a range of numbers that no other process gets.
+    async fn reserve_numbers(&self) -> Result<Range<u64>> {
+        let sql = "UPDATE patterns.short_stores1 SET next = next + $2 WHERE store = $1 RETURNING next";
+        let count = NUMBERS_PER_RANGE.cast_signed();
+        let rows = self.query("create", sql, &[(&count, Type::INT8)]).await?;
+
+        let end = column::<i64>("create", first_row("create", &rows)?, 0)?.unsigned_abs();
+        Ok(end.saturating_sub(NUMBERS_PER_RANGE)..end)
     }
 
     /// Links of an owner, the newest first, each with its position in the order of creation.
@@ -155,10 +162,7 @@ impl PostgresStore {
         );
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
         let values: [Value<'_>; 3] = [(&owner, Type::TEXT), (&before, Type::INT8), (&limit, Type::INT8)];
-        let rows = self
-            .query("list", &sql, &values)
-            .await
-            .map_err(Error::mark_idempotent)?;
+        let rows = self.select("list", &sql, &values).await?;
 
         rows.iter()
             // `place` follows the eight columns of `SELECT_LINK`.
@@ -174,12 +178,14 @@ impl PostgresStore {
 
         let sql = "SELECT place FROM patterns.short_links1 WHERE store = $1 AND code = $2 AND owner = $3";
         let values: [Value<'_>; 2] = [(&code.as_str(), Type::TEXT), (&owner, Type::TEXT)];
-        let rows = self
-            .query("list", sql, &values)
-            .await
-            .map_err(Error::mark_idempotent)?;
+        let rows = self.select("list", sql, &values).await?;
         rows.first().map(|row| column("list", row, 0)).transpose()
     }
+}
+
+/// The row of a statement that always returns one.
+fn first_row<'a>(op: &'static str, rows: &'a [Row]) -> Result<&'a Row> {
+    rows.first().ok_or_else(|| Error::unexpected_reply(BACKEND, op))
 }
 
 /// The columns that [`parse_link`] reads.
@@ -252,9 +258,7 @@ impl Store for PostgresStore {
             let sql = "SELECT outcome, code FROM patterns.short_create1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)";
             let rows = self.query("create", sql, &values).await?;
 
-            let row = rows
-                .first()
-                .ok_or_else(|| Error::unexpected_reply(BACKEND, "create"))?;
+            let row = first_row("create", &rows)?;
             return Ok(match column::<i32>("create", row, 0)? {
                 outcome::NEW => Created::New(parse_code("create", row, 1)?),
                 outcome::SAME => Created::Same(parse_code("create", row, 1)?),
@@ -298,10 +302,7 @@ impl Store for PostgresStore {
 
     async fn find_detailed(&self, code: &Code) -> Result<Option<Arc<DetailedLink>>> {
         let sql = format!("{SELECT_LINK} FROM patterns.short_links1 WHERE store = $1 AND code = $2");
-        let rows = self
-            .query("find", &sql, &[(&code.as_str(), Type::TEXT)])
-            .await
-            .map_err(Error::mark_idempotent)?;
+        let rows = self.select("find", &sql, &[(&code.as_str(), Type::TEXT)]).await?;
         rows.first().map(|row| parse_link("find", row)).transpose()
     }
 
@@ -340,8 +341,10 @@ impl Store for PostgresStore {
         let mut found = Vec::new();
 
         let mut before = self.position_of(owner, after).await?;
-        while let Some(start) = before.filter(|_| found.len() < limit) {
-            let page = self.page(owner, start, 1_000).await?;
+        while found.len() < limit
+            && let Some(start) = before
+        {
+            let page = self.page(owner, start, SEARCH_PAGE_SIZE).await?;
             before = page.last().map(|(position, _)| *position);
             let matching = page
                 .into_iter()
@@ -356,10 +359,7 @@ impl Store for PostgresStore {
 
     async fn owners(&self) -> Result<Vec<Box<str>>> {
         let sql = "SELECT DISTINCT owner FROM patterns.short_links1 WHERE store = $1 AND NOT is_removed";
-        let rows = self
-            .query("owners", sql, &[])
-            .await
-            .map_err(Error::mark_idempotent)?;
+        let rows = self.select("owners", sql, &[]).await?;
         rows.iter()
             .map(|row| Ok(column::<&str>("owners", row, 0)?.into()))
             .collect()
@@ -374,9 +374,7 @@ impl Store for PostgresStore {
             .query("reassign", sql, &[(&from, Type::TEXT), (&to, Type::TEXT)])
             .await?;
 
-        let row = rows
-            .first()
-            .ok_or_else(|| Error::unexpected_reply(BACKEND, "reassign"))?;
+        let row = first_row("reassign", &rows)?;
         Ok(column::<i64>("reassign", row, 0)?.unsigned_abs())
     }
 
@@ -433,10 +431,7 @@ impl ClickStore for PostgresStore {
         let sql = "SELECT hour, referrer, clicks FROM patterns.short_clicks1
              WHERE store = $1 AND code = $2 AND hour >= $3 ORDER BY hour, referrer";
         let values: [Value<'_>; 2] = [(&code.as_str(), Type::TEXT), (&i64::from(hour), Type::INT8)];
-        let rows = self
-            .query("clicks", sql, &values)
-            .await
-            .map_err(Error::mark_idempotent)?;
+        let rows = self.select("clicks", sql, &values).await?;
 
         rows.iter().map(parse_clicks).collect()
     }
@@ -446,10 +441,7 @@ impl ClickStore for PostgresStore {
                 (SELECT count(DISTINCT writer) FROM patterns.short_batches1 WHERE store = $1 AND NOT is_last)
              FROM patterns.short_totals1 WHERE store = $1";
 
-        let rows = self
-            .query("totals", sql, &[])
-            .await
-            .map_err(Error::mark_idempotent)?;
+        let rows = self.select("totals", sql, &[]).await?;
         let Some(row) = rows.first() else {
             return Ok(ClickTotals::default());
         };

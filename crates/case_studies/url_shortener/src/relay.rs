@@ -33,8 +33,15 @@ pub struct Relay<S, B> {
     store: S,
     bus: B,
     topic: Topic,
-    /// The writer and the number of the last message that the bus accepted.
-    sent: Mutex<Option<(u64, u64)>>,
+    /// The last message that the bus accepted.
+    last_sent: Mutex<Option<PartId>>,
+}
+
+/// Identifies a part of a batch.
+#[derive(Clone, Copy, Debug)]
+struct PartId {
+    writer: u64,
+    number: u64,
 }
 
 /// Moves clicks from a bus to a store.
@@ -70,8 +77,14 @@ impl<S, B: Bus> Relay<S, B> {
             store,
             bus,
             topic,
-            sent: Mutex::default(),
+            last_sent: Mutex::default(),
         })
+    }
+
+    /// Whether the bus has accepted this part of a batch already.
+    fn was_sent(&self, part: &Batch) -> bool {
+        let last_sent = *self.last_sent.lock();
+        last_sent.is_some_and(|last| last.writer == part.writer && last.number >= part.number)
     }
 }
 
@@ -130,20 +143,7 @@ impl<S: ClickStore> ClickWorker<S> {
         // The request for the next event acknowledges the previous one.
         while let Some(event) = self.batches.next().await {
             match event {
-                Event::Message(message) => match decode(message.payload()) {
-                    Some(batch) => self.add(&batch, &mut on_error).await?,
-                    None if is_newer(message.payload()) => {
-                        let text = "a newer release has sent clicks, and has to count them";
-                        return Err(self.error(ErrorKind::Unsupported, text));
-                    }
-                    // Skip it: otherwise it would block all later messages for ever.
-                    None => {
-                        on_error(self.error(
-                            ErrorKind::Corrupt,
-                            "skipped a message that is not a batch of clicks",
-                        ));
-                    }
-                },
+                Event::Message(message) => self.handle_message(message.payload(), &mut on_error).await?,
                 Event::Gap(cause) => {
                     let kind = if cause == Cause::Forbidden {
                         ErrorKind::Config
@@ -160,9 +160,28 @@ impl<S: ClickStore> ClickWorker<S> {
         Ok(())
     }
 
+    /// Adds the batch in a message to the store.
+    async fn handle_message(&self, payload: &[u8], on_error: &mut (impl FnMut(Error) + Send)) -> Result<()> {
+        if let Some(batch) = decode(payload) {
+            return self.add_with_retries(&batch, on_error).await;
+        }
+
+        if has_newer_format(payload) {
+            let text = "a newer release has sent clicks, and has to count them";
+            return Err(self.error(ErrorKind::Unsupported, text));
+        }
+
+        // Skip it: otherwise it would block all later messages for ever.
+        on_error(self.error(
+            ErrorKind::Corrupt,
+            "skipped a message that is not a batch of clicks",
+        ));
+        Ok(())
+    }
+
     /// Adds a batch, and retries while the store is not available. Later batches must wait, since a store
     /// receives the batches of a writer in order.
-    async fn add(&self, batch: &Batch, on_error: &mut (impl FnMut(Error) + Send)) -> Result<()> {
+    async fn add_with_retries(&self, batch: &Batch, on_error: &mut (impl FnMut(Error) + Send)) -> Result<()> {
         let mut backoff = BACKOFF;
         loop {
             match self.store.add(batch).await {
@@ -256,16 +275,15 @@ impl<S: ClickStore, B: Bus + 'static> ClickStore for Relay<S, B> {
     /// Returns once the bus has accepted the batch. A repetition after an error continues at the part that
     /// failed.
     async fn add(&self, batch: &Batch) -> Result<()> {
-        let was_sent = |part: &Batch| {
-            (*self.sent.lock()).is_some_and(|(writer, last)| writer == part.writer && last >= part.number)
-        };
-
-        for part in parts(batch).skip_while(was_sent) {
+        for part in split_into_parts(batch).skip_while(|part| self.was_sent(part)) {
             let message = Message::new(&self.topic, encode(&part))
                 .with_key(part.writer.to_string())
                 .with_id(format!("{}-{}", part.writer, part.number));
             self.bus.publish(message).await?;
-            *self.sent.lock() = Some((part.writer, part.number));
+            *self.last_sent.lock() = Some(PartId {
+                writer: part.writer,
+                number: part.number,
+            });
         }
 
         Ok(())
@@ -282,29 +300,25 @@ impl<S: ClickStore, B: Bus + 'static> ClickStore for Relay<S, B> {
 
 /// Splits a batch into parts that fit in a message. In each part, `offered = counted + dropped` holds, and
 /// its number is the same when it is sent again.
-fn parts(batch: &Batch) -> impl Iterator<Item = Batch> {
-    let count = batch.clicks.len().div_ceil(MAX_CLICKS_PER_MESSAGE).max(1);
-    (0..count).map(move |part| {
-        let clicks: Vec<_> = batch
-            .clicks
-            .iter()
-            .skip(part * MAX_CLICKS_PER_MESSAGE)
-            .take(MAX_CLICKS_PER_MESSAGE)
-            .cloned()
-            .collect();
+fn split_into_parts(batch: &Batch) -> impl Iterator<Item = Batch> {
+    let part_count = batch.clicks.len().div_ceil(MAX_CLICKS_PER_MESSAGE).max(1);
 
-        let is_last = part + 1 == count;
-        let part = Batch {
-            number: (batch.number << PART_BITS) + part as u64,
-            is_last: batch.is_last && is_last,
-            dropped: if is_last { batch.dropped } else { 0 },
-            clicks,
-            ..*batch
-        };
+    (0..part_count).map(move |index| {
+        let remaining = batch.clicks.iter().skip(index * MAX_CLICKS_PER_MESSAGE);
+        let clicks: Vec<_> = remaining.take(MAX_CLICKS_PER_MESSAGE).cloned().collect();
+        let counted: u64 = clicks.iter().map(|(_, count)| count).sum();
+
+        // The last part reports the dropped clicks of the whole batch.
+        let is_last_part = index + 1 == part_count;
+        let dropped = if is_last_part { batch.dropped } else { 0 };
 
         Batch {
-            offered: part.counted() + part.dropped,
-            ..part
+            writer: batch.writer,
+            number: (batch.number << PART_BITS) + index as u64,
+            is_last: batch.is_last && is_last_part,
+            offered: counted + dropped,
+            dropped,
+            clicks,
         }
     })
 }
@@ -327,6 +341,7 @@ fn encode(batch: &Batch) -> String {
 
     for (Click { code, hour, referrer }, clicks) in &batch.clicks {
         let referrer = referrer.as_str();
+        // A line break would end the line early. `*` is the stored form of "other referrers".
         let referrer = if referrer.contains(char::is_control) {
             "*"
         } else {
@@ -381,8 +396,8 @@ fn decode_count(text: &str) -> Option<u64> {
     text.parse().ok().filter(|count| *count < 1 << 53)
 }
 
-/// Whether the message has a later version of the format.
-const fn is_newer(bytes: &[u8]) -> bool {
+/// Whether a message begins with `clicks2` to `clicks9`: a later version of the format.
+const fn has_newer_format(bytes: &[u8]) -> bool {
     matches!(bytes, [b'c', b'l', b'i', b'c', b'k', b's', b'2'..=b'9', ..])
 }
 
@@ -428,16 +443,16 @@ mod tests {
             "clicks1 1 18446744073709551615 0 0 0",
         ] {
             assert_eq!(decode(text.as_bytes()), None, "{text}");
-            assert!(!is_newer(text.as_bytes()), "{text}");
+            assert!(!has_newer_format(text.as_bytes()), "{text}");
         }
 
-        assert!(is_newer(b"clicks2 1"));
+        assert!(has_newer_format(b"clicks2 1"));
     }
 
     #[test]
     fn a_large_batch_goes_in_parts_that_add_up() {
         let large = batch(2 * MAX_CLICKS_PER_MESSAGE as u64 + 1);
-        let all: Vec<_> = parts(&large).collect();
+        let all: Vec<_> = split_into_parts(&large).collect();
         assert_eq!(all.iter().map(|part| part.offered).sum::<u64>(), large.offered);
         assert_eq!(
             all.iter().map(|part| part.is_last).collect::<Vec<_>>(),
@@ -462,7 +477,7 @@ mod tests {
 
         assert!(
             all.iter()
-                .chain(&parts(&next).collect::<Vec<_>>())
+                .chain(&split_into_parts(&next).collect::<Vec<_>>())
                 .is_sorted_by(|one, other| one.number < other.number)
         );
 

@@ -1,5 +1,6 @@
 //! Links on ScyllaDB and Cassandra. [`tables`] has the stored layout; the other modules have the steps of
-//! each operation. These rules hold in all of them:
+//! each operation. Each link has a *number*, which gives its code and its position in the list of its owner.
+//! These rules hold in all of them:
 //!
 //! - Processes take numbers in ranges, and use each range for a second at most, so numbers grow with time
 //!   across all processes. Unused numbers are gaps.
@@ -179,6 +180,7 @@ impl ClickStore for CqlStore {
         }
 
         if batch.is_last {
+            // The process that sent the batch has ended: merge its row of totals into the common sums.
             self.0.fold_ended_writers().await?;
         }
         Ok(())

@@ -109,6 +109,13 @@ pub enum CreateError {
     Store(Error),
 }
 
+/// Whether more batches of clicks will follow from this process.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BatchKind {
+    Regular,
+    Last,
+}
+
 /// Well-known public shorteners.
 const SHORTENERS: [&str; 24] = [
     "adf.ly",
@@ -197,14 +204,18 @@ impl Shortener {
         details: &Details,
     ) -> Result<Created, CreateError> {
         let created = self.create(request).await?;
-        let Some(code) = created.code().filter(|_| *details != Details::default()) else {
+        let Some(code) = created.code() else {
             return Ok(created);
         };
+        if *details == Details::default() {
+            return Ok(created);
+        }
 
         // A request with an idempotency key may be a repetition, which must not undo later changes.
         if request.request.is_some() {
             let stored = self.find_detailed(&code).await.map_err(CreateError::Store)?;
-            if stored.is_none_or(|stored| stored.details != Details::default()) {
+            let lacks_details = stored.is_some_and(|stored| stored.details == Details::default());
+            if !lacks_details {
                 return Ok(created);
             }
         }
@@ -428,10 +439,8 @@ impl Shortener {
     ///
     /// Fails if the store is not available, or was closed.
     pub async fn clicks(&self, code: &Code, hours: u32) -> Result<Vec<Clicks>> {
-        self.0
-            .store
-            .clicks(code, (self.hour() + 1).saturating_sub(hours))
-            .await
+        let first_hour = (self.hour() + 1).saturating_sub(hours);
+        self.0.store.clicks(code, first_hour).await
     }
 
     /// The totals of all clicks. Cancel safe.
@@ -441,13 +450,13 @@ impl Shortener {
     /// Fails if the store is not available, or was closed.
     pub async fn click_totals(&self) -> Result<ClickTotals> {
         let _flushing = self.0.clicks.flush_lock.lock().await;
-        let waiting = self.0.clicks.waiting();
+        let queued = self.0.clicks.waiting();
         let stored = self.0.store.totals().await?;
 
         Ok(ClickTotals {
-            offered: stored.offered + waiting.offered,
-            dropped: stored.dropped + waiting.dropped,
-            waiting: waiting.waiting,
+            offered: stored.offered + queued.offered,
+            dropped: stored.dropped + queued.dropped,
+            waiting: queued.waiting,
             ..stored
         })
     }
@@ -461,7 +470,7 @@ impl Shortener {
     ///
     /// Fails if the store is not available; the clicks continue to wait.
     pub async fn flush(&self) -> Result<()> {
-        self.send(false).await
+        self.send_clicks(BatchKind::Regular).await
     }
 
     /// Calls [`flush`](Self::flush) at an interval, for ever; a service spawns this. Calls `on_error` once
@@ -497,18 +506,18 @@ impl Shortener {
     pub async fn close(&self) -> Result<()> {
         // The first call repeats unconfirmed batches, if there are any, so the second can make the last
         // batch.
-        self.send(false).await?;
-        self.send(true).await?;
+        self.send_clicks(BatchKind::Regular).await?;
+        self.send_clicks(BatchKind::Last).await?;
         self.0.store.close().await
     }
 
-    /// Sends the waiting clicks to the store; `is_last` marks the last batch of this process.
-    async fn send(&self, is_last: bool) -> Result<()> {
+    /// Sends the waiting clicks to the store.
+    async fn send_clicks(&self, kind: BatchKind) -> Result<()> {
         let _flushing = self.0.clicks.flush_lock.lock().await;
-        let mut sending = self.0.clicks.take(is_last);
-        while let Some(batch) = sending.first() {
+        let mut in_flight = self.0.clicks.take(kind == BatchKind::Last);
+        while let Some(batch) = in_flight.first() {
             self.0.store.add(batch).await?;
-            sending.confirm();
+            in_flight.confirm();
         }
 
         Ok(())
@@ -537,10 +546,18 @@ impl Shortener {
     /// Whether a host is a refused one, or a subdomain of it.
     fn refuses(&self, host: &str) -> bool {
         let host = host.strip_suffix('.').unwrap_or(host);
-        self.0.refused_hosts.iter().any(|refused| {
-            let rest = host.strip_suffix(&**refused);
-            rest.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
-        })
+        self.0
+            .refused_hosts
+            .iter()
+            .any(|refused| is_within_domain(host, refused))
+    }
+}
+
+/// Whether `host` is `domain`, or a subdomain of it.
+fn is_within_domain(host: &str, domain: &str) -> bool {
+    match host.strip_suffix(domain) {
+        Some(subdomain) => subdomain.is_empty() || subdomain.ends_with('.'),
+        None => false,
     }
 }
 

@@ -81,10 +81,8 @@ impl NewLink<'_> {
             _ => false,
         };
 
-        *link.owner == *self.owner
-            && *link.url == *self.target.as_str()
-            && link.is_live(now)
-            && has_same_lifetime
+        let is_same_link = *link.owner == *self.owner && *link.url == *self.target.as_str();
+        is_same_link && link.is_live(now) && has_same_lifetime
     }
 }
 
@@ -128,10 +126,12 @@ impl Created {
     /// The response to a request whose idempotency key was used before, for the link `code`.
     #[cfg(any(feature = "disk", feature = "redis", feature = "scylla"))]
     pub(super) const fn replayed(code: Code, has_same_digest: bool, was_new: bool) -> Self {
-        match (has_same_digest, was_new) {
-            (false, _) => Self::RequestDiffers,
-            (true, true) => Self::New(code),
-            (true, false) => Self::Same(code),
+        if !has_same_digest {
+            Self::RequestDiffers
+        } else if was_new {
+            Self::New(code)
+        } else {
+            Self::Same(code)
         }
     }
 }
@@ -146,6 +146,9 @@ backends::capability! {
     }
 }
 
+// `contract!` declares a trait as it is written, and a macro of the same name. `DynStore` below uses that
+// macro to repeat the methods: `declared` with boxed futures, `boxed` to implement these, and `forwarded` to
+// call them through an `Arc`.
 backends::contract! {
     /// Stores links.
     ///

@@ -1,4 +1,7 @@
-//! The rule for the URLs that a link may lead to.
+//! Checks and normalizes the URL that a link leads to.
+//!
+//! The crate `url` parses and normalizes a URL as browsers do. Most URLs are normalized already, so a fast
+//! path, `is_normalized`, recognizes the common ones without parsing them.
 
 use std::{borrow::Cow, error, fmt};
 
@@ -46,7 +49,8 @@ impl<'a> Target<'a> {
             return Ok(Self(Cow::Borrowed(text)));
         }
 
-        let url = parse(text).map_err(|error| InvalidUrl::Malformed(error.to_string()))?;
+        let url =
+            parse_with_default_scheme(text).map_err(|error| InvalidUrl::Malformed(error.to_string()))?;
         if !matches!(url.scheme(), "http" | "https") {
             return Err(InvalidUrl::Scheme(url.scheme().to_owned()));
         }
@@ -55,12 +59,13 @@ impl<'a> Target<'a> {
             return Err(InvalidUrl::Credentials);
         }
 
-        let text = String::from(url);
-        if text.len() > Self::MAX_LEN {
-            Err(InvalidUrl::TooLong)
-        } else {
-            Ok(Self(Cow::Owned(text)))
+        // Percent-encoding may have made the URL longer.
+        let normalized = String::from(url);
+        if normalized.len() > Self::MAX_LEN {
+            return Err(InvalidUrl::TooLong);
         }
+
+        Ok(Self(Cow::Owned(normalized)))
     }
 
     /// The URL.
@@ -77,110 +82,108 @@ impl<'a> Target<'a> {
     }
 }
 
-/// Parses a URL, and adds `https://` if it begins with a host.
-fn parse(text: &str) -> Result<Url, ParseError> {
-    let parsed = Url::parse(text);
-    let has_host = match &parsed {
-        // `example.com:8080` looks like a scheme. The schemes of apps may have dots too, but no port behind
-        // them.
-        Ok(url) => {
-            let is_host = url.scheme().contains('.') || url.scheme() == "localhost";
-            let port = url.path().split('/').next().unwrap_or_default();
-            is_host && !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit())
-        }
-        Err(ParseError::RelativeUrlWithoutBase) => true,
-        Err(_) => false,
-    };
-
-    let text = text.trim_matches(|c: char| c <= ' ');
-    if !has_host || !text.starts_with(|c: char| c.is_alphanumeric() || c == '[') {
-        return parsed;
-    }
-
-    match Url::parse(&format!("https://{text}")) {
-        // A single word is not a host, except `localhost`.
-        Ok(url)
-            if url
-                .host_str()
-                .is_some_and(|host| host.contains(['.', ':']) || host == "localhost") =>
-        {
-            Ok(url)
-        }
-        _ => parsed,
-    }
-}
-
-/// The host of a normalized URL.
+/// The host of a normalized URL, without its port.
 pub(super) fn host(url: &str) -> &str {
-    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
-    let host = rest.split(['/', '?', '#']).next().unwrap_or_default();
-    match host.rfind(':') {
-        // The colons of an IPv6 address are in brackets.
-        Some(colon) if !host.ends_with(']') => &host[..colon],
-        _ => host,
+    let after_scheme = match url.split_once("://") {
+        Some((_scheme, after_scheme)) => after_scheme,
+        None => url,
+    };
+    let host_and_port = after_scheme.split(['/', '?', '#']).next().unwrap_or_default();
+
+    // An IPv6 address such as `[::1]` has colons of its own.
+    let is_ipv6_without_port = host_and_port.ends_with(']');
+    match host_and_port.rsplit_once(':') {
+        Some((host, _port)) if !is_ipv6_without_port => host,
+        _ => host_and_port,
     }
 }
 
-/// A flag: the character needs no encoding in a host.
-const IN_HOST: u8 = 1;
-/// A flag: the character needs no encoding in a path or a query.
-const AFTER_HOST: u8 = 2;
-/// The flags of each byte.
-const ALLOWED: [u8; 256] = {
-    let mut table = [0; 256];
-    let mut byte = 0;
-    while byte < 128 {
-        let c = byte as u8;
-        if c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-' {
-            table[byte] = IN_HOST | AFTER_HOST;
-        } else if c.is_ascii_uppercase()
-            || matches!(
-                c,
-                b'_' | b'~' | b'=' | b'&' | b'+' | b',' | b';' | b':' | b'@' | b'!'
-            )
-        {
-            table[byte] = AFTER_HOST;
-        }
+/// Parses a URL. If it begins with a host instead of a scheme, the scheme is `https`.
+fn parse_with_default_scheme(text: &str) -> Result<Url, ParseError> {
+    let as_written = Url::parse(text);
 
-        byte += 1;
+    let lacks_scheme = match &as_written {
+        Ok(url) => is_misread_host_and_port(url),
+        Err(error) => *error == ParseError::RelativeUrlWithoutBase,
+    };
+    if lacks_scheme && let Some(url) = parse_as_https(text) {
+        return Ok(url);
     }
 
-    table
-};
+    as_written
+}
 
-/// Whether the parser would return the URL unchanged. This is true for most URLs, and takes a tenth of the
-/// time. In doubt, it returns `false`, and the parser decides.
-fn is_normalized(text: &[u8]) -> bool {
-    let Some(rest) = text
+/// Whether the parser has read a text like `example.com:8080` as the scheme `example.com` with the path
+/// `8080`. The scheme of an app may have dots too, as in `com.example.app:open`, but no number follows it.
+fn is_misread_host_and_port(url: &Url) -> bool {
+    let scheme_is_host = url.scheme().contains('.') || url.scheme() == "localhost";
+
+    let first_segment = url.path().split('/').next().unwrap_or_default();
+    let path_is_port = !first_segment.is_empty() && first_segment.bytes().all(|byte| byte.is_ascii_digit());
+
+    scheme_is_host && path_is_port
+}
+
+/// Parses `text` with `https://` in front of it; `None` if it does not begin with a host.
+fn parse_as_https(text: &str) -> Option<Url> {
+    // The parser trims spaces and control characters too, but would not find them behind the scheme.
+    let text = text.trim_matches(|c: char| c <= ' ');
+
+    // A host begins with a letter, a digit, or the bracket of an IPv6 address. `/a.html` is a path.
+    if !text.starts_with(|c: char| c.is_alphanumeric() || c == '[') {
+        return None;
+    }
+
+    let url = Url::parse(&format!("https://{text}")).ok()?;
+    let host = url.host_str()?;
+
+    // A single word is not a host, except `localhost`. Domains and IP addresses have dots or colons.
+    if host.contains(['.', ':']) || host == "localhost" {
+        Some(url)
+    } else {
+        None
+    }
+}
+
+/// The fast path: whether `url` is allowed, and the parser would return it unchanged. This takes a tenth of
+/// the time of parsing. It returns `false` for anything unusual, such as a port, and the parser decides then.
+fn is_normalized(url: &[u8]) -> bool {
+    let after_scheme = url
         .strip_prefix(b"https://")
-        .or_else(|| text.strip_prefix(b"http://"))
-    else {
+        .or_else(|| url.strip_prefix(b"http://"));
+    let Some(after_scheme) = after_scheme else {
+        return false;
+    };
+    let Some(slash) = find_slash_after_normalized_host(after_scheme) else {
         return false;
     };
 
-    plain_host_len(rest).is_some_and(|len| is_plain_path(&rest[len + 1..]))
+    is_normalized_path_and_query(&after_scheme[slash + 1..])
 }
 
-/// The length of the host at the beginning of `text`, if a slash follows it and it needs no normalization:
-/// its labels have only lower-case letters, digits and inner dashes.
+/// If `text` begins with a normalized domain name and a slash, returns the index of that slash.
+///
+/// A *label* is a part of the name between dots: `www.example.com` has three. Here, a label consists of
+/// lower-case letters and digits, with single dashes between them.
 #[inline]
-fn plain_host_len(text: &[u8]) -> Option<usize> {
+fn find_slash_after_normalized_host(text: &[u8]) -> Option<usize> {
     const MAX_HOST_LEN: usize = 253;
 
     let mut label_start = 0;
     for (index, &byte) in text.iter().enumerate() {
-        // A label, the part between two dots, may end here if it is not empty and does not end with a dash.
-        let is_label_complete = index > label_start && text[index - 1] != b'-';
+        let follows_letter_or_digit = index > label_start && text[index - 1] != b'-';
+
         match byte {
-            // The last label must begin with a letter, so that the host is not an IP address.
-            b'/' if is_label_complete && text[label_start].is_ascii_lowercase() => {
-                return (index <= MAX_HOST_LEN).then_some(index);
+            b'a'..=b'z' | b'0'..=b'9' => {}
+            // This rules out two dashes in a row, as in Punycode (`xn--`), which the parser has to check.
+            b'-' if follows_letter_or_digit => {}
+            b'.' if follows_letter_or_digit => label_start = index + 1,
+            b'/' if follows_letter_or_digit => {
+                // If the last label begins with a digit, the host may be an IP address such as `0x7f.1`,
+                // which the parser rewrites.
+                let is_domain = text[label_start].is_ascii_lowercase();
+                return (is_domain && index <= MAX_HOST_LEN).then_some(index);
             }
-            b'.' if is_label_complete => label_start = index + 1,
-            // A label must not begin with a dash. Two dashes in a row may be Punycode, which has its own
-            // rules.
-            b'-' if !is_label_complete => return None,
-            _ if ALLOWED[usize::from(byte)] & IN_HOST != 0 => {}
             _ => return None,
         }
     }
@@ -188,36 +191,49 @@ fn plain_host_len(text: &[u8]) -> Option<usize> {
     None
 }
 
-/// Whether a path and query, without their first slash, need no normalization.
+/// Whether the parser leaves a path and its query unchanged. `text` begins behind the path's first slash.
 #[inline]
-fn is_plain_path(path: &[u8]) -> bool {
-    // A dot after a slash may be a dot segment.
-    let mut before = b'/';
-    let mut is_query = false;
-    for &byte in path {
-        let is_plain = match byte {
-            b'.' => before != b'/',
-            b'/' => true,
-            b'?' if !is_query => {
-                is_query = true;
-                true
-            }
-            _ => ALLOWED[usize::from(byte)] & AFTER_HOST != 0,
-        };
+fn is_normalized_path_and_query(text: &[u8]) -> bool {
+    let mut previous = b'/';
+    let mut is_in_query = false;
 
-        if !is_plain {
-            return false;
+    for &byte in text {
+        match byte {
+            b'/' => {}
+            // A dot after a slash may begin the segment `.` or `..`, which the parser removes.
+            b'.' if previous != b'/' => {}
+            b'?' if !is_in_query => is_in_query = true,
+            _ if NEEDS_NO_ENCODING[usize::from(byte)] => {}
+            _ => return false,
         }
-        before = byte;
+
+        previous = byte;
     }
 
     true
 }
 
+/// A look-up table by byte: `true` for common characters that stay as they are anywhere in a path or query.
+const NEEDS_NO_ENCODING: [bool; 256] = {
+    let mut table = [false; 256];
+
+    let mut byte: u8 = 0;
+    while byte.is_ascii() {
+        let is_safe_punctuation = matches!(
+            byte,
+            b'-' | b'_' | b'~' | b'=' | b'&' | b'+' | b',' | b';' | b':' | b'@' | b'!'
+        );
+        table[byte as usize] = byte.is_ascii_alphanumeric() || is_safe_punctuation;
+        byte += 1;
+    }
+
+    table
+};
+
 impl fmt::Display for InvalidUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Malformed(why) => write!(f, "this is not a URL that a browser can open: {why}"),
+            Self::Malformed(reason) => write!(f, "this is not a URL that a browser can open: {reason}"),
             Self::Scheme(scheme) => write!(f, "a link leads to http or https, not to {scheme}"),
             Self::Credentials => f.write_str("a URL with a name or password before its host is refused"),
             Self::TooLong => write!(f, "a URL has at most {} bytes", Target::MAX_LEN),
@@ -233,7 +249,8 @@ mod tests {
 
     use super::*;
 
-    fn check(text: &str) -> String {
+    /// The normalized URL, or the `Debug` form of the error.
+    fn normalize(text: &str) -> String {
         match Target::new(text) {
             Ok(target) => target.as_str().to_owned(),
             Err(invalid) => format!("{invalid:?}"),
@@ -255,12 +272,16 @@ mod tests {
             "blob:https://example.com/1",
             "mailto:a@example.com",
         ] {
-            assert!(check(text).starts_with("Scheme("), "{text:?}: {}", check(text));
+            assert!(
+                normalize(text).starts_with("Scheme("),
+                "{text:?}: {}",
+                normalize(text)
+            );
         }
     }
 
     #[test]
-    fn what_stands_in_a_header_is_one_line_of_ascii() {
+    fn a_target_is_one_line_of_ascii() {
         for (text, expected) in [
             (
                 "https://example.com/a\r\nSet-Cookie: x=1",
@@ -281,19 +302,19 @@ mod tests {
                 "https://example.com/?b=2&a=1#top",
             ),
         ] {
-            assert_eq!(check(text), expected);
-            assert!(check(text).bytes().all(|byte| byte.is_ascii_graphic()));
+            assert_eq!(normalize(text), expected);
+            assert!(normalize(text).bytes().all(|byte| byte.is_ascii_graphic()));
         }
     }
 
     #[test]
-    fn what_deceives_or_is_no_url_is_refused() {
+    fn deceptive_malformed_and_long_urls_are_refused() {
         for text in [
             "https://bank.example@evil.example/",
             "https://a:b@example.com/",
             "https://:b@example.com/",
         ] {
-            assert_eq!(check(text), "Credentials", "{text}");
+            assert_eq!(normalize(text), "Credentials", "{text}");
         }
 
         for text in [
@@ -308,15 +329,19 @@ mod tests {
             "https://[::1",
             "http://1.2.3.4.5/",
         ] {
-            assert!(check(text).starts_with("Malformed("), "{text:?}: {}", check(text));
+            assert!(
+                normalize(text).starts_with("Malformed("),
+                "{text:?}: {}",
+                normalize(text)
+            );
         }
 
-        let of = |length: usize| format!("https://example.com/{}", "a".repeat(length - 20));
-        assert_eq!(check(&of(8_192)), of(8_192));
-        assert_eq!(check(&of(8_193)), "TooLong");
+        let url_of_length = |length: usize| format!("https://example.com/{}", "a".repeat(length - 20));
+        assert_eq!(normalize(&url_of_length(8_192)), url_of_length(8_192));
+        assert_eq!(normalize(&url_of_length(8_193)), "TooLong");
 
         assert_eq!(
-            check(&format!("https://example.com/{}", "ä".repeat(1_600))),
+            normalize(&format!("https://example.com/{}", "ä".repeat(1_600))),
             "TooLong",
             "six bytes each, once encoded"
         );
@@ -334,7 +359,7 @@ mod tests {
             ("[2001:db8::1]:81", "https://[2001:db8::1]:81/"),
             ("grüße.example/ä", "https://xn--gre-6ka8l.example/%C3%A4"),
         ] {
-            assert_eq!(check(text), expected);
+            assert_eq!(normalize(text), expected);
         }
 
         for (text, expected) in [
@@ -343,7 +368,7 @@ mod tests {
             ("com.example.app:open", "Scheme(\"com.example.app\")"),
             ("tel:5551234", "Scheme(\"tel\")"),
         ] {
-            assert_eq!(check(text), expected);
+            assert_eq!(normalize(text), expected);
         }
     }
 
@@ -361,7 +386,7 @@ mod tests {
     proptest! {
         /// The fast path accepts only URLs that the parser leaves unchanged.
         #[test]
-        fn the_short_cut_agrees_with_the_parser(
+        fn the_fast_path_agrees_with_the_parser(
             host in "[a-c0-2.-]{1,8}|xn--[a-c0-2]{1,5}|[a-c]{1,4}\\.(com|c0|0x1|1)",
             rest in "[a-cA-C0-2._~=&+,;:@!?#%/ '\"\\\\-]{0,12}",
         ) {
@@ -374,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn the_short_cut_takes_what_is_usual() {
+    fn the_fast_path_accepts_common_urls() {
         for text in [
             "https://example.com/",
             "http://a.example.co/path/x.html?a=1&b=2",

@@ -1,4 +1,5 @@
-//! Words that a code must not be or contain.
+//! Words that the path of a short URL must not be or contain. That path is a generated *code* of seven
+//! letters and digits, or an *alias* that the owner of the link chose.
 
 use super::Code;
 
@@ -14,23 +15,23 @@ const ROUTES_LIKE_CODES: [&[u8]; 2] = [b"healthz", b"metrics"];
 /// Offensive words of four letters, which random codes contain now and then. Each is packed into a number, so
 /// that one comparison checks a position of a code.
 const OFFENSIVE: [u32; 14] = [
-    word(*b"anal"),
-    word(*b"anus"),
-    word(*b"cock"),
-    word(*b"cunt"),
-    word(*b"dick"),
-    word(*b"fuck"),
-    word(*b"kike"),
-    word(*b"nazi"),
-    word(*b"porn"),
-    word(*b"rape"),
-    word(*b"shit"),
-    word(*b"slut"),
-    word(*b"tits"),
-    word(*b"twat"),
+    pack(*b"anal"),
+    pack(*b"anus"),
+    pack(*b"cock"),
+    pack(*b"cunt"),
+    pack(*b"dick"),
+    pack(*b"fuck"),
+    pack(*b"kike"),
+    pack(*b"nazi"),
+    pack(*b"porn"),
+    pack(*b"rape"),
+    pack(*b"shit"),
+    pack(*b"slut"),
+    pack(*b"tits"),
+    pack(*b"twat"),
 ];
 
-const fn word(letters: [u8; 4]) -> u32 {
+const fn pack(letters: [u8; 4]) -> u32 {
     u32::from_le_bytes(letters)
 }
 
@@ -52,18 +53,28 @@ pub(super) fn is_route(name: &str) -> bool {
 /// Whether a code is never given out: it contains an offensive word, or is a path of the service.
 #[inline]
 pub(super) fn is_barred(code: &Code) -> bool {
-    let letter = |byte: &u8| u32::from(LETTERS[usize::from(*byte)]);
-    let mut last = 0;
-    ROUTES_LIKE_CODES.contains(&code.as_bytes())
-        || code.as_bytes().iter().any(|byte| {
-            // The last four letters, the first of them in the lowest byte.
-            last = (last >> 8) | (letter(byte) << 24);
-            OFFENSIVE.contains(&last)
-        })
+    ROUTES_LIKE_CODES.contains(&code.as_bytes()) || contains_offensive_word(code)
+}
+
+#[inline]
+fn contains_offensive_word(code: &Code) -> bool {
+    // A sliding window over the last four letters, in the form of `pack`: the oldest is in the lowest byte.
+    let mut window = 0;
+
+    for &byte in code.as_bytes() {
+        let letter = u32::from(LOOKALIKE_LETTERS[usize::from(byte)]);
+        window = (window >> 8) | (letter << 24);
+
+        if OFFENSIVE.contains(&window) {
+            return true;
+        }
+    }
+
+    false
 }
 
 /// Maps characters to lower-case letters, including digits that look like one.
-const LETTERS: [u8; 256] = {
+const LOOKALIKE_LETTERS: [u8; 256] = {
     let mut letters = [0; 256];
     let mut byte = 0;
     while byte < 256 {

@@ -21,8 +21,8 @@ struct OwnerTexts {
     links: Option<Vec<LinkText>>,
     loaded_at: Time,
     is_loading: bool,
-    /// What has changed while the links are read.
-    changed: Vec<LinkText>,
+    /// New texts that must be applied again once the load in progress has finished.
+    changed_while_loading: Vec<LinkText>,
 }
 
 /// A link, with its code, title and URL in lower case.
@@ -47,6 +47,12 @@ impl LinkText {
             text: text.to_lowercase().into(),
         }
     }
+
+    fn contains_any(&self, finders: &[Finder<'_>]) -> bool {
+        finders
+            .iter()
+            .any(|finder| finder.find(self.text.as_bytes()).is_some())
+    }
 }
 
 impl Texts {
@@ -58,15 +64,18 @@ impl Texts {
         owners.retain(|_, texts| texts.is_loading || now.since(texts.loaded_at) < MAX_AGE);
 
         let texts = owners.entry(owner.into()).or_default();
-        // What could not be read, or was too much, is not tried again soon.
-        let pause = if texts.links.is_some() {
+        // After a load that failed or found too many links, the next one waits longer.
+        let reload_after = if texts.links.is_some() {
             REFRESH_AFTER
         } else {
             MAX_AGE
         };
-        let is_due = !texts.is_loading && now.since(texts.loaded_at) >= pause;
-        texts.is_loading |= is_due;
-        is_due
+        if texts.is_loading || now.since(texts.loaded_at) < reload_after {
+            return false;
+        }
+
+        texts.is_loading = true;
+        true
     }
 
     /// Stores the links that were read, the newest first; `None` if they could not be read, or are too many.
@@ -83,7 +92,7 @@ impl Texts {
             links
         });
 
-        for changed in std::mem::take(&mut texts.changed) {
+        for changed in std::mem::take(&mut texts.changed_while_loading) {
             texts.change(changed);
         }
     }
@@ -113,20 +122,20 @@ impl Texts {
             return false;
         };
 
-        // Finds the first of `newest` that has a text already; those before it are new. The search covers
-        // twice `limit` texts, since the last texts may belong to links that were removed since.
-        let tail = &links[links.len().saturating_sub(2 * limit)..];
-        let known = newest
-            .iter()
-            .position(|found| tail.iter().any(|link| link.code == found.link.code));
+        // Look at twice `limit` texts, since the latest ones may belong to links that were removed since.
+        let latest_texts = &links[links.len().saturating_sub(2 * limit)..];
+        let has_text = |code: Code| latest_texts.iter().any(|text| text.code == code);
 
-        // More links are new than were read, so the texts would have a gap.
-        if known.is_none() && newest.len() == limit {
-            return false;
-        }
+        // The links before the first one that has a text are new.
+        let new_count = match newest.iter().position(|found| has_text(found.link.code)) {
+            Some(index) => index,
+            // More links may be new than were read, so the texts would have a gap.
+            None if newest.len() == limit => return false,
+            None => newest.len(),
+        };
 
-        let new = &newest[..known.unwrap_or(newest.len())];
-        links.extend(new.iter().rev().map(|found| LinkText::new(found)));
+        let oldest_first = newest[..new_count].iter().rev();
+        links.extend(oldest_first.map(|found| LinkText::new(found)));
         true
     }
 
@@ -148,21 +157,10 @@ impl Texts {
         };
 
         let finders: Vec<_> = pattern.texts().map(Finder::new).collect();
-        let is_found = |link: &&LinkText| {
-            finders
-                .iter()
-                .any(|finder| finder.find(link.text.as_bytes()).is_some())
-        };
+        let newest_first = links[..end].iter().rev();
+        let matching = newest_first.filter(|link| link.contains_any(&finders));
 
-        Some(
-            links[..end]
-                .iter()
-                .rev()
-                .filter(is_found)
-                .take(limit)
-                .map(|link| link.code)
-                .collect(),
-        )
+        Some(matching.take(limit).map(|link| link.code).collect())
     }
 }
 
@@ -170,18 +168,14 @@ impl OwnerTexts {
     /// Replaces the text of a link. A load in progress may have read the old text, so it is replaced again
     /// then.
     fn change(&mut self, changed: LinkText) {
-        if let Some(link) = self
-            .links
-            .iter_mut()
-            .flatten()
-            .rev()
-            .find(|link| link.code == changed.code)
+        if let Some(links) = &mut self.links
+            && let Some(link) = links.iter_mut().rfind(|link| link.code == changed.code)
         {
             link.text.clone_from(&changed.text);
         }
 
         if self.is_loading {
-            self.changed.push(changed);
+            self.changed_while_loading.push(changed);
         }
     }
 }

@@ -30,16 +30,17 @@ fn record_batch(connection: &Connection, batch: &Batch) -> rusqlite::Result<bool
     // The row of this batch may be deleted already: if the writer's last batch came after it, or a batch
     // that is more than `REMEMBERED` ahead. Batches arrive in order, so it was added before in both cases.
     let sql = "SELECT 1 FROM short_click_batches WHERE writer = ?1 AND (number > ?2 AND is_last OR number > ?2 + ?3)";
-    if connection
+    let is_outdated = connection
         .prepare_cached(sql)?
-        .exists([writer, number, remembered])?
-    {
+        .exists([writer, number, remembered])?;
+    if is_outdated {
         return Ok(false);
     }
 
     let mut insert =
         connection.prepare_cached("INSERT OR IGNORE INTO short_click_batches VALUES (?1, ?2, ?3)")?;
-    if insert.execute(params![writer, number, batch.is_last])? == 0 {
+    let inserted_rows = insert.execute(params![writer, number, batch.is_last])?;
+    if inserted_rows == 0 {
         return Ok(false);
     }
 
@@ -59,6 +60,7 @@ fn record_batch(connection: &Connection, batch: &Batch) -> rusqlite::Result<bool
 fn add_row(connection: &Connection, click: &Click, count: u64) -> rusqlite::Result<()> {
     let code = click.code.as_str();
 
+    // How many referrers the hour has, and whether that of the click is among them.
     let sql =
         "SELECT count(*), coalesce(max(referrer = ?3), 0) FROM short_clicks WHERE code = ?1 AND hour = ?2";
     let key = params![code, click.hour, click.referrer.as_str()];
@@ -66,7 +68,8 @@ fn add_row(connection: &Connection, click: &Click, count: u64) -> rusqlite::Resu
         .prepare_cached(sql)?
         .query_row(key, |row| Ok((unsigned(row, 0)?, row.get(1)?)))?;
 
-    let gets_own_row = has_row || referrers < Referrer::MAX_PER_HOUR as u64 || !click.referrer.is_limited();
+    let is_over_limit = click.referrer.is_limited() && referrers >= Referrer::MAX_PER_HOUR as u64;
+    let gets_own_row = has_row || !is_over_limit;
     let referrer = if gets_own_row {
         &click.referrer
     } else {

@@ -48,48 +48,77 @@ impl OwnedNewLink {
             return self.create(connection, numbering);
         };
 
-        let expired = self.now.saturating_sub(IdempotencyKey::RETENTION_SECS);
+        let expired_up_to = self.now.saturating_sub(IdempotencyKey::RETENTION_SECS);
         let mut delete = connection.prepare_cached("DELETE FROM short_requests WHERE at <= ?1")?;
-        delete.execute([expired.cast_signed()])?;
+        delete.execute([expired_up_to.cast_signed()])?;
 
-        let sql = "SELECT code, digest = ?3, is_new FROM short_requests WHERE owner = ?1 AND key = ?2";
-        let earlier = connection
-            .prepare_cached(sql)?
-            .query_row(params![self.owner, key, digest], |row| {
-                let code = Code::new(row.get_ref(0)?.as_str()?).ok_or_else(|| invalid_code(0))?;
-                Ok(Created::replayed(code, row.get(1)?, row.get(2)?))
-            });
-        if let Some(earlier) = earlier.optional()? {
+        if let Some(earlier) = self.find_response(connection, key, *digest)? {
             return Ok(Some(earlier));
         }
 
         let created = self.create(connection, numbering)?;
-        if let Some(code) = created.and_then(|created| created.code()) {
-            let is_new = matches!(created, Some(Created::New(_)));
-            let mut insert =
-                connection.prepare_cached("INSERT INTO short_requests VALUES (?1, ?2, ?3, ?4, ?5, ?6)")?;
-            insert.execute(params![
-                self.owner,
-                key,
-                digest,
-                code.as_str(),
-                is_new,
-                self.now.cast_signed()
-            ])?;
+        if let Some(response) = created {
+            self.store_response(connection, key, *digest, response)?;
         }
-
         Ok(created)
     }
 
+    /// The response to an earlier request of the owner with this idempotency key.
+    fn find_response(
+        &self,
+        connection: &Connection,
+        key: &str,
+        digest: i64,
+    ) -> rusqlite::Result<Option<Created>> {
+        let sql = "SELECT code, digest = ?3, is_new FROM short_requests WHERE owner = ?1 AND key = ?2";
+        let mut select = connection.prepare_cached(sql)?;
+
+        let response = select.query_row(params![self.owner, key, digest], |row| {
+            let code = Code::new(row.get_ref(0)?.as_str()?).ok_or_else(|| invalid_code(0))?;
+            let has_same_digest = row.get(1)?;
+            let was_new = row.get(2)?;
+            Ok(Created::replayed(code, has_same_digest, was_new))
+        });
+        response.optional()
+    }
+
+    /// Stores the response to a request with an idempotency key, unless the request was refused.
+    fn store_response(
+        &self,
+        connection: &Connection,
+        key: &str,
+        digest: i64,
+        response: Created,
+    ) -> rusqlite::Result<()> {
+        let Some(code) = response.code() else {
+            return Ok(());
+        };
+        let is_new = matches!(response, Created::New(_));
+
+        let sql = "INSERT INTO short_requests VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
+        let row = params![
+            self.owner,
+            key,
+            digest,
+            code.as_str(),
+            is_new,
+            self.now.cast_signed()
+        ];
+        connection.prepare_cached(sql)?.execute(row).map(drop)
+    }
+
     fn create(&self, connection: &Connection, numbering: Numbering) -> rusqlite::Result<Option<Created>> {
-        match &self.alias {
-            Some(alias) => self.create_named(connection, numbering, alias),
-            None if self.is_shared => match self.find_shared(connection)? {
-                Some(number) => Ok(numbering.code(number).map(Created::Same)),
-                None => self.insert(connection, numbering),
-            },
-            None => self.insert(connection, numbering),
+        if let Some(alias) = &self.alias {
+            return self.create_with_alias(connection, numbering, alias);
         }
+
+        if self.is_shared
+            && let Some(number) = self.find_shared(connection)?
+        {
+            return Ok(numbering.code(number).map(Created::Same));
+        }
+
+        self.insert(connection, numbering)
     }
 
     /// The number of the shared link that the owner has for this URL.
@@ -103,7 +132,7 @@ impl OwnedNewLink {
 
     /// Creates a link with an alias. If the alias has a link already, that counts as the same one only if it
     /// has this owner and URL, is not removed, and neither of the two expires.
-    fn create_named(
+    fn create_with_alias(
         &self,
         connection: &Connection,
         numbering: Numbering,
@@ -132,14 +161,14 @@ impl OwnedNewLink {
     /// Inserts the link under the next number whose code is neither an alias nor offensive; `None` if no
     /// number is left.
     fn insert(&self, connection: &Connection, numbering: Numbering) -> rusqlite::Result<Option<Created>> {
-        let mut is_alias = connection.prepare_cached("SELECT 1 FROM short_links WHERE alias = ?1")?;
+        let mut select_alias = connection.prepare_cached("SELECT 1 FROM short_links WHERE alias = ?1")?;
         let mut number = next_number(connection)?;
         let code = loop {
             let Some(code) = numbering.code(number) else {
                 return Ok(None);
             };
 
-            if !is_barred(&code) && !is_alias.exists([code.as_str()])? {
+            if !is_barred(&code) && !select_alias.exists([code.as_str()])? {
                 break code;
             }
             number += 1;

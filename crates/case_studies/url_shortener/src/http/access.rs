@@ -34,8 +34,10 @@ impl Scope {
     pub(super) fn parameter(&self) -> Option<(&'static str, &str)> {
         if self.is_all {
             Some(("all", "true"))
+        } else if self.owner != self.permit.owner {
+            Some(("owner", &self.owner))
         } else {
-            (self.owner != self.permit.owner).then_some(("owner", &self.owner))
+            None
         }
     }
 }
@@ -53,14 +55,17 @@ impl Service {
         }
 
         // To change the links of others, a token needs both roles: `write` here, and `operate` below.
-        if needs_operator && !is_reading(request.method()) {
+        let is_read_only = is_reading(request.method());
+        if needs_operator && !is_read_only {
             self.access.permit(request, Role::Write)?;
         }
 
-        let role = match (needs_operator, is_reading(request.method())) {
-            (true, _) => Role::Operate,
-            (false, true) => Role::Read,
-            (false, false) => Role::Write,
+        let role = if needs_operator {
+            Role::Operate
+        } else if is_read_only {
+            Role::Read
+        } else {
+            Role::Write
         };
         let permit = self.access.permit(request, role)?;
 
@@ -74,13 +79,14 @@ impl Service {
     /// Charges new links to the quota of the sender or, without tokens, of the address.
     pub(super) fn charge_quota(&self, permit: &Permit, links: u32) -> Result<(), Problem> {
         let address = permit.client.map(|client| client.to_string()).unwrap_or_default();
+        // A service without tokens is "open".
         let key = if self.access.is_open() {
             &*address
         } else {
             &*permit.owner
         };
 
-        match self.creates.try_acquire(key, links)? {
+        match self.create_limiter.try_acquire(key, links)? {
             Decision::Denied { retry_after } => Err(Problem::too_many("too many new links", retry_after)),
             Decision::NeverFits { burst } => {
                 let detail = format!("without tokens, at most {burst} links can be created at once");
@@ -111,18 +117,19 @@ impl Service {
             self.refuse_own_url(url)?;
         }
 
-        match Code::new(code) {
-            Some(code) if self.shortener.change(&code, owner, edit).await? => {
-                self.find_owned(code.as_str(), owner).await
-            }
-            _ => Err(no_such_link()),
+        let code = Code::new(code).ok_or_else(no_such_link)?;
+        let is_changed = self.shortener.change(&code, owner, edit).await?;
+        if !is_changed {
+            return Err(no_such_link());
         }
+
+        self.find_owned(code.as_str(), owner).await
     }
 
     /// Refuses a URL of this service, which could form a loop. The shortener checks everything else.
     pub(super) fn refuse_own_url(&self, url: &str) -> Result<(), CreateError> {
         match Target::new(url) {
-            Ok(target) if self.is_own(&target) => Err(CreateError::RefusedHost(target.host().to_owned())),
+            Ok(target) if self.is_own_url(&target) => Err(CreateError::RefusedHost(target.host().to_owned())),
             _ => Ok(()),
         }
     }
@@ -173,7 +180,9 @@ impl Service {
             // Owners are sorted, so the list continues with the owner of that link. If that owner has no
             // links left, it continues with the newest link of the next owner.
             owners.retain(|owner| *owner >= last.owner);
-            after = after.filter(|_| owners.first() == Some(&last.owner));
+            if owners.first() != Some(&last.owner) {
+                after = None;
+            }
         }
 
         let mut links = Vec::new();
@@ -181,11 +190,15 @@ impl Service {
             if links.len() >= limit {
                 break;
             }
-            links.extend(
-                self.shortener
-                    .search(&owner, text, after.take(), limit - links.len())
-                    .await?,
-            );
+
+            let page = self
+                .shortener
+                .search(&owner, text, after, limit - links.len())
+                .await?;
+            links.extend(page);
+
+            // The list of the next owner starts at its newest link.
+            after = None;
         }
 
         Ok(links)
@@ -202,10 +215,10 @@ impl Service {
     /// mistyped. 503 if the store fails.
     pub async fn reassign(&self, from: &str, to: &str) -> Result<u64, Problem> {
         // The file of tokens separates names by white space, and starts comments with `#`.
-        if to.len() > 255
-            || to.contains(|c: char| c.is_whitespace() || c.is_control() || c == '#')
-            || from == to
-        {
+        let has_separator = to.contains(|c: char| c.is_whitespace() || c.is_control() || c == '#');
+        let is_valid_name = to.len() <= 255 && !has_separator;
+
+        if !is_valid_name || from == to {
             let detail = "the new owner must be another name, as the file of tokens has it";
             return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail));
         }

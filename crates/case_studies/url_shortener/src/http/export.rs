@@ -79,17 +79,17 @@ impl Service {
     /// 503 if the store fails.
     pub async fn export_chunk(&self, export: &mut Export) -> Result<Option<Vec<u8>>, Problem> {
         let mut writer = Writer::new();
-        if !export.is_header_written {
-            writer.row(
-                COLUMNS
-                    .into_iter()
-                    .chain(export.has_owner_column.then_some("owner")),
-            );
-        } else if export.owners.is_empty() {
+        if export.is_header_written && export.owners.is_empty() {
             return Ok(None);
         }
 
+        if !export.is_header_written {
+            let owner_column = export.has_owner_column.then_some("owner");
+            writer.row(COLUMNS.into_iter().chain(owner_column));
+        }
+
         if let Some(owner) = export.owners.front() {
+            // The empty text matches every link.
             let links = self
                 .shortener
                 .search(owner, "", export.after.as_ref(), CHUNK_SIZE)
@@ -98,7 +98,8 @@ impl Service {
                 .await?;
 
             export.after = links.last().map(|last| last.link.code);
-            if export.after.is_none() {
+            if links.is_empty() {
+                // This owner is done.
                 export.owners.pop_front();
             }
         }

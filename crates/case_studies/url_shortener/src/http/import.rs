@@ -119,20 +119,20 @@ impl Service {
     /// 413 for more than [`max_links`](ImportOptions::max_links). 409 if a name is taken while the import
     /// runs, and 503 if the store fails; some links may exist then.
     pub async fn import_with(&self, file: &[u8], options: &ImportOptions) -> Result<ImportReport, Problem> {
-        let _only_import = self.import_lock.lock().await;
+        let _import_guard = self.import_lock.lock().await;
         self.run_import(file, options, None).await
     }
 
-    /// Runs an import; the caller holds `import_lock`. New links count towards the quota of `charged`.
+    /// Runs an import; the caller holds `import_lock`. New links count towards the quota of `quota_payer`.
     pub(super) async fn run_import(
         &self,
         file: &[u8],
         options: &ImportOptions,
-        charged: Option<&Permit>,
+        quota_payer: Option<&Permit>,
     ) -> Result<ImportReport, Problem> {
         let mut plan = Plan::read(self, file, options).await?;
-        self.find_named_links(&mut plan).await?;
-        self.find_unnamed_links(&mut plan).await?;
+        self.mark_existing_named_links(&mut plan).await?;
+        self.mark_existing_unnamed_links(&mut plan).await?;
 
         let mut report = std::mem::take(&mut plan.report);
         report.dry_run = options.dry_run;
@@ -142,19 +142,14 @@ impl Service {
             return Ok(report);
         }
 
-        for link in &plan.links {
-            let is_new = link.existing.is_none();
-            report.created += u64::from(is_new);
-            report.existing += u64::from(!is_new);
-            report.new_codes += u64::from(is_new && link.name.is_none());
-            report.without_owner += u64::from(link.owner.is_empty());
-        }
-
+        count_links(&plan.links, &mut report);
         if options.dry_run {
             return Ok(report);
         }
 
-        if let Some(permit) = charged.filter(|_| report.created > 0) {
+        if let Some(permit) = quota_payer
+            && report.created > 0
+        {
             self.charge_quota(permit, u32::try_from(report.created).unwrap_or(u32::MAX))?;
         }
 
@@ -165,7 +160,8 @@ impl Service {
 
         for batch in plan.links.chunks(BATCH_SIZE) {
             let codes = self.create_batch(batch, plan.is_own_export).await?;
-            self.complete_batch(batch, &codes, plan.is_own_export).await?;
+            self.add_missing_details_and_clicks(batch, &codes, plan.is_own_export)
+                .await?;
 
             // A store in memory never waits, and would keep the thread from serving redirects.
             yield_now().await;
@@ -175,7 +171,7 @@ impl Service {
     }
 
     /// Marks the named links that exist, and takes the lines whose name is taken out of the plan.
-    async fn find_named_links(&self, plan: &mut Plan) -> Result<(), Problem> {
+    async fn mark_existing_named_links(&self, plan: &mut Plan) -> Result<(), Problem> {
         let mut wrong_lines = HashSet::new();
 
         for batch in plan.links.chunks_mut(BATCH_SIZE) {
@@ -187,8 +183,11 @@ impl Service {
                 let Some(stored) = stored else { continue };
                 let name = stored.code;
 
-                if stored.is_removed || *stored.owner != *link.owner || *stored.url != *link.url {
-                    if wrong_lines.insert(link.line) {
+                let is_same_link = *stored.owner == *link.owner && *stored.url == *link.url;
+                if stored.is_removed || !is_same_link {
+                    // A line with several names gets one error.
+                    let is_first_error = wrong_lines.insert(link.line);
+                    if is_first_error {
                         plan.report
                             .add_error(link.line, name_is_taken(&stored, &link.url));
                     }
@@ -208,7 +207,7 @@ impl Service {
     }
 
     /// Marks the links without a name for which the owner has a generated code already.
-    async fn find_unnamed_links(&self, plan: &mut Plan) -> Result<(), Problem> {
+    async fn mark_existing_unnamed_links(&self, plan: &mut Plan) -> Result<(), Problem> {
         let unnamed = plan.links.iter().filter(|link| link.name.is_none());
         let owners: BTreeSet<_> = unnamed.map(|link| link.owner.clone()).collect();
 
@@ -221,8 +220,8 @@ impl Service {
 
                 for stored in &page {
                     // Any numbering would do: this only checks that the code has the form of a generated one.
-                    let is_generated = Numbering::Sequential.number(&stored.code).is_some();
-                    if is_generated {
+                    let looks_generated = Numbering::Sequential.number(&stored.code).is_some();
+                    if looks_generated {
                         plan.mark_unnamed_as_existing(stored);
                     }
                 }
@@ -232,11 +231,11 @@ impl Service {
         Ok(())
     }
 
-    /// Creates the links of a batch that do not exist, and returns the codes of all. With `keeps_order`, they
+    /// Creates the links of a batch that do not exist, and returns the codes of all. With `keep_order`, they
     /// are created in the order of the batch even on a server, which takes a round trip for each.
-    async fn create_batch(&self, batch: &[PlannedLink], keeps_order: bool) -> Result<Vec<Code>, Problem> {
+    async fn create_batch(&self, batch: &[PlannedLink], keep_order: bool) -> Result<Vec<Code>, Problem> {
         // A server may run concurrent requests in any order.
-        if keeps_order && self.shortener.is_on_server() {
+        if keep_order && self.shortener.is_on_server() {
             let mut codes = Vec::with_capacity(batch.len());
             for link in batch {
                 codes.push(self.create_planned(link).await?);
@@ -274,14 +273,14 @@ impl Service {
     }
 
     /// Stores the titles and the clicks that the links of a batch lack.
-    async fn complete_batch(
+    async fn add_missing_details_and_clicks(
         &self,
         batch: &[PlannedLink],
         codes: &[Code],
         is_own_export: bool,
     ) -> Result<(), Problem> {
         let links = || batch.iter().zip(codes);
-        try_join_all(links().map(|(link, code)| self.complete_details(link, code))).await?;
+        try_join_all(links().map(|(link, code)| self.add_missing_details(link, code))).await?;
         let stored = try_join_all(links().map(|(link, _)| self.stored_clicks(link))).await?;
 
         let mut missing = Vec::new();
@@ -303,7 +302,7 @@ impl Service {
     }
 
     /// Sets the details of a link, unless it has some: its owner may have changed them since an import.
-    async fn complete_details(&self, link: &PlannedLink, code: &Code) -> Result<(), Problem> {
+    async fn add_missing_details(&self, link: &PlannedLink, code: &Code) -> Result<(), Problem> {
         if link.title.is_empty() && !link.passes_query {
             return Ok(());
         }
@@ -329,6 +328,24 @@ impl Service {
         match &link.existing {
             Some(code) if link.clicks > 0 || link.bots > 0 => self.click_counts(code).await,
             _ => Ok(ClickCounts::default()),
+        }
+    }
+}
+
+/// Adds the numbers of new and existing links to a report.
+fn count_links(links: &[PlannedLink], report: &mut ImportReport) {
+    for link in links {
+        if link.existing.is_some() {
+            report.existing += 1;
+        } else {
+            report.created += 1;
+            if link.name.is_none() {
+                report.new_codes += 1;
+            }
+        }
+
+        if link.owner.is_empty() {
+            report.without_owner += 1;
         }
     }
 }

@@ -46,6 +46,8 @@ pub(super) const PERIODS: [Period; 4] = [DAY, WEEK, MONTH, YEAR];
 const HEIGHT: f64 = 170.0;
 /// The space above that line for its label, in pixels.
 const TOP_MARGIN: f64 = 16.0;
+/// The space below the bars for their labels, in pixels.
+const BOTTOM_MARGIN: f64 = 24.0;
 /// The space to the left of the bars for the labels of grid lines, in percent.
 const LEFT_MARGIN: f64 = 7.0;
 
@@ -68,16 +70,16 @@ impl Period {
         let peak = sums.iter().copied().max().unwrap_or(0);
         let step = grid_step(peak);
         let grid_lines = peak.max(1).div_ceil(step);
-        let top = grid_lines * step;
+        let axis_max = grid_lines * step;
 
         let mut svg = format!(
             "<svg role=\"img\" aria-label=\"Clicks in the last {}\" width=\"100%\" height=\"{}\">\n",
             self.name,
-            TOP_MARGIN + HEIGHT + 24.0
+            TOP_MARGIN + HEIGHT + BOTTOM_MARGIN
         );
 
         for clicks in (0..=grid_lines).map(|line| line * step) {
-            let y = y_of(clicks, top);
+            let y = y_of(clicks, axis_max);
             // Writing to a string cannot fail.
             let _ = writeln!(
                 svg,
@@ -89,7 +91,7 @@ impl Period {
         for (index, &clicks) in (0..).zip(sums) {
             // The last bar ends with the current hour, which is at the start of `current_hour + 1`.
             let first_hour = (current_hour + 1).saturating_sub((self.bars - index) * self.hours_per_bar);
-            svg += &self.bar(index, first_hour, clicks, y_of(clicks, top));
+            svg += &self.bar(index, first_hour, clicks, y_of(clicks, axis_max));
         }
 
         svg + "</svg>"
@@ -99,12 +101,12 @@ impl Period {
     fn bar(self, index: u32, first_hour: u32, clicks: u64, y: f64) -> String {
         let width = (100.0 - LEFT_MARGIN) / f64::from(self.bars);
         let x = LEFT_MARGIN + width * f64::from(index);
-        let from = utc_minute(u64::from(first_hour) * 3_600);
-        let to = utc_minute(u64::from(first_hour + self.hours_per_bar) * 3_600);
+        let start = utc_minute(u64::from(first_hour) * 3_600);
+        let end = utc_minute(u64::from(first_hour + self.hours_per_bar) * 3_600);
 
         // The transparent rectangle shows the tooltip above a low bar too.
         let mut svg = format!(
-            "<g><title>{from} to {to} UTC: {clicks}</title><rect x=\"{x:.2}%\" width=\"{width:.2}%\" y=\"{TOP_MARGIN}\" height=\"{HEIGHT}\" fill=\"transparent\"/>\
+            "<g><title>{start} to {end} UTC: {clicks}</title><rect x=\"{x:.2}%\" width=\"{width:.2}%\" y=\"{TOP_MARGIN}\" height=\"{HEIGHT}\" fill=\"transparent\"/>\
              <rect x=\"{:.2}%\" width=\"{:.2}%\" y=\"{y:.1}\" height=\"{:.1}\" rx=\"2\" style=\"fill:var(--accent)\"/></g>\n",
             x + 0.1 * width,
             0.8 * width,
@@ -112,13 +114,14 @@ impl Period {
         );
 
         let is_near_right_edge = index + self.bars / 8 >= self.bars;
-        if index.is_multiple_of(self.bars / 4) && !is_near_right_edge {
-            // `from` is like `2026-12-21 13:30`. Four labels must fit on a phone, so each shows a part of it:
-            // the time, the year and month, or the month and day.
+        let starts_quarter = index.is_multiple_of(self.bars / 4);
+        if starts_quarter && !is_near_right_edge {
+            // `start` is like `2026-12-21 13:30`. Four labels must fit on a phone, so each shows a part of
+            // it: the time, the year and month, or the month and day.
             let label = match self {
-                DAY => &from[11..],
-                YEAR => &from[..7],
-                _ => &from[5..10],
+                DAY => &start[11..],
+                YEAR => &start[..7],
+                _ => &start[5..10],
             };
             let _ = writeln!(
                 svg,
@@ -131,9 +134,9 @@ impl Period {
     }
 }
 
-/// The vertical position of a number of clicks, if the highest grid line stands for `top`.
-fn y_of(clicks: u64, top: u64) -> f64 {
-    TOP_MARGIN + HEIGHT * (1.0 - clicks as f64 / top as f64)
+/// The vertical position of a number of clicks, if the highest grid line stands for `axis_max`.
+fn y_of(clicks: u64, axis_max: u64) -> f64 {
+    TOP_MARGIN + HEIGHT * (1.0 - clicks as f64 / axis_max as f64)
 }
 
 /// The distance between grid lines: 1, 2 or 5 times a power of ten, chosen to give two to five lines.
@@ -141,6 +144,7 @@ fn grid_step(peak: u64) -> u64 {
     let mut power = 1_u64;
     loop {
         for factor in [1, 2, 5] {
+            // Four steps must reach the peak.
             if peak <= power.saturating_mul(4 * factor) {
                 return factor * power;
             }

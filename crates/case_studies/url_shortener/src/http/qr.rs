@@ -49,8 +49,12 @@ fn pixel_row(code: &QrCode, y: usize, scale: usize) -> Vec<u8> {
     let mut row = vec![0xff; width.div_ceil(8)];
     for pixel in 0..width {
         let x = pixel / scale;
-        if inside.contains(&x) && inside.contains(&y) && code[(x - BORDER, y - BORDER)] == Color::Dark {
-            row[pixel / 8] &= !(0x80 >> (pixel % 8));
+        let is_border = !inside.contains(&x) || !inside.contains(&y);
+
+        if !is_border && code[(x - BORDER, y - BORDER)] == Color::Dark {
+            // The first pixel of a byte is its highest bit.
+            let bit = 0x80 >> (pixel % 8);
+            row[pixel / 8] &= !bit;
         }
     }
 

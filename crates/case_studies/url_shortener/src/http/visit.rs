@@ -24,8 +24,9 @@ pub(super) async fn visit(State(app): State<App>, request: Request) -> Response 
         return Problem::not_found("there is no such path; see /openapi.json").into_response();
     }
 
-    let name = request.uri().path().trim_matches('/');
-    let (name, is_preview) = name.strip_suffix('+').map_or((name, false), |name| (name, true));
+    let path = request.uri().path().trim_matches('/');
+    let is_preview = path.ends_with('+');
+    let name = path.strip_suffix('+').unwrap_or(path);
     let Some(code) = Code::new(name) else {
         // A name that cannot be a code is not a guess: browsers request icons.
         return app.problem_page(&Problem::not_found("there is no such page"));
@@ -90,8 +91,10 @@ impl Service {
         DetailedLink { link, details }: &DetailedLink,
         query: Option<&str>,
     ) -> Response {
-        let query = query.filter(|_| details.passes_query);
-        let url = query.and_then(|query| with_query(&link.url, query));
+        let url = match query {
+            Some(query) if details.passes_query => with_query(&link.url, query),
+            _ => None,
+        };
 
         // Targets are a single line of ASCII, so this fails only for damaged data.
         let Ok(location) = HeaderValue::from_str(url.as_deref().unwrap_or(&link.url)) else {
@@ -110,7 +113,7 @@ impl Service {
     }
 }
 
-/// Adds the query of a request to a URL, before its fragment.
+/// Adds the query of a request to a URL, before its fragment; `None` if there is nothing to add.
 fn with_query(url: &str, query: &str) -> Option<String> {
     let passed: Vec<&str> = query
         .split('&')
@@ -122,13 +125,13 @@ fn with_query(url: &str, query: &str) -> Option<String> {
     }
 
     let mut url = Url::parse(url).ok()?;
-    let own = url
-        .query()
-        .filter(|own| !own.is_empty())
-        .map(|own| format!("{own}&"))
-        .unwrap_or_default();
+    let added = passed.join("&");
+    let combined = match url.query() {
+        None | Some("") => added,
+        Some(existing) => format!("{existing}&{added}"),
+    };
 
-    url.set_query(Some(&(own + &passed.join("&"))));
+    url.set_query(Some(&combined));
     Some(url.into())
 }
 
@@ -138,15 +141,17 @@ const NO_TRACK: &str = "notrack";
 /// Whether to count a request as a click: not if it is a prefetch, or if the visitor asks not to be tracked.
 fn is_click(request: &Request) -> bool {
     let headers = request.headers();
-    let is_one = |name| headers.get(name).is_some_and(|value| value == "1");
+    let is_set = |name| headers.get(name).is_some_and(|value| value == "1");
     let is_prefetch = headers
         .get("sec-purpose")
         .is_some_and(|value| value.as_bytes().starts_with(b"prefetch"));
-    let asks_not_to = request
+    let has_no_track_query = request
         .uri()
         .query()
         .is_some_and(|query| query.split('&').any(|pair| pair == NO_TRACK));
 
     // `dnt` is Do Not Track, and `sec-gpc` is Global Privacy Control.
-    request.method() == Method::GET && !is_one("dnt") && !is_one("sec-gpc") && !is_prefetch && !asks_not_to
+    let opts_out = is_set("dnt") || is_set("sec-gpc") || has_no_track_query;
+
+    request.method() == Method::GET && !is_prefetch && !opts_out
 }

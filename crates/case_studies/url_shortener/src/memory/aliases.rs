@@ -20,8 +20,17 @@ pub(super) struct Aliases {
 
 #[derive(Debug, Default)]
 struct AliasMaps {
-    numbers: HashMap<Code, u32>,
-    aliases: HashMap<u32, Code>,
+    number_by_alias: HashMap<Code, u32>,
+    alias_by_number: HashMap<u32, Code>,
+}
+
+/// Why a link cannot have an alias.
+#[derive(Debug)]
+pub(super) enum ClaimError {
+    /// The link with this number has it.
+    HeldBy(u32),
+    /// It is the code of a number that was taken.
+    IsAssignedCode,
 }
 
 impl Aliases {
@@ -30,7 +39,7 @@ impl Aliases {
         if self.claims.load(SeqCst) == 0 {
             None
         } else {
-            self.maps.read().numbers.get(alias).copied()
+            self.maps.read().number_by_alias.get(alias).copied()
         }
     }
 
@@ -41,19 +50,23 @@ impl Aliases {
     }
 
     pub(super) fn alias_of(&self, number: u32) -> Option<Code> {
-        self.maps.read().aliases.get(&number).copied()
+        self.maps.read().alias_by_number.get(&number).copied()
     }
 
     /// Makes the alias of the link with this number available again. Returns `false` if that link does not
     /// have it.
     pub(super) fn release(&self, alias: &Code, number: u32) -> bool {
         let mut maps = self.maps.write();
-        maps.numbers.get(alias) == Some(&number) && maps.numbers.remove(alias).is_some()
+        if maps.number_by_alias.get(alias) != Some(&number) {
+            return false;
+        }
+
+        maps.number_by_alias.remove(alias);
+        true
     }
 
     /// Assigns the alias to the link with this number, unless it is in use, or `is_assigned_code` reports
-    /// that it is the code of a number that was taken. The error has the number of the link that has the
-    /// alias, if any.
+    /// that it is the code of a number that was taken.
     ///
     /// A thread that takes a number checks the aliases afterwards, and a thread that claims an alias checks
     /// the numbers afterwards. At least one of them sees the other, so a code and an alias are never equal.
@@ -62,20 +75,20 @@ impl Aliases {
         alias: &Code,
         number: u32,
         is_assigned_code: impl Fn() -> bool,
-    ) -> Result<(), Option<u32>> {
+    ) -> Result<(), ClaimError> {
         self.claims.fetch_add(1, SeqCst);
         let mut maps = self.maps.write();
 
         if is_assigned_code() {
-            return Err(None);
+            return Err(ClaimError::IsAssignedCode);
         }
 
-        match maps.numbers.entry(*alias) {
-            Entry::Occupied(entry) => return Err(Some(*entry.get())),
+        match maps.number_by_alias.entry(*alias) {
+            Entry::Occupied(entry) => return Err(ClaimError::HeldBy(*entry.get())),
             Entry::Vacant(entry) => entry.insert(number),
         };
 
-        maps.aliases.insert(number, *alias);
+        maps.alias_by_number.insert(number, *alias);
         Ok(())
     }
 }

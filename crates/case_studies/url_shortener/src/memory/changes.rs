@@ -44,12 +44,10 @@ impl Changes {
             return read("");
         }
 
-        read(
-            self.by_number
-                .read()
-                .get(&number)
-                .map_or("", |changed| &changed.details.title),
-        )
+        match self.by_number.read().get(&number) {
+            Some(changed) => read(&changed.details.title),
+            None => read(""),
+        }
     }
 
     /// The number of the slot with the current URL of a link, if its URL was changed.
@@ -74,13 +72,16 @@ impl Changes {
         }
 
         let changed = by_number.entry(number).or_default();
-        changed.url_slot = url_slot.or(changed.url_slot);
-
+        if url_slot.is_some() {
+            changed.url_slot = url_slot;
+        }
         if let Some(title) = change.title {
             changed.details.title = title.into();
         }
+        if let Some(passes_query) = change.passes_query {
+            changed.details.passes_query = passes_query;
+        }
 
-        changed.details.passes_query = change.passes_query.unwrap_or(changed.details.passes_query);
         true
     }
 }

@@ -24,13 +24,12 @@ struct LatestBatch {
 impl ClickTable {
     /// Adds a batch, unless it was added before.
     pub(super) fn add(&mut self, batch: &Batch) {
-        if self
-            .writers
-            .get(&batch.writer)
-            .is_some_and(|latest| batch.number <= latest.number)
+        if let Some(latest) = self.writers.get(&batch.writer)
+            && batch.number <= latest.number
         {
             return;
         }
+
         self.writers.insert(
             batch.writer,
             LatestBatch {

@@ -11,8 +11,7 @@ use crate::thread_shard::thread_shard;
 /// writes to.
 #[derive(Debug, Default)]
 pub(super) struct NumberAllocator {
-    /// The start of the next block.
-    next: AtomicU64,
+    next_block_start: AtomicU64,
     blocks: [Block; OPEN_BLOCKS],
 }
 
@@ -33,8 +32,9 @@ impl NumberAllocator {
         let Block(block) = &self.blocks[thread_shard(OPEN_BLOCKS)];
         let mut current = block.load(Relaxed);
         loop {
-            let number = if current.is_multiple_of(BLOCK_SIZE) {
-                self.next.fetch_add(BLOCK_SIZE, SeqCst)
+            let is_used_up = current.is_multiple_of(BLOCK_SIZE);
+            let number = if is_used_up {
+                self.next_block_start.fetch_add(BLOCK_SIZE, SeqCst)
             } else {
                 current
             };
@@ -49,6 +49,6 @@ impl NumberAllocator {
 
     /// An upper bound for all numbers given out so far; some numbers below it are still to come.
     pub(super) fn end(&self) -> u64 {
-        self.next.load(SeqCst)
+        self.next_block_start.load(SeqCst)
     }
 }

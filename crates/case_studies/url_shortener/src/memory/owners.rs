@@ -17,12 +17,14 @@ use parking_lot::RwLock;
 
 use super::{segments::Segments, slot::ListEntry};
 
+/// Memory for owners is allocated in segments of `2^SEGMENT_BITS`.
+const SEGMENT_BITS: u32 = 12;
+
 /// Maps the names of owners to ids, so that links need not repeat the names. Id 0 stands for links
 /// without an owner.
 #[derive(Debug)]
 pub(super) struct Owners {
-    /// In segments of 2^12 owners.
-    by_id: Segments<Owner, 12>,
+    by_id: Segments<Owner, SEGMENT_BITS>,
     next_id: AtomicU32,
     /// The ids by the hash of the name, in shards.
     ids: Box<[RwLock<HashTable<u32>>]>,
@@ -33,7 +35,7 @@ pub(super) struct Owners {
 struct Owner {
     name: OnceLock<Box<str>>,
     /// One above the number of the owner's newest link; 0 without links.
-    newest: AtomicU32,
+    newest_plus_one: AtomicU32,
 }
 
 impl Owners {
@@ -42,7 +44,7 @@ impl Owners {
 
     pub(super) fn new() -> Self {
         Self {
-            by_id: Segments::new((Self::MAX_OWNERS >> 12) as usize),
+            by_id: Segments::new((Self::MAX_OWNERS >> SEGMENT_BITS) as usize),
             next_id: AtomicU32::new(1),
             ids: (0..Self::SHARDS).map(|_| RwLock::default()).collect(),
             hasher: DefaultHashBuilder::default(),
@@ -98,12 +100,12 @@ impl Owners {
 
     /// The number of the owner's newest link, with which its list begins.
     pub(super) fn newest_link(&self, id: u32) -> Option<u32> {
-        self.by_id.get(id)?.newest.load(Acquire).checked_sub(1)
+        self.by_id.get(id)?.newest_plus_one.load(Acquire).checked_sub(1)
     }
 
     /// Empties the list of an owner, and returns the number of the link with which it began.
     pub(super) fn take_list(&self, id: u32) -> Option<u32> {
-        self.by_id.get(id)?.newest.swap(0, AcqRel).checked_sub(1)
+        self.by_id.get(id)?.newest_plus_one.swap(0, AcqRel).checked_sub(1)
     }
 
     /// Makes the link with this number the newest of an owner.
@@ -114,7 +116,7 @@ impl Owners {
         number: u32,
         entries: &Segments<ListEntry, BITS>,
     ) {
-        let newest = &self.by_id.get_or_init(id).newest;
+        let newest = &self.by_id.get_or_init(id).newest_plus_one;
         let entry = entries.get_or_init(number);
 
         // Both `newest` and `previous` hold a number plus one, or 0 for no link. The entry points to the old

@@ -17,18 +17,30 @@ impl<T: Default, const BITS: u32> Segments<T, BITS> {
     /// The value at `index`; `None` if its segment is not allocated.
     #[inline]
     pub(super) fn get(&self, index: u32) -> Option<&T> {
-        self.0
-            .get((index >> BITS) as usize)?
-            .get()?
-            .get((index % Self::SEGMENT_LEN) as usize)
+        let segment = self.0.get(Self::segment_of(index))?.get()?;
+        segment.get(Self::offset_of(index))
     }
 
     /// The value at `index`; allocates its segment on first use. `index` must be below the number of segments
     /// times `2^BITS`.
     #[inline]
     pub(super) fn get_or_init(&self, index: u32) -> &T {
-        let segment = self.0[(index >> BITS) as usize]
-            .get_or_init(|| (0..Self::SEGMENT_LEN).map(|_| T::default()).collect());
-        &segment[(index % Self::SEGMENT_LEN) as usize]
+        let segment = self.0[Self::segment_of(index)].get_or_init(Self::new_segment);
+        &segment[Self::offset_of(index)]
+    }
+
+    fn new_segment() -> Box<[T]> {
+        (0..Self::SEGMENT_LEN).map(|_| T::default()).collect()
+    }
+
+    #[inline]
+    const fn segment_of(index: u32) -> usize {
+        (index >> BITS) as usize
+    }
+
+    /// The position of a value within its segment.
+    #[inline]
+    const fn offset_of(index: u32) -> usize {
+        (index % Self::SEGMENT_LEN) as usize
     }
 }

@@ -1,5 +1,6 @@
-//! How a link lies in memory. Its number is the index of a [`Slot`] and of a [`ListEntry`], in two arrays, so
-//! that a redirect reads only the slot. All fields are atomic or written once: readers take no lock.
+//! The layout of a link in memory. Each link has a number, from which its code is computed. That number is
+//! the index of a [`Slot`] and of a [`ListEntry`], in two arrays, so that a redirect reads only the slot. All
+//! fields are atomic or written once: readers take no lock.
 
 use std::sync::{
     OnceLock,
@@ -48,16 +49,25 @@ impl Slot {
     /// Fills an empty slot. Without `has_code`, the code of its number does not lead to it.
     #[inline]
     pub(super) fn fill(&self, url: &str, owner: u32, expires: Option<Time>, has_code: bool) {
-        self.owner_and_flags
-            .store(if has_code { owner } else { owner | NO_CODE }, Relaxed);
-        // The maximum keeps an expiry at second 0 from meaning `NEVER`.
-        self.expires.store(
-            expires.map_or(NEVER, |expires| to_stored(expires).max(REMOVED)),
-            Relaxed,
-        );
+        let flags = if has_code { 0 } else { NO_CODE };
+        self.owner_and_flags.store(owner | flags, Relaxed);
+
+        let stored_expiry = match expires {
+            None => NEVER,
+            // An expiry at second 0 must not be stored as `NEVER`.
+            Some(time) => to_stored(time).max(REMOVED),
+        };
+        self.expires.store(stored_expiry, Relaxed);
 
         // Set the URL last: a reader that sees it sees the other fields too.
         let _ = self.url.set(url.into());
+    }
+
+    /// Fills an empty slot with the changed URL of another slot's link. No code leads to this slot.
+    pub(super) fn fill_with_url_only(&self, url: &str) {
+        let no_owner = 0;
+        let has_code = false;
+        self.fill(url, no_owner, None, has_code);
     }
 
     /// The URL that the slot was filled with; see [`has_changed_url`](Self::has_changed_url).

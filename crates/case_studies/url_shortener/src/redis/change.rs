@@ -46,7 +46,7 @@ impl Client {
             }
         }
 
-        self.run("change", &self.scripts.change, self.keys.link(code), &arguments)
+        self.run_script("change", &self.scripts.change, self.keys.link(code), &arguments)
             .await
     }
 
@@ -59,7 +59,7 @@ impl Client {
         if !stored.link.is_removed {
             self.release_claim(&stored).await?;
             is_removed = self
-                .run(
+                .run_script(
                     "remove",
                     &self.scripts.remove,
                     self.keys.link(code),
@@ -70,7 +70,8 @@ impl Client {
 
         // This applies to a removed link too: the process that removed it may have died before this step.
         self.delete_clicks(code).await?;
-        self.send("remove", [self.unlist_command(owner, code)]).await?;
+        self.send("remove", [self.remove_from_list_command(owner, code)])
+            .await?;
         Ok(is_removed)
     }
 
@@ -87,7 +88,7 @@ impl Client {
 
         // Finish the removal, in case its process died.
         self.remove(alias, owner).await?;
-        self.run(
+        self.run_script(
             "free",
             &self.scripts.free,
             self.keys.link(alias),
@@ -110,7 +111,7 @@ impl Client {
 
             let additions: Vec<Cmd> = moving
                 .iter()
-                .map(|stored| self.list_command(to, stored))
+                .map(|stored| self.add_to_list_command(to, stored))
                 .collect();
             self.send_all("reassign", &additions).await?;
 
@@ -120,7 +121,7 @@ impl Client {
                 self.release_claim(stored).await?;
                 let key = self.keys.link(&stored.link.code);
                 let is_moved: bool = self
-                    .run("reassign", &self.scripts.change, key, &arguments)
+                    .run_script("reassign", &self.scripts.change, key, &arguments)
                     .await?;
                 count += u64::from(is_moved);
             }
@@ -128,7 +129,7 @@ impl Client {
             // This includes the entries that an interrupted call has left.
             let removals: Vec<Cmd> = entries
                 .iter()
-                .map(|stored| self.unlist_command(from, &stored.link.code))
+                .map(|stored| self.remove_from_list_command(from, &stored.link.code))
                 .collect();
             self.send_all("reassign", &removals).await?;
         }
@@ -140,10 +141,11 @@ impl Client {
     async fn release_claim(&self, StoredLink { link, number, .. }: &StoredLink) -> Result<()> {
         let key = self.keys.claim(&link.owner, &link.url);
         let claim = format!("{} {number}", link.code);
-        self.run("remove", &self.scripts.release, key, &[claim]).await
+        self.run_script("remove", &self.scripts.release, key, &[claim])
+            .await
     }
 
-    fn list_command(&self, owner: &str, stored: &StoredLink) -> Cmd {
+    fn add_to_list_command(&self, owner: &str, stored: &StoredLink) -> Cmd {
         cmd("ZADD")
             .arg(self.keys.owner_list(owner))
             .arg(stored.number)
@@ -151,7 +153,7 @@ impl Client {
             .take()
     }
 
-    fn unlist_command(&self, owner: &str, code: &Code) -> Cmd {
+    fn remove_from_list_command(&self, owner: &str, code: &Code) -> Cmd {
         cmd("ZREM")
             .arg(self.keys.owner_list(owner))
             .arg(code.as_str())

@@ -1,5 +1,6 @@
 //! Clicks on Redis. Each link has a hash for each day with clicks, and a sorted set of these days. The script
-//! `clicks.lua` adds a batch, and ignores one that it has added before.
+//! `clicks.lua` adds a batch, and ignores one that it has added before. A *writer* is a process that sends
+//! numbered batches; it is *open* until it has sent its last one.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,8 @@ impl Client {
     pub(super) async fn add_clicks(&self, batch: &Batch) -> Result<()> {
         let parts = batch.clicks.len().div_ceil(ROWS_PER_PART).max(1);
         for part in 0..parts {
-            self.add_part(batch, part, part + 1 == parts).await?;
+            let is_last_part = part + 1 == parts;
+            self.add_part(batch, part, is_last_part).await?;
         }
         Ok(())
     }

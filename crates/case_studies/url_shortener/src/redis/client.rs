@@ -123,7 +123,7 @@ impl Client {
     }
 
     /// Runs a script on one key, and decodes its reply.
-    pub(super) async fn run<T: FromRedisValue>(
+    pub(super) async fn run_script<T: FromRedisValue>(
         &self,
         op: &'static str,
         script: &Script,

@@ -14,14 +14,13 @@ use ::redis::{Cmd, Value, cmd};
 use backends::Result;
 use clock::Time;
 
-use super::client::Client;
+use super::{client::Client, read::StoredLink};
 use crate::{Code, Created, IdempotencyKey, NewLink, store::full, system::seconds, words::is_barred};
 
 impl Client {
     pub(super) async fn create(&self, new: &NewLink<'_>, now: Time) -> Result<Created> {
         if let Some(request) = &new.request
-            // With `None`, this only looks for an earlier response.
-            && let Some(earlier) = self.exchange_response(new.owner, request, now, None).await?
+            && let Some(earlier) = self.read_response(new.owner, request, now).await?
         {
             return self.replay(new.owner, earlier).await;
         }
@@ -37,10 +36,11 @@ impl Client {
 
         if let Some(request) = &new.request
             && let Some(earlier) = self
-                .exchange_response(new.owner, request, now, Some(created))
+                .get_or_store_response(new.owner, request, now, Some(created))
                 .await?
         {
-            if earlier.code() != Some(code) && matches!(created, Created::New(_)) && !new.is_shared() {
+            let made_separate_link = matches!(created, Created::New(_)) && !new.is_shared();
+            if made_separate_link && earlier.code() != Some(code) {
                 // Another process has completed the same request first.
                 self.delete_unused(&code).await;
                 return self.replay(new.owner, earlier).await;
@@ -64,35 +64,53 @@ impl Client {
                     .ok_or_else(|| full(self.redis.backend()))?,
             };
 
-            if new.alias.is_some() || !is_barred(&code) {
-                let arguments = [
-                    new.owner.to_owned(),
-                    new.target.as_str().to_owned(),
-                    seconds(now).to_string(),
-                    new.expires
-                        .map(|expires| seconds(expires).to_string())
-                        .unwrap_or_default(),
-                    number.to_string(),
-                ];
-                let reply = self
-                    .run("create", &self.scripts.put, self.keys.link(&code), &arguments)
-                    .await?;
-
-                // The script stores the link only if its key is free. Otherwise it returns the link that is
-                // there.
-                match self.parse_link(code, reply)? {
-                    None => return Ok((Created::New(code), number)),
-                    // Someone has chosen this code as an alias.
-                    Some(_) if new.alias.is_none() => {}
-                    Some(other) if new.is_satisfied_by(&other.link, now) => {
-                        return Ok((Created::Same(code), other.number));
-                    }
-                    Some(other) => return Ok((Created::AliasTaken, other.number)),
-                }
+            if new.alias.is_none() && is_barred(&code) {
+                number = self.take_number().await?;
+                continue;
             }
 
+            let Some(existing) = self.insert_if_absent(code, number, new, now).await? else {
+                return Ok((Created::New(code), number));
+            };
+
+            if new.alias.is_some() {
+                let outcome = if new.is_satisfied_by(&existing.link, now) {
+                    Created::Same(code)
+                } else {
+                    Created::AliasTaken
+                };
+                return Ok((outcome, existing.number));
+            }
+
+            // Someone has chosen the generated code as an alias.
             number = self.take_number().await?;
         }
+    }
+
+    /// Stores a link under `code`. If that code has a link already, stores nothing and returns that link.
+    async fn insert_if_absent(
+        &self,
+        code: Code,
+        number: u64,
+        new: &NewLink<'_>,
+        now: Time,
+    ) -> Result<Option<StoredLink>> {
+        let expires = match new.expires {
+            Some(time) => seconds(time).to_string(),
+            None => String::new(),
+        };
+        let arguments = [
+            new.owner.to_owned(),
+            new.target.as_str().to_owned(),
+            seconds(now).to_string(),
+            expires,
+            number.to_string(),
+        ];
+
+        let reply = self
+            .run_script("create", &self.scripts.put, self.keys.link(&code), &arguments)
+            .await?;
+        self.parse_link(code, reply)
     }
 
     /// Returns the shared link of an owner and URL with its number, and creates it if necessary.
@@ -149,8 +167,18 @@ impl Client {
         }
     }
 
+    /// The response to an earlier request with the same idempotency key.
+    async fn read_response(
+        &self,
+        owner: &str,
+        request: &IdempotencyKey<'_>,
+        now: Time,
+    ) -> Result<Option<Created>> {
+        self.get_or_store_response(owner, request, now, None).await
+    }
+
     /// Returns the earlier response to a request. If there is none, stores `response`.
-    async fn exchange_response(
+    async fn get_or_store_response(
         &self,
         owner: &str,
         request: &IdempotencyKey<'_>,
@@ -169,17 +197,17 @@ impl Client {
         }
 
         let key = self.keys.response(owner, request.key);
-        let earlier: Vec<String> = self.run("create", &self.scripts.request, key, &arguments).await?;
+        let earlier: Vec<String> = self
+            .run_script("create", &self.scripts.request, key, &arguments)
+            .await?;
         let [digest, code, is_new] = &earlier[..] else {
             return Ok(None);
         };
 
         let code = Code::new(code).ok_or_else(|| self.bad_reply("create"))?;
-        Ok(Some(Created::replayed(
-            code,
-            *digest == request.digest.to_string(),
-            is_new == "1",
-        )))
+        let has_same_digest = *digest == request.digest.to_string();
+        let was_new = is_new == "1";
+        Ok(Some(Created::replayed(code, has_same_digest, was_new)))
     }
 
     /// Returns an earlier response, after making sure that its link is listed.

@@ -33,8 +33,8 @@ impl Cursor {
         Self("+inf".to_owned())
     }
 
-    fn behind(number: u64) -> Self {
-        // The parenthesis excludes the bound.
+    fn below(number: u64) -> Self {
+        // In a range of Redis, `(` makes the bound exclusive.
         Self(format!("({number}"))
     }
 }
@@ -65,7 +65,7 @@ impl Client {
         let number: Option<u64> = self
             .read("list", cmd("HGET").arg(self.keys.link(after)).arg(field::NUMBER))
             .await?;
-        Ok(number.map(Cursor::behind))
+        Ok(number.map(Cursor::below))
     }
 
     /// The next links of an owner, without removed ones; `None` at the end of the list. A page has up to
@@ -102,7 +102,7 @@ impl Client {
         let Some((_, last_number)) = entries.last() else {
             return Ok(None);
         };
-        *cursor = Cursor::behind(*last_number);
+        *cursor = Cursor::below(*last_number);
 
         let codes: Vec<Code> = entries.iter().filter_map(|(code, _)| Code::new(code)).collect();
         let commands: Vec<Cmd> = codes

@@ -26,10 +26,10 @@ impl Client {
             self.release_claim("change", &link).await?;
 
             let values = (url, &*self.name, code.as_str(), owner);
-            if !self
+            let is_applied = self
                 .transact("change", &self.statements.update_url, values)
-                .await?
-            {
+                .await?;
+            if !is_applied {
                 return Ok(false);
             }
         }
@@ -121,12 +121,15 @@ impl Client {
                 self.release_claim("reassign", link).await?;
 
                 let values = (to, &*self.name, link.code.as_str(), from);
-                // `false` may also mean that an attempt whose reply was lost has moved the link.
-                let is_moved = self
+                let is_applied = self
                     .transact("reassign", &self.statements.update_owner, values)
-                    .await?
-                    || self.find_owned(&link.code, to).await?.is_some();
-                count += u64::from(is_moved);
+                    .await?;
+
+                // If the transaction was not applied, an earlier attempt whose reply was lost may have moved
+                // the link.
+                if is_applied || self.find_owned(&link.code, to).await?.is_some() {
+                    count += 1;
+                }
             }
         }
     }

@@ -10,7 +10,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use backends::{Error, ErrorKind, Result};
-use tokio::task::{JoinError, JoinSet};
+use tokio::task::JoinSet;
 
 use super::client::{BACKEND, Client};
 use crate::{Batch, Clicks, Code, Referrer};
@@ -19,7 +19,7 @@ use crate::{Batch, Clicks, Code, Referrer};
 const CLICK_PARTS: &str = "clicks";
 const HOURS_PER_PART: u32 = 720;
 /// The maximum number of rows that are updated concurrently.
-const IN_FLIGHT: usize = 64;
+const MAX_IN_FLIGHT: usize = 64;
 
 /// Clicks by referrer, as a row stores them.
 type ByReferrer = BTreeMap<String, i64>;
@@ -126,10 +126,10 @@ impl Client {
                 .rows::<(i64, ByReferrer)>("clicks", &self.statements.select_clicks, key)
                 .await?;
 
-            for (hour, of_writer) in rows {
+            for (hour, by_referrer) in rows {
                 let hour = u32::try_from(hour).map_err(|_| Error::unexpected_reply(BACKEND, "clicks"))?;
                 let sums = by_hour.entry(hour).or_default();
-                for (referrer, clicks) in of_writer {
+                for (referrer, clicks) in by_referrer {
                     *sums.entry(referrer).or_default() += clicks;
                 }
             }
@@ -205,67 +205,75 @@ fn limit_referrers(hour: u32, sums: ByReferrer) -> Vec<Clicks> {
         referrer: Referrer::from_stored(referrer),
         clicks: clicks.cast_unsigned(),
     });
-    let (mut limited, mut kept): (Vec<_>, Vec<_>) = rows.partition(|row| row.referrer.is_limited());
+
+    // Bots and imported clicks do not count towards the limit, so they go straight into the result.
+    let (mut limited, mut result): (Vec<_>, Vec<_>) = rows.partition(|row| row.referrer.is_limited());
 
     let mut other_clicks: u64 = limited
         .extract_if(.., |row| row.referrer == other)
         .map(|row| row.clicks)
         .sum();
     limited.sort_by_key(|row| Reverse(row.clicks));
-    other_clicks += limited
-        .iter()
-        .skip(Referrer::MAX_PER_HOUR)
-        .map(|row| row.clicks)
-        .sum::<u64>();
-    limited.truncate(Referrer::MAX_PER_HOUR);
+    if limited.len() > Referrer::MAX_PER_HOUR {
+        for row in limited.drain(Referrer::MAX_PER_HOUR..) {
+            other_clicks += row.clicks;
+        }
+    }
 
-    kept.append(&mut limited);
+    result.append(&mut limited);
     if other_clicks > 0 {
-        kept.push(Clicks {
+        result.push(Clicks {
             hour,
             referrer: other,
             clicks: other_clicks,
         });
     }
-    kept
+    result
 }
 
-/// Updates all rows, up to [`IN_FLIGHT`] concurrently. A failed row does not keep the others from being
-/// stored. It gives up after `IN_FLIGHT` failures, which mean that the database is down.
+/// Updates all rows, up to [`MAX_IN_FLIGHT`] concurrently. A failed row does not keep the others from being
+/// stored. It gives up after `MAX_IN_FLIGHT` failures, which mean that the database is down.
 async fn run_concurrently(
     updates: impl Iterator<Item = impl Future<Output = Result<()>> + Send + 'static>,
 ) -> Result<()> {
     let mut in_flight = JoinSet::new();
-    let mut failed = Vec::new();
+    let mut errors = Vec::new();
+
     for update in updates {
-        if in_flight.len() >= IN_FLIGHT {
-            failed.extend(result_of(in_flight.join_next().await).err());
+        if in_flight.len() >= MAX_IN_FLIGHT
+            && let Err(error) = join_one(&mut in_flight).await
+        {
+            errors.push(error);
         }
 
-        if failed.len() >= IN_FLIGHT {
+        if errors.len() >= MAX_IN_FLIGHT {
             break;
         }
         in_flight.spawn(update);
     }
 
     while !in_flight.is_empty() {
-        failed.extend(result_of(in_flight.join_next().await).err());
+        if let Err(error) = join_one(&mut in_flight).await {
+            errors.push(error);
+        }
     }
-    failed.pop().map_or(Ok(()), Err)
+
+    match errors.pop() {
+        Some(last_error) => Err(last_error),
+        None => Ok(()),
+    }
 }
 
-/// The result of one of the concurrent updates.
-fn result_of(row: Option<Result<Result<()>, JoinError>>) -> Result<()> {
-    let Some(row) = row else { return Ok(()) };
-    row.unwrap_or_else(|error| {
-        Err(Error::new(
-            ErrorKind::Unavailable,
-            BACKEND,
-            "add clicks",
-            "the runtime is shutting down",
-        )
-        .with_source(error))
-    })
+/// Waits for one of the concurrent updates, and returns its result.
+async fn join_one(in_flight: &mut JoinSet<Result<()>>) -> Result<()> {
+    match in_flight.join_next().await {
+        None => Ok(()),
+        Some(Ok(result)) => result,
+        Some(Err(error)) => {
+            let text = "the runtime is shutting down";
+            Err(Error::new(ErrorKind::Unavailable, BACKEND, "add clicks", text).with_source(error))
+        }
+    }
 }
 
 #[cfg(test)]
@@ -298,6 +306,6 @@ mod tests {
     #[tokio::test]
     async fn a_row_that_fails_keeps_no_other_from_the_table_unless_all_do() {
         assert_eq!(attempted(100).await, 1_000);
-        assert!(attempted(1).await <= 2 * IN_FLIGHT);
+        assert!(attempted(1).await <= 2 * MAX_IN_FLIGHT);
     }
 }

@@ -20,7 +20,7 @@ use crate::{
 
 pub(super) const BACKEND: &str = "scylla";
 /// How often a transaction is attempted if its reply is lost.
-const ATTEMPTS: usize = 4;
+const MAX_ATTEMPTS: usize = 4;
 
 pub(super) struct Client {
     pub(super) cql: Cql,
@@ -84,7 +84,7 @@ impl Client {
         let mut attempts = 1;
         loop {
             match self.cql.transact(op, statement, &values).await {
-                Err(error) if error.retry() == Retry::Ambiguous && attempts < ATTEMPTS => attempts += 1,
+                Err(error) if error.retry() == Retry::Ambiguous && attempts < MAX_ATTEMPTS => attempts += 1,
                 // An earlier attempt may have been applied.
                 Err(error) if attempts > 1 => return Err(error.with_retry(Retry::Ambiguous)),
                 done => return done,
@@ -97,7 +97,7 @@ impl Client {
         let second = seconds(now);
         let mut range = self.numbers.lock().await;
 
-        if let Some(size) = range.size_of_next(second) {
+        if let Some(size) = range.replacement_size(second) {
             let start = self.reserve_numbers(range.end(), size).await?;
             *range = NumberRange::new(start, size, second);
         }
@@ -108,10 +108,10 @@ impl Client {
     async fn reserve_numbers(&self, mut start: u64, size: u64) -> Result<u64> {
         loop {
             let values = ((start + size).cast_signed(), &*self.name, start.cast_signed());
-            if self
+            let is_applied = self
                 .transact("create", &self.statements.take_numbers, values)
-                .await?
-            {
+                .await?;
+            if is_applied {
                 return Ok(start);
             }
 

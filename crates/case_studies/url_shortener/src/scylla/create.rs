@@ -52,7 +52,9 @@ impl Client {
             let response = self
                 .store_response(new.owner, request, now, created, &code)
                 .await?;
-            if response.code() != Some(code) && matches!(created, Created::New(_)) && !new.is_shared() {
+
+            let made_separate_link = matches!(created, Created::New(_)) && !new.is_shared();
+            if made_separate_link && response.code() != Some(code) {
                 // Another process has completed the same request first.
                 self.delete_unused(&code, number).await;
                 return self.replay(new.owner, response).await;
@@ -96,7 +98,7 @@ impl Client {
 
             match self.find(&code).await? {
                 // This call's own row: an attempt whose reply was lost has inserted it.
-                Some(own) if own.number == number => return Ok((Created::New(code), number)),
+                Some(stored) if stored.number == number => return Ok((Created::New(code), number)),
                 Some(other) if new.alias.is_some() => {
                     let is_same = new.is_satisfied_by(&other.link, now);
                     let outcome = if is_same {
@@ -137,21 +139,31 @@ impl Client {
             return Ok((created, number));
         };
 
+        match self.claim_url(new, code).await? {
+            None => Ok((created, number)),
+            Some(winner) => {
+                self.delete_unused(&code, number).await;
+                Ok(winner)
+            }
+        }
+    }
+
+    /// Claims the URL of `new` for the link `code`. If another link has claimed it first, returns that link.
+    async fn claim_url(&self, new: &NewLink<'_>, code: Code) -> Result<Option<(Created, u64)>> {
         let claim = (&*self.name, new.owner, new.target.as_str(), code.as_str());
+
         loop {
-            if self
+            let is_applied = self
                 .transact("create", &self.statements.insert_claim, claim)
-                .await?
-            {
-                return Ok((created, number));
+                .await?;
+            if is_applied {
+                return Ok(None);
             }
 
             match self.read_claim(new).await? {
-                Some((own, _)) if own.code() == Some(code) => return Ok((created, number)),
-                Some(winner) => {
-                    self.delete_unused(&code, number).await;
-                    return Ok(winner);
-                }
+                // This call's own claim: an attempt whose reply was lost has inserted it.
+                Some((holder, _)) if holder.code() == Some(code) => return Ok(None),
+                Some(winner) => return Ok(Some(winner)),
                 // Another link claimed the URL first, and was removed since.
                 None => {}
             }
@@ -167,10 +179,10 @@ impl Client {
             .await?;
         let Some((code,)) = row else { return Ok(None) };
 
-        let link =
-            Code::new(&code).and_then(|code| Some((Created::Same(code), self.numbering.number(&code)?)));
-        link.map(Some)
-            .ok_or_else(|| Error::unexpected_reply(BACKEND, "create"))
+        let bad_reply = || Error::unexpected_reply(BACKEND, "create");
+        let code = Code::new(&code).ok_or_else(bad_reply)?;
+        let number = self.numbering.number(&code).ok_or_else(bad_reply)?;
+        Ok(Some((Created::Same(code), number)))
     }
 
     async fn read_response(
@@ -189,7 +201,8 @@ impl Client {
         };
 
         let mut response = None;
-        if seconds(now).saturating_sub(written_at.cast_unsigned()) < IdempotencyKey::RETENTION_SECS {
+        let age = seconds(now).saturating_sub(written_at.cast_unsigned());
+        if age < IdempotencyKey::RETENTION_SECS {
             let code = Code::new(&code).ok_or_else(|| Error::unexpected_reply(BACKEND, "create"))?;
             response = Some(Created::replayed(
                 code,
@@ -236,10 +249,10 @@ impl Client {
                 request.key,
                 stored.written_at,
             );
-            if self
+            let is_applied = self
                 .transact("create", &self.statements.store_response, values)
-                .await?
-            {
+                .await?;
+            if is_applied {
                 return Ok(created);
             }
         }

@@ -9,10 +9,10 @@ const MAX_SIZE: u64 = 1 << 16;
 pub(super) struct NumberRange {
     next: u64,
     end: u64,
-    /// The number of numbers that were reserved.
+    /// How many numbers were reserved.
     size: u64,
     /// The second since 1970 in which they were reserved.
-    second: u64,
+    reserved_at: u64,
 }
 
 /// A range that is used up.
@@ -22,7 +22,7 @@ impl Default for NumberRange {
             next: 0,
             end: 0,
             size: 8,
-            second: 0,
+            reserved_at: 0,
         }
     }
 }
@@ -33,16 +33,16 @@ impl NumberRange {
             next: start,
             end: start + size,
             size,
-            second,
+            reserved_at: second,
         }
     }
 
     /// The size of the range that has to replace this one at `second`; `None` while this one can be used. The
     /// size doubles if this range is used up, and halves if its second has passed first.
-    pub(super) fn size_of_next(&self, second: u64) -> Option<u64> {
+    pub(super) fn replacement_size(&self, second: u64) -> Option<u64> {
         if self.next == self.end {
             Some((2 * self.size).min(MAX_SIZE))
-        } else if self.second < second {
+        } else if self.reserved_at < second {
             // Numbers are left over.
             Some((self.size / 2).max(1))
         } else {

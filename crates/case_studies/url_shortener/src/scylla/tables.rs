@@ -78,7 +78,7 @@ const TABLES: [(&str, &str); 8] = [
 ];
 
 /// A table that earlier releases do not have. Without it, links have no details.
-const DETAILS: (&str, &str) = (
+const DETAILS_TABLE: (&str, &str) = (
     "short1_details",
     "(name text, code text, title text, passes_query boolean, PRIMARY KEY ((name, code)))",
 );
@@ -147,14 +147,18 @@ impl Statements {
             cql.table("open", table, definition).await?;
         }
 
-        let has_details = match cql.table("open", DETAILS.0, DETAILS.1).await {
-            Err(error) if error.kind() != ErrorKind::Config => return Err(error),
-            made => made.is_ok(),
+        let (details_table, details_definition) = DETAILS_TABLE;
+        let has_details = match cql.table("open", details_table, details_definition).await {
+            Ok(_) => true,
+            // The user may not create the table.
+            Err(error) if error.kind() == ErrorKind::Config => false,
+            Err(error) => return Err(error),
         };
 
         let session = &cql.session()?;
-        let plain = |statement| prepare(session, statement, false);
-        let transaction = |statement| prepare(session, statement, true);
+        let plain = |statement| prepare(session, statement, Kind::Plain);
+        let transaction = |statement| prepare(session, statement, Kind::Transaction);
+
         let mut fold = Batch::new(BatchType::Unlogged);
         fold.set_consistency(Consistency::Quorum);
         fold.set_serial_consistency(Some(SerialConsistency::Serial));
@@ -273,7 +277,7 @@ impl Statements {
 
 impl DetailsStatements {
     async fn new(session: &Arc<Session>) -> Result<Self> {
-        let plain = |statement| prepare(session, statement, false);
+        let plain = |statement| prepare(session, statement, Kind::Plain);
         Ok(Self {
             select: plain("SELECT title, passes_query FROM short1_details WHERE name = ? AND code = ?")
                 .await?,
@@ -288,13 +292,16 @@ impl DetailsStatements {
     }
 }
 
-async fn prepare(
-    session: &Arc<Session>,
-    statement: &'static str,
-    is_transaction: bool,
-) -> Result<PreparedStatement> {
+/// Whether a statement is a lightweight transaction.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Plain,
+    Transaction,
+}
+
+async fn prepare(session: &Arc<Session>, statement: &'static str, kind: Kind) -> Result<PreparedStatement> {
     let mut prepared = scylla_1::prepare(session, "open", statement).await?;
     // The driver may repeat all statements except transactions.
-    prepared.set_is_idempotent(!is_transaction);
+    prepared.set_is_idempotent(kind == Kind::Plain);
     Ok(prepared)
 }

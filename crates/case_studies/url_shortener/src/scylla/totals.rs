@@ -12,7 +12,7 @@ use backends::{Result, scylla_1::was_applied};
 use super::client::Client;
 use crate::{Batch, ClickTotals};
 
-/// Numbers of clicks, as the database stores them.
+/// Numbers of clicks, as the database stores them. Each click that was offered was either counted or dropped.
 #[derive(Clone, Copy, Default)]
 struct Sums {
     offered: i64,
@@ -31,8 +31,10 @@ pub(super) struct StoredWriter {
 /// The whole partition of a store in `short1_writers`.
 #[derive(Default)]
 struct AllWriters {
-    /// The number of writers that were folded; a transaction compares it.
-    folds: Option<i64>,
+    /// The number of writers that were folded. A transaction succeeds only if it has not changed since it was
+    /// read.
+    fold_count: Option<i64>,
+    /// The sums over the writers that were folded.
     folded: Sums,
     rows: Vec<WriterRow>,
 }
@@ -128,7 +130,11 @@ impl Client {
     /// transaction.
     pub(super) async fn fold_ended_writers(&self) -> Result<()> {
         loop {
-            let AllWriters { folds, folded, rows } = self.read_all_writers().await?;
+            let AllWriters {
+                fold_count,
+                folded,
+                rows,
+            } = self.read_all_writers().await?;
             let Some(ended) = rows.into_iter().find(|row| row.has_ended) else {
                 return Ok(());
             };
@@ -139,12 +145,12 @@ impl Client {
                 dropped,
             } = folded + ended.sums;
             let update = (
-                folds.unwrap_or(0) + 1,
+                fold_count.unwrap_or(0) + 1,
                 offered,
                 counted,
                 dropped,
                 &*self.name,
-                folds,
+                fold_count,
             );
             let delete = (&*self.name, ended.writer);
 
@@ -181,10 +187,11 @@ impl Client {
             .await?;
 
         let mut all = AllWriters::default();
-        for (writer, is_last, offered, counted, dropped, folds, old_offered, old_counted, old_dropped) in rows
+        for (writer, is_last, offered, counted, dropped, fold_count, old_offered, old_counted, old_dropped) in
+            rows
         {
             // Every row repeats the static columns. Without writers, there is one row with only these.
-            all.folds = folds;
+            all.fold_count = fold_count;
             all.folded = Sums::from_cells(old_offered, old_counted, old_dropped);
 
             if let Some(writer) = writer {

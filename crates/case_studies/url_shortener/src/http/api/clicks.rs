@@ -25,6 +25,8 @@ use crate::{
 
 /// The longest period of click statistics in hours: a year.
 const MAX_HOURS: u64 = 366 * 24;
+/// The period of a summary without the parameter `hours`: a week.
+const DEFAULT_SUMMARY_HOURS: u64 = 7 * 24;
 
 #[derive(Serialize)]
 struct SummaryResponse<'a> {
@@ -64,7 +66,7 @@ pub(super) async fn summary(
     request: Request,
 ) -> HandlerResult {
     let scope = app.authorize(&request)?;
-    let hours = number(request.uri(), "hours", 7 * 24, 1..=MAX_HOURS)? as u32;
+    let hours = number(request.uri(), "hours", DEFAULT_SUMMARY_HOURS, 1..=MAX_HOURS)? as u32;
     let code = app.find_owned(&code, &scope.owner).await?.link.code;
     let (rows, bots) = without_bots(app.shortener.clicks(&code, hours).await?);
 
@@ -74,7 +76,7 @@ pub(super) async fn summary(
     }
 
     let by_hour = hourly.into_iter().map(|(hour, clicks)| HourClicks {
-        hour: start_of(hour),
+        hour: format_hour(hour),
         clicks,
     });
     let by_referrer = by_referrer(&rows)
@@ -110,7 +112,7 @@ pub(super) async fn table(
     writer.row(["hour", "referrer", "clicks"]);
     for row in rows {
         writer.row([
-            &*start_of(row.hour),
+            &*format_hour(row.hour),
             row.referrer.label(),
             &row.clicks.to_string(),
         ]);
@@ -138,6 +140,6 @@ pub(super) async fn totals(State(app): State<App>, request: Request) -> HandlerR
 }
 
 /// The time at which an hour since 1970 began.
-fn start_of(hour: u32) -> String {
+fn format_hour(hour: u32) -> String {
     utc(u64::from(hour) * 3_600)
 }

@@ -1,6 +1,9 @@
 //! The handlers of `/api/links`: they create, list, change and remove links, and draw their QR codes.
+//!
+//! `authorize` checks the token of a request, and returns its *scope*: whose links it concerns. The extractor
+//! `Names` gives the code in the path.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use axum::{
     extract::{Request, State},
@@ -25,6 +28,10 @@ use crate::{
 
 /// The longest lifetime of a link in seconds: ten years. Links without a lifetime never expire.
 const MAX_LIFETIME_SECS: u64 = 3_653 * 86_400;
+/// The number of links in a list without the parameter `limit`.
+const DEFAULT_PAGE_SIZE: u64 = 50;
+/// The width of a QR code without the parameter `size`.
+const DEFAULT_QR_PIXELS: u64 = 600;
 
 /// The body of `POST /api/links`.
 #[derive(Deserialize)]
@@ -93,9 +100,8 @@ pub(super) async fn create(State(app): State<App>, request: Request) -> HandlerR
     let bytes = request::body(request, MAX_BODY_BYTES).await?;
     let body: CreateBody = request::json(&bytes)?;
 
-    if body
-        .expires_in
-        .is_some_and(|seconds| !(1..=MAX_LIFETIME_SECS).contains(&seconds))
+    if let Some(seconds) = body.expires_in
+        && !(1..=MAX_LIFETIME_SECS).contains(&seconds)
     {
         let detail = format!("expires_in takes from 1 to {MAX_LIFETIME_SECS} seconds");
         return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail));
@@ -119,20 +125,7 @@ pub(super) async fn create(State(app): State<App>, request: Request) -> HandlerR
     };
     let created = app.create(new_link, &details).await?;
 
-    // A repeated request gets the same response as long as its link exists.
-    let code = created.code();
-    let found = match app
-        .find_owned(code.as_ref().map_or("", Code::as_str), &scope.owner)
-        .await
-    {
-        Err(problem) if problem.status() == StatusCode::NOT_FOUND => {
-            return Err(Problem::new(
-                StatusCode::GONE,
-                "the link of this request was removed",
-            ));
-        }
-        found => found?,
-    };
+    let found = find_created(&app, created, &scope.owner).await?;
 
     let status = match created {
         Created::New(_) => StatusCode::CREATED,
@@ -143,9 +136,29 @@ pub(super) async fn create(State(app): State<App>, request: Request) -> HandlerR
     Ok(with_header(response, header::LOCATION, &location))
 }
 
+/// The link that a request has created. A repeated request may find that it was removed since.
+async fn find_created(
+    service: &Service,
+    created: Created,
+    owner: &str,
+) -> Result<Arc<DetailedLink>, Problem> {
+    let code = created.code();
+    let found = service
+        .find_owned(code.as_ref().map_or("", Code::as_str), owner)
+        .await;
+
+    match found {
+        Err(problem) if problem.status() == StatusCode::NOT_FOUND => Err(Problem::new(
+            StatusCode::GONE,
+            "the link of this request was removed",
+        )),
+        other => other,
+    }
+}
+
 pub(super) async fn list(State(app): State<App>, request: Request) -> HandlerResult {
     let scope = app.authorize(&request)?;
-    let limit = number(request.uri(), "limit", 50, 1..=500)? as usize;
+    let limit = number(request.uri(), "limit", DEFAULT_PAGE_SIZE, 1..=500)? as usize;
     let text = parameter(request.uri(), "q").unwrap_or_default();
     let after = match parameter(request.uri(), "after") {
         None => None,
@@ -153,7 +166,7 @@ pub(super) async fn list(State(app): State<App>, request: Request) -> HandlerRes
     };
 
     let links = app.search(&scope, &text, after.as_ref(), limit).await?;
-    let last_of_full_page = links.last().filter(|_| links.len() == limit);
+    let last_of_full_page = if links.len() == limit { links.last() } else { None };
 
     let page = ListResponse {
         links: links.iter().map(|found| LinkResponse::new(&app, found)).collect(),
@@ -237,7 +250,7 @@ pub(super) async fn qr_as_png(
     request: Request,
 ) -> HandlerResult {
     let scope = app.authorize(&request)?;
-    let size = number(request.uri(), "size", 600, 100..=4_000)?;
+    let size = number(request.uri(), "size", DEFAULT_QR_PIXELS, 100..=4_000)?;
     let found = app.find_owned(&code, &scope.owner).await?;
 
     let image = qr::png(&app.short_url(&found.link.code), size as usize).map_err(no_qr_code)?;

@@ -54,12 +54,12 @@ pub(super) async fn import(State(app): State<App>, request: Request) -> HandlerR
         .max_links(MAX_FILE_LINKS);
 
     // Wait before the body is read, so that only one file is in memory.
-    let _only_import = app.import_lock.lock().await;
+    let _import_guard = app.import_lock.lock().await;
     let file = request::body(request, MAX_FILE_BYTES).await?;
 
     // Without tokens, a file would otherwise be a way around the quota.
-    let charged = app.access.is_open().then_some(&scope.permit);
-    let report = app.run_import(&file, &options, charged).await?;
+    let quota_payer = app.access.is_open().then_some(&scope.permit);
+    let report = app.run_import(&file, &options, quota_payer).await?;
 
     Ok(if report.refused {
         refusal(&report)
@@ -103,15 +103,16 @@ pub(super) async fn export(State(app): State<App>, request: Request) -> HandlerR
 
     // A failure of the first chunk can still set the status. A later one breaks the connection, so that the
     // client does not take the file for complete.
-    let first = app.export_chunk(&mut export).await?.unwrap_or_default();
-    let rest = try_unfold((app, export), |(app, mut export)| async move {
+    let first_chunk = app.export_chunk(&mut export).await?.unwrap_or_default();
+    let later_chunks = try_unfold((app, export), |(app, mut export)| async move {
         match app.export_chunk(&mut export).await {
-            Ok(chunk) => Ok(chunk.map(|chunk| (chunk, (app, export)))),
+            Ok(Some(chunk)) => Ok(Some((chunk, (app, export)))),
+            Ok(None) => Ok(None),
             Err(problem) => Err(io::Error::other(problem.to_string())),
         }
     });
 
-    let chunks = stream::once(async { Ok(first) }).chain(rest);
+    let chunks = stream::once(async { Ok(first_chunk) }).chain(later_chunks);
     Ok(download("links.csv", Body::from_stream(chunks)))
 }
 

@@ -1,4 +1,7 @@
 //! Decides what each column of an imported file holds: by its name or, if that is unknown, by its content.
+//!
+//! The constants below are the *roles* of columns. [`Table::read`] assigns a role to each column whose header
+//! is in [`COLUMNS`], and `Table::position` finds the column with a role. The rest is guessed here.
 
 use std::net::IpAddr;
 
@@ -67,7 +70,7 @@ const COLUMNS: &[Column] = &[
 ];
 
 /// The number of rows or cells that decide what is usual in a file.
-const SAMPLE: usize = 1_000;
+const SAMPLE_SIZE: usize = 1_000;
 
 /// Opens a file, and assigns its columns. The column of owners is used only if `keep_owners` is set.
 pub(super) fn open_table(file: &[u8], keep_owners: bool) -> Result<Table<'_>, LineError> {
@@ -79,9 +82,8 @@ pub(super) fn open_table(file: &[u8], keep_owners: bool) -> Result<Table<'_>, Li
     }
 
     // In the files of other services, `owner` names their users and not ours.
-    if let Some(position) = table.position(OWNER)
-        && !(keep_owners && is_own_export(&table))
-    {
+    let uses_owners = keep_owners && is_own_export(&table);
+    if !uses_owners && let Some(position) = table.position(OWNER) {
         table.ignore(position);
     }
 
@@ -100,10 +102,12 @@ pub(super) fn usual_width(table: &Table<'_>) -> Option<usize> {
         return None;
     }
 
-    let rows = table.rows().take(SAMPLE).flatten();
+    let rows = table.rows().take(SAMPLE_SIZE).flatten();
     let mut widths: Vec<usize> = rows.map(|row| row.width()).collect();
     widths.sort_unstable();
-    widths.get(widths.len().checked_sub(1)? / 2).copied()
+
+    let middle = widths.len().checked_sub(1)? / 2;
+    widths.get(middle).copied()
 }
 
 /// Assigns the columns named `url`, `link` and `name`.
@@ -113,10 +117,13 @@ fn assign_ambiguous_names(table: &mut Table<'_>) {
         let Some(position) = table.position(name) else {
             continue;
         };
-        match (table.position(TARGET), name) {
-            (None, _) => table.assign(position, TARGET),
-            (Some(_), "link") => table.assign(position, SHORT_URL),
-            (Some(_), _) => table.ignore(position),
+
+        if table.position(TARGET).is_none() {
+            table.assign(position, TARGET);
+        } else if name == "link" {
+            table.assign(position, SHORT_URL);
+        } else {
+            table.ignore(position);
         }
     }
 
@@ -134,56 +141,69 @@ fn assign_ambiguous_names(table: &mut Table<'_>) {
 
 /// Finds the column of URLs by its content, and the names and titles by their position beside it.
 fn assign_by_content(table: &mut Table<'_>) -> Result<(), LineError> {
-    let mut line = 1;
+    let mut first_line = 1;
     if !table.has_header() {
         let first_row = table.rows().next().transpose()?;
         let first_row = first_row.ok_or_else(|| LineError::new(1, "the file is empty"))?;
         let has_url = (0..first_row.width()).any(|position| first_row.cell(position).contains("://"));
-        line = first_row.line();
+        first_line = first_row.line();
 
         if !has_url {
             table.use_first_row_as_header();
         }
     }
 
-    let target = find_target_column(table).map_err(|message| LineError::new(line, message))?;
+    let target = find_target_column(table).map_err(|message| LineError::new(first_line, message))?;
     table.assign(target, TARGET);
 
-    // With the target in column 0 or 1, `1 - target` is the other of these two.
-    if table.has_header() {
-        if table.width() == 2 && table.used().len() == 1 {
-            assign_code_or_title(table, 1 - target);
-        }
-    } else if is_yourls_table(table, target) {
-        for (position, name) in [(0, CODE), (2, TITLE), (3, CREATED), (5, CLICKS)] {
-            table.assign(position, name);
-        }
-    } else if target <= 1 && table.width() >= 2 {
-        // `url,keyword,title`, as the bulk import of YOURLS takes it, or `keyword,url,title`.
-        assign_code_or_title(table, 1 - target);
-        if table.position(TITLE).is_none() && is_mostly(table, 2, is_text) {
-            table.assign(2, TITLE);
-        }
-    }
+    assign_beside_target(table, target);
 
     Ok(())
 }
 
+/// Assigns the other columns of the common layouts, given the position of the column of URLs.
+fn assign_beside_target(table: &mut Table<'_>, target: usize) {
+    // The other one of the first two columns, if the target is one of them.
+    let neighbour = match target {
+        0 => 1,
+        1 => 0,
+        _ => return,
+    };
+
+    if table.has_header() {
+        let is_neighbour_unassigned = table.used().len() == 1;
+        if table.width() == 2 && is_neighbour_unassigned {
+            assign_code_or_title(table, neighbour);
+        }
+    } else if is_yourls_table(table, target) {
+        for (position, role) in [(0, CODE), (2, TITLE), (3, CREATED), (5, CLICKS)] {
+            table.assign(position, role);
+        }
+    } else if table.width() >= 2 {
+        // `url,keyword,title`, as the bulk import of YOURLS takes it, or `keyword,url,title`.
+        assign_code_or_title(table, neighbour);
+        if table.position(TITLE).is_none() && is_mostly(table, 2, is_text) {
+            table.assign(2, TITLE);
+        }
+    }
+}
+
 /// The position of the only column of URLs.
 fn find_target_column(table: &Table<'_>) -> Result<usize, &'static str> {
-    // Only columns with a URL in the first 100 rows are candidates, and at most 8 of them. Otherwise a wide
-    // file would be read once for each column.
+    // Only columns with a URL in the first rows are candidates, and only a few of them. Otherwise a wide file
+    // would be read once for each column.
+    const FIRST_ROWS: usize = 100;
+    const MAX_CANDIDATES: usize = 8;
+
     let mut candidates = Vec::new();
-    for row in table.rows().take(100).flatten() {
-        candidates.extend(
-            (0..row.width())
-                .filter(|position| is_url(row.cell(*position)))
-                .take(8),
-        );
+    for row in table.rows().take(FIRST_ROWS).flatten() {
+        let with_url = (0..row.width()).filter(|position| is_url(row.cell(*position)));
+        candidates.extend(with_url.take(MAX_CANDIDATES));
     }
+
     candidates.sort_unstable();
     candidates.dedup();
-    candidates.truncate(8);
+    candidates.truncate(MAX_CANDIDATES);
     candidates.retain(|position| {
         table.position(SHORT_URL) != Some(*position) && is_mostly(table, *position, is_url)
     });
@@ -199,7 +219,10 @@ fn find_target_column(table: &Table<'_>) -> Result<usize, &'static str> {
 
 /// Whether the columns are those of the table of YOURLS: keyword, URL, title, time, IP address, clicks.
 fn is_yourls_table(table: &Table<'_>, target: usize) -> bool {
-    table.width() >= 6 && target == 1 && is_mostly(table, 4, |cell| cell.parse::<IpAddr>().is_ok())
+    const URL_COLUMN: usize = 1;
+    const ADDRESS_COLUMN: usize = 4;
+
+    table.width() >= 6 && target == URL_COLUMN && is_mostly(table, ADDRESS_COLUMN, is_ip_address)
 }
 
 fn assign_code_or_title(table: &mut Table<'_>, position: usize) {
@@ -216,7 +239,7 @@ fn assign_code_or_title(table: &mut Table<'_>, position: usize) {
 fn is_mostly(table: &Table<'_>, position: usize, test: fn(&str) -> bool) -> bool {
     let results: Vec<bool> = table
         .column(position)
-        .take(SAMPLE)
+        .take(SAMPLE_SIZE)
         .map(|cell| test(&cell))
         .collect();
     let passed = results.iter().filter(|passed| **passed).count();
@@ -227,6 +250,10 @@ fn is_url(cell: &str) -> bool {
     cell.split_once("://").is_some_and(|(scheme, _)| {
         scheme.eq_ignore_ascii_case("http") || scheme.eq_ignore_ascii_case("https")
     })
+}
+
+fn is_ip_address(cell: &str) -> bool {
+    cell.parse::<IpAddr>().is_ok()
 }
 
 fn is_code(cell: &str) -> bool {

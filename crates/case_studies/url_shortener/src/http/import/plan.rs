@@ -24,7 +24,7 @@ pub(super) struct Plan {
     /// Whether this service has exported the file.
     pub(super) is_own_export: bool,
     /// The indices of `links`, by their [`Identity`].
-    index: HashTable<usize>,
+    by_identity: HashTable<usize>,
     hasher: DefaultHashBuilder,
 }
 
@@ -116,7 +116,9 @@ impl Plan {
                 plan.report.add_error(error.line(), error.message().to_owned());
             }
 
-            if let Some(max_links) = options.max_links.filter(|max| plan.links.len() > *max) {
+            if let Some(max_links) = options.max_links
+                && plan.links.len() > max_links
+            {
                 let detail =
                     format!("a file has at most {max_links} links; split it, or use the command `import`");
                 return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail));
@@ -134,10 +136,14 @@ impl Plan {
         let owner = row.owner.map_or_else(|| Arc::clone(default_owner), Arc::from);
 
         for name in &row.names {
-            let earlier = self.find(&Identity::Named(*name)).map(|index| &self.links[index]);
-            if let Some(earlier) = earlier
-                && (*earlier.url != *row.url || earlier.owner != owner || earlier.expires != row.expires)
-            {
+            let Some(index) = self.find(&Identity::Named(*name)) else {
+                continue;
+            };
+            let earlier = &self.links[index];
+
+            let is_same_link =
+                *earlier.url == *row.url && earlier.owner == owner && earlier.expires == row.expires;
+            if !is_same_link {
                 let message = format!("line {} has the name {name}, too, for another link", earlier.line);
                 return Err(LineError::new(line, message));
             }
@@ -197,7 +203,7 @@ impl Plan {
         }
 
         self.links.retain(|link| !lines.contains(&link.line));
-        self.index.clear();
+        self.by_identity.clear();
         for index in 0..self.links.len() {
             self.add_to_index(index);
         }
@@ -213,26 +219,35 @@ impl Plan {
 
         // A name may look like a generated code. Its link is then not the one for a row without a name.
         let belongs_to_named_row = self.find(&Identity::Named(stored.code)).is_some();
-        if let Some(index) = self.find(&identity).filter(|_| !belongs_to_named_row) {
+        if !belongs_to_named_row && let Some(index) = self.find(&identity) {
             self.links[index].existing.get_or_insert(stored.code);
         }
     }
 
     /// Whether the file begins with its newest link, as the exports of this service do.
     pub(super) fn is_newest_first(&self) -> bool {
-        let dates = || self.links.iter().filter_map(|link| link.created);
-        self.is_own_export || dates().rev().is_sorted() && dates().next() > dates().next_back()
+        if self.is_own_export {
+            return true;
+        }
+
+        let dates = self.links.iter().filter_map(|link| link.created);
+        let first_date = dates.clone().next();
+        let last_date = dates.clone().next_back();
+
+        // If all dates are equal, they say nothing about the order.
+        dates.rev().is_sorted() && first_date > last_date
     }
 
+    /// The index in `links` of the link with this identity.
     fn find(&self, identity: &Identity<'_>) -> Option<usize> {
         let hash = self.hasher.hash_one(identity);
-        self.index
+        self.by_identity
             .find(hash, |index| self.links[*index].identity() == *identity)
             .copied()
     }
 
     fn add_to_index(&mut self, index: usize) {
         let hash = |index: &usize| self.hasher.hash_one(self.links[*index].identity());
-        self.index.insert_unique(hash(&index), index, hash);
+        self.by_identity.insert_unique(hash(&index), index, hash);
     }
 }

@@ -1,4 +1,5 @@
-//! Reads and checks one row of an imported file.
+//! Reads and checks one row of an imported CSV file. Its cells are found by the role of their column, such as
+//! `TARGET` for the URL. A *name* is a path that the row wants for its short URL.
 
 use clock::Time;
 use jiff::Timestamp;
@@ -111,12 +112,14 @@ impl RowReader<'_> {
         let Some(usual_width) = self.usual_width else {
             return Ok(());
         };
-        if (usual_width..row.width()).all(|position| row.cell(position).is_empty()) {
+        let has_extra_cells = (usual_width..row.width()).any(|position| !row.cell(position).is_empty());
+        if !has_extra_cells {
             return Ok(());
         }
 
         // The row has more cells than usual. If rows usually end with the URL, these are the rest of it.
-        if usual_width == self.target_position + 1 {
+        let is_url_last = usual_width == self.target_position + 1;
+        if is_url_last {
             return Err(row.error(format!(
                 "this row goes on after its URL, unlike most others; {REMEDY}"
             )));
@@ -138,9 +141,9 @@ impl RowReader<'_> {
             return Err(row.error("the URL has a line break or another control character"));
         }
 
-        let refused = |error: CreateError| row.error(error.to_string());
-        self.service.refuse_own_url(url).map_err(refused)?;
-        let target = self.service.shortener.target(url).map_err(refused)?;
+        let to_line_error = |error: CreateError| row.error(error.to_string());
+        self.service.refuse_own_url(url).map_err(to_line_error)?;
+        let target = self.service.shortener.target(url).map_err(to_line_error)?;
         Ok(target.as_str().to_owned())
     }
 
@@ -149,16 +152,16 @@ impl RowReader<'_> {
         /// More short URLs in one row are a misread file.
         const MAX_NAMES: usize = 100;
 
-        let own_name = self.text(row, CODE).trim_matches('/');
+        let main_name = self.text(row, CODE).trim_matches('/');
         let paths = row
             .all(SHORT_URL)
             .flat_map(|cell| cell.split([',', ';', '|', ' ', '\n']))
             .map(path_of)
             // A short URL may repeat the name below a directory, as `example.com/go/sale` does.
-            .filter(|path| path.rsplit('/').next() != Some(own_name));
+            .filter(|path| path.rsplit('/').next() != Some(main_name));
 
         let mut names = Vec::new();
-        for text in std::iter::once(own_name)
+        for text in std::iter::once(main_name)
             .chain(paths)
             .filter(|text| !text.is_empty())
         {
@@ -176,6 +179,7 @@ impl RowReader<'_> {
 
     /// Refuses a link that the other service restricts: here, anyone could follow it at any time.
     fn check_restrictions(&self, row: &Row<'_>) -> Result<(), LineError> {
+        // The column has the password itself, or a flag.
         let has_password = row.value(PASSWORD).is_some() && !matches!(row.boolean(PASSWORD), Ok(Some(false)));
         let is_status_off = INACTIVE_STATUSES.contains(&&*row.get(STATUS).to_lowercase());
         let starts_later = row
@@ -267,21 +271,29 @@ fn expiry(row: &Row<'_>) -> Result<Option<Time>, LineError> {
         return Ok(None);
     };
 
-    let message = || format!("the expiry time {} is before 1970", quote(row.get(EXPIRES)));
-    to_time(timestamp).map(Some).ok_or_else(|| row.error(message()))
+    match to_time(timestamp) {
+        Some(time) => Ok(Some(time)),
+        None => Err(row.error(format!(
+            "the expiry time {} is before 1970",
+            quote(row.get(EXPIRES))
+        ))),
+    }
 }
 
 fn click_count(row: &Row<'_>, column: &'static str) -> Result<u64, LineError> {
     let count = row.integer(column)?.unwrap_or(0);
-    u64::try_from(count)
-        .ok()
-        .filter(|count| *count <= MAX_IMPORTED_CLICKS)
-        .ok_or_else(|| row.error(format!("{} is not a number of clicks", quote(row.get(column)))))
+
+    match u64::try_from(count) {
+        Ok(count) if count <= MAX_IMPORTED_CLICKS => Ok(count),
+        _ => Err(row.error(format!("{} is not a number of clicks", quote(row.get(column))))),
+    }
 }
 
 /// Converts to whole seconds, as links store them; `None` for the first day of 1970 or earlier, which is how
 /// programs write a date that they do not have.
 fn to_time(timestamp: Timestamp) -> Option<Time> {
+    const SECS_PER_DAY: u64 = 86_400;
+
     let seconds = u64::try_from(timestamp.as_second()).ok()?;
-    (seconds >= 86_400).then(|| from_seconds(seconds))
+    (seconds >= SECS_PER_DAY).then(|| from_seconds(seconds))
 }

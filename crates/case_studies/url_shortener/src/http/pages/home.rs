@@ -1,5 +1,7 @@
 //! The home page: the form for a new link, the list of links, and the tools that move many links. A form is
 //! shown only to a viewer whose token may use it.
+//!
+//! A [`Scope`] says whose links the viewer has asked for. [`Text`] escapes a value for HTML.
 
 use std::{fmt::Write, time::Duration};
 
@@ -64,6 +66,7 @@ pub(super) async fn create(State(app): State<App>, request: Request) -> PageResu
     let form = Form::read(request, &fields).await?;
 
     match create_link(&app, &viewer.scope, &form).await {
+        // `/CODE+` is the preview of a link.
         Ok(Some(code)) => Ok(app.redirect_to(&format!("{code}+"))),
         Ok(None) => Ok(app.redirect_to("")),
         Err(problem) => {

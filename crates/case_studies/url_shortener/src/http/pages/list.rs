@@ -1,4 +1,6 @@
 //! The list of links on the home page, with its search form and the clicks on each link.
+//!
+//! A [`Scope`] says whose links the viewer has asked for. [`Text`] escapes a value for HTML.
 
 use std::fmt::Write;
 
@@ -33,15 +35,17 @@ impl Service {
         let links = self.search(scope, text, after, PAGE_SIZE).await?;
         let counts = try_join_all(links.iter().map(|found| self.click_counts(&found.link.code))).await?;
 
-        let is_start = text.is_empty() && after.is_none();
-        if links.is_empty() && is_start {
+        let is_first_page = text.is_empty() && after.is_none();
+        if links.is_empty() && is_first_page {
             return Ok("<p class=\"soft\">There are no links yet.</p>".to_owned());
         }
 
-        let heading = match (scope.is_all, is_start) {
-            (true, _) => "Links of all owners",
-            (false, true) => "Newest links",
-            (false, false) => "Links",
+        let heading = if scope.is_all {
+            "Links of all owners"
+        } else if is_first_page {
+            "Newest links"
+        } else {
+            "Links"
         };
 
         let mut html = format!(
@@ -74,7 +78,8 @@ impl Service {
         if !link.is_live(self.shortener.now()) {
             notes += " <span class=\"bad\">expired</span>";
         }
-        if scope.parameter().is_some() {
+        let shows_other_owners = scope.parameter().is_some();
+        if shows_other_owners {
             let owner = if link.owner.is_empty() {
                 "no owner"
             } else {
