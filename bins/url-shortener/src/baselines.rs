@@ -8,7 +8,11 @@ use parking_lot::Mutex;
 
 use crate::ledger::{URL_LEN, url};
 
-/// A table in 1,024 shards with URLs as keys; codes would be the values.
+const SHARDS: usize = 1_024;
+/// The seed of the URLs; any would do.
+const SEED: u64 = 0;
+
+/// The baseline of creating links: a sharded hash table from URLs to numbers, which stand for their codes.
 pub(crate) struct Table {
     shards: Box<[Mutex<Codes>]>,
 }
@@ -18,7 +22,7 @@ type Codes = HashMap<Box<str>, u64>;
 impl Table {
     pub(crate) fn new() -> Self {
         Self {
-            shards: (0..1_024).map(|_| Mutex::default()).collect(),
+            shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
         }
     }
 }
@@ -28,24 +32,22 @@ impl Part for Table {
 
     fn input(&self, rng: &mut Rng) -> Self::Input {
         let number = rng.next_u64();
-        (url(0, number), number)
+        (url(SEED, number), number)
     }
 
     async fn op(&self, (url, number): &Self::Input) -> bool {
         let url = str::from_utf8(url).unwrap_or_default();
-        self.shards[*number as usize % 1_024]
-            .lock()
-            .insert(url.into(), *number)
-            .is_none()
+        let mut shard = self.shards[*number as usize % SHARDS].lock();
+        shard.insert(url.into(), *number).is_none()
     }
 }
 
-/// URLs in an array, read by index.
+/// The baseline of following links: URLs in an array, read by index.
 pub(crate) struct Array(Box<[[u8; URL_LEN]]>);
 
 impl Array {
     pub(crate) fn new(length: usize) -> Self {
-        Self((0..length as u64).map(|number| url(0, number)).collect())
+        Self((0..length as u64).map(|number| url(SEED, number)).collect())
     }
 }
 

@@ -19,8 +19,9 @@ pub(crate) struct CreateWorkload {
 }
 
 #[derive(Hash)]
-pub(crate) struct NewLink {
+pub(crate) struct LinkRequest {
     number: u64,
+    /// An index into `owners`.
     owner: usize,
     url: [u8; URL_LEN],
 }
@@ -46,14 +47,15 @@ const CLASSES: &[Class] = &[
 ];
 
 impl CreateWorkload {
-    fn owner(&self, number: u64) -> usize {
+    /// The index of the owner of the link with this number.
+    fn owner_index(&self, number: u64) -> usize {
         (number % self.owners.len() as u64) as usize
     }
 }
 
 impl Workload for CreateWorkload {
     type Worker = ();
-    type Input = NewLink;
+    type Input = LinkRequest;
     type Output = Result<Created, Box<str>>;
 
     fn classes(&self) -> &'static [Class] {
@@ -68,26 +70,30 @@ impl Workload for CreateWorkload {
         Ok(())
     }
 
-    fn input(&self, number: u64, _rng: &mut Rng) -> NewLink {
-        NewLink {
+    fn input(&self, number: u64, _rng: &mut Rng) -> LinkRequest {
+        LinkRequest {
             number,
-            owner: self.owner(number),
+            owner: self.owner_index(number),
             url: url(self.seed, number),
         }
     }
 
-    async fn op(&self, (): &mut (), new: &NewLink) -> Result<Created, Box<str>> {
-        let url = str::from_utf8(&new.url).unwrap_or_default();
-        match self.store.create(&self.owners[new.owner], url, self.now).await {
+    async fn op(&self, (): &mut (), request: &LinkRequest) -> Result<Created, Box<str>> {
+        let url = str::from_utf8(&request.url).unwrap_or_default();
+        match self
+            .store
+            .create(&self.owners[request.owner], url, self.now)
+            .await
+        {
             Ok(created) => created.ok_or_else(|| "the URL was refused".into()),
             Err(error) => Err(error.to_string().into()),
         }
     }
 
-    fn settle(&self, (): &mut (), new: NewLink, created: Result<Created, Box<str>>) -> Outcome {
+    fn settle(&self, (): &mut (), request: LinkRequest, created: Result<Created, Box<str>>) -> Outcome {
         match created {
             Ok(Created::New(code)) => {
-                self.ledger.put(new.number, &code);
+                self.ledger.put(request.number, &code);
                 Outcome::Class(CREATED)
             }
             Ok(_) => Outcome::Class(EXISTED),
@@ -106,7 +112,9 @@ impl Workload for CreateWorkload {
                     continue;
                 };
                 let found = store.resolve(&code, self.now).map(str::as_bytes);
-                wrong += u64::from(found != Some(&url(self.seed, number)));
+                if found != Some(&url(self.seed, number)) {
+                    wrong += 1;
+                }
             }
 
             invariants.push(Invariant {

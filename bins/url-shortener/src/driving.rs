@@ -1,10 +1,11 @@
 //! The command `bench`: it creates links, and then follows or searches them. Each phase has a report, which
-//! shows the store beside a *ceiling*: the speed of a plain data structure in the same run.
+//! shows the store beside a *ceiling*: the speed of a plain data structure and, with `--url`, of bare
+//! requests to the server in the same run.
 
 use std::{path::PathBuf, sync::atomic::AtomicU64, time::Duration};
 
 use bench::{
-    ExitStatus, KeyDistribution, RunArgs,
+    Ceiling, ExitStatus, KeyDistribution, Report, RunArgs,
     format::{bytes, nanos, parse_count, quantity},
     resident_bytes,
 };
@@ -19,6 +20,7 @@ use crate::{
     ledger::{Ledger, URL_LEN},
     resolve_workload::ResolveWorkload,
     search_workload::SearchWorkload,
+    server_ceiling,
     store_access::{StoreAccess, now},
 };
 
@@ -67,9 +69,13 @@ binkit::shown_as_flags!(Phases);
 
 /// The most links whose codes a run records for its checks.
 const MAX_LINKS: u64 = 1 << 27;
+/// The highest value of `--links`.
+const MAX_SEARCHED_LINKS: u64 = 1 << 24;
+/// The memory that the [`Ledger`] takes for each link.
+const LEDGER_BYTES_PER_LINK: u64 = 8;
 /// The default of `--requests` in `RunArgs`. With this value, the flag is taken as not given.
 const DEFAULT_REQUESTS: u64 = 10_000_000;
-/// How long searches take, unless the flags say it.
+/// How long searches take, unless `--requests` or `--duration` is given.
 const DEFAULT_SEARCH_DURATION: Duration = Duration::from_secs(10);
 
 impl Args {
@@ -96,8 +102,8 @@ impl Args {
             ));
         }
 
-        if !(1..=1 << 24).contains(&self.links) {
-            return Err(format!("--links: use from 1 to {}", 1 << 24));
+        if !(1..=MAX_SEARCHED_LINKS).contains(&self.links) {
+            return Err(format!("--links: use from 1 to {MAX_SEARCHED_LINKS}"));
         }
 
         if self.work == Phases::All && self.run.output.is_file() {
@@ -108,10 +114,8 @@ impl Args {
             return Err("--clicks applies to --work resolve only".to_owned());
         }
 
-        if let Some(directory) = self
-            .data
-            .as_ref()
-            .filter(|directory| crate::storage::has_data(directory))
+        if let Some(directory) = &self.data
+            && crate::storage::has_data(directory)
         {
             return Err(format!(
                 "--data: {} has links already; name another directory",
@@ -121,10 +125,8 @@ impl Args {
 
         Ok(())
     }
-}
 
-impl Args {
-    /// These flags, with the concurrency that loads a disk or a server unless a flag sets it.
+    /// Returns these flags with a higher default concurrency if the links are on a disk or a server.
     fn with_defaults(&self) -> Self {
         let mut args = self.clone();
         if self.data.is_some() || self.url.is_some() {
@@ -146,36 +148,48 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         (None, None) => StoreAccess::memory(args.run.seed),
     };
 
-    // The ledger records the code of each link, for the checks and for the phase that follows links.
-    let ledger = Ledger::new(args.run.duration.map_or(args.run.requests, |_| MAX_LINKS) as usize);
-    let status = match args.work {
-        Phases::Search => return search(args, &runtime, store),
-        Phases::Resolve => {
-            // The links must exist before they can be followed. Creating them is not measured.
-            let unpaced = RunArgs {
-                rate: None,
-                duration: None,
-                ..args.run.clone()
-            };
-
-            let config = unpaced
-                .config(None)
-                .alone(bench::Amount::Requests(args.run.requests));
-            let config = bench::Config {
-                warmup: None,
-                ..config
-            };
-
-            bench::run(create_workload(args, &store, &ledger), &config).map_err(anyhow::Error::from_boxed)?;
-            ExitStatus::Ok
-        }
-        Phases::Create | Phases::All => create(args, &store, &ledger)?,
+    let server_ceiling = match &args.url {
+        Some(url) => server_ceiling::measure(url, &args.run.config(None), &runtime)?,
+        None => None,
     };
 
-    if args.work == Phases::Create || status != ExitStatus::Ok {
-        return Ok(status);
+    // The ledger records the code of each link, for the checks and for the phase that follows links. A run
+    // that is limited by time creates an unknown number of links.
+    let max_links = if args.run.duration.is_some() {
+        MAX_LINKS
+    } else {
+        args.run.requests
+    };
+    let ledger = Ledger::new(max_links as usize);
+
+    match args.work {
+        Phases::Create => create(args, &store, &ledger, server_ceiling),
+        Phases::Resolve => {
+            create_unmeasured(args, &store, &ledger)?;
+            resolve(args, store, ledger, server_ceiling)
+        }
+        Phases::Search => search(args, &runtime, store, server_ceiling),
+        Phases::All => match create(args, &store, &ledger, server_ceiling.clone())? {
+            ExitStatus::Ok => resolve(args, store, ledger, server_ceiling),
+            failure => Ok(failure),
+        },
     }
-    resolve(args, store, ledger)
+}
+
+/// Creates `--requests` links at full speed and without a report, so that they can be followed.
+fn create_unmeasured(args: &Args, store: &StoreAccess, ledger: &Ledger) -> anyhow::Result<()> {
+    let unpaced = RunArgs {
+        rate: None,
+        duration: None,
+        ..args.run.clone()
+    };
+    let mut config = unpaced
+        .config(None)
+        .alone(bench::Amount::Requests(args.run.requests));
+    config.warmup = None;
+
+    bench::run(create_workload(args, store, ledger), &config).map_err(anyhow::Error::from_boxed)?;
+    Ok(())
 }
 
 fn create_workload(args: &Args, store: &StoreAccess, ledger: &Ledger) -> CreateWorkload {
@@ -190,7 +204,12 @@ fn create_workload(args: &Args, store: &StoreAccess, ledger: &Ledger) -> CreateW
     }
 }
 
-fn create(args: &Args, store: &StoreAccess, ledger: &Ledger) -> anyhow::Result<ExitStatus> {
+fn create(
+    args: &Args,
+    store: &StoreAccess,
+    ledger: &Ledger,
+    server_ceiling: Option<Ceiling>,
+) -> anyhow::Result<ExitStatus> {
     let config = args.run.config(None);
     let ceiling = alone(
         &config,
@@ -199,37 +218,52 @@ fn create(args: &Args, store: &StoreAccess, ledger: &Ledger) -> anyhow::Result<E
     )?;
 
     let workload = create_workload(args, store, ledger);
-    let before = resident_bytes();
+    let memory_before = resident_bytes();
 
     binkit::drive("url-shortener", &args.run, &config, workload, |report| {
         report.add_flag("work", "create");
         report.add_flag("store", store.name());
         report.add_flag("owners", args.owners);
         report.ceilings.push(ceiling);
+        report.ceilings.extend(server_ceiling);
 
-        if let (StoreAccess::Memory(_), Some(before), Some(after)) = (store, before, resident_bytes()) {
-            let links = ledger.end().max(1) as u64;
-            // The ledger takes eight bytes for each link.
-            let each = (after.saturating_sub(before) / links).saturating_sub(8);
-            let value = format!("{each} bytes each, {} in all", bytes(each * links));
-            report.add_fact(&format!("memory of links to {URL_LEN} bytes"), value);
+        if matches!(store, StoreAccess::Memory(_))
+            && let Some(memory_before) = memory_before
+            && let Some(memory_after) = resident_bytes()
+        {
+            add_memory_fact(report, memory_after.saturating_sub(memory_before), ledger);
         }
     })
 }
 
-fn resolve(args: &Args, store: StoreAccess, ledger: Ledger) -> anyhow::Result<ExitStatus> {
+/// Reports the memory of a link. `growth` is how many bytes the process has grown while it created the links.
+fn add_memory_fact(report: &mut Report, growth: u64, ledger: &Ledger) {
+    let links = ledger.end().max(1) as u64;
+    let per_link = (growth / links).saturating_sub(LEDGER_BYTES_PER_LINK);
+
+    let value = format!("{per_link} bytes each, {} in all", bytes(per_link * links));
+    report.add_fact(&format!("memory of links to {URL_LEN} bytes"), value);
+}
+
+fn resolve(
+    args: &Args,
+    store: StoreAccess,
+    ledger: Ledger,
+    server_ceiling: Option<Ceiling>,
+) -> anyhow::Result<ExitStatus> {
     let batch = args.batch as usize;
     let config = args.run.config(None).in_batches(batch);
     let links = ledger.end();
     let keys = binkit::keys(links as u64, args.distribution)?;
     let ceiling = binkit::in_batches(alone(&config, "an array of URLs", Array::new(links))?, batch);
+    let server_ceiling = server_ceiling.map(|ceiling| binkit::in_batches(ceiling, batch));
+
     // A separate shortener in memory only counts the clicks; links are followed in `store`.
     let clicks = args
         .clicks
         .then(|| Shortener::builder(Memory::new(Numbering::Scattered(Key::random()))).build());
 
-    let name = store.name();
-    let is_counted = args.clicks;
+    let store_name = store.name();
 
     let workload = ResolveWorkload {
         store,
@@ -243,45 +277,52 @@ fn resolve(args: &Args, store: StoreAccess, ledger: Ledger) -> anyhow::Result<Ex
 
     binkit::drive("url-shortener", &args.run, &config, workload, |report| {
         report.add_flag("work", "resolve");
-        report.add_flag("store", name);
+        report.add_flag("store", store_name);
         report.add_flag("links", links);
         report.add_flag("distribution", args.distribution);
         report.add_flag("batch", batch);
 
-        if is_counted {
+        if args.clicks {
             report.add_flag("clicks", "counted");
         }
 
         if batch > 1 {
-            let links = (report.summary.operations * args.batch) as f64;
-            let rate = |per_s: f64| format!("{}/s, {batch} at once", quantity(per_s));
-            report.add_fact(
-                "links followed",
-                rate(links / report.summary.elapsed_s.max(f64::MIN_POSITIVE)),
-            );
-
-            // The throughput if creating inputs and checking results took no time.
-            if let Some(service) = &report.service {
-                let workers = config.concurrency.min(report.machine.cpus) as f64;
-                let per_s = workers * batch as f64 * 1e9 / service.mean_ns.max(1.0);
-                report.add_fact("links followed, by service time", rate(per_s));
-            }
+            add_rates_of_links(report, batch, config.concurrency);
         }
 
         report.ceilings.push(ceiling);
+        report.ceilings.extend(server_ceiling);
     })
 }
 
-fn search(args: &Args, runtime: &Runtime, store: StoreAccess) -> anyhow::Result<ExitStatus> {
-    let has_no_amount = args.run.requests == DEFAULT_REQUESTS && args.run.duration.is_none();
-    let run = RunArgs {
-        duration: args
-            .run
-            .duration
-            .or(has_no_amount.then_some(DEFAULT_SEARCH_DURATION)),
-        ..args.run.clone()
-    };
-    let name = store.name();
+/// Reports how many links were followed a second, in a run whose operations follow `batch` links each.
+fn add_rates_of_links(report: &mut Report, batch: usize, concurrency: usize) {
+    let format_rate = |per_s: f64| format!("{}/s, {batch} at once", quantity(per_s));
+
+    let links = (report.summary.operations * batch as u64) as f64;
+    let elapsed_s = report.summary.elapsed_s.max(f64::MIN_POSITIVE);
+    report.add_fact("links followed", format_rate(links / elapsed_s));
+
+    // The throughput if creating inputs and checking results took no time.
+    if let Some(service_time) = &report.service {
+        let parallel_workers = concurrency.min(report.machine.cpus) as f64;
+        let per_s = parallel_workers * batch as f64 * 1e9 / service_time.mean_ns.max(1.0);
+        report.add_fact("links followed, by service time", format_rate(per_s));
+    }
+}
+
+fn search(
+    args: &Args,
+    runtime: &Runtime,
+    store: StoreAccess,
+    server_ceiling: Option<Ceiling>,
+) -> anyhow::Result<ExitStatus> {
+    let mut run = args.run.clone();
+    if run.requests == DEFAULT_REQUESTS && run.duration.is_none() {
+        run.duration = Some(DEFAULT_SEARCH_DURATION);
+    }
+
+    let store_name = store.name();
     let links = args.links;
     let ledger = Ledger::new(links as usize);
 
@@ -294,17 +335,18 @@ fn search(args: &Args, runtime: &Runtime, store: StoreAccess) -> anyhow::Result<
     };
 
     let clock = PreciseClock::new();
-    let first = runtime.block_on(async {
-        workload.fill().await?;
+    let first_search_time = runtime.block_on(async {
+        workload.create_links().await?;
         let start = clock.now();
-        workload.first().await?;
+        workload.first_search().await?;
         anyhow::Ok(clock.now().since(start))
     })?;
 
     binkit::drive("url-shortener", &run, &run.config(None), workload, |report| {
         report.add_flag("work", "search");
-        report.add_flag("store", name);
+        report.add_flag("store", store_name);
         report.add_flag("links", links);
-        report.add_fact("first search", nanos(first.as_nanos() as f64));
+        report.add_fact("first search", nanos(first_search_time.as_nanos() as f64));
+        report.ceilings.extend(server_ceiling);
     })
 }

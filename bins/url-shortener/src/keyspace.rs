@@ -8,16 +8,16 @@ use binkit::keyspace::{create, split};
 /// Creates the keyspace of a URL if it is missing.
 pub(crate) async fn prepare(flag: &str, url: &str, config: &Config) -> anyhow::Result<()> {
     let (server, keyspace) = split(url);
-    let keyspace = keyspace.filter(|keyspace| is_name(keyspace)).ok_or_else(|| {
-        Usage(format!(
-            "{flag}: name a keyspace of letters, digits and _, like scylla://127.0.0.1/short"
-        ))
-    })?;
+    let Some(keyspace) = keyspace.filter(|keyspace| is_valid_name(keyspace)) else {
+        let text = format!("{flag}: name a keyspace of letters, digits and _, like scylla://127.0.0.1/short");
+        return Err(Usage(text).into());
+    };
 
-    // A missing keyspace is an error of the configuration. Any other result is final.
     match Cql::connect(config).await {
+        Ok(_) => return Ok(()),
+        // A missing keyspace is reported as an error of the configuration.
         Err(error) if error.kind() == ErrorKind::Config => {}
-        connected => return Ok(connected.map(drop)?),
+        Err(error) => return Err(error.into()),
     }
 
     let created = create(&server, keyspace).await;
@@ -29,12 +29,12 @@ pub(crate) async fn prepare(flag: &str, url: &str, config: &Config) -> anyhow::R
 }
 
 /// Whether CQL accepts this name for a keyspace.
-fn is_name(keyspace: &str) -> bool {
+fn is_valid_name(keyspace: &str) -> bool {
     keyspace.len() <= 48 && keyspace.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
 #[test]
 fn a_keyspace_has_letters_digits_and_underscores() {
-    assert!(is_name("short_2"));
-    assert!(!is_name("a-b") && !is_name("b\"c") && !is_name(&"x".repeat(49)));
+    assert!(is_valid_name("short_2"));
+    assert!(!is_valid_name("a-b") && !is_valid_name("b\"c") && !is_valid_name(&"x".repeat(49)));
 }

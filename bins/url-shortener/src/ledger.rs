@@ -14,18 +14,21 @@ use url_shortener::Code;
 
 /// The length of a URL in bytes.
 pub(crate) const URL_LEN: usize = 40;
+/// The length of a generated code in bytes.
+const CODE_LEN: usize = 7;
 const URL_PREFIX: &[u8; 24] = b"https://www.example.com/";
 
 /// A unique URL for each number.
 pub(crate) fn url(seed: u64, number: u64) -> [u8; URL_LEN] {
     let mut url = [0; URL_LEN];
-    url[..24].copy_from_slice(URL_PREFIX);
+    url[..URL_PREFIX.len()].copy_from_slice(URL_PREFIX);
 
     // Multiplying by an odd number is reversible, so URLs are unique.
     let mixed = (number ^ seed).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    // Write it as 16 hexadecimal digits.
-    for (index, byte) in url[24..].iter_mut().enumerate() {
-        *byte = b"0123456789abcdef"[(mixed >> (60 - 4 * index)) as usize & 15];
+    // Write it as 16 hexadecimal digits, the highest first.
+    for (index, byte) in url[URL_PREFIX.len()..].iter_mut().enumerate() {
+        let nibble = (mixed >> (60 - 4 * index)) & 0xf;
+        *byte = b"0123456789abcdef"[nibble as usize];
     }
     url
 }
@@ -33,10 +36,10 @@ pub(crate) fn url(seed: u64, number: u64) -> [u8; URL_LEN] {
 /// The last eight bytes of a URL, by which the checks recognize it; `None` if its length is wrong.
 #[inline]
 pub(crate) fn suffix(url: &str) -> Option<u64> {
-    url.as_bytes()
-        .last_chunk()
-        .filter(|_| url.len() == URL_LEN)
-        .map(|suffix| u64::from_le_bytes(*suffix))
+    if url.len() != URL_LEN {
+        return None;
+    }
+    url.as_bytes().last_chunk().copied().map(u64::from_le_bytes)
 }
 
 /// The last eight bytes of the URL with this number.
@@ -60,7 +63,8 @@ struct Entries {
 }
 
 impl Ledger {
-    /// Creates a ledger. The system allocates its memory as codes are added.
+    /// Creates a ledger for `length` links. Its memory is zeroed, so the operating system commits it only as
+    /// codes are added.
     pub(crate) fn new(length: usize) -> Self {
         let codes = bytemuck::allocation::zeroed_slice_box(length);
         Self(Arc::new(Entries {
@@ -73,14 +77,13 @@ impl Ledger {
     /// Records a code. Codes of another length are only counted.
     #[inline]
     pub(crate) fn put(&self, number: u64, code: &Code) {
-        let Ok(digits) = <[u8; 7]>::try_from(code.as_bytes()) else {
+        let Ok(digits) = <[u8; CODE_LEN]>::try_from(code.as_bytes()) else {
             self.0.malformed.fetch_add(1, Relaxed);
             return;
         };
 
-        let is_digits = digits.iter().all(u8::is_ascii_alphanumeric);
-        self.0.malformed.fetch_add(u64::from(!is_digits), Relaxed);
-        let [a, b, c, d, e, f, g] = digits;
+        let is_well_formed = digits.iter().all(u8::is_ascii_alphanumeric);
+        self.0.malformed.fetch_add(u64::from(!is_well_formed), Relaxed);
 
         let Some(entry) = usize::try_from(number)
             .ok()
@@ -89,7 +92,9 @@ impl Ledger {
             return;
         };
 
-        entry.store(u64::from_le_bytes([a, b, c, d, e, f, g, 0]), Release);
+        let mut padded = [0; 8];
+        padded[..CODE_LEN].copy_from_slice(&digits);
+        entry.store(u64::from_le_bytes(padded), Release);
 
         // Most calls only read, which keeps the cache line shared between threads.
         if self.0.end.load(Relaxed) <= number as usize {
@@ -99,18 +104,14 @@ impl Ledger {
 
     #[inline]
     pub(crate) fn get(&self, number: u64) -> Option<Code> {
-        let digits = self
-            .0
-            .codes
-            .get(usize::try_from(number).ok()?)?
-            .load(Acquire)
-            .to_le_bytes();
+        let entry = self.0.codes.get(usize::try_from(number).ok()?)?;
+        let padded = entry.load(Acquire).to_le_bytes();
 
-        if digits[0] == 0 {
-            None
-        } else {
-            Code::new(str::from_utf8(&digits[..7]).ok()?)
+        let is_empty = padded[0] == 0;
+        if is_empty {
+            return None;
         }
+        Code::new(str::from_utf8(&padded[..CODE_LEN]).ok()?)
     }
 
     /// One above the highest URL number with a code.

@@ -13,6 +13,7 @@ mod keyspace;
 mod ledger;
 mod resolve_workload;
 mod search_workload;
+mod server_ceiling;
 mod serving;
 mod storage;
 mod store_access;

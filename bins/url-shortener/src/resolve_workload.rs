@@ -9,7 +9,7 @@ use std::{
 
 use bench::{BoxError, Class, ClassKind, Invariant, Keys, Outcome, Rng, RunFacts, Workload, format::grouped};
 use clock::Time;
-use url_shortener::{Code, Shortener};
+use url_shortener::{ClickTotals, Code, Shortener};
 
 use crate::{
     ledger::{Ledger, suffix, suffix_of},
@@ -70,16 +70,11 @@ impl Workload for ResolveWorkload {
     }
 
     async fn worker(&self, id: usize) -> Result<(), BoxError> {
-        if let Some(shortener) = self.clicks.clone().filter(|_| id == 0) {
-            // The task ends with the runtime of the run.
-            binkit::spawn(async move {
-                let mut ticks = tokio::time::interval(Duration::from_millis(50));
-                loop {
-                    ticks.tick().await;
-                    // This cannot fail in memory.
-                    let _ = shortener.flush().await;
-                }
-            });
+        // The first worker starts the one task that flushes clicks. It ends with the runtime of the run.
+        if id == 0
+            && let Some(shortener) = &self.clicks
+        {
+            binkit::spawn(flush_clicks(shortener.clone()));
         }
 
         Ok(())
@@ -94,9 +89,8 @@ impl Workload for ResolveWorkload {
         for _ in 0..self.batch {
             let number = self.keys.choose(rng);
             // If the link was not created, use a code that does not exist.
-            visits
-                .codes
-                .extend(self.ledger.get(number).or_else(|| Code::new("-")));
+            let code = self.ledger.get(number).or_else(|| Code::new("-"));
+            visits.codes.extend(code);
             visits.suffixes.push(suffix_of(self.seed, number));
         }
 
@@ -106,17 +100,18 @@ impl Workload for ResolveWorkload {
     #[inline]
     async fn op(&self, (): &mut (), visits: &Visits) -> Result<usize, Box<str>> {
         let mut wrong = 0;
-        let read = |index: usize, url: Option<&str>| {
-            wrong += usize::from(url.and_then(suffix) != visits.suffixes.get(index).copied());
+        let check_url = |index: usize, url: Option<&str>| {
+            let expected = visits.suffixes.get(index).copied();
+            wrong += usize::from(url.and_then(suffix) != expected);
         };
 
-        let found = self.store.resolve(&visits.codes, self.now, read).await;
+        let resolved = self.store.resolve(&visits.codes, self.now, check_url).await;
         if let Some(shortener) = &self.clicks {
             for code in &visits.codes {
                 shortener.clicked(code, None);
             }
         }
-        found.map(|()| wrong).map_err(|error| error.to_string().into())
+        resolved.map(|()| wrong).map_err(|error| error.to_string().into())
     }
 
     fn settle(&self, (): &mut (), _: Visits, wrong: Result<usize, Box<str>>) -> Outcome {
@@ -132,27 +127,48 @@ impl Workload for ResolveWorkload {
             return Vec::new();
         };
 
-        // In memory, the totals are available once all clicks in flight have reached the store. This
-        // method is not async, so it polls.
-        let mut totals = pin!(shortener.click_totals());
-        let totals = loop {
-            match totals.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-                Poll::Ready(Ok(totals)) => break totals,
-                Poll::Ready(Err(_)) => return Vec::new(),
-                Poll::Pending => std::thread::yield_now(),
-            }
+        let Some(totals) = wait_for_totals(shortener) else {
+            return Vec::new();
         };
 
         // `offered` are all clicks, and `waiting` those that are not in the store yet.
-        let sum = totals.counted + totals.dropped + totals.waiting;
-        let [offered, counted, dropped] =
-            [totals.offered, totals.counted + totals.waiting, totals.dropped].map(grouped);
+        let not_dropped = totals.counted + totals.waiting;
+        let totals_add_up = totals.offered == not_dropped + totals.dropped;
+        let all_were_offered = run.interrupted || totals.offered == run.operations * self.batch as u64;
 
         vec![Invariant {
             name: "every click was counted, or reported as dropped".to_owned(),
-            held: totals.offered == sum
-                && (run.interrupted || totals.offered == run.operations * self.batch as u64),
-            detail: format!("{offered} offered, {counted} counted, {dropped} dropped"),
+            held: totals_add_up && all_were_offered,
+            detail: format!(
+                "{} offered, {} counted, {} dropped",
+                grouped(totals.offered),
+                grouped(not_dropped),
+                grouped(totals.dropped)
+            ),
         }]
+    }
+}
+
+/// Moves waiting clicks to the store at an interval, for ever.
+async fn flush_clicks(shortener: Shortener) {
+    let mut ticks = tokio::time::interval(Duration::from_millis(50));
+    loop {
+        ticks.tick().await;
+        // This cannot fail in memory.
+        let _ = shortener.flush().await;
+    }
+}
+
+/// Reads the totals of clicks from synchronous code, by polling. The clicks are in memory, so the future only
+/// waits for a flush in progress.
+fn wait_for_totals(shortener: &Shortener) -> Option<ClickTotals> {
+    let mut totals = pin!(shortener.click_totals());
+    let mut context = Context::from_waker(Waker::noop());
+
+    loop {
+        match totals.as_mut().poll(&mut context) {
+            Poll::Ready(totals) => return totals.ok(),
+            Poll::Pending => std::thread::yield_now(),
+        }
     }
 }

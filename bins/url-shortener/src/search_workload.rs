@@ -20,7 +20,7 @@ pub(crate) struct SearchWorkload {
     pub(crate) ledger: Ledger,
     pub(crate) links: u64,
     pub(crate) seed: u64,
-    /// The number of searches without their link.
+    /// The number of searches that did not find their link.
     pub(crate) missed: AtomicU64,
 }
 
@@ -59,11 +59,11 @@ const CONCURRENCY: usize = 256;
 
 impl SearchWorkload {
     /// Creates the links, each with a title.
-    pub(crate) async fn fill(&self) -> anyhow::Result<()> {
-        let next = Arc::new(AtomicU64::new(0));
+    pub(crate) async fn create_links(&self) -> anyhow::Result<()> {
+        let next_number = Arc::new(AtomicU64::new(0));
         let mut tasks = JoinSet::new();
         for _ in 0..CONCURRENCY {
-            let next = Arc::clone(&next);
+            let next_number = Arc::clone(&next_number);
             let store = self.store.clone();
             let ledger = self.ledger.clone();
             let links = self.links;
@@ -72,7 +72,7 @@ impl SearchWorkload {
 
             tasks.spawn(async move {
                 loop {
-                    let number = next.fetch_add(1, Relaxed);
+                    let number = next_number.fetch_add(1, Relaxed);
                     if number >= links {
                         return anyhow::Ok(());
                     }
@@ -87,14 +87,14 @@ impl SearchWorkload {
             });
         }
 
-        while let Some(done) = tasks.join_next().await {
-            done??;
+        while let Some(joined) = tasks.join_next().await {
+            joined??;
         }
         Ok(())
     }
 
-    /// A search for a part of the URL, the title or the code of a link.
-    fn search(&self, number: u64) -> Search {
+    /// A search for the link with this number. Links take turns: by a part of the URL, by title, by code.
+    fn search_for(&self, number: u64) -> Search {
         let code = self.ledger.get(number);
         let text = match number % 3 {
             // The last 12 characters of the URL.
@@ -106,14 +106,14 @@ impl SearchWorkload {
         Search { text, code }
     }
 
-    async fn finds(&self, Search { text, code }: &Search) -> backends::Result<bool> {
+    async fn finds_link(&self, Search { text, code }: &Search) -> backends::Result<bool> {
         let found = self.store.search(OWNER, text, PAGE_SIZE).await?;
-        Ok(code.is_some_and(|code| found.iter().any(|found| found.link.code == code)))
+        Ok(found.iter().any(|hit| Some(hit.link.code) == *code))
     }
 
     /// The first search after the start, while most stores still read the links into memory.
-    pub(crate) async fn first(&self) -> backends::Result<bool> {
-        self.finds(&self.search(self.links / 2)).await
+    pub(crate) async fn first_search(&self) -> backends::Result<bool> {
+        self.finds_link(&self.search_for(self.links / 2)).await
     }
 }
 
@@ -139,11 +139,13 @@ impl Workload for SearchWorkload {
     }
 
     fn input(&self, _index: u64, rng: &mut Rng) -> Search {
-        self.search(rng.below(self.links))
+        self.search_for(rng.below(self.links))
     }
 
     async fn op(&self, (): &mut (), search: &Search) -> Result<bool, Box<str>> {
-        self.finds(search).await.map_err(|error| error.to_string().into())
+        self.finds_link(search)
+            .await
+            .map_err(|error| error.to_string().into())
     }
 
     fn settle(&self, (): &mut (), _: Search, found: Result<bool, Box<str>>) -> Outcome {

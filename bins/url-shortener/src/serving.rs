@@ -64,14 +64,10 @@ pub(crate) fn serve(args: &Args) -> anyhow::Result<ExitStatus> {
 async fn run(args: &Args) -> anyhow::Result<()> {
     let usage = |flag: &str, error: backends::Error| Usage(format!("{flag}: {error}"));
     let server = Server::start(&args.service, &SERVICE).await?;
-    let opened = server
-        .unless_asked(Box::pin(storage::open_for_service(
-            &args.service,
-            args.clicks.as_deref(),
-        )))
-        .await;
+    let opening = Box::pin(storage::open_for_service(&args.service, args.clicks.as_deref()));
 
-    // A signal may end the process while it waits for its storage.
+    // `unless_asked` returns `None` if a signal asks the process to end before the storage is open.
+    let opened = server.unless_asked(opening).await;
     let Some((mut builder, location)) = opened.transpose()? else {
         return server.close().await;
     };
@@ -89,17 +85,19 @@ async fn run(args: &Args) -> anyhow::Result<()> {
         .map_err(|error| usage("--guess-quota", error))?;
 
     let flushing = binkit::spawn(store_clicks(shortener.clone()));
-    let checked = shortener.clone();
+    let health_shortener = shortener.clone();
+    // The closure is the health check of the server.
     server.serve(service.router(), move || {
-        let shortener = checked.clone();
+        let shortener = health_shortener.clone();
         async move { shortener.health().await }
     });
 
-    let base = server.access().public_url();
+    let public_url = server.access().public_url();
     print(&format!(
-        "{base} makes short URLs, and keeps them {location}; Ctrl-C ends it\n"
+        "{public_url} makes short URLs, and keeps them {location}; Ctrl-C ends it\n"
     ))?;
 
+    // Serve until a signal asks the process to end.
     let served = server.until_asked().await;
     flushing.abort();
     shortener.close().await.context("the last clicks are lost")?;

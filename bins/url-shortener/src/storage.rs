@@ -7,7 +7,8 @@ use bench::Usage;
 use servicekit::ServiceArgs;
 use url_shortener::{Builder, Cached, DynStore, Shortener, http::COOKIE};
 
-/// What the flags that all services share mean for this one.
+/// Describes this service to `servicekit`, for the defaults and the help of the flags that all services
+/// share.
 pub(crate) const SERVICE: servicekit::Service = servicekit::Service {
     title: "Short URLs",
     name: "links",
@@ -51,7 +52,8 @@ pub(crate) async fn open_for_service(
         #[cfg(feature = "kafka")]
         (Some(id), Some(url)) => crate::clicks::over_kafka(
             url,
-            (name, id),
+            name,
+            id,
             Cached::new(Arc::clone(&store), CACHED_LINKS)?,
             store,
         )?,
@@ -73,7 +75,7 @@ pub(crate) fn has_data(directory: &Path) -> bool {
 /// Prepares the storage that `flag` names: refuses a server that cannot store links, and creates a missing
 /// keyspace.
 pub(crate) async fn prepare(flag: &str, url: &str) -> anyhow::Result<()> {
-    // It may also be a directory.
+    // A directory is not a URL, and needs no preparation.
     let Ok(config) = Config::parse(url) else {
         return Ok(());
     };
@@ -85,7 +87,7 @@ pub(crate) async fn prepare(flag: &str, url: &str) -> anyhow::Result<()> {
         }
         #[cfg(feature = "scylla")]
         Scheme::Scylla => crate::keyspace::prepare(flag, url, &config).await,
-        // Without the feature `scylla`, nothing else here awaits.
+        // This `await` keeps the function async without the feature `scylla`.
         _ => std::future::ready(Ok(())).await,
     }
 }

@@ -16,7 +16,7 @@ pub(crate) enum StoreAccess {
     /// Called without futures and without allocation.
     Memory(Arc<Memory>),
     /// Any other store behind a cache, and the name of its backend.
-    Stored(Arc<dyn DynStore>, &'static str),
+    Cached(Arc<dyn DynStore>, &'static str),
 }
 
 /// The number of links in the cache.
@@ -26,20 +26,19 @@ impl StoreAccess {
     pub(crate) fn memory(seed: u64) -> Self {
         // The key that scatters the codes follows from the seed, so that a run can be repeated.
         let key = (u128::from(seed) << 64) | u128::from(!seed);
-        Self::Memory(Arc::new(Memory::new(Numbering::Scattered(Key::from_bytes(
-            key.to_le_bytes(),
-        )))))
+        let numbering = Numbering::Scattered(Key::from_bytes(key.to_le_bytes()));
+        Self::Memory(Arc::new(Memory::new(numbering)))
     }
 
     pub(crate) async fn disk(directory: &Path) -> Result<Self> {
         let store: Arc<dyn DynStore> = Arc::new(DiskStore::open(Disk::open(directory).await?).await?);
-        Ok(Self::Stored(Arc::new(Cached::new(store, CACHED_LINKS)?), "disk"))
+        Ok(Self::Cached(Arc::new(Cached::new(store, CACHED_LINKS)?), "disk"))
     }
 
     pub(crate) async fn server(url: &str, name: &str) -> anyhow::Result<Self> {
         let store = storage::open_for_bench(url, name).await?;
         let backend = store.capability().backend;
-        Ok(Self::Stored(Arc::new(Cached::new(store, CACHED_LINKS)?), backend))
+        Ok(Self::Cached(Arc::new(Cached::new(store, CACHED_LINKS)?), backend))
     }
 
     /// Creates a link; `None` if the URL is not valid.
@@ -58,11 +57,11 @@ impl StoreAccess {
             request: None,
         };
 
-        match self {
+        let created = match self {
             Self::Memory(store) => store.create_now(&new, now),
-            Self::Stored(store, _) => store.create(&new, now).await,
-        }
-        .map(Some)
+            Self::Cached(store, _) => store.create(&new, now).await,
+        };
+        created.map(Some)
     }
 
     /// Gives a link a title.
@@ -74,7 +73,7 @@ impl StoreAccess {
 
         match self {
             Self::Memory(store) => url_shortener::Store::change(&**store, code, owner, &change).await,
-            Self::Stored(store, _) => DynStore::change(&**store, code, owner, &change).await,
+            Self::Cached(store, _) => DynStore::change(&**store, code, owner, &change).await,
         }
     }
 
@@ -87,25 +86,25 @@ impl StoreAccess {
     ) -> Result<Vec<Arc<DetailedLink>>> {
         match self {
             Self::Memory(store) => url_shortener::Store::search(&**store, owner, text, None, limit).await,
-            Self::Stored(store, _) => DynStore::search(&**store, owner, text, None, limit).await,
+            Self::Cached(store, _) => DynStore::search(&**store, owner, text, None, limit).await,
         }
     }
 
-    /// Calls `read` for each of `codes`, with its index and the URL that it leads to.
+    /// Calls `on_url` for each of `codes`, with its index and the URL that it leads to.
     #[inline]
     pub(crate) async fn resolve(
         &self,
         codes: &[Code],
         now: Time,
-        mut read: impl FnMut(usize, Option<&str>) + Send,
+        mut on_url: impl FnMut(usize, Option<&str>) + Send,
     ) -> Result<()> {
         match (self, codes) {
-            (Self::Memory(store), [code]) => read(0, store.resolve(code, now)),
-            (Self::Memory(store), codes) => store.resolve_each(codes, now, read),
-            (Self::Stored(store, _), codes) => {
+            (Self::Memory(store), [code]) => on_url(0, store.resolve(code, now)),
+            (Self::Memory(store), codes) => store.resolve_each(codes, now, on_url),
+            (Self::Cached(store, _), codes) => {
                 for (index, code) in codes.iter().enumerate() {
                     let link = store.find(code).await?.filter(|link| link.is_live(now));
-                    read(index, link.as_ref().map(|link| &*link.url));
+                    on_url(index, link.as_ref().map(|link| &*link.url));
                 }
             }
         }
@@ -116,13 +115,12 @@ impl StoreAccess {
     pub(crate) const fn name(&self) -> &'static str {
         match self {
             Self::Memory(_) => "memory",
-            Self::Stored(_, name) => name,
+            Self::Cached(_, name) => name,
         }
     }
 }
 
-/// The time at the start of the run, used for all links: they are created faster than the stored time
-/// advances.
+/// The current time. A workload reads it once, and uses it for all its links.
 pub(crate) fn now() -> Time {
     WallClock.now()
 }

@@ -86,7 +86,7 @@ enum Dates {
 }
 
 pub(crate) fn import(args: &ImportArgs) -> anyhow::Result<ExitStatus> {
-    let (file, file_name) = read_input(&args.file)?;
+    let (contents, file_name) = read_input(&args.file)?;
     let options = ImportOptions::new(args.owner.as_deref().unwrap_or_default())
         .keep_owners(args.owner.is_none())
         .dry_run(args.dry_run)
@@ -100,12 +100,14 @@ pub(crate) fn import(args: &ImportArgs) -> anyhow::Result<ExitStatus> {
     }
 
     // The outer result is that of the storage, and the inner one that of the import.
-    let report = storage.run(async |service, _| Ok(service.import_with(&file, &options).await))?;
+    let report = storage.with_links(async |service, _| Ok(service.import_with(&contents, &options).await))?;
     let report =
         report.map_err(|problem| anyhow!("{file_name}: {problem}; run the import again to complete it"))?;
 
     print(&format!("{report}\n"))?;
-    if let Some(first) = report.errors.first().filter(|_| report.refused) {
+    if report.refused
+        && let Some(first_error) = report.errors.first()
+    {
         // A file without used columns could not be read at all.
         let has_rows = !report.used_columns.is_empty();
         let hint = if has_rows {
@@ -113,7 +115,7 @@ pub(crate) fn import(args: &ImportArgs) -> anyhow::Result<ExitStatus> {
         } else {
             ""
         };
-        bail!("{file_name}: {first}{hint}");
+        bail!("{file_name}: {first_error}{hint}");
     }
 
     if report.without_owner > 0 && args.owner.is_none() {
@@ -129,7 +131,7 @@ pub(crate) fn import(args: &ImportArgs) -> anyhow::Result<ExitStatus> {
 pub(crate) fn export(args: &ExportArgs) -> anyhow::Result<ExitStatus> {
     args.storage.require_existing()?;
 
-    args.storage.run(async |service, shortener| {
+    args.storage.with_links(async |service, shortener| {
         let mut export = match &args.owner {
             None => Export::of_owners(shortener.owners().await?),
             Some(owner) => {
@@ -152,7 +154,7 @@ pub(crate) fn export(args: &ExportArgs) -> anyhow::Result<ExitStatus> {
 pub(crate) fn reassign(args: &ReassignArgs) -> anyhow::Result<ExitStatus> {
     args.storage.require_existing()?;
 
-    args.storage.run(async |service, shortener| {
+    args.storage.with_links(async |service, shortener| {
         require_links(shortener, &args.from).await?;
         let count = service
             .reassign(&args.from, &args.to)
@@ -166,12 +168,14 @@ pub(crate) fn reassign(args: &ReassignArgs) -> anyhow::Result<ExitStatus> {
 
 /// Fails if an owner has no links while others have: its name is then probably mistyped.
 async fn require_links(shortener: &Shortener, owner: &str) -> anyhow::Result<()> {
+    const MAX_LISTED_OWNERS: usize = 20;
+
     if !shortener.list(owner, None, 1).await?.is_empty() {
         return Ok(());
     }
 
     let mut owners = shortener.owners().await?;
-    owners.truncate(20);
+    owners.truncate(MAX_LISTED_OWNERS);
     if !owners.is_empty() {
         bail!("the owner {owner:?} has no links; among those that have are {owners:?}");
     }
@@ -199,7 +203,7 @@ fn read_input(path: &Path) -> anyhow::Result<(Vec<u8>, String)> {
 
 impl StorageArgs {
     /// Opens the links, runs a command on them, and closes them.
-    fn run<T>(
+    fn with_links<T>(
         &self,
         command: impl AsyncFnOnce(&Service, &Shortener) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
@@ -213,6 +217,8 @@ impl StorageArgs {
 
             let result = command(&service, &shortener).await;
             let closed = shortener.close().await;
+
+            // An error of the command matters more than one of closing.
             let output = result?;
             closed?;
             Ok(output)
@@ -233,7 +239,8 @@ impl StorageArgs {
     /// The directory that the flags name, if it has no data yet.
     fn missing_directory(&self) -> Option<PathBuf> {
         let directory = self.to_service_args().folder(&SERVICE);
-        (self.backend.is_none() && !storage::has_data(&directory)).then_some(directory)
+        let is_missing = self.backend.is_none() && !storage::has_data(&directory);
+        is_missing.then_some(directory)
     }
 
     /// The flags of a service on this storage.

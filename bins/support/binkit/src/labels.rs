@@ -306,6 +306,7 @@ const URL_SHORTENER: &[Label] = &[
     Label::new("first_search", "first search"),
     Label::new("bare_table", "a table of URLs behind locks, without the way back"),
     Label::new("bare_array", "an array of URLs"),
+    Label::new("server", "bare SELECT on the same server"),
 ];
 
 #[rustfmt::skip]
