@@ -1,6 +1,15 @@
 //! The flags that configure the channels of the service, and the providers that are made from them.
+//!
+//! A *provider* sends the messages of a channel, or only records them. Its *guards*, rate limiters and a
+//! circuit breaker, decide when it may be called.
 
-use std::{fs, path::Path, sync::Arc, time::Duration};
+use std::{
+    fs,
+    io::{self, Write},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
 use anyhow::Context;
 use bench::Usage;
@@ -60,9 +69,8 @@ impl ChannelArgs {
     /// These flags with the defaults of a demonstration: rate limits that let the queue fill up, and channels
     /// that fail now and then.
     pub(crate) fn for_demo(&self) -> Self {
-        let limit = Channel::ALL.map(|channel| format!("{channel} 400/s")).to_vec();
         let limit = if self.limit.is_empty() {
-            limit
+            Channel::ALL.map(|channel| format!("{channel} 400/s")).to_vec()
         } else {
             self.limit.clone()
         };
@@ -85,21 +93,47 @@ impl ChannelArgs {
         self.smtp.is_some()
     }
 
-    /// Adds the providers to `builder`. `key` is there if [`has_push`](Self::has_push) returns `true`.
-    pub(crate) fn build(
+    /// Adds the providers to `builder`. `push_key` is `Some` if [`has_push`](Self::has_push) returns `true`.
+    pub(crate) fn add_providers(
         &self,
         mut builder: Builder,
         recipients: &Arc<Recipients>,
         templates: &Arc<Templates>,
         links: &Links,
-        key: Option<VapidKey>,
+        push_key: Option<VapidKey>,
     ) -> anyhow::Result<Builder> {
         /// After this many failures in a row, a server is not called for a while.
         const BREAKER_FAILURES: u32 = 10;
 
         const BREAKER_OPEN_TIME: Duration = Duration::from_secs(10);
 
-        // By channel: the provider that really sends, if its server is named.
+        let senders = self.senders(recipients, templates, links, push_key)?;
+
+        // Channels without a server record their messages, but only if no channel sends. Otherwise they get
+        // no provider, so that notifications fall back to a channel that sends.
+        let records_without_server = self.is_demo || senders.iter().all(Option::is_none);
+
+        for (channel, sender) in Channel::ALL.into_iter().zip(senders) {
+            let mut guards = self.rate_limiters(channel)?;
+            if let Some(sender) = sender {
+                guards.push(Arc::new(CircuitBreaker::new(BREAKER_FAILURES, BREAKER_OPEN_TIME)));
+                builder = builder.provider(channel, sender, guards);
+            } else if records_without_server {
+                builder = self.add_recording(builder, channel, guards);
+            }
+        }
+
+        Ok(builder)
+    }
+
+    /// By channel, the provider that really sends, if the flags name its server.
+    fn senders(
+        &self,
+        recipients: &Arc<Recipients>,
+        templates: &Arc<Templates>,
+        links: &Links,
+        push_key: Option<VapidKey>,
+    ) -> anyhow::Result<[Option<Arc<dyn Provider>>; 3]> {
         let mut senders: [Option<Arc<dyn Provider>>; 3] = Default::default();
 
         if let Some(url) = &self.smtp {
@@ -112,6 +146,7 @@ impl ChannelArgs {
             )?;
             senders[Channel::Email as usize] = Some(Arc::new(email));
         }
+
         if let Some(url) = &self.sms {
             let authorization = self.sms_authorization.as_deref().map(read_secret).transpose()?;
             let sms = Sms::new(
@@ -122,7 +157,8 @@ impl ChannelArgs {
             )?;
             senders[Channel::Sms as usize] = Some(Arc::new(sms));
         }
-        if let Some((contact, key)) = self.push.as_ref().zip(key) {
+
+        if let (Some(contact), Some(key)) = (&self.push, push_key) {
             let services = Push::SERVICES
                 .iter()
                 .copied()
@@ -131,26 +167,12 @@ impl ChannelArgs {
             senders[Channel::Push as usize] = Some(Arc::new(push));
         }
 
-        // Channels without a server record their messages, but only if no channel sends. Otherwise they get
-        // no provider, so that notifications fall back to a channel that sends.
-        let others_record = self.is_demo || senders.iter().all(Option::is_none);
-
-        for (channel, sender) in Channel::ALL.into_iter().zip(senders) {
-            let mut guards = self.guards(channel)?;
-            if let Some(sender) = sender {
-                guards.push(Arc::new(CircuitBreaker::new(BREAKER_FAILURES, BREAKER_OPEN_TIME)));
-                builder = builder.provider(channel, sender, guards);
-            } else if others_record {
-                builder = self.add_recording(builder, channel, guards);
-            }
-        }
-
-        Ok(builder)
+        Ok(senders)
     }
 
     /// Adds a provider that records messages instead of sending them. `guards` are its rate limiters.
     fn add_recording(&self, mut builder: Builder, channel: Channel, guards: Vec<Arc<dyn Guard>>) -> Builder {
-        // A worker that waits for a rate limit must not hold up a large batch, so `lot`, its size, is small.
+        // A worker that waits for a rate limit must not hold up a large batch, so the batch size (`lot`) is small.
         if !guards.is_empty() {
             builder = builder.workers(
                 channel,
@@ -167,7 +189,7 @@ impl ChannelArgs {
     }
 
     /// The rate limiters that `--limit` sets for a channel.
-    fn guards(&self, channel: Channel) -> anyhow::Result<Vec<Arc<dyn Guard>>> {
+    fn rate_limiters(&self, channel: Channel) -> anyhow::Result<Vec<Arc<dyn Guard>>> {
         let mut guards: Vec<Arc<dyn Guard>> = Vec::new();
         for limit in &self.limit {
             let usage = || Usage(format!("--limit: {limit:?} is not written like 'email 100/s'"));
@@ -184,7 +206,7 @@ impl ChannelArgs {
     }
 }
 
-/// Reads a secret. From a file, it does not appear in the list of processes, which other users can read.
+/// Returns `value`, or the content of the file if it is `@FILE`. A secret in a file does not appear in the list of processes, which other users can read.
 pub(crate) fn read_secret(value: &str) -> anyhow::Result<String> {
     match value.strip_prefix('@') {
         Some(file) => Ok(fs::read_to_string(file)
@@ -195,25 +217,29 @@ pub(crate) fn read_secret(value: &str) -> anyhow::Result<String> {
     }
 }
 
-/// The key to which browsers subscribe. It is stored in `directory`, as it has to stay the same.
-pub(crate) fn vapid(directory: Option<&Path>) -> anyhow::Result<VapidKey> {
-    let bytes = match directory.map(|directory| directory.join("vapid.key")) {
-        Some(path) if path.exists() => fs::read(&path).with_context(|| path.display().to_string())?,
-        Some(path) => {
-            let new = VapidKey::generate()?;
-            write_private(&path, &new).with_context(|| path.display().to_string())?;
-            new
-        }
-        None => VapidKey::generate()?,
+/// The key to which browsers subscribe for web push. It has to stay the same, so it is stored in `directory`
+/// when it is created.
+pub(crate) fn load_or_create_push_key(directory: &Path) -> anyhow::Result<VapidKey> {
+    let path = directory.join("vapid.key");
+    let context = || path.display().to_string();
+
+    let pkcs8 = if path.exists() {
+        fs::read(&path).with_context(context)?
+    } else {
+        let generated = VapidKey::generate()?;
+        write_private(&path, &generated).with_context(context)?;
+        generated
     };
 
-    Ok(VapidKey::from_pkcs8(&bytes)?)
+    Ok(VapidKey::from_pkcs8(&pkcs8)?)
 }
 
-fn write_private(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+/// Creates a file that, on Unix, only its owner can read.
+fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut options = fs::OpenOptions::new();
     options.write(true).create_new(true);
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    std::io::Write::write_all(&mut options.open(path)?, bytes)
+
+    options.open(path)?.write_all(bytes)
 }

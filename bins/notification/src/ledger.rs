@@ -15,9 +15,10 @@ pub(crate) const TOGGLING_RECIPIENTS: usize = 64;
 /// The provider of all three channels.
 #[derive(Debug)]
 pub(crate) struct Ledger {
+    /// Decides which attempts fail.
     recording: Recording,
-    /// A bit for each notification, by channel.
-    arrived: [Box<[AtomicU64]>; Channel::ALL.len()],
+    /// By channel.
+    arrived: [ArrivedIds; Channel::ALL.len()],
     /// Whether the opt-out of each toggling recipient has been confirmed.
     pub(crate) is_opted_out: [AtomicBool; TOGGLING_RECIPIENTS],
     /// Messages that arrived after an opt-out.
@@ -27,71 +28,64 @@ pub(crate) struct Ledger {
     /// Messages that arrived twice, and were marked.
     pub(crate) marked_repeats: AtomicU64,
     /// The time from when a CRITICAL message was due until it was sent.
-    pub(crate) critical: Stage,
+    pub(crate) critical_wait: Stage,
     /// The wait of a sample of all messages.
-    pub(crate) all: Stage,
+    pub(crate) sampled_wait: Stage,
 }
 
 impl Ledger {
-    /// Creates a ledger with bits for at least `count` consecutive ids; further ids wrap around.
-    pub(crate) fn new(count: u64, faults: Faults) -> Result<Self, BoxError> {
+    /// Creates a ledger that recognizes a repeat as long as fewer than `window` later ids were assigned.
+    pub(crate) fn new(window: u64, faults: Faults) -> Result<Self, BoxError> {
         const SAMPLE_EVERY: u64 = 64;
-
-        let words = (count / 64 + 1).next_power_of_two() as usize;
-        let table = || bytemuck::allocation::zeroed_slice_box(words);
 
         Ok(Self {
             recording: Recording::new().failing(faults),
-            arrived: [table(), table(), table()],
+            arrived: Channel::ALL.map(|_| ArrivedIds::new(window)),
             is_opted_out: [const { AtomicBool::new(false) }; TOGGLING_RECIPIENTS],
             after_opt_out: AtomicU64::new(0),
             unmarked_repeats: AtomicU64::new(0),
             marked_repeats: AtomicU64::new(0),
-            critical: Stage::new(1)?,
-            all: Stage::new(SAMPLE_EVERY)?,
+            critical_wait: Stage::new(1)?,
+            sampled_wait: Stage::new(SAMPLE_EVERY)?,
         })
     }
 
     /// The number of messages that arrived, each counted once.
     pub(crate) fn arrived(&self) -> u64 {
-        let words = self.arrived.iter().flatten();
-        words
-            .map(|word| u64::from(word.load(Ordering::Relaxed).count_ones()))
-            .sum()
+        self.arrived.iter().map(ArrivedIds::count).sum()
     }
 
     fn record_arrival(&self, message: &OutgoingMessage) {
-        let words = &self.arrived[message.channel as usize];
-        // The length is a power of two, so the mask wraps the index around.
-        let word = &words[(message.id / 64) as usize & (words.len() - 1)];
-        let bit = 1 << (message.id % 64);
-
-        if word.fetch_or(bit, Ordering::Relaxed) & bit != 0 {
-            let count = if message.repeat {
+        let is_new = self.arrived[message.channel as usize].insert(message.id);
+        if !is_new {
+            let repeats = if message.repeat {
                 &self.marked_repeats
             } else {
                 &self.unmarked_repeats
             };
-            count.fetch_add(1, Ordering::Relaxed);
+            repeats.fetch_add(1, Ordering::Relaxed);
         }
 
-        if self
-            .is_opted_out
-            .get(message.to.0 as usize)
-            .is_some_and(|left| left.load(Ordering::SeqCst))
+        if let Some(is_opted_out) = self.is_opted_out.get(message.to.0 as usize)
+            && is_opted_out.load(Ordering::SeqCst)
         {
             self.after_opt_out.fetch_add(1, Ordering::Relaxed);
         }
 
-        // `begin` decides whether a message is in the sample. Its wait counts from when it was due.
         if message.attempt == 1 {
-            if message.priority == Priority::Critical && self.critical.begin().is_some() {
-                self.critical.end(Some(message.queued));
+            if message.priority == Priority::Critical {
+                record_wait(&self.critical_wait, message);
             }
-            if self.all.begin().is_some() {
-                self.all.end(Some(message.queued));
-            }
+            record_wait(&self.sampled_wait, message);
         }
+    }
+}
+
+/// Records the time since `message` became due, if `stage` picks it for its sample.
+fn record_wait(stage: &Stage, message: &OutgoingMessage) {
+    let is_sampled = stage.begin().is_some();
+    if is_sampled {
+        stage.end(Some(message.queued));
     }
 }
 
@@ -116,4 +110,77 @@ impl Provider for Ledger {
     fn send<'a>(&'a self, message: &'a OutgoingMessage) -> BoxFuture<'a, Outcome> {
         self.recording.send(message)
     }
+}
+
+/// The ids that have arrived on one channel, as a ring of bits.
+///
+/// Ids are consecutive, so a long run goes round the ring several times. Each word therefore says which
+/// *lap* its bits belong to. An id of another lap clears them, and is not mistaken for a repeat.
+#[derive(Debug)]
+struct ArrivedIds {
+    /// The lap in the highest byte of each word, and a bit for each id below. The length is a power of two.
+    words: Box<[AtomicU64]>,
+    /// The number of ids whose bits were cleared.
+    cleared: AtomicU64,
+}
+
+const IDS_PER_WORD: u64 = 56;
+const ID_BITS: u64 = (1 << IDS_PER_WORD) - 1;
+const LAP_BITS: u64 = !ID_BITS;
+
+impl ArrivedIds {
+    /// Creates a ring for at least `window` ids.
+    fn new(window: u64) -> Self {
+        let len = (window / IDS_PER_WORD + 2).next_power_of_two() as usize;
+        Self {
+            words: bytemuck::allocation::zeroed_slice_box(len),
+            cleared: AtomicU64::new(0),
+        }
+    }
+
+    /// Adds `id`, and returns whether it is new.
+    fn insert(&self, id: u64) -> bool {
+        let position = id / IDS_PER_WORD;
+        let bit = 1 << (id % IDS_PER_WORD);
+
+        // The remainder and the quotient of a division by the length. The lap keeps its lowest byte.
+        let word = &self.words[position as usize & (self.words.len() - 1)];
+        let lap = (position >> self.words.len().ilog2()) << IDS_PER_WORD;
+
+        let add_bit = |old: u64| {
+            let current = if old & LAP_BITS == lap { old } else { lap };
+            Some(current | bit)
+        };
+        let (Ok(old) | Err(old)) = word.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add_bit);
+
+        if old & LAP_BITS == lap {
+            return old & bit == 0;
+        }
+        self.cleared.fetch_add(count_ids(old), Ordering::Relaxed);
+        true
+    }
+
+    /// The number of ids that were new.
+    fn count(&self) -> u64 {
+        let words = self.words.iter().map(|word| word.load(Ordering::Relaxed));
+        self.cleared.load(Ordering::Relaxed) + words.map(count_ids).sum::<u64>()
+    }
+}
+
+fn count_ids(word: u64) -> u64 {
+    (word & ID_BITS).count_ones().into()
+}
+
+#[test]
+fn a_run_that_is_longer_than_the_window_has_only_real_repeats() {
+    const FIRST_ID: u64 = 1_798_003_512_000_000;
+    const WINDOW: u64 = 100;
+    const COUNT: u64 = 100_000;
+
+    let ids = ArrivedIds::new(WINDOW);
+    for id in FIRST_ID..FIRST_ID + COUNT {
+        assert!(ids.insert(id), "{id} is new");
+        assert!(!ids.insert((id - WINDOW).max(FIRST_ID)), "a repeat after {id}");
+    }
+    assert_eq!(ids.count(), COUNT);
 }

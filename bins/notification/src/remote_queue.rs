@@ -3,11 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use backends::{Config, Redis, Scheme, Storage};
-use bench::{Fact, Usage};
+use bench::{Ceiling, Fact, Usage};
 use binkit::servers;
 use notification::{ServerQueue, ServerQueueOptions, backend::RecipientStore};
 
-/// The queue of a run on a server.
+/// The server on which a load test has its queue, and the name of that queue.
 #[derive(Debug)]
 pub(crate) struct RemoteQueue {
     config: Config,
@@ -25,17 +25,11 @@ impl RemoteQueue {
             #[cfg(feature = "kafka")]
             Scheme::Kafka => Storage::Kafka(backends::Kafka::connect(&config).await?),
             #[cfg(not(feature = "kafka"))]
-            Scheme::Kafka => {
-                let command = "cargo run --release --bin notification --features kafka";
-                return Err(Usage(format!("kafka is not built in; run: {command}")).into());
-            }
+            Scheme::Kafka => return Err(not_built_in("kafka")),
             #[cfg(feature = "postgres")]
             Scheme::Postgres => Storage::Postgres(backends::Postgres::connect(&config).await?),
             #[cfg(not(feature = "postgres"))]
-            Scheme::Postgres => {
-                let command = "cargo run --release --bin notification --features postgres";
-                return Err(Usage(format!("postgres is not built in; run: {command}")).into());
-            }
+            Scheme::Postgres => return Err(not_built_in("postgres")),
             _ => {
                 let known = "redis://.., redis-cluster://.., kafka://.. or postgres://..";
                 return Err(Usage(format!("--url takes {known}")).into());
@@ -48,6 +42,15 @@ impl RemoteQueue {
             lease,
             server,
         })
+    }
+
+    /// Measures the throughput of the bare server, with as many requests in flight as `workers` callers have
+    /// with `batch` notifications each. Only Redis is measured.
+    pub(crate) fn measure_ceiling(&self, workers: usize, batch: usize) -> Option<Ceiling> {
+        match &self.server {
+            Storage::Redis(_) => servers::redis_ceiling(&self.config, workers, batch),
+            _ => None,
+        }
     }
 
     /// The memory that the server uses, if it reports that.
@@ -96,6 +99,11 @@ pub(crate) async fn recipients(url: &str, name: &str) -> anyhow::Result<Arc<dyn 
     reason = "the signature is the same with and without the feature"
 )]
 pub(crate) async fn recipients(_: &str, _: &str) -> anyhow::Result<Arc<dyn RecipientStore>> {
-    let command = "cargo run --release --bin notification --features scylla";
-    Err(Usage(format!("scylla is not built in; run: {command}")).into())
+    Err(not_built_in("scylla"))
+}
+
+#[cfg(not(all(feature = "kafka", feature = "postgres", feature = "scylla")))]
+fn not_built_in(feature: &str) -> anyhow::Error {
+    let command = format!("cargo run --release --bin notification --features {feature}");
+    Usage(format!("{feature} is not built in; run: {command}")).into()
 }

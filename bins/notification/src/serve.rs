@@ -3,11 +3,13 @@
 //!
 //! One process at a time *owns* the queue, by the lock of a directory or by a lease on a server. Any other
 //! *stands by*: it responds with 503 until it can take over.
+//!
+//! `Server::unless_asked` awaits a future, but returns `None` as soon as a signal asks the process to end.
 
 use std::{fs, future::pending, path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::Context;
-use backends::{Backend, Config, Error, ErrorKind, Scheme, text::parse_duration};
+use backends::{Backend, Config, Error, ErrorKind, Retry, Scheme, Storage, text::parse_duration};
 use bench::{ExitStatus, Usage};
 use binkit::Runtime;
 use clap::Args;
@@ -20,7 +22,7 @@ use service::PublicUrl;
 use servicekit::{Server, Service, ServiceArgs};
 
 use crate::{
-    channels::{ChannelArgs, read_secret, vapid},
+    channels::{ChannelArgs, load_or_create_push_key, read_secret},
     demo, remote_queue,
 };
 
@@ -33,6 +35,10 @@ const SERVICE: Service = Service {
     servers: &["redis", "postgres", "kafka"],
 };
 
+/// The reason that the server gives while it stands by again.
+const LEASE_EXPIRED: &str =
+    "standing by: the lease of this process expired, and another process has the notifications";
+
 /// The time for messages that are being sent when the service ends.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -42,8 +48,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct ServeArgs {
     #[command(flatten)]
     service: ServiceArgs,
-    /// Of several services with the same --backend and --name, one is active. Time without a sign of it after
-    /// which another takes over
+    /// Of several services with the same --backend and --name, one is active. Another takes over if that one
+    /// is silent for this long
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration, requires = "backend")]
     lease: Duration,
     /// Store recipients in this database, like scylla://127.0.0.1/shop, under the same name; @FILE reads the
@@ -79,72 +85,81 @@ async fn run(args: &ServeArgs) -> anyhow::Result<()> {
         // The page shows the generated failures.
         args.service.log.start_without("patterns.notification");
     }
+    args.check_backend()?;
 
-    let backend = args.service.backend.as_deref().map(Config::parse);
-    if backend.is_some_and(|config| config.is_ok_and(|config| config.scheme() == Scheme::Scylla)) {
-        let text = "--backend takes redis://.., kafka://.. or postgres://..; --people-url takes scylla://..";
-        return Err(Usage(text.to_owned()).into());
-    }
-
-    let templates = Arc::new(args.templates()?);
+    let templates = Arc::new(args.read_templates()?);
     let server = Server::start(&args.service, &SERVICE).await?;
-    let Some(backend) = server
-        .unless_asked(args.service.open(&SERVICE))
-        .await
-        .transpose()?
-    else {
+    let Some(backend) = server.unless_asked(args.service.open(&SERVICE)).await else {
         return server.close().await;
     };
+    let backend = backend?;
 
     // Each pass stands by until this process owns the queue, and serves until it loses the queue or is asked
-    // to end. `unless_asked` returns `None` once a signal has asked for that.
+    // to end.
     loop {
-        let Some(queue) = server
-            .unless_asked(args.queue(&backend, &server))
-            .await
-            .transpose()?
-        else {
+        let Some(queue) = server.unless_asked(args.open_queue(&backend, &server)).await else {
             return server.close().await;
         };
+        let queue = queue?;
 
-        let started = args.start(&server, &templates, &queue, &backend).await;
-        // Serves until the queue is lost or a signal comes. `Closed` means that it was lost during the start.
-        let is_lost = match &started {
-            Ok(_) => server.unless_asked(queue.lost()).await.is_some(),
-            Err(error) => error
-                .downcast_ref::<Error>()
-                .is_some_and(|error| error.kind() == ErrorKind::Closed),
+        let center = match args.start(&server, &templates, &queue, &backend).await {
+            Ok(center) => center,
+            Err(error) if is_queue_lost(&error) => {
+                server.wait_for(LEASE_EXPIRED);
+                continue;
+            }
+            Err(error) => {
+                // Other processes need not wait for the end of the lease.
+                queue.release().await;
+                return Err(error);
+            }
         };
 
-        if is_lost {
-            server.wait_for(
-                "standing by: the lease of this process expired, and another process has the notifications",
-            );
-
-            if let Ok(center) = started {
-                center.close(DRAIN_TIMEOUT).await;
-            }
-            continue;
+        let is_asked_to_end = server.unless_asked(queue.lost()).await.is_none();
+        if is_asked_to_end {
+            let closed = server.close().await;
+            center.close(DRAIN_TIMEOUT).await;
+            queue.release().await;
+            return closed;
         }
 
-        let closed = match started {
-            Ok(center) => {
-                let closed = server.close().await;
-                center.close(DRAIN_TIMEOUT).await;
-                closed
-            }
-            Err(error) => Err(error),
-        };
-
-        // Also after a failure, so that other processes need not wait for the end of the lease.
-        queue.release().await;
-        return closed;
+        server.wait_for(LEASE_EXPIRED);
+        center.close(DRAIN_TIMEOUT).await;
     }
+}
+
+/// Whether a start has failed because another process took over meanwhile.
+fn is_queue_lost(error: &anyhow::Error) -> bool {
+    error
+        .downcast_ref::<Error>()
+        .is_some_and(|error| error.kind() == ErrorKind::Closed)
+}
+
+/// Fails unless this process can accept and send notifications.
+async fn check_health(center: Center, backend: Backend) -> backends::Result<()> {
+    // The queue serves from memory, and learns only after a while that its server is gone.
+    backend.health().await?;
+    center.queue().counts().await?;
+
+    if !center.queue().may_send() {
+        let text = "the server has not confirmed that this process may send";
+        return Err(Error::new(ErrorKind::Unavailable, "queue", "health", text));
+    }
+    Ok(())
+}
+
+/// The data of the service.
+struct ServiceData {
+    queue: Arc<dyn Queue>,
+    recipients: Arc<Recipients>,
+    /// Signs the links by which recipients opt out.
+    link_secret: [u8; 32],
 }
 
 /// The queue that this process owns.
 enum OpenQueue {
     Memory,
+    /// The queue, and the directory that it is in.
     Disk(Disk, backends::Disk),
     Server(ServerQueue),
 }
@@ -161,10 +176,11 @@ impl OpenQueue {
     /// The key to which browsers subscribe.
     async fn push_key(&self) -> anyhow::Result<VapidKey> {
         let key = match self {
-            Self::Memory => vapid(None)?,
-            Self::Disk(_, folder) => vapid(Some(folder.directory()))?,
+            Self::Memory => VapidKey::from_pkcs8(&VapidKey::generate()?)?,
+            Self::Disk(_, disk) => load_or_create_push_key(disk.directory())?,
             Self::Server(queue) => {
-                VapidKey::from_pkcs8(&queue.get_or_insert("vapid", &VapidKey::generate()?).await?)?
+                let stored = queue.get_or_insert("vapid", &VapidKey::generate()?).await?;
+                VapidKey::from_pkcs8(&stored)?
             }
         };
 
@@ -177,9 +193,9 @@ impl OpenQueue {
     async fn release(self) {
         match self {
             Self::Memory => {}
-            Self::Disk(queue, folder) => {
+            Self::Disk(queue, directory) => {
                 drop(queue);
-                folder.close().await;
+                directory.close().await;
             }
             Self::Server(queue) => queue.hand_over().await,
         }
@@ -187,70 +203,91 @@ impl OpenQueue {
 }
 
 impl ServeArgs {
-    /// Opens the queue. Waits while another process owns it.
-    async fn queue(&self, backend: &Backend, server: &Server) -> anyhow::Result<OpenQueue> {
-        let storage = backend.choose("notifications", &["memory", "disk", "redis", "kafka", "postgres"]);
-        let storage = storage.map_err(|error| Usage(format!("--backend: {error}")))?;
-        Ok(match storage {
-            backends::Storage::Memory => OpenQueue::Memory,
-            backends::Storage::Disk(folder) => {
-                let open =
-                    async || Ok(Disk::open(folder.clone(), Settings::default(), Arc::new(WallClock)).await?);
-                OpenQueue::Disk(server.stand_by(open).await?, folder.clone())
-            }
-            storage => {
-                let options = || remote_queue::options(storage, self.service.name(&SERVICE), self.lease);
-                OpenQueue::Server(match options()?.open().await {
-                    Err(error) if error.retry() != backends::Retry::Never => {
-                        server.wait_for(format!("standing by: {error}"));
-                        options()?.stand_by().await?
-                    }
-                    opened => opened?,
-                })
-            }
-        })
+    /// Refuses ScyllaDB, which can store recipients but no queue.
+    fn check_backend(&self) -> Result<(), Usage> {
+        if let Some(url) = &self.service.backend
+            && Config::parse(url).is_ok_and(|config| config.scheme() == Scheme::Scylla)
+        {
+            let text =
+                "--backend takes redis://.., kafka://.. or postgres://..; --people-url takes scylla://..";
+            return Err(Usage(text.to_owned()));
+        }
+        Ok(())
     }
 
-    /// Returns the queue for the center, the recipients, and the secret with which links are signed.
-    async fn recipients(
-        &self,
-        queue: &OpenQueue,
-        clock: &Arc<dyn Clock>,
-    ) -> anyhow::Result<(Arc<dyn Queue>, Arc<Recipients>, [u8; 32])> {
+    /// Opens the queue. Waits while another process owns it.
+    async fn open_queue(&self, backend: &Backend, server: &Server) -> anyhow::Result<OpenQueue> {
+        let storage = backend
+            .choose("notifications", &["memory", "disk", "redis", "kafka", "postgres"])
+            .map_err(|error| Usage(format!("--backend: {error}")))?;
+
+        match storage {
+            Storage::Memory => Ok(OpenQueue::Memory),
+            Storage::Disk(directory) => {
+                let open = async || {
+                    Ok(Disk::open(directory.clone(), Settings::default(), Arc::new(WallClock)).await?)
+                };
+                Ok(OpenQueue::Disk(server.stand_by(open).await?, directory.clone()))
+            }
+            remote => Ok(OpenQueue::Server(self.open_remote_queue(remote, server).await?)),
+        }
+    }
+
+    async fn open_remote_queue(&self, storage: &Storage, server: &Server) -> anyhow::Result<ServerQueue> {
+        let options = || remote_queue::options(storage, self.service.name(&SERVICE), self.lease);
+
+        // The first attempt does not wait, so that its error can say why this process stands by.
+        match options()?.open().await {
+            Ok(queue) => Ok(queue),
+            Err(error) if error.retry() == Retry::Never => Err(error.into()),
+            Err(error) => {
+                server.wait_for(format!("standing by: {error}"));
+                Ok(options()?.stand_by().await?)
+            }
+        }
+    }
+
+    async fn load_data(&self, open_queue: &OpenQueue, clock: &Arc<dyn Clock>) -> anyhow::Result<ServiceData> {
         let categories = self.categories.iter().map(|name| match name.strip_suffix('!') {
             Some(name) => Category::mandatory(name),
             None => Category::new(name),
         });
         // A durable queue stores this secret only if it has none yet.
-        let new = Links::new_secret()?;
+        let new_secret = Links::new_secret()?;
 
-        let (queue, store, secret): (Arc<dyn Queue>, Arc<dyn RecipientStore>, _) = match queue {
+        let queue: Arc<dyn Queue>;
+        let mut store: Arc<dyn RecipientStore>;
+        let link_secret;
+        match open_queue {
             OpenQueue::Memory => {
-                let memory = Memory::with(Settings::default(), Arc::clone(clock));
-                return Ok((Arc::new(memory), Arc::new(Recipients::new(categories)?), new));
+                return Ok(ServiceData {
+                    queue: Arc::new(Memory::with(Settings::default(), Arc::clone(clock))),
+                    recipients: Arc::new(Recipients::new(categories)?),
+                    link_secret: new_secret,
+                });
             }
-            OpenQueue::Disk(disk, _) => (
-                Arc::new(disk.clone()),
-                Arc::new(disk.clone()),
-                disk.secret(new).await?,
-            ),
-            OpenQueue::Server(queue) => (
-                Arc::new(queue.clone()),
-                Arc::new(queue.clone()),
-                queue.secret(new).await?,
-            ),
-        };
+            OpenQueue::Disk(disk, _) => {
+                queue = Arc::new(disk.clone());
+                store = Arc::new(disk.clone());
+                link_secret = disk.secret(new_secret).await?;
+            }
+            OpenQueue::Server(remote) => {
+                queue = Arc::new(remote.clone());
+                store = Arc::new(remote.clone());
+                link_secret = remote.secret(new_secret).await?;
+            }
+        }
 
         // This comes last, since it prevents the process that opened the store before from writing to it.
-        let store = match &self.people_url {
-            Some(url) => remote_queue::recipients(&read_secret(url)?, self.service.name(&SERVICE)).await?,
-            None => store,
-        };
-        Ok((
+        if let Some(url) = &self.people_url {
+            store = remote_queue::recipients(&read_secret(url)?, self.service.name(&SERVICE)).await?;
+        }
+
+        Ok(ServiceData {
             queue,
-            Arc::new(Recipients::open(categories, store).await?),
-            secret,
-        ))
+            recipients: Arc::new(Recipients::open(categories, store).await?),
+            link_secret,
+        })
     }
 
     /// Starts to send, and to serve requests.
@@ -262,9 +299,13 @@ impl ServeArgs {
         backend: &Backend,
     ) -> anyhow::Result<Center> {
         let clock: Arc<dyn Clock> = Arc::new(WallClock);
-        let (queue, recipients, secret) = self.recipients(open_queue, &clock).await?;
-        let public = server.access().public_url();
-        let links = Links::new(public.as_str(), secret);
+        let ServiceData {
+            queue,
+            recipients,
+            link_secret,
+        } = self.load_data(open_queue, &clock).await?;
+        let public_url = server.access().public_url();
+        let links = Links::new(public_url.as_str(), link_secret);
         let builder = Center::builder(Arc::clone(&recipients)).queue(queue).clock(clock);
 
         let channels = if self.demo {
@@ -273,16 +314,16 @@ impl ServeArgs {
             self.channels.clone()
         };
 
-        let key = if channels.has_push() {
+        let push_key = if channels.has_push() {
             Some(open_queue.push_key().await?)
         } else {
             None
         };
 
         let center = channels
-            .build(builder, &recipients, templates, &links, key)?
+            .add_providers(builder, &recipients, templates, &links, push_key)?
             .start()?;
-        self.log_undelivered(&center, public);
+        self.log_undelivered(&center, public_url);
 
         let site = Site {
             center: center.clone(),
@@ -290,21 +331,12 @@ impl ServeArgs {
             links,
         };
 
-        let checked = (center.clone(), backend.clone());
-        server.serve(site.guarded(server.access()), move || {
-            let (center, backend) = checked.clone();
-            async move {
-                // The queue serves from memory, and learns only after a while that its server is gone.
-                backend.health().await?;
-                center.queue().counts().await?;
-
-                let unconfirmed = || {
-                    let text = "the server has not confirmed that this process may send";
-                    Error::new(ErrorKind::Unavailable, "queue", "health", text)
-                };
-                center.queue().may_send().then_some(()).ok_or_else(unconfirmed)
-            }
-        });
+        let health_check = {
+            let center = center.clone();
+            let backend = backend.clone();
+            move || check_health(center.clone(), backend.clone())
+        };
+        server.serve(site.guarded(server.access()), health_check);
 
         bench::print(&format!("http://{}\n", server.address()))?;
         if self.demo {
@@ -315,11 +347,11 @@ impl ServeArgs {
 
     /// Tells operators which messages do not reach their recipients.
     fn log_undelivered(&self, center: &Center, public: &PublicUrl) {
-        let recorded = Channel::ALL
+        let recorded: Vec<&str> = Channel::ALL
             .into_iter()
-            .filter(|channel| center.is_recording(*channel));
-
-        let recorded: Vec<&str> = recorded.map(Channel::as_str).collect();
+            .filter(|channel| center.is_recording(*channel))
+            .map(Channel::as_str)
+            .collect();
         if !recorded.is_empty() {
             let recorded = recorded.join(", ");
             tracing::info!(target: servicekit::LOG, "recorded, not sent: messages over {recorded}");
@@ -332,7 +364,7 @@ impl ServeArgs {
         }
     }
 
-    fn templates(&self) -> anyhow::Result<Templates> {
+    fn read_templates(&self) -> anyhow::Result<Templates> {
         let Some(path) = &self.templates else {
             return Ok(Templates::new([])?);
         };

@@ -18,34 +18,47 @@ use backends::ErrorKind;
 use bench::{BoxError, Class, ClassKind, Invariant, Outcome, Rng, RunFacts, Workload, format::grouped};
 use clock::{Clock, PreciseClock, Time};
 use notification::{
-    Backoff, Center, Channel, Channels, Counts, Notification, Priority, Provider, Queue, RecipientId,
-    Recipients, Schedule,
+    Backoff, Category, Center, Channel, Channels, Counts, Notification, Priority, Provider, Queue,
+    RecipientId, Recipients, Schedule,
 };
 use tokio::{task::yield_now, time::sleep};
 
 use crate::ledger::{Ledger, TOGGLING_RECIPIENTS};
 
+/// The index of the only category of notifications.
+const CATEGORY: u8 = 0;
+
+// The indexes of the classes of outcomes.
+const ACCEPTED: u8 = 0;
+const FAILED: u8 = 1;
+
+/// One operation sends a batch of notifications.
 pub(crate) struct NotifyWorkload(pub(crate) Arc<RunState>);
 
+/// What the operations, the tasks beside them and the report share.
 pub(crate) struct RunState {
-    pub(crate) ledger: Arc<Ledger>,
-    pub(crate) queue: Arc<dyn Queue>,
-    pub(crate) people: Arc<Recipients>,
     pub(crate) load: Load,
-    pub(crate) center: OnceLock<Center>,
-    /// Ends the tasks that make load beside the operations.
-    pub(crate) is_over: AtomicBool,
-    /// Held while the backlog is filled.
-    pub(crate) filling: tokio::sync::Mutex<()>,
-    pub(crate) opt_outs: AtomicU64,
-    pub(crate) started_at: OnceLock<Time>,
+    pub(crate) ledger: Arc<Ledger>,
+    queue: Arc<dyn Queue>,
+    recipients: Arc<Recipients>,
+    /// Started by the first worker.
+    center: OnceLock<Center>,
+    /// Ends the tasks that run beside the operations.
+    is_over: AtomicBool,
+    /// Held while a batch is added to the backlog.
+    backlog_lock: tokio::sync::Mutex<()>,
+    opt_outs: AtomicU64,
+    /// The time of the first operation.
+    started_at: OnceLock<Time>,
     pub(crate) end: OnceLock<FinalState>,
 }
 
 /// What the run sends.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Load {
+    /// The number of recipients.
     pub(crate) people: u64,
+    /// The notifications of one operation.
     pub(crate) batch: usize,
     /// The number of NORMAL notifications that always wait, while the operations send CRITICAL ones.
     pub(crate) backlog: Option<u64>,
@@ -58,12 +71,28 @@ pub(crate) struct Load {
 pub(crate) struct FinalState {
     pub(crate) counts: Counts,
     /// From the first operation to the last message.
-    pub(crate) took: Duration,
+    pub(crate) elapsed: Duration,
+}
+
+impl FinalState {
+    pub(crate) fn sent(&self) -> u64 {
+        self.counts.sent.iter().sum()
+    }
+
+    /// The messages that were not sent though nothing failed, as after an opt-out.
+    pub(crate) fn dropped(&self) -> u64 {
+        self.counts.dropped.iter().flatten().sum()
+    }
+
+    /// The messages that were given up, including those that the queue no longer stores.
+    pub(crate) const fn dead_letters(&self) -> u64 {
+        self.counts.dead + self.counts.forgotten
+    }
 }
 
 impl Load {
     /// A random notification. With `due`, it is scheduled for a time within the second after that.
-    fn notification(&self, rng: &mut Rng, due: Option<Time>) -> Notification {
+    fn random_notification(&self, rng: &mut Rng, due: Option<Time>) -> Notification {
         // One in a hundred goes to a recipient who may be opting out right now.
         let is_toggling = rng.below(100) == 0;
         let to = if is_toggling {
@@ -72,6 +101,7 @@ impl Load {
             rng.below(self.people)
         };
 
+        // Without a backlog: 1 % critical, 9 % high, 80 % normal and 10 % low.
         let priority = match rng.below(100) {
             _ if self.backlog.is_some() => Priority::Critical,
             0 => Priority::Critical,
@@ -89,9 +119,24 @@ impl Load {
 }
 
 impl RunState {
+    pub(crate) fn new(load: Load, queue: Arc<dyn Queue>, ledger: Ledger) -> backends::Result<Self> {
+        Ok(Self {
+            load,
+            ledger: Arc::new(ledger),
+            queue,
+            recipients: Arc::new(Recipients::new([Category::new("news")])?),
+            center: OnceLock::new(),
+            is_over: AtomicBool::new(false),
+            backlog_lock: tokio::sync::Mutex::default(),
+            opt_outs: AtomicU64::new(0),
+            started_at: OnceLock::new(),
+            end: OnceLock::new(),
+        })
+    }
+
     /// Starts the center, on the runtime of the run, and the tasks that make load beside it.
     async fn start(self: &Arc<Self>) -> Result<(), BoxError> {
-        let mut builder = Center::builder(Arc::clone(&self.people))
+        let mut builder = Center::builder(Arc::clone(&self.recipients))
             .queue(Arc::clone(&self.queue))
             .clock(Arc::new(PreciseClock::new()))
             .timeout(Duration::from_millis(200))
@@ -105,28 +150,32 @@ impl RunState {
         }
 
         let center = builder.start()?;
-        if self.center.set(center).is_err() {
+        let was_started = self.center.set(center).is_err();
+        if was_started {
             return Ok(());
         }
 
         binkit::spawn(Arc::clone(self).toggle_opt_outs());
 
         if let Some(backlog) = self.load.backlog {
-            self.fill(backlog).await?;
-            let shared = Arc::clone(self);
-
-            binkit::spawn(async move {
-                while !shared.is_over.load(Ordering::Relaxed) && shared.fill(backlog).await.is_ok() {
-                    yield_now().await;
-                }
-            });
+            self.fill_backlog(backlog).await?;
+            binkit::spawn(Arc::clone(self).keep_backlog_filled(backlog));
         }
 
         Ok(())
     }
 
+    async fn keep_backlog_filled(self: Arc<Self>, backlog: u64) {
+        while !self.is_over.load(Ordering::Relaxed) {
+            if self.fill_backlog(backlog).await.is_err() {
+                return;
+            }
+            yield_now().await;
+        }
+    }
+
     /// Adds NORMAL notifications until `backlog` are in progress.
-    async fn fill(&self, backlog: u64) -> Result<(), backends::Error> {
+    async fn fill_backlog(&self, backlog: u64) -> Result<(), backends::Error> {
         /// Small batches, since no other task can use the queue while it is changed.
         const BATCH: u64 = 128;
 
@@ -135,16 +184,17 @@ impl RunState {
         };
 
         loop {
-            let _turn = self.filling.lock().await;
-            let open = self.queue.counts().await?.open;
-            if open >= backlog || self.is_over.load(Ordering::Relaxed) {
+            let _filling = self.backlog_lock.lock().await;
+            let in_progress = self.queue.counts().await?.open;
+            if in_progress >= backlog || self.is_over.load(Ordering::Relaxed) {
                 return Ok(());
             }
 
-            let person =
-                |index| RecipientId((TOGGLING_RECIPIENTS as u64 + (open + index) % self.load.people) as u32);
-            let notifications: Vec<Notification> =
-                (0..BATCH).map(|index| Notification::new(person(index))).collect();
+            // The backlog goes to recipients who never opt out.
+            let notifications: Vec<Notification> = (in_progress..in_progress + BATCH)
+                .map(|number| TOGGLING_RECIPIENTS as u64 + number % self.load.people)
+                .map(|to| Notification::new(RecipientId(to as u32)))
+                .collect();
             center.send_all(&notifications).await?;
             yield_now().await;
         }
@@ -152,13 +202,18 @@ impl RunState {
 
     /// Lets some recipients opt out and in again.
     async fn toggle_opt_outs(self: Arc<Self>) {
-        for recipient in (0..TOGGLING_RECIPIENTS).cycle() {
-            let person = RecipientId(recipient as u32);
-            let is_opted_out = &self.ledger.is_opted_out[recipient];
-            let preferences = self.people.preferences();
+        for number in (0..TOGGLING_RECIPIENTS).cycle() {
+            let recipient = RecipientId(number as u32);
+            let is_opted_out = &self.ledger.is_opted_out[number];
+            let preferences = self.recipients.preferences();
 
-            if self.is_over.load(Ordering::Relaxed)
-                || preferences.opt_out(person, 0, Channels::ALL).await.is_err()
+            if self.is_over.load(Ordering::Relaxed) {
+                return;
+            }
+            if preferences
+                .opt_out(recipient, CATEGORY, Channels::ALL)
+                .await
+                .is_err()
             {
                 return;
             }
@@ -168,7 +223,7 @@ impl RunState {
             yield_now().await;
             is_opted_out.store(false, Ordering::SeqCst);
 
-            if preferences.opt_in(person, 0, Channels::ALL).is_err() {
+            if preferences.opt_in(recipient, CATEGORY, Channels::ALL).is_err() {
                 return;
             }
 
@@ -177,13 +232,14 @@ impl RunState {
         }
     }
 
-    /// Waits until nothing is in progress.
-    async fn end(&self, interrupted: bool) -> FinalState {
+    /// Stops the tasks beside the operations, and waits until nothing is in progress, unless the run was
+    /// `interrupted`.
+    async fn finish(&self, interrupted: bool) -> FinalState {
         const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
         self.is_over.store(true, Ordering::Relaxed);
         // Wait for a batch of the backlog that is being added. No other follows, since `is_over` is set.
-        drop(self.filling.lock().await);
+        drop(self.backlog_lock.lock().await);
 
         let mut counts = self.queue.counts().await.unwrap_or_default();
         while counts.open > 0 && !interrupted {
@@ -194,7 +250,7 @@ impl RunState {
         let now = PreciseClock::new().now();
         FinalState {
             counts,
-            took: now.since(self.started_at.get().copied().unwrap_or(now)),
+            elapsed: now.since(self.started_at.get().copied().unwrap_or(now)),
         }
     }
 }
@@ -234,18 +290,19 @@ impl Workload for NotifyWorkload {
         /// The first reminder is due after this time, when all have been accepted.
         const LEAD_TIME: Duration = Duration::from_secs(2);
 
-        let shared = &*self.0;
-        let Some(center) = shared.center.get() else {
+        let state = &*self.0;
+        let Some(center) = state.center.get() else {
             return Ok(());
         };
 
-        let started_at = *shared.started_at.get_or_init(|| center.clock().now());
-        let due = shared.load.reminders.then(|| started_at + LEAD_TIME);
+        let started_at = *state.started_at.get_or_init(|| center.clock().now());
+        let due = state.load.reminders.then(|| started_at + LEAD_TIME);
         let mut rng = Rng::new(*seed, 0);
-        let notifications: Vec<Notification> = (0..shared.load.batch)
-            .map(|_| shared.load.notification(&mut rng, due))
+        let notifications: Vec<Notification> = (0..state.load.batch)
+            .map(|_| state.load.random_notification(&mut rng, due))
             .collect();
 
+        // While the queue is full, `room` waits for free capacity.
         loop {
             match center.send_all(&notifications).await {
                 Err(error) if error.kind() == ErrorKind::Overloaded => center.queue().room().await,
@@ -256,24 +313,18 @@ impl Workload for NotifyWorkload {
 
     fn settle(&self, (): &mut (), _: u64, sent: Self::Output) -> Outcome {
         match sent {
-            Ok(()) => Outcome::Class(0),
-            Err(error) => Outcome::Error(1, error.to_string().into()),
+            Ok(()) => Outcome::Class(ACCEPTED),
+            Err(error) => Outcome::Error(FAILED, error.to_string().into()),
         }
     }
 
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
-        let shared = &*self.0;
-        let end = binkit::wait(shared.end(run.interrupted));
-        let end = shared.end.get_or_init(|| end);
-        let counts = &end.counts;
-        let ledger = &shared.ledger;
-        let [after_opt_out, unmarked_repeats] =
-            [&ledger.after_opt_out, &ledger.unmarked_repeats].map(|count| count.load(Ordering::Relaxed));
-        let sent = counts.sent.iter().sum::<u64>();
+        let state = &*self.0;
+        let end = binkit::wait(state.finish(run.interrupted));
+        let end = state.end.get_or_init(|| end);
 
-        let dropped = counts.dropped.iter().flatten().sum::<u64>();
-        let dead = counts.dead + counts.forgotten;
-        let arrived = ledger.arrived();
+        let after_opt_out = state.ledger.after_opt_out.load(Ordering::Relaxed);
+        let unmarked_repeats = state.ledger.unmarked_repeats.load(Ordering::Relaxed);
 
         let mut invariants = vec![
             Invariant {
@@ -282,7 +333,7 @@ impl Workload for NotifyWorkload {
                 detail: format!(
                     "{} messages after {} opt-outs",
                     grouped(after_opt_out),
-                    grouped(shared.opt_outs.load(Ordering::Relaxed))
+                    grouped(state.opt_outs.load(Ordering::Relaxed))
                 ),
             },
             Invariant {
@@ -293,22 +344,32 @@ impl Workload for NotifyWorkload {
         ];
 
         if !run.interrupted {
-            let expected = counts.accepted * Channel::ALL.len() as u64;
-            invariants.push(Invariant {
-                name: "accepted x channels = sent + not wanted + dead letters".to_owned(),
-                // A message may have arrived with an unknown outcome, and become a dead letter later.
-                held: expected == sent + dropped + dead && (sent..=sent + dead + dropped).contains(&arrived),
-                detail: format!(
-                    "{} = {} + {} + {}, and {} arrived",
-                    grouped(expected),
-                    grouped(sent),
-                    grouped(dropped),
-                    grouped(dead),
-                    grouped(arrived)
-                ),
-            });
+            invariants.push(counts_add_up(end, state.ledger.arrived()));
         }
 
         invariants
+    }
+}
+
+/// Checks that each message has ended in one way, and that the ledger agrees with the queue.
+fn counts_add_up(end: &FinalState, arrived: u64) -> Invariant {
+    let expected = end.counts.accepted * Channel::ALL.len() as u64;
+    let sent = end.sent();
+    let dropped = end.dropped();
+    let dead = end.dead_letters();
+    let ended = sent + dropped + dead;
+
+    Invariant {
+        name: "accepted x channels = sent + not wanted + dead letters".to_owned(),
+        // A message may have arrived with an unknown outcome, and have been dropped or given up later.
+        held: expected == ended && (sent..=ended).contains(&arrived),
+        detail: format!(
+            "{} = {} + {} + {}, and {} arrived",
+            grouped(expected),
+            grouped(sent),
+            grouped(dropped),
+            grouped(dead),
+            grouped(arrived)
+        ),
     }
 }

@@ -8,7 +8,7 @@ use std::{
     process::{ExitCode, Stdio},
 };
 
-use testkit::{Binary, Trials, tests};
+use testkit::{Backend, Binary, Test, Trials, tests};
 
 mod gateway;
 mod kills;
@@ -23,7 +23,11 @@ fn main() -> ExitCode {
         an_interrupted_run_gives_the_partial_report,
     ];
 
-    let mut trials = Trials::from(suite);
+    let on_redis = tests![|test, url| test(url);
+        a_run_on_redis_shows_the_ceiling_of_the_server,
+    ];
+
+    let mut trials = Trials::from(suite.and(on_redis.on(Backend::Redis, Test::setup())));
     trials.add("kills", kills::trials());
     trials.main()
 }
@@ -102,6 +106,15 @@ fn each_recipient_gets_the_wanted_messages_and_no_others() {
             "{args}"
         );
     }
+}
+
+fn a_run_on_redis_shows_the_ceiling_of_the_server(url: &str) {
+    let (code, report, stderr) = BINARY.report(&format!("bench --requests 1k --url {url}"));
+    assert_eq!(code, 0, "{stderr} {report:#}");
+
+    let ceiling = &report["ceilings"][0];
+    assert_eq!(ceiling["id"], "server", "{report:#}");
+    assert!(ceiling["per_s"].as_f64().unwrap() > 0.0, "{ceiling}");
 }
 
 fn an_interrupted_run_gives_the_partial_report() {
