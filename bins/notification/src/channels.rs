@@ -172,7 +172,8 @@ impl ChannelArgs {
 
     /// Adds a provider that records messages instead of sending them. `guards` are its rate limiters.
     fn add_recording(&self, mut builder: Builder, channel: Channel, guards: Vec<Arc<dyn Guard>>) -> Builder {
-        // A worker that waits for a rate limit must not hold up a large batch, so the batch size (`lot`) is small.
+        // A worker that waits for a rate limit must not hold up a large batch, so the batch size (`lot`) is
+        // small.
         if !guards.is_empty() {
             builder = builder.workers(
                 channel,
@@ -206,7 +207,8 @@ impl ChannelArgs {
     }
 }
 
-/// Returns `value`, or the content of the file if it is `@FILE`. A secret in a file does not appear in the list of processes, which other users can read.
+/// Returns `value`, or the content of the file if it is `@FILE`. A secret in a file does not appear in the
+/// list of processes, which other users can read.
 pub(crate) fn read_secret(value: &str) -> anyhow::Result<String> {
     match value.strip_prefix('@') {
         Some(file) => Ok(fs::read_to_string(file)

@@ -26,16 +26,19 @@ impl Address {
         Ok(Self { channel, text })
     }
 
-    /// The address that the name of a recipient is, if any. Names like `ada@home` and `0012345678` are none,
-    /// since they may as well be the ids of users.
-    pub(crate) fn in_name(name: &str) -> Option<Self> {
+    /// Reads the name of a recipient as an address, if it is one. Names like `ada@home` and `0012345678` do
+    /// not count, since they may as well be the ids of users.
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         if name.contains('@') {
             let address = Self::parse(Channel::Email, name).ok()?;
             let (_, domain) = address.text.rsplit_once('@')?;
             return domain.contains('.').then_some(address);
         }
 
-        name.contains('+').then(|| Self::parse(Channel::Sms, name).ok())?
+        if name.contains('+') {
+            return Self::parse(Channel::Sms, name).ok();
+        }
+        None
     }
 
     pub(crate) fn key(&self) -> Box<str> {
@@ -48,13 +51,19 @@ impl Address {
 #[cfg(feature = "http")]
 pub(crate) fn split_list(text: &str) -> Option<Vec<&str>> {
     let mut is_quoted = false;
-    let parts = text.split(|c| {
-        is_quoted ^= c == '"';
+    let is_separator = |c: char| {
+        if c == '"' {
+            is_quoted = !is_quoted;
+        }
         !is_quoted && matches!(c, ',' | ';' | '\n')
-    });
+    };
 
-    let parts: Vec<&str> = parts.map(str::trim).filter(|part| !part.is_empty()).collect();
-    let is_list = !parts.is_empty() && parts.iter().all(|part| Address::in_name(part).is_some());
+    let parts: Vec<&str> = text
+        .split(is_separator)
+        .map(str::trim)
+        .filter(|part| !part.is_empty())
+        .collect();
+    let is_list = !parts.is_empty() && parts.iter().all(|part| Address::from_name(part).is_some());
     is_list.then_some(parts)
 }
 
@@ -68,9 +77,10 @@ fn parse_email(text: &str) -> Result<String, &'static str> {
 
     // Needless quotation marks do not make another mailbox.
     let unquoted = user.strip_prefix('"').and_then(|user| user.strip_suffix('"'));
-    let user = unquoted
-        .filter(|user| EmailAddress::is_valid_local_part(user))
-        .unwrap_or(user);
+    let user = match unquoted {
+        Some(unquoted) if EmailAddress::is_valid_local_part(unquoted) => unquoted,
+        _ => user,
+    };
 
     if user.contains('@') && unquoted.is_none() {
         return Err("it has more than one @");
@@ -93,7 +103,7 @@ fn without_display_name(text: &str) -> Result<&str, &'static str> {
         return Ok(text);
     };
 
-    // Another address in the name would be dropped without a word.
+    // Another address in the name would be dropped silently.
     let name = name.trim();
     let is_quoted = name.starts_with('"') && name.ends_with('"') && name.matches('"').count() == 2;
     let has_address = name.contains('@') || name.starts_with('+');
@@ -133,20 +143,19 @@ fn parse_phone(text: &str) -> Result<String, &'static str> {
     let mut number = strip_scheme(trim(text), "tel:").replacen("(0)", "", 1);
     number.retain(|c| !c.is_whitespace() && !PUNCTUATION.contains(&c));
 
-    let digits = number.strip_prefix('+').or_else(|| number.strip_prefix("00"));
-    if !digits
-        .unwrap_or(&number)
-        .bytes()
-        .all(|byte| byte.is_ascii_digit())
-    {
+    let international = number.strip_prefix('+').or_else(|| number.strip_prefix("00"));
+    let digits = international.unwrap_or(&number);
+
+    if !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err("it has other characters than digits");
     }
-
-    match digits {
-        Some(digits) if !(6..=15).contains(&digits.len()) => Err("it needs 6 to 15 digits"),
-        Some(digits) if !digits.starts_with('0') => Ok(format!("+{digits}")),
-        _ => Err("it does not begin with + and the code of its country"),
+    if international.is_some() && !(6..=15).contains(&digits.len()) {
+        return Err("it needs 6 to 15 digits");
     }
+    if international.is_none() || digits.starts_with('0') {
+        return Err("it does not begin with + and the code of its country");
+    }
+    Ok(format!("+{digits}"))
 }
 
 /// Removes white space, and the invisible characters that come with a copy from an address book.

@@ -38,22 +38,28 @@ impl Backoff {
         /// The limit for what providers request, as some request centuries.
         const HOUR: Duration = Duration::from_secs(3_600);
 
-        let ceiling = self.unit.saturating_mul(1 << failures.min(30)).min(self.most);
-        let ceiling_nanos = u64::try_from(ceiling.as_nanos()).unwrap_or(u64::MAX);
+        let units = 1 << failures.min(30);
+        let max_pause = self.unit.saturating_mul(units).min(self.most);
 
-        // The random number is a fraction of 2^64.
-        let random = mix(seed ^ u64::from(failures) << 56);
-        let jittered = Duration::from_nanos(((u128::from(random) * u128::from(ceiling_nanos)) >> 64) as u64);
+        // With the failures in its highest byte, the seed gives each attempt another pause.
+        let random = mix(seed ^ (u64::from(failures) << 56));
+        let jittered = fraction_of(max_pause, random);
 
         let Some(retry_after) = retry_after else {
             return jittered;
         };
 
         // Messages that had to wait are spread over one more unit, so that they do not all return at once.
-        retry_after
-            .min(self.most.max(HOUR))
-            .saturating_add(jittered.min(self.unit))
+        let requested = retry_after.min(self.most.max(HOUR));
+        requested.saturating_add(jittered.min(self.unit))
     }
+}
+
+/// Returns `duration * numerator / 2^64`.
+fn fraction_of(duration: Duration, numerator: u64) -> Duration {
+    let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
+    let product = u128::from(nanos) * u128::from(numerator);
+    Duration::from_nanos((product >> 64) as u64)
 }
 
 /// Spreads any numbers evenly over 64 bits: the last step of `SplitMix64` (Steele, Lea, Flood, OOPSLA 2014).

@@ -64,7 +64,7 @@ struct Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // Workers would be aborted, and what they are sending would be sent again.
+        // Dropping the set would abort the workers, and what they are sending would be sent again.
         self.workers.get_mut().detach_all();
     }
 }
@@ -138,23 +138,23 @@ impl Center {
     /// Checks an item of a digest. If the digest would be due within quiet hours, it is collected until their
     /// end: otherwise several digests would wait for that, and leave together.
     fn prepare_digest_item(&self, item: &mut Notification, period: Duration) -> Result<()> {
-        if item
-            .content
-            .as_ref()
-            .is_none_or(|content| *content.template != *Content::MESSAGE)
-        {
+        let template = item.content.as_ref().map(|content| &*content.template);
+        if template != Some(Content::MESSAGE) {
             return Err(invalid(
                 "send",
                 "a digest takes subjects and texts, and no templates",
             ));
         }
 
+        // Quiet hours do not hold for critical notifications.
+        if item.priority == Priority::Critical {
+            return Ok(());
+        }
+
         let due = self.clock().now() + period;
-        if item.priority != Priority::Critical
-            && let Some(end) = self.recipients().preferences().quiet_until(item.to, due)
-            && let Some(schedule) = &mut item.at
-        {
-            schedule.at = end;
+        let quiet_end = self.recipients().preferences().quiet_until(item.to, due);
+        if let (Some(quiet_end), Some(schedule)) = (quiet_end, &mut item.at) {
+            schedule.at = quiet_end;
         }
         Ok(())
     }
@@ -196,7 +196,7 @@ impl Center {
 
         let mut now = dispatcher.clock.now();
         let message = OutgoingMessage {
-            // Ids of notifications are microseconds, so no other message has this name.
+            // Ids of notifications are microseconds, so one in nanoseconds differs from all of them.
             id: now.as_nanos(),
             channel,
             to,
@@ -216,6 +216,8 @@ impl Center {
         let mut outcome = Outcome::NoAddress;
         for provider in &dispatcher.providers[channel as usize] {
             outcome = test_outcome(dispatcher.attempt(provider, &message, &mut now, gate.get()).await);
+
+            // The next provider is tried only if this one cannot take the message now.
             if !matches!(outcome, Outcome::Later { .. }) {
                 break;
             }
@@ -272,7 +274,8 @@ impl Center {
     pub async fn close(&self, within: Duration) {
         self.0.dispatcher.queue.close();
         let mut workers = std::mem::take(&mut *self.0.workers.lock());
-        let _ = timeout(within, async { while workers.join_next().await.is_some() {} }).await;
+        let all_finished = async { while workers.join_next().await.is_some() {} };
+        let _ = timeout(within, all_finished).await;
     }
 }
 

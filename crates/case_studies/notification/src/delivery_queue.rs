@@ -6,15 +6,15 @@
 //!   Its *generation* tells it from earlier entries in that slot.
 //! - A [`Delivery`] is the state of an entry on one channel, also called a *message*.
 //! - A message that is due waits in a *lane*: each channel has one for each priority.
-//! - An entry *starts* when it is due and its messages are queued. `Entry::at` is that time. Afterwards it
-//!   is the time of the next fallback, or zero.
+//! - An entry *starts* when it is due: its messages are then queued.
 //! - A *route* lists the channels of an entry. They are used all at once, or each as a fallback for the last.
 //! - A *plan* makes an entry recurring, due at a local time, or an item of a *digest*, which merges several
 //!   notifications into one.
 //! - *Reserved* workers take only critical messages; *general* workers take all.
 //!
 //! The usual life of a message is `Held` (not due), `Queued` (in its lane), `Sending` (with a worker) and
-//! `Sent`. After a failure it is `Waiting` for a timer, which queues it again.
+//! `Sent`. After a failure it is `Waiting` for a timer, which queues it again. On a channel that the route
+//! does not have, it is `Unasked`.
 //!
 //! This file admits notifications and hands out messages. `completion` ends them, `plans` handles recurring
 //! notifications and digests, and `dead_letters` keeps what could not be sent.
@@ -42,6 +42,7 @@ mod plans;
 mod timers;
 
 pub(crate) use changes::Change;
+pub(crate) use completion::ProviderKind;
 use dead_letters::{DeadEntry, EvictedLetter};
 use entry::Handle;
 pub(crate) use entry::{Delivery, Entry, Progress, Report};
@@ -92,16 +93,14 @@ pub(crate) struct DeliveryQueue {
     wakeups: Wakeups,
     /// Whether a caller that was refused waits for a quarter of the capacity to be free.
     is_capacity_awaited: bool,
-    /// Changes that have not been collected yet; `None` if nobody stores them.
+    /// Changes that have not been collected yet; `None` for a queue that is not durable.
     journal: Option<Vec<Change>>,
     next_id: u64,
     next_generation: u32,
 }
 
 impl DeliveryQueue {
-    /// Creates an empty queue. With `is_journaled`, changes are kept for
-    /// [`take_changes`](Self::take_changes).
-    pub(crate) fn new(settings: Settings, first_id: u64, is_journaled: bool) -> Self {
+    pub(crate) fn new(settings: Settings, first_id: u64) -> Self {
         Self {
             settings,
             entries: Vec::new(),
@@ -121,10 +120,16 @@ impl DeliveryQueue {
             dead_letter_bytes: 0,
             wakeups: Wakeups::default(),
             is_capacity_awaited: false,
-            journal: is_journaled.then(Vec::new),
+            journal: None,
             next_id: first_id,
             next_generation: 0,
         }
+    }
+
+    /// Lets the queue keep its changes for [`take_changes`](Self::take_changes).
+    pub(crate) fn with_journal(mut self) -> Self {
+        self.journal = Some(Vec::new());
+        self
     }
 
     pub(crate) const fn counts(&self) -> Counts {
@@ -153,7 +158,8 @@ impl DeliveryQueue {
     }
 
     const fn is_a_quarter_free(&self) -> bool {
-        self.counts.open <= self.settings.capacity as u64 / 4 * 3
+        let three_quarters = self.settings.capacity as u64 / 4 * 3;
+        self.counts.open <= three_quarters
     }
 
     /// Reserves `count` consecutive ids, and returns the first.
@@ -165,13 +171,13 @@ impl DeliveryQueue {
 
     /// Adds a notification that is new, or was loaded after a restart.
     pub(crate) fn admit(&mut self, now: Time, entry: Entry) {
-        let due = entry.at;
+        let due = entry.starts_at;
         let deliveries = entry.deliveries;
         let starts_by_timer = entry.starts_by_timer();
 
-        // The version counts changes. An entry above version 0 is a replacement or was loaded, and is not
-        // new.
-        if entry.version == 0 {
+        // An entry with a higher version has changed before, and was counted then.
+        let is_new = entry.version == 0;
+        if is_new {
             self.counts.accepted += 1;
         }
         self.counts.open += 1;
@@ -180,6 +186,7 @@ impl DeliveryQueue {
         let slot = self.allocate_slot(entry);
         self.index_plan(now, slot);
 
+        // The start time of an entry is zero once it has started on all its channels.
         let has_started = due == Time::ZERO;
         if !has_started {
             if due > now || starts_by_timer {
@@ -239,20 +246,20 @@ impl DeliveryQueue {
         }
     }
 
-    /// Moves up to `max` messages into `batch`, only critical ones for a `reserved` worker. Returns whether
+    /// Moves up to `max` messages into `batch`, only critical ones for a reserved worker. Returns whether
     /// more are left for other workers.
     pub(crate) fn take(
         &mut self,
         now: Time,
         channel: Channel,
-        reserved: bool,
+        is_reserved: bool,
         max: usize,
         batch: &mut Vec<OutgoingMessage>,
     ) -> bool {
         let Self { entries, counts, .. } = self;
         let queued_by_priority = &mut counts.queued[channel as usize];
 
-        let available = if reserved {
+        let available = if is_reserved {
             queued_by_priority[Priority::Critical as usize]
         } else {
             queued_by_priority.iter().sum()
@@ -261,7 +268,7 @@ impl DeliveryQueue {
 
         let lanes = &mut self.lanes[channel as usize];
         // The closure returns whether the message is still wanted.
-        let taken = lanes.take(now, self.settings.aging, reserved, max, |queued| {
+        let taken = lanes.take(now, self.settings.aging, is_reserved, max, |queued| {
             let entry = &mut entries[queued.slot as usize];
             let delivery = &mut entry.deliveries[channel as usize];
 
@@ -311,24 +318,25 @@ impl DeliveryQueue {
 
     /// What became of a notification so far. One that was merged into a digest shares the fate of the digest.
     pub(crate) fn report(&self, id: u64) -> Option<Report> {
-        let digest = self.merged_into.get(&id);
-        let mut report = digest
-            .and_then(|digest| self.own_report(*digest))
-            .or_else(|| self.own_report(id))?;
+        let digest_report = self
+            .merged_into
+            .get(&id)
+            .and_then(|digest_id| self.find_report(*digest_id));
+        let mut report = digest_report.or_else(|| self.find_report(id))?;
 
         report.status.id = id;
         Some(report)
     }
 
-    fn own_report(&self, id: u64) -> Option<Report> {
-        match self.slots.get(&id) {
-            Some(slot) => Some(Report::new(id, &self.entries[*slot as usize].deliveries)),
-            None => self
-                .history
-                .iter()
-                .rfind(|report| report.status.id == id)
-                .copied(),
+    /// Searches the notifications in progress, and then those that have ended.
+    fn find_report(&self, id: u64) -> Option<Report> {
+        if let Some(&slot) = self.slots.get(&id) {
+            return Some(Report::new(id, &self.entries[slot as usize].deliveries));
         }
+        self.history
+            .iter()
+            .rfind(|report| report.status.id == id)
+            .copied()
     }
 
     /// Handles up to `max` expired timers. Returns when the next one expires, which may be now.
@@ -352,13 +360,16 @@ impl DeliveryQueue {
     /// Queues the messages of a notification that became `due`. If its route tries one channel after the
     /// other, this is called for each of them.
     fn start(&mut self, now: Time, due: Time, slot: u32) {
-        // A recurring notification is not sent itself: its plan queues a copy.
-        if self.entries[slot as usize].plan.is_some() && !self.carry_out_plan(now, due, slot) {
-            return;
+        if self.entries[slot as usize].plan.is_some() {
+            // A recurring notification is not sent itself: its plan queues a copy.
+            let is_sent_itself = self.carry_out_plan(now, due, slot);
+            if !is_sent_itself {
+                return;
+            }
         }
 
         let entry = &mut self.entries[slot as usize];
-        entry.at = Time::ZERO;
+        entry.starts_at = Time::ZERO;
         let route = entry.route;
         let held = entry.channels_in(State::Held);
         let mut untried = route.order().filter(|channel| held.contains(*channel));
@@ -374,18 +385,20 @@ impl DeliveryQueue {
             self.enqueue(due, slot, channel);
         }
 
-        if untried.next().is_some() {
+        let has_fallback = untried.next().is_some();
+        if has_fallback {
             let fallback_at = now + fallback_after;
-            self.entries[slot as usize].at = fallback_at;
+            self.entries[slot as usize].starts_at = fallback_at;
             self.timers.add(Timer::start(fallback_at, slot));
         }
     }
 
-    /// Puts a message that has been due `since` then into its lane.
-    fn enqueue(&mut self, since: Time, slot: u32, channel: Channel) {
+    /// Puts a message that became due at `due_at` into its lane.
+    fn enqueue(&mut self, due_at: Time, slot: u32, channel: Channel) {
         let entry = &mut self.entries[slot as usize];
         entry.deliveries[channel as usize].state = State::Queued;
 
+        // Workers sleep only if there was nothing for them.
         let queued_by_priority = &mut self.counts.queued[channel as usize];
         if queued_by_priority.iter().all(|count| *count == 0) {
             self.wakeups.general = self.wakeups.general.with(channel);
@@ -398,7 +411,7 @@ impl DeliveryQueue {
         let queued = QueuedMessage {
             slot,
             generation: entry.generation,
-            since,
+            due_at,
         };
         self.lanes[channel as usize].push(entry.priority, entry.tenant, queued);
     }

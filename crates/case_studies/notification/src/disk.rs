@@ -1,4 +1,7 @@
 //! A queue in a directory of this machine. It is stored in SQLite; `rows` has the tables.
+//!
+//! `JournaledQueue` runs the queue in memory, and passes each change to a `Journal`. This file has the
+//! journal for SQLite.
 
 use std::{fs::File, sync::Arc};
 
@@ -8,7 +11,7 @@ use service::ownership;
 
 use crate::{
     delivery_queue::{Change, Entry},
-    journaled_queue::{Inserted, Journal, JournaledQueue, NewEntry, RETRY_DELAY, Written},
+    journaled_queue::{Inserted, Journal, JournaledQueue, NewEntry, PendingWrite, RETRY_DELAY},
     notification::RecipientId,
     provider::BoxFuture,
     queue::Settings,
@@ -67,15 +70,11 @@ impl Disk {
         directory.migrate("notification", rows::STEPS).await?;
         let stored = directory.read("open", rows::load).await?;
 
-        Ok(Self(JournaledQueue::new(
-            DiskJournal {
-                directory,
-                _lock: lock,
-            },
-            settings,
-            clock,
-            stored,
-        )))
+        let journal = DiskJournal {
+            directory,
+            _lock: lock,
+        };
+        Ok(Self(JournaledQueue::new(journal, settings, clock, stored)))
     }
 
     /// The secret of this directory, which is `new` if it has none yet. Links that are signed with it stay
@@ -106,26 +105,26 @@ impl Journal for DiskJournal {
         BACKEND
     }
 
-    fn insert(&self, new: Vec<NewEntry>, now: Time, settings: &Settings) -> Written<Inserted> {
+    fn insert(&self, entries: Vec<NewEntry>, now: Time, settings: &Settings) -> PendingWrite<Inserted> {
         let directory = self.directory.clone();
-        let keys_for = settings.keys_for;
+        let key_lifetime = settings.keys_for;
 
         let write = move |connection: &_| {
-            let receipts = rows::insert(connection, &new, now, keys_for)?;
-            Ok((receipts, new))
+            let receipts = rows::insert(connection, &entries, now, key_lifetime)?;
+            Ok(Inserted { entries, receipts })
         };
         Box::pin(async move { directory.write("put", write).await })
     }
 
-    fn record(&self, op: &'static str, changes: Vec<Change>) -> Written<()> {
+    fn store(&self, op: &'static str, changes: Vec<Change>) -> PendingWrite<()> {
         let directory = self.directory.clone();
-        Box::pin(record(directory, op, changes))
+        Box::pin(store_with_retries(directory, op, changes))
     }
 
-    fn replace(&self, changes: Vec<Change>, entry: Entry) -> Written<()> {
+    fn replace(&self, changes: Vec<Change>, entry: Entry) -> PendingWrite<()> {
         let directory = self.directory.clone();
         Box::pin(async move {
-            record(directory.clone(), "replace", changes).await?;
+            store_with_retries(directory.clone(), "replace", changes).await?;
             directory
                 .write("replace", move |connection| rows::replace(connection, &entry))
                 .await
@@ -134,7 +133,7 @@ impl Journal for DiskJournal {
 }
 
 /// Stores `changes`. Waits while the disk is full or the database is locked.
-async fn record(directory: backends::Disk, op: &'static str, changes: Vec<Change>) -> Result<()> {
+async fn store_with_retries(directory: backends::Disk, op: &'static str, changes: Vec<Change>) -> Result<()> {
     if changes.is_empty() {
         return Ok(());
     }
@@ -143,7 +142,7 @@ async fn record(directory: backends::Disk, op: &'static str, changes: Vec<Change
     loop {
         let changes = Arc::clone(&changes);
         match directory
-            .write(op, move |connection| rows::record(connection, &changes))
+            .write(op, move |connection| rows::store_changes(connection, &changes))
             .await
         {
             Err(error) if error.retry() != Retry::Never => tokio::time::sleep(RETRY_DELAY).await,

@@ -145,7 +145,7 @@ impl Email {
 
         // Otherwise `lettre` parses the header `To` for it, and fails for addresses like `"a b"@example.com`.
         let envelope = Envelope::new(Some(self.from.email.clone()), vec![address.clone()])
-            .map_err(|error| not_composed(&error))?;
+            .map_err(|error| refusal(&error))?;
 
         let message_id = format!("<{}@{}>", message.name(), self.from.email.domain());
         let mut mail = Message::builder()
@@ -159,22 +159,14 @@ impl Email {
             mail = mail.raw_header(unfolded_header("X-Possible-Repeat", "yes"));
         }
 
-        let category = self.recipients.categories().get(usize::from(message.category));
         // Recipients cannot opt out of a binding category, so its mails get no link.
-        if let Some(category) = category.filter(|category| !category.binding) {
+        if let Some(category) = self.recipients.categories().get(usize::from(message.category))
+            && !category.binding
+        {
             let link = self
                 .links
                 .unsubscribe(message.to, message.category, message.channel);
-            text.push_str(&format!(
-                "\n\n-- \nNo more mail about {}: {link}\n",
-                category.name
-            ));
-
-            html.push_str(&format!(
-                "<p><small><a href=\"{}\">No more mail about {}</a></small></p>\n",
-                Text(&link),
-                Text(&category.name)
-            ));
+            add_unsubscribe_footer(&mut text, &mut html, &category.name, &link);
 
             mail = mail
                 .raw_header(unfolded_header("List-Unsubscribe", &format!("<{link}>")))
@@ -185,11 +177,22 @@ impl Email {
         }
 
         mail.multipart(MultiPart::alternative_plain_html(text, html))
-            .map_err(|error| not_composed(&error))
+            .map_err(|error| refusal(&error))
     }
 }
 
-fn not_composed(error: &lettre::error::Error) -> Outcome {
+fn add_unsubscribe_footer(text: &mut String, html: &mut String, category: &str, link: &str) {
+    text.push_str(&format!("\n\n-- \nNo more mail about {category}: {link}\n"));
+
+    // `Text` escapes HTML.
+    html.push_str(&format!(
+        "<p><small><a href=\"{}\">No more mail about {}</a></small></p>\n",
+        Text(link),
+        Text(category)
+    ));
+}
+
+fn refusal(error: &lettre::error::Error) -> Outcome {
     Outcome::Refused {
         why: error.to_string().into(),
     }
@@ -197,11 +200,8 @@ fn not_composed(error: &lettre::error::Error) -> Outcome {
 
 /// The address in its normal form, whose domain is in ASCII, as mail servers expect it.
 fn to_smtp_address(text: &str) -> Option<Address> {
-    address::Address::parse(Channel::Email, text)
-        .ok()?
-        .text
-        .parse()
-        .ok()
+    let normalized = address::Address::parse(Channel::Email, text).ok()?;
+    normalized.text.parse().ok()
 }
 
 /// Makes the header `Subject`, whose lines must not be longer than 998 characters (RFC 5322).
@@ -216,7 +216,11 @@ fn subject_header(subject: String) -> HeaderValue {
 
     let name = HeaderName::new_from_ascii_str("Subject");
     let has_long_word = subject.split(' ').any(|word| word.len() > MAX_WORD_LEN);
-    if !has_long_word && !subject.contains("  ") && !subject.contains("=?") {
+    let has_double_space = subject.contains("  ");
+    let looks_encoded = subject.contains("=?");
+
+    let needs_encoding = has_long_word || has_double_space || looks_encoded;
+    if !needs_encoding {
         return HeaderValue::new(name, subject);
     }
 
@@ -241,38 +245,40 @@ fn outcome_of(failure: Failure) -> Outcome {
     let Failure {
         stage,
         code,
-        text,
-        why,
+        reply_text,
+        description: why,
     } = failure;
 
-    // In SMTP, 4xx replies are temporary and 5xx replies permanent. There is no code if no reply came.
+    // The whole mail was sent, and no reply came.
+    if stage == Stage::Mail && code.is_none() {
+        return Outcome::Unknown { why };
+    }
+
+    // In SMTP, 4xx replies are temporary and 5xx replies permanent. A connection that fails is never the
+    // fault of the mail.
     let is_permanent = code.is_some_and(|code| code >= 500);
     if stage == Stage::Connection || !is_permanent {
-        // The fault is with the server or this account, not with the mail.
-        let may_have_arrived = stage == Stage::Mail && code.is_none();
-        return if may_have_arrived {
-            Outcome::Unknown { why }
-        } else {
-            Outcome::Later { after: None, why }
-        };
+        return Outcome::Later { after: None, why };
     }
 
-    // Most servers begin their text with a code like `5.1.1`, some with `#5.1.1`.
-    let enhanced_code = text
-        .split_whitespace()
-        .next()
-        .unwrap_or_default()
-        .trim_start_matches('#');
+    let enhanced_code = enhanced_code(&reply_text);
+    if stage == Stage::Recipient && is_gone(enhanced_code) {
+        return Outcome::Gone { why };
+    }
 
     // A refused login is a fault of the configuration, so the mail waits until that is corrected.
-    let mentions_login = stage != Stage::Mail && text.to_lowercase().contains("authenticat");
-    if stage == Stage::Recipient && is_gone(enhanced_code) {
-        Outcome::Gone { why }
-    } else if wants_login(code, enhanced_code) || mentions_login {
-        Outcome::Later { after: None, why }
-    } else {
-        Outcome::Refused { why }
+    let mentions_login = stage != Stage::Mail && reply_text.to_lowercase().contains("authenticat");
+    if wants_login(code, enhanced_code) || mentions_login {
+        return Outcome::Later { after: None, why };
     }
+
+    Outcome::Refused { why }
+}
+
+/// Most servers begin the text of a reply with a code like `5.1.1`, some with `#5.1.1`.
+fn enhanced_code(reply_text: &str) -> &str {
+    let first_word = reply_text.split_whitespace().next().unwrap_or_default();
+    first_word.trim_start_matches('#')
 }
 
 /// Whether an enhanced status code (RFC 3463) says that the recipient's address does not exist. Three codes

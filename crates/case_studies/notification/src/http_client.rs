@@ -10,7 +10,7 @@ use clock::{Clock, Time, WallClock};
 use hashbrown::HashMap;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{
-    Response, Uri,
+    Response, StatusCode, Uri,
     body::{Bytes, Incoming},
     client::conn::http1::{SendRequest, handshake},
     header::{HOST, RETRY_AFTER},
@@ -42,12 +42,11 @@ pub(super) struct Client {
 
 /// The response of a provider.
 #[derive(Debug)]
-pub(super) struct Reply {
-    pub(super) status: u16,
-    /// From the header `Retry-After`.
-    pub(super) after: Option<Duration>,
+pub(super) struct ProviderResponse {
+    pub(super) status: StatusCode,
+    pub(super) retry_after: Option<Duration>,
     /// The status, and the first line of an error.
-    pub(super) why: Box<str>,
+    pub(super) reason: Box<str>,
 }
 
 /// The reason why no response came.
@@ -82,7 +81,7 @@ impl Client {
         uri: &Uri,
         request: Builder,
         body: Vec<u8>,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<ProviderResponse, RequestError> {
         let (Some(scheme), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
             return Err(RequestError::NotSent("the address has no host".into()));
         };
@@ -106,12 +105,14 @@ impl Client {
                     .map_err(RequestError::NotSent)?,
             };
 
+            // An idle connection may have been closed meanwhile.
             if connection.ready().await.is_err() && was_idle {
                 continue;
             }
 
             match connection.try_send_request(request).await {
-                Ok(response) => return self.read(origin, connection, response).await,
+                Ok(response) => return self.read_response(origin, connection, response).await,
+                // The error gives the request back if none of it was sent.
                 Err(mut error) => match error.take_message() {
                     // The server closed the idle connection before it read the request.
                     Some(unsent) if was_idle => request = unsent,
@@ -123,47 +124,59 @@ impl Client {
     }
 
     /// Reads a response, and keeps its connection for the next request.
-    async fn read(
+    async fn read_response(
         &self,
         origin: String,
         connection: Connection,
         response: Response<Incoming>,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<ProviderResponse, RequestError> {
         /// A longer body is ignored, and its connection is not kept.
         const MAX_BODY_BYTES: usize = 4 << 10;
-        const MAX_IDLE_PER_ORIGIN: usize = 32;
+        const MAX_REASON_CHARS: usize = 200;
 
-        let status = response.status().as_u16();
-        let after = response
+        let status = response.status();
+        let retry_after = response
             .headers()
             .get(RETRY_AFTER)
-            .and_then(|after| after.to_str().ok());
-        let after = after.and_then(|after| parse_retry_after(after, WallClock.now()));
+            .and_then(|value| value.to_str().ok())
+            .and_then(|text| parse_retry_after(text, WallClock.now()));
 
-        let mut why = format!("HTTP {status}");
+        let mut reason = format!("HTTP {}", status.as_u16());
         if let Ok(body) = Limited::new(response.into_body(), MAX_BODY_BYTES).collect().await {
             let text = String::from_utf8_lossy(&body.to_bytes()).into_owned();
-            let line = text.lines().next().unwrap_or_default();
-            if status >= 300 && !line.is_empty() {
-                why.push_str(": ");
-                why.extend(line.chars().filter(|c| !c.is_control()).take(200));
+            let first_line = text.lines().next().unwrap_or_default();
+            let is_error = status >= StatusCode::MULTIPLE_CHOICES;
+            if is_error && !first_line.is_empty() {
+                reason.push_str(": ");
+                reason.extend(
+                    first_line
+                        .chars()
+                        .filter(|c| !c.is_control())
+                        .take(MAX_REASON_CHARS),
+                );
             }
 
-            let mut idle = self.idle.lock();
-            let idle = idle.entry(origin.into()).or_default();
-            if idle.len() < MAX_IDLE_PER_ORIGIN {
-                idle.push(connection);
-            }
+            self.return_to_pool(origin, connection);
         }
 
-        Ok(Reply {
+        Ok(ProviderResponse {
             status,
-            after,
-            why: why.into(),
+            retry_after,
+            reason: reason.into(),
         })
     }
 
-    async fn connect(&self, uri: &Uri, encrypted: bool) -> Result<Connection, Box<str>> {
+    fn return_to_pool(&self, origin: String, connection: Connection) {
+        const MAX_IDLE_PER_ORIGIN: usize = 32;
+
+        let mut idle = self.idle.lock();
+        let connections = idle.entry(origin.into()).or_default();
+        if connections.len() < MAX_IDLE_PER_ORIGIN {
+            connections.push(connection);
+        }
+    }
+
+    async fn connect(&self, uri: &Uri, is_https: bool) -> Result<Connection, Box<str>> {
         const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
         let host = uri
@@ -173,14 +186,14 @@ impl Client {
             .trim_end_matches(']')
             .to_owned();
 
-        let port = uri.port_u16().unwrap_or(if encrypted { 443 } else { 80 });
+        let port = uri.port_u16().unwrap_or(if is_https { 443 } else { 80 });
         let connecting = async {
             let stream = TcpStream::connect((host.as_str(), port))
                 .await
                 .map_err(describe)?;
             stream.set_nodelay(true).map_err(describe)?;
 
-            if !encrypted {
+            if !is_https {
                 return start_http(stream).await;
             }
 
@@ -218,43 +231,60 @@ fn parse_retry_after(text: &str, now: Time) -> Option<Duration> {
 }
 
 /// The outcome that a response means for the message, for providers without rules of their own.
-pub(super) fn outcome_of(result: Result<Reply, RequestError>) -> Outcome {
+pub(super) fn outcome_of(result: Result<ProviderResponse, RequestError>) -> Outcome {
     match result {
+        Ok(response) => outcome_of_response(response),
         Err(RequestError::NotSent(why)) => Outcome::Later { after: None, why },
         Err(RequestError::Unknown(why)) => Outcome::Unknown { why },
-        Ok(Reply { status, after, why }) => match status {
-            200..=299 => Outcome::Sent,
-            // The response is about this service and its account, not about the message.
-            401..=403 | 407 => Outcome::Later {
-                after,
-                why: format!("the provider denies access: {why}").into(),
-            },
-            425 | 429 | 501 | 503 | 505 | 511 => Outcome::Later { after, why },
-            // The failure may have happened after the message had left.
-            408 | 500..=599 => Outcome::Unknown { why },
-            // The provider requests another attempt, whatever the status says.
-            _ if after.is_some() => Outcome::Later { after, why },
-            _ => Outcome::Refused { why },
+    }
+}
+
+fn outcome_of_response(response: ProviderResponse) -> Outcome {
+    let ProviderResponse {
+        status,
+        retry_after: after,
+        reason: why,
+    } = response;
+
+    match status {
+        _ if status.is_success() => Outcome::Sent,
+        // The response is about this service and its account, not about the message.
+        StatusCode::UNAUTHORIZED
+        | StatusCode::PAYMENT_REQUIRED
+        | StatusCode::FORBIDDEN
+        | StatusCode::PROXY_AUTHENTICATION_REQUIRED => Outcome::Later {
+            after,
+            why: format!("the provider denies access: {why}").into(),
         },
+        // The provider has not processed the request.
+        StatusCode::TOO_EARLY
+        | StatusCode::TOO_MANY_REQUESTS
+        | StatusCode::NOT_IMPLEMENTED
+        | StatusCode::SERVICE_UNAVAILABLE
+        | StatusCode::HTTP_VERSION_NOT_SUPPORTED
+        | StatusCode::NETWORK_AUTHENTICATION_REQUIRED => Outcome::Later { after, why },
+        // The failure may have happened after the message had left.
+        _ if status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT => Outcome::Unknown { why },
+        // The provider requests another attempt, whatever the status says.
+        _ if after.is_some() => Outcome::Later { after, why },
+        _ => Outcome::Refused { why },
     }
 }
 
 /// Reads the address of a provider: HTTP or HTTPS, without a password.
 pub(super) fn parse_url(text: &str) -> Result<Uri> {
-    let uri = idn::url(text).and_then(|text| text.parse::<Uri>().ok());
-    if let Some(uri) = uri
-        && matches!(uri.scheme_str(), Some("http" | "https"))
+    idn::url(text)
+        .and_then(|text| text.parse().ok())
+        .filter(is_http_without_login)
+        .ok_or_else(|| invalid("parse", "this is not a URL like https://example.com/path"))
+}
+
+fn is_http_without_login(uri: &Uri) -> bool {
+    let is_http = matches!(uri.scheme_str(), Some("http" | "https"));
+    is_http
         && uri
             .authority()
             .is_some_and(|authority| !authority.as_str().contains('@'))
-    {
-        return Ok(uri);
-    }
-
-    Err(invalid(
-        "parse",
-        "this is not a URL like https://example.com/path",
-    ))
 }
 
 backends::impl_debug!(Client {});

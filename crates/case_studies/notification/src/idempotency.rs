@@ -29,8 +29,9 @@ impl IdempotencyKeys {
         keys
     }
 
-    /// Returns the id that has `key`. If there is none, `id` has it from now on. Keys beyond the limits of
-    /// `settings` are removed first, and passed to `on_expired`.
+    /// Returns the id of an earlier notification with `key`. If there is none, the key is stored for `id`.
+    ///
+    /// Keys beyond the limits of `settings` are removed first, and passed to `on_expired`.
     pub(crate) fn claim(
         &mut self,
         now: Time,
@@ -39,8 +40,7 @@ impl IdempotencyKeys {
         settings: &Settings,
         mut on_expired: impl FnMut(Arc<str>),
     ) -> Option<u64> {
-        while let Some((claimed_at, _)) = self.by_age.front()
-            && (now.since(*claimed_at) >= settings.keys_for || self.by_age.len() > settings.keys)
+        while self.is_oldest_expired(now, settings)
             && let Some((_, expired)) = self.by_age.pop_front()
         {
             self.ids.remove(&expired);
@@ -55,5 +55,15 @@ impl IdempotencyKeys {
         self.ids.insert(Arc::clone(&key), id);
         self.by_age.push_back((now, key));
         None
+    }
+
+    fn is_oldest_expired(&self, now: Time, settings: &Settings) -> bool {
+        let Some((claimed_at, _)) = self.by_age.front() else {
+            return false;
+        };
+
+        let is_too_old = now.since(*claimed_at) >= settings.keys_for;
+        let has_too_many = self.by_age.len() > settings.keys;
+        is_too_old || has_too_many
     }
 }

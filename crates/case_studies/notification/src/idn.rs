@@ -26,12 +26,18 @@ pub(super) fn url(text: &str) -> Option<String> {
 
     // `Url` converts the domains of web addresses only, not those of `smtp://`.
     let (scheme, rest) = text.split_once("://")?;
-    let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-    let (user, host) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
-    let (host, port) = host.split_at(host.rfind(':').unwrap_or(host.len()));
-    Url::parse(&format!("{scheme}://{user}{}{port}{path}", domain(host)?))
-        .ok()
-        .map(String::from)
+    let path_start = rest.find(['/', '?', '#']).unwrap_or(rest.len());
+    let (authority, path) = rest.split_at(path_start);
+
+    // `user` keeps its `@`, and `port` its `:`.
+    let host_start = authority.rfind('@').map_or(0, |at| at + 1);
+    let (user, host_and_port) = authority.split_at(host_start);
+    let port_start = host_and_port.rfind(':').unwrap_or(host_and_port.len());
+    let (host, port) = host_and_port.split_at(port_start);
+
+    let host = domain(host)?;
+    let url = Url::parse(&format!("{scheme}://{user}{host}{port}{path}")).ok()?;
+    Some(url.into())
 }
 
 /// Percent-encodes everything but visible ASCII. Nothing is left out, since a link without some of its

@@ -1,5 +1,5 @@
-//! A durable queue: the state machine in memory, and a *journal* that stores its changes on disk or on a
-//! server.
+//! A durable queue: the state machine in memory (`DeliveryQueue`, behind the lock of a `SharedQueue`), and a
+//! *journal* that stores its changes on disk or on a server.
 //!
 //! A new notification is stored first, and then enters the state machine. Everything else happens in memory
 //! first, and the call returns once the change is stored. So a worker gets a message only after the journal
@@ -17,7 +17,7 @@ use backends::{Error, ErrorKind, Result};
 use clock::{Clock, Time};
 
 use crate::{
-    delivery_queue::{Change, Delivery, DeliveryQueue, Entry},
+    delivery_queue::{Change, Delivery, DeliveryQueue, Entry, ProviderKind},
     notification::{Channel, Channels, Notification, RecipientId},
     provider::{BoxFuture, OutgoingMessage},
     queue::{Counts, DeadLetter, Queue, Receipt, Recurring, Settings, Settled, Status, Verdict, full},
@@ -30,28 +30,30 @@ pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Stores the changes of a queue.
 ///
-/// `record` and `replace` begin at once, under the lock of the queue. So a journal that writes in the order
+/// `op` is the name of the operation, for errors.
+///
+/// `store` and `replace` begin at once, under the lock of the queue. So a journal that writes in the order
 /// of the calls writes in the order in which things happened. The future completes when the changes are
 /// stored.
 pub(super) trait Journal: fmt::Debug + Send + Sync + 'static {
     fn backend(&self) -> &'static str;
 
     /// Stores new notifications, except those whose keys are known. Returns all of them with their receipts.
-    fn insert(&self, new: Vec<NewEntry>, now: Time, settings: &Settings) -> Written<Inserted>;
+    fn insert(&self, entries: Vec<NewEntry>, now: Time, settings: &Settings) -> PendingWrite<Inserted>;
 
     /// Stores changes. The future does not complete as long as another attempt may succeed.
-    fn record(&self, op: &'static str, changes: Vec<Change>) -> Written<()>;
+    fn store(&self, op: &'static str, changes: Vec<Change>) -> PendingWrite<()>;
 
     /// Stores `changes`, and then `entry` instead of the one with its id.
-    fn replace(&self, changes: Vec<Change>, entry: Entry) -> Written<()>;
+    fn replace(&self, changes: Vec<Change>, entry: Entry) -> PendingWrite<()>;
 
     /// Fails if another process owns the queue.
-    fn check_held(&self, _op: &'static str) -> Result<()> {
+    fn check_ownership(&self, _op: &'static str) -> Result<()> {
         Ok(())
     }
 
     /// Fails if another process owns the queue, or if nothing can be written now.
-    fn check_ready(&self, _op: &'static str) -> Result<()> {
+    fn check_writable(&self, _op: &'static str) -> Result<()> {
         Ok(())
     }
 
@@ -60,17 +62,20 @@ pub(super) trait Journal: fmt::Debug + Send + Sync + 'static {
         pending()
     }
 
-    /// Whether no other process can own the queue.
-    fn is_held(&self) -> bool {
+    /// Whether the lease of this process is certain to be valid, so that no other one can own the queue.
+    fn has_valid_lease(&self) -> bool {
         true
     }
 }
 
 /// Completes when something is stored.
-pub(crate) type Written<T> = BoxFuture<'static, Result<T>>;
+pub(crate) type PendingWrite<T> = BoxFuture<'static, Result<T>>;
 
 /// New entries, and the receipt of each.
-pub(crate) type Inserted = (Vec<Receipt>, Vec<NewEntry>);
+pub(crate) struct Inserted {
+    pub(crate) entries: Vec<NewEntry>,
+    pub(crate) receipts: Vec<Receipt>,
+}
 
 /// A notification that is about to be stored.
 #[derive(Debug)]
@@ -125,8 +130,7 @@ impl<J> std::ops::Deref for JournaledQueue<J> {
 
 impl<J: Journal> JournaledQueue<J> {
     pub(super) fn new(journal: J, settings: Settings, clock: Arc<dyn Clock>, stored: StoredQueue) -> Self {
-        // With `true`, the state machine collects its changes for the journal.
-        let queue = SharedQueue::new(settings, clock, journal.backend(), stored.last_id, true);
+        let queue = SharedQueue::durable(settings, clock, journal.backend(), stored.last_id);
         queue.with(|queue, now| {
             for entry in stored.entries {
                 queue.admit(now, entry);
@@ -166,7 +170,7 @@ impl<J: Journal> JournaledQueue<J> {
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> BoxFuture<'a, Result<T>> {
         Box::pin(async move {
-            self.journal.check_ready(op)?;
+            self.journal.check_writable(op)?;
             let task = tokio::spawn(Box::pin(work) as BoxFuture<'static, Result<T>>);
 
             let joined = tokio::select! {
@@ -195,43 +199,34 @@ impl<J: Journal> JournaledQueue<J> {
     ) -> Result<T> {
         let (result, written) = self.queue.with(|queue, now| {
             let result = work(queue, now);
-            (result, self.journal.record(op, queue.take_changes()))
+            (result, self.journal.store(op, queue.take_changes()))
         });
         written.await?;
         Ok(result)
     }
 
     fn read<T>(&self, op: &'static str, work: impl FnOnce(&DeliveryQueue) -> T) -> Result<T> {
-        self.journal.check_held(op)?;
+        self.journal.check_ownership(op)?;
         Ok(self.queue.with(|queue, _| work(queue)))
     }
 
     async fn accept(&self, notifications: Vec<Notification>) -> Result<Vec<Receipt>> {
-        let Inner { queue, journal } = &**self;
-        queue.check_open("put")?;
+        self.queue.check_open("put")?;
 
         // Calls that are writing now may be admitted, too, so the capacity can be exceeded for a moment.
-        let (settings, now, new) = queue.with(|queue, now| {
+        let (entries, now, settings) = self.queue.with(|queue, now| {
             if !queue.has_capacity_for(notifications.len()) {
-                return Err(full(journal.backend(), queue.settings.capacity));
+                return Err(full(self.journal.backend(), queue.settings.capacity));
             }
-
-            let first_id = queue.reserve_ids(notifications.len());
-            let new = (first_id..)
-                .zip(notifications)
-                .map(|(id, notification)| NewEntry {
-                    entry: queue.prepare(now, id, &notification),
-                    idempotency_key: notification.key,
-                });
-            let new = new.collect();
-            Ok((queue.settings, now, new))
+            Ok((prepare_entries(queue, now, notifications), now, queue.settings))
         })?;
 
-        let (receipts, new) = journal.insert(new, now, &settings).await?;
+        let Inserted { entries, receipts } = self.journal.insert(entries, now, &settings).await?;
 
-        queue.with(|queue, now| {
-            for (new, receipt) in new.into_iter().zip(&receipts) {
-                if !receipt.known {
+        self.queue.with(|queue, now| {
+            for (new, receipt) in entries.into_iter().zip(&receipts) {
+                let is_duplicate = receipt.known;
+                if !is_duplicate {
                     queue.admit_prepared(now, new.entry);
                 }
             }
@@ -240,8 +235,8 @@ impl<J: Journal> JournaledQueue<J> {
     }
 
     async fn take_batch(&self, channel: Channel, reserved: bool, max: usize) -> Result<Vec<OutgoingMessage>> {
-        let record = |changes| self.journal.record("take", changes);
-        let (batch, written) = self.queue.take(channel, reserved, max, record).await?;
+        let store = |changes| self.journal.store("take", changes);
+        let (batch, written) = self.queue.take(channel, reserved, max, store).await?;
         let mut taken = TakenMessages {
             queue: &self.queue,
             messages: batch,
@@ -257,13 +252,26 @@ impl<J: Journal> JournaledQueue<J> {
             let changes = queue.take_changes();
             match entry {
                 Some(entry) => (true, self.journal.replace(changes, entry)),
-                None => (false, self.journal.record("replace", changes)),
+                None => (false, self.journal.store("replace", changes)),
             }
         });
 
         written.await?;
         Ok(is_replaced)
     }
+}
+
+/// Gives each notification an id, and makes its entry. The entries are not in the queue yet.
+fn prepare_entries(queue: &mut DeliveryQueue, now: Time, notifications: Vec<Notification>) -> Vec<NewEntry> {
+    let first_id = queue.reserve_ids(notifications.len());
+
+    (first_id..)
+        .zip(notifications)
+        .map(|(id, notification)| NewEntry {
+            entry: queue.prepare(now, id, &notification),
+            idempotency_key: notification.key,
+        })
+        .collect()
 }
 
 /// A batch that was taken from the queue, and that no worker has yet. It goes back into the queue if that
@@ -285,18 +293,18 @@ impl Drop for TakenMessages<'_> {
             verdict: Verdict::postponed(Time::ZERO),
         });
 
-        // The messages are due again at once. That is stored with the next change. No provider has seen them,
-        // so they were not recorded either (`false`).
+        // The messages are due again at once. That is stored with the next change. The kind of provider
+        // matters only for messages that were sent.
         self.queue
-            .with(|queue, now| queue.settle(now, returned.collect(), false));
+            .with(|queue, now| queue.settle(now, returned.collect(), ProviderKind::Sending));
     }
 }
 
 impl<J: Journal> Queue for JournaledQueue<J> {
     fn put<'a>(&'a self, notifications: &'a [Notification]) -> BoxFuture<'a, Result<Vec<Receipt>>> {
-        let queue = self.clone();
+        let this = self.clone();
         let notifications = notifications.to_vec();
-        self.run_detached("put", async move { queue.accept(notifications).await })
+        self.run_detached("put", async move { this.accept(notifications).await })
     }
 
     fn room(&self) -> BoxFuture<'_, ()> {
@@ -313,15 +321,19 @@ impl<J: Journal> Queue for JournaledQueue<J> {
     }
 
     fn may_send(&self) -> bool {
-        self.journal.is_held()
+        self.journal.has_valid_lease()
     }
 
     fn settle(&self, batch: Vec<Settled>) -> BoxFuture<'_, Result<()>> {
-        Box::pin(self.change("settle", |queue, now| queue.settle(now, batch, false)))
+        Box::pin(self.change("settle", |queue, now| {
+            queue.settle(now, batch, ProviderKind::Sending);
+        }))
     }
 
     fn settle_recorded(&self, batch: Vec<Settled>) -> BoxFuture<'_, Result<()>> {
-        Box::pin(self.change("settle", |queue, now| queue.settle(now, batch, true)))
+        Box::pin(self.change("settle", |queue, now| {
+            queue.settle(now, batch, ProviderKind::Recording);
+        }))
     }
 
     fn was_recorded(&self, id: u64) -> BoxFuture<'_, Result<[Option<bool>; 3]>> {
@@ -334,10 +346,9 @@ impl<J: Journal> Queue for JournaledQueue<J> {
     fn change_zone(&self, recipient: RecipientId, old: Zone, new: Zone) -> BoxFuture<'_, Result<()>> {
         const OP: &str = "change zone";
 
-        let queue = self.clone();
+        let this = self.clone();
         let work = async move {
-            queue
-                .change(OP, |queue, _| queue.change_zone(recipient, old, new))
+            this.change(OP, |queue, _| queue.change_zone(recipient, old, new))
                 .await
         };
         self.run_detached(OP, work)
@@ -348,16 +359,16 @@ impl<J: Journal> Queue for JournaledQueue<J> {
     }
 
     fn cancel(&self, id: u64) -> BoxFuture<'_, Result<Channels>> {
-        let queue = self.clone();
-        let work = async move { queue.change("cancel", |queue, _| queue.cancel(id)).await };
+        let this = self.clone();
+        let work = async move { this.change("cancel", |queue, _| queue.cancel(id)).await };
         self.run_detached("cancel", work)
     }
 
     fn replace<'a>(&'a self, id: u64, notification: &'a Notification) -> BoxFuture<'a, Result<bool>> {
-        let queue = self.clone();
+        let this = self.clone();
         let notification = notification.clone();
         self.run_detached("replace", async move {
-            queue.replace_notification(id, notification).await
+            this.replace_notification(id, notification).await
         })
     }
 
@@ -374,10 +385,9 @@ impl<J: Journal> Queue for JournaledQueue<J> {
     }
 
     fn send_again(&self, id: u64, channel: Channel) -> BoxFuture<'_, Result<bool>> {
-        let queue = self.clone();
+        let this = self.clone();
         let work = async move {
-            queue
-                .change("send again", |queue, now| queue.send_again(now, id, channel))
+            this.change("send again", |queue, now| queue.send_again(now, id, channel))
                 .await
         };
 

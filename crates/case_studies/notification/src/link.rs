@@ -61,8 +61,10 @@ impl Links {
     /// The link by which `recipient` opts out of `category` on `channel`.
     #[must_use]
     pub fn unsubscribe(&self, recipient: RecipientId, category: u8, channel: Channel) -> String {
-        let [a, b, c, d] = recipient.0.to_be_bytes();
-        let mut token = vec![VERSION, a, b, c, d, category, channel as u8];
+        let mut token = vec![VERSION];
+        token.extend(recipient.0.to_be_bytes());
+        token.extend([category, channel as u8]);
+
         let tag = hmac::sign(&self.key, &token);
         token.extend_from_slice(tag.as_ref());
 
@@ -81,13 +83,12 @@ impl Links {
         let (signed, tag) = bytes.split_first_chunk::<SIGNED_LEN>()?;
         hmac::verify(&self.key, signed, tag).ok()?;
 
-        match *signed {
-            [VERSION, a, b, c, d, category, channel] => {
-                let channel = *Channel::ALL.get(usize::from(channel))?;
-                Some((RecipientId(u32::from_be_bytes([a, b, c, d])), category, channel))
-            }
-            _ => None,
-        }
+        let [VERSION, recipient @ .., category, channel] = *signed else {
+            return None;
+        };
+        let recipient = RecipientId(u32::from_be_bytes(recipient));
+        let channel = *Channel::ALL.get(usize::from(channel))?;
+        Some((recipient, category, channel))
     }
 }
 

@@ -1,4 +1,5 @@
-//! A queue in memory.
+//! A queue in memory. `SharedQueue` has the notifications behind a lock, and `with` calls a closure under
+//! that lock. This file adds the idempotency keys.
 
 use std::sync::Arc;
 
@@ -7,6 +8,7 @@ use clock::{Clock, WallClock};
 use parking_lot::Mutex;
 
 use crate::{
+    delivery_queue::ProviderKind,
     idempotency::IdempotencyKeys,
     notification::{Channel, Channels, Notification, RecipientId},
     provider::{BoxFuture, OutgoingMessage},
@@ -43,8 +45,7 @@ impl Memory {
     #[must_use]
     pub fn with(settings: Settings, clock: Arc<dyn Clock>) -> Self {
         Self {
-            // There is no last id of an earlier process (0), and no journal that stores changes (`false`).
-            queue: SharedQueue::new(settings, clock, BACKEND, 0, false),
+            queue: SharedQueue::in_memory(settings, clock, BACKEND),
             keys: Mutex::default(),
         }
     }
@@ -67,12 +68,13 @@ impl Memory {
             let mut receipts = Vec::with_capacity(notifications.len());
 
             for (id, notification) in (first_id..).zip(notifications) {
-                // `claim` returns the id of an earlier notification with this key, or else takes the key for
-                // `id`.
                 if let (Some(keys), Some(key)) = (&mut keys, &notification.key)
-                    && let Some(id) = keys.claim(now, key, id, &queue.settings, drop)
+                    && let Some(earlier_id) = keys.claim(now, key, id, &queue.settings, |_expired| {})
                 {
-                    receipts.push(Receipt { id, known: true });
+                    receipts.push(Receipt {
+                        id: earlier_id,
+                        known: true,
+                    });
                     continue;
                 }
 
@@ -119,12 +121,14 @@ impl Queue for Memory {
     }
 
     fn settle(&self, settled: Vec<Settled>) -> BoxFuture<'_, Result<()>> {
-        self.queue.with(|queue, now| queue.settle(now, settled, false));
+        self.queue
+            .with(|queue, now| queue.settle(now, settled, ProviderKind::Sending));
         Box::pin(async { Ok(()) })
     }
 
     fn settle_recorded(&self, settled: Vec<Settled>) -> BoxFuture<'_, Result<()>> {
-        self.queue.with(|queue, now| queue.settle(now, settled, true));
+        self.queue
+            .with(|queue, now| queue.settle(now, settled, ProviderKind::Recording));
         Box::pin(async { Ok(()) })
     }
 

@@ -51,19 +51,23 @@ impl Channels {
     /// These channels and `channel`.
     #[must_use]
     pub const fn with(self, channel: Channel) -> Self {
-        Self(self.0 | 1 << channel as u8)
+        Self(self.0 | Self::bit(channel))
     }
 
     /// Whether the set contains `channel`.
     #[must_use]
     pub const fn contains(self, channel: Channel) -> bool {
-        self.0 >> channel as u8 & 1 == 1
+        self.0 & Self::bit(channel) != 0
     }
 
     /// Whether the set is empty.
     #[must_use]
     pub const fn is_empty(self) -> bool {
         self.0 == 0
+    }
+
+    const fn bit(channel: Channel) -> u8 {
+        1 << channel as u8
     }
 
     /// One bit for each channel, the lowest for the first.
@@ -118,6 +122,7 @@ impl Route {
     #[must_use]
     pub fn first(order: &[Channel], fallback_after: Duration) -> Self {
         let fallback_ms = u32::try_from(fallback_after.as_millis()).unwrap_or(u32::MAX);
+        // Zero would mean that all channels are used at once.
         Self::new(order.iter().copied(), fallback_ms.max(1))
     }
 
@@ -280,15 +285,18 @@ impl Route {
     pub(super) fn to_bits(self) -> i64 {
         let mut bits = i64::from(self.fallback_ms) << 8;
         for (position, channel) in self.order.into_iter().enumerate() {
-            bits |= channel.map_or(0, |channel| channel as i64 + 1) << (2 * position);
+            let code = channel.map_or(0, |channel| channel as i64 + 1);
+            bits |= code << (2 * position);
         }
         bits
     }
 
     pub(super) fn from_bits(bits: i64) -> Self {
         let order = std::array::from_fn(|position| {
-            let code = (bits >> (2 * position) & 0b11) as usize;
-            Channel::ALL.get(code.checked_sub(1)?).copied()
+            let code = ((bits >> (2 * position)) & 0b11) as usize;
+            // The code 0 stands for no channel.
+            let index = code.checked_sub(1)?;
+            Channel::ALL.get(index).copied()
         });
 
         Self {

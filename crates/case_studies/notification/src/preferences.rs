@@ -32,7 +32,7 @@ pub(crate) const MAX_WORKERS: usize = 256;
 pub struct Preferences {
     segments: Box<[OnceLock<Box<[Row]>>]>,
     /// The opt-out bits of the categories that recipients cannot opt out of.
-    mandatory: u64,
+    mandatory_bits: u64,
     gates: Box<[Gate]>,
     /// The indexes of the gates that no worker has.
     free_gates: Mutex<Vec<usize>>,
@@ -56,6 +56,7 @@ struct Row {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Flags(u64);
 
+const BITS_PER_CATEGORY: u8 = 3;
 const SHARED_ADDRESS: u64 = 1 << 63;
 
 impl Flags {
@@ -80,6 +81,7 @@ impl Flags {
 
 /// A counter that is odd while a worker is between reading the flags and handing the message over.
 #[derive(Debug, Default)]
+// Each gate has a cache line of its own, since its worker writes it for each message.
 #[repr(align(128))]
 pub(crate) struct Gate {
     counter: AtomicU64,
@@ -99,8 +101,10 @@ impl Gate {
 
     /// Waits until the worker that is inside now has left.
     async fn wait_for_exit(&self) {
-        let seen = self.counter.load(Ordering::SeqCst);
-        while seen % 2 == 1 && self.counter.load(Ordering::SeqCst) == seen {
+        let initial = self.counter.load(Ordering::SeqCst);
+        let is_worker_inside = initial % 2 == 1;
+
+        while is_worker_inside && self.counter.load(Ordering::SeqCst) == initial {
             yield_now().await;
         }
     }
@@ -117,7 +121,7 @@ impl Preferences {
     pub(crate) fn new(mandatory: impl Iterator<Item = u8>) -> Self {
         Self {
             segments: (0..SEGMENTS).map(|_| OnceLock::new()).collect(),
-            mandatory: mandatory.fold(0, |bits, category| bits | opt_out_bits(category, Channels::ALL)),
+            mandatory_bits: mandatory.fold(0, |bits, category| bits | opt_out_bits(category, Channels::ALL)),
             gates: (0..MAX_WORKERS).map(|_| Gate::default()).collect(),
             free_gates: Mutex::new((0..MAX_WORKERS).rev().collect()),
         }
@@ -144,7 +148,7 @@ impl Preferences {
     /// after a dropped call.
     pub async fn opt_out(&self, recipient: RecipientId, category: u8, channels: Channels) -> Result<()> {
         let bits = opt_out_bits(category, channels);
-        if bits & self.mandatory != 0 {
+        if bits & self.mandatory_bits != 0 {
             return Err(invalid("opt out", "recipients cannot opt out of this category"));
         }
         self.set_and_wait_for_workers(recipient, bits).await
@@ -214,7 +218,8 @@ impl Preferences {
         self.clear(recipient, unreachable_bits(channels))
     }
 
-    /// Marks a recipient that was [restored](Self::restore) before.
+    /// Notes that another recipient has the same address. [`restore`](Self::restore) must have allocated the
+    /// row.
     pub(crate) fn mark_address_as_shared(&self, recipient: RecipientId) {
         if let Some(row) = self.row(recipient) {
             row.flags.fetch_or(SHARED_ADDRESS, Ordering::SeqCst);
@@ -279,11 +284,13 @@ backends::impl_debug!(Preferences {});
 /// The bits of `Flags` for opting out of `category` on `channels`.
 #[inline]
 fn opt_out_bits(category: u8, channels: Channels) -> u64 {
-    u64::from(channels.bits()) << (category.min(MAX_CATEGORIES - 1) * 3)
+    // An index beyond the last category must not reach the other flags.
+    let category = category.min(MAX_CATEGORIES - 1);
+    u64::from(channels.bits()) << (category * BITS_PER_CATEGORY)
 }
 
 /// The bits of `Flags` that mark the addresses on `channels` as gone. They follow those of the last category.
 #[inline]
 fn unreachable_bits(channels: Channels) -> u64 {
-    u64::from(channels.bits()) << (MAX_CATEGORIES * 3)
+    u64::from(channels.bits()) << (MAX_CATEGORIES * BITS_PER_CATEGORY)
 }

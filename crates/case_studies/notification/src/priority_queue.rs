@@ -3,8 +3,8 @@
 //! Each priority has a *lane*. Three rules choose the next batch:
 //!
 //! 1. Critical messages go first. While they keep coming, the other lanes still get a small share.
-//! 2. Among the other lanes, the oldest message goes first, but each step down in priority counts as `aging`
-//!    younger. So no lane starves.
+//! 2. Among the other lanes, the oldest message goes first, but each step down in priority makes a message
+//!    count as younger, by the duration `aging`. So no lane starves.
 //! 3. Within a lane, tenants take turns, so that a large campaign does not hold up the others.
 
 use std::{collections::VecDeque, time::Duration};
@@ -29,8 +29,8 @@ const MIN_SHARE: usize = 8;
 pub(super) struct QueuedMessage {
     pub(super) slot: u32,
     pub(super) generation: u32,
-    /// Since when it has been due.
-    pub(super) since: Time,
+    /// When it became due.
+    pub(super) due_at: Time,
 }
 
 #[derive(Debug, Default)]
@@ -50,37 +50,37 @@ struct Lane {
     spare: Vec<VecDeque<QueuedMessage>>,
 }
 
+/// The next message of a lane. The least one goes first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    /// `due_at`, plus `aging` for each step down in priority.
+    weighted_due_at: Time,
+    due_at: Time,
+    priority: Priority,
+}
+
 impl PriorityQueue {
     pub(super) fn push(&mut self, priority: Priority, tenant: u32, queued: QueuedMessage) {
         self.lanes[priority as usize].push(tenant, queued);
     }
 
     /// Takes up to `max` messages from the lane whose turn it is, and passes them to `accept`, which returns
-    /// whether they are still wanted. Returns how many were. `reserved` workers take only critical messages.
+    /// whether they are still wanted. Returns how many were.
     pub(super) fn take(
         &mut self,
         now: Time,
         aging: Duration,
-        reserved: bool,
+        only_critical: bool,
         max: usize,
         mut accept: impl FnMut(QueuedMessage) -> bool,
     ) -> usize {
         loop {
-            let Some((priority, max)) = self.choose(now, aging, reserved, max) else {
+            let Some((priority, max)) = self.next_turn(now, aging, only_critical, max) else {
                 return 0;
             };
 
             let taken = self.lanes[priority as usize].take(max, &mut accept);
-            if priority == Priority::Critical {
-                // The other lanes get no share for messages that were taken while they were empty.
-                self.critical_streak = if self.next_non_critical(aging).is_some() {
-                    self.critical_streak + taken
-                } else {
-                    0
-                };
-            } else {
-                self.critical_streak = self.critical_streak.saturating_sub(taken * CRITICAL_PER_OTHER);
-            }
+            self.update_streak(priority, taken, aging);
 
             // The lane may have had only cancelled messages.
             if taken > 0 {
@@ -90,40 +90,56 @@ impl PriorityQueue {
     }
 
     /// The lane whose turn it is, and how many messages it may give.
-    fn choose(&self, now: Time, aging: Duration, reserved: bool, max: usize) -> Option<(Priority, usize)> {
-        let has_critical = self.lanes[Priority::Critical as usize].since().is_some();
-        let others = if reserved {
-            None
-        } else {
-            self.next_non_critical(aging)
-        };
-        match others {
-            Some((since, priority)) if has_critical => {
-                // The share is how many other messages the critical ones have earned them. It is used only
-                // once it is worth a batch, and the first of these messages has waited for `aging`.
-                let share = self.critical_streak / CRITICAL_PER_OTHER;
-                if share >= MIN_SHARE && now.since(since) >= aging {
-                    return Some((priority, max.min(share)));
-                }
+    fn next_turn(
+        &self,
+        now: Time,
+        aging: Duration,
+        only_critical: bool,
+        max: usize,
+    ) -> Option<(Priority, usize)> {
+        let has_critical = self.lanes[Priority::Critical as usize].next_due_at().is_some();
+
+        if !only_critical && let Some(other) = self.next_non_critical(aging) {
+            if !has_critical {
+                return Some((other.priority, max));
             }
-            Some((_, priority)) => return Some((priority, max)),
-            None => {}
+
+            // The other lanes go before critical messages only if their share is worth a batch, and their
+            // next message has waited for `aging`.
+            let share = self.critical_streak / CRITICAL_PER_OTHER;
+            if share >= MIN_SHARE && now.since(other.due_at) >= aging {
+                return Some((other.priority, max.min(share)));
+            }
         }
 
         has_critical.then_some((Priority::Critical, max.min(MAX_CRITICAL_BATCH)))
     }
 
-    /// The lane below CRITICAL whose turn it is, and since when its first message has been due. That is rule
-    /// 2 at the top of this file.
-    fn next_non_critical(&self, aging: Duration) -> Option<(Time, Priority)> {
+    /// The next message below CRITICAL, by rule 2.
+    fn next_non_critical(&self, aging: Duration) -> Option<Candidate> {
         let lanes = (0..).zip([Priority::High, Priority::Normal, Priority::Low]);
         let candidates = lanes.filter_map(|(steps_down, priority)| {
-            let since = self.lanes[priority as usize].since()?;
-            let weighted = since + aging.saturating_mul(steps_down);
-            Some((weighted, since, priority))
+            let due_at = self.lanes[priority as usize].next_due_at()?;
+            Some(Candidate {
+                weighted_due_at: due_at + aging.saturating_mul(steps_down),
+                due_at,
+                priority,
+            })
         });
 
-        candidates.min().map(|(_, since, priority)| (since, priority))
+        candidates.min()
+    }
+
+    /// Critical messages earn the other lanes a share, and messages of those use it up.
+    fn update_streak(&mut self, priority: Priority, taken: usize, aging: Duration) {
+        if priority != Priority::Critical {
+            self.critical_streak = self.critical_streak.saturating_sub(taken * CRITICAL_PER_OTHER);
+        } else if self.next_non_critical(aging).is_some() {
+            self.critical_streak += taken;
+        } else {
+            // The other lanes get no share for messages that were taken while they were empty.
+            self.critical_streak = 0;
+        }
     }
 }
 
@@ -136,17 +152,14 @@ impl Lane {
         queue.push_back(queued);
     }
 
-    /// Since when the next message has been due.
-    fn since(&self) -> Option<Time> {
+    /// When the next message became due; `None` if the lane is empty.
+    fn next_due_at(&self) -> Option<Time> {
         let queue = self.tenants.get(self.turns.front()?)?;
-        queue.front().map(|queued| queued.since)
+        queue.front().map(|queued| queued.due_at)
     }
 
     /// Passes messages to `accept`, tenant by tenant, until it has accepted `max`. Returns how many it has.
     fn take(&mut self, max: usize, accept: &mut impl FnMut(QueuedMessage) -> bool) -> usize {
-        /// A longer queue is not reused, so that its memory is freed.
-        const MAX_REUSED_CAPACITY: usize = 1 << 16;
-
         let mut taken = 0;
         while taken < max {
             let Some(tenant) = self.turns.pop_front() else {
@@ -158,28 +171,41 @@ impl Lane {
             };
 
             // A tenant that is alone may fill the whole batch.
-            let end = if self.turns.is_empty() {
+            let turn_end = if self.turns.is_empty() {
                 max
             } else {
                 max.min(taken + MESSAGES_PER_TURN)
             };
 
-            while taken < end {
+            while taken < turn_end {
                 let Some(queued) = queue.pop_front() else { break };
-                taken += usize::from(accept(queued));
+                if accept(queued) {
+                    taken += 1;
+                }
             }
 
-            if !queue.is_empty() {
+            if queue.is_empty() {
+                self.remove_tenant(tenant);
+            } else {
                 self.turns.push_back(tenant);
-            } else if let Some(queue) = self.tenants.remove(&tenant)
-                && self.spare.len() < 4
-                && queue.capacity() <= MAX_REUSED_CAPACITY
-            {
-                self.spare.push(queue);
             }
         }
 
         taken
+    }
+
+    /// Removes a tenant without messages, and keeps its queue for reuse.
+    fn remove_tenant(&mut self, tenant: u32) {
+        const MAX_SPARE_QUEUES: usize = 4;
+        /// A longer queue is not reused, so that its memory is freed.
+        const MAX_REUSED_CAPACITY: usize = 1 << 16;
+
+        let Some(queue) = self.tenants.remove(&tenant) else {
+            return;
+        };
+        if self.spare.len() < MAX_SPARE_QUEUES && queue.capacity() <= MAX_REUSED_CAPACITY {
+            self.spare.push(queue);
+        }
     }
 }
 
@@ -189,20 +215,20 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn queued(slot: u32, since: u64) -> QueuedMessage {
+    fn queued(slot: u32, due_ms: u64) -> QueuedMessage {
         QueuedMessage {
             slot,
             generation: 0,
-            since: Time::ZERO + Duration::from_millis(since),
+            due_at: Time::ZERO + Duration::from_millis(due_ms),
         }
     }
 
-    fn taken(lanes: &mut PriorityQueue, now: u64, reserved: bool, max: usize) -> Vec<u32> {
+    fn taken(lanes: &mut PriorityQueue, now: u64, only_critical: bool, max: usize) -> Vec<u32> {
         let mut slots = Vec::new();
         lanes.take(
             Time::ZERO + Duration::from_millis(now),
             SECOND,
-            reserved,
+            only_critical,
             max,
             |queued| {
                 slots.push(queued.slot);

@@ -6,7 +6,7 @@ use backends::Result;
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use clock::{Clock, WallClock};
 use hyper::{
-    Request, Uri,
+    Request, StatusCode, Uri,
     header::{AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE},
 };
 use ring::{
@@ -20,7 +20,7 @@ use ring::{
 use serde_json::json;
 
 use crate::{
-    http_client::{Client, Reply, outcome_of, parse_url},
+    http_client::{Client, outcome_of, parse_url},
     invalid,
     notification::Priority,
     profile::{Profile, Subscription},
@@ -131,9 +131,9 @@ impl Push {
     }
 
     async fn push(&self, message: &OutgoingMessage) -> Outcome {
-        const HALF_A_DAY: Duration = Duration::from_secs(12 * 3_600);
+        const TOKEN_LIFETIME: Duration = Duration::from_secs(12 * 3_600);
         /// The longest lifetime that push services accept: four weeks.
-        const MAX_TTL: Duration = Duration::from_secs(2_419_200);
+        const MAX_TTL: Duration = Duration::from_secs(28 * 24 * 3_600);
 
         let Some(subscription) = self
             .recipients
@@ -154,19 +154,16 @@ impl Push {
             Err(refused) => return refused,
         };
 
-        let body = payload(message, &rendered);
-        let now = WallClock.now();
-        let token = self
-            .key
-            .sign(&origin, &self.contact, unix_seconds(now + HALF_A_DAY));
-
-        let Ok(body) = encrypt(&subscription, body.as_bytes()) else {
+        let plain_text = payload(message, &rendered);
+        let Ok(body) = encrypt(&subscription, plain_text.as_bytes()) else {
             return Outcome::Gone {
                 why: "the keys of the subscription are not valid".into(),
             };
         };
 
-        let Ok(token) = token else {
+        let now = WallClock.now();
+        let token_expires = unix_seconds(now + TOKEN_LIFETIME);
+        let Ok(token) = self.key.sign(&origin, &self.contact, token_expires) else {
             return Outcome::Later {
                 after: None,
                 why: "the system cannot provide random numbers".into(),
@@ -183,19 +180,17 @@ impl Push {
             .header(AUTHORIZATION, token);
 
         match self.client.post(&uri, request, body).await {
-            Ok(Reply {
-                status: status @ (404 | 410),
-                ..
-            }) => Outcome::Gone {
-                why: format!("HTTP {status}: the subscription has expired").into(),
-            },
+            Ok(response) if matches!(response.status, StatusCode::NOT_FOUND | StatusCode::GONE) => {
+                Outcome::Gone {
+                    why: format!("HTTP {}: the subscription has expired", response.status.as_u16()).into(),
+                }
+            }
             // The push service of Windows responds so when it is called too often.
-            Ok(Reply {
-                status: 406,
-                after,
-                why,
-            }) => Outcome::Later { after, why },
-            response => outcome_of(response),
+            Ok(response) if response.status == StatusCode::NOT_ACCEPTABLE => Outcome::Later {
+                after: response.retry_after,
+                why: response.reason,
+            },
+            result => outcome_of(result),
         }
     }
 }
@@ -212,21 +207,22 @@ const fn urgency(priority: Priority) -> &'static str {
 /// encryption included.
 fn payload(message: &OutgoingMessage, rendered: &Message) -> String {
     const MAX_BYTES: usize = 3_900;
+    /// Leaves most of the space to the text.
+    const MAX_TITLE_BYTES: usize = 200;
 
-    // 200 bytes of the subject leave most of the space to the text.
-    let title = truncate(&rendered.subject, 200);
+    let title = truncate(&rendered.subject, MAX_TITLE_BYTES);
 
     // JSON may need several bytes for a character, so the text is shortened until the result fits.
-    let mut length = MAX_BYTES;
+    let mut text_limit = MAX_BYTES;
     loop {
-        let text = truncate(&rendered.text, length);
+        let text = truncate(&rendered.text, text_limit);
         let body = json!({ "id": message.name(), "title": title, "text": text, "repeat": message.repeat });
 
         let body = body.to_string();
-        if body.len() <= MAX_BYTES || length == 0 {
+        if body.len() <= MAX_BYTES || text_limit == 0 {
             return body;
         }
-        length = length / 4 * 3;
+        text_limit = text_limit / 4 * 3;
     }
 }
 
@@ -259,12 +255,23 @@ fn encrypt(to: &Subscription, text: &[u8]) -> Result<Vec<u8>, Unspecified> {
     let mut salt = [0; 16];
     random.fill(&mut salt)?;
 
-    let sender_key = EphemeralPrivateKey::generate(&ECDH_P256, &random)?;
-    let public = sender_key.compute_public_key()?;
+    let private_key = EphemeralPrivateKey::generate(&ECDH_P256, &random)?;
+    let sender_key = private_key.compute_public_key()?;
+
+    let seal_with = |shared_secret: &[u8]| {
+        seal(
+            shared_secret,
+            &browser_key,
+            sender_key.as_ref(),
+            &auth,
+            salt,
+            text,
+        )
+    };
     agree_ephemeral(
-        sender_key,
+        private_key,
         &UnparsedPublicKey::new(&ECDH_P256, &browser_key),
-        |secret| seal(secret, &browser_key, public.as_ref(), &auth, salt, text),
+        seal_with,
     )?
 }
 
@@ -292,7 +299,8 @@ fn derive<const N: usize>(salt: &[u8], secret: &[u8], info: &[&[u8]]) -> Result<
     Ok(key)
 }
 
-/// Encrypts one record of RFC 8188 with the keys of RFC 8291.
+/// Encrypts one record of RFC 8188 with the keys of RFC 8291. `secret` is the result of the key agreement,
+/// and `auth` the secret from the subscription. The other two keys are public.
 fn seal(
     secret: &[u8],
     browser_key: &[u8],
@@ -305,9 +313,10 @@ fn seal(
     /// Marks the last record.
     const LAST_RECORD: u8 = 2;
 
-    let shared: [u8; 32] = derive(auth, secret, &[b"WebPush: info\0", browser_key, sender_key])?;
-    let key: [u8; 16] = derive(&salt, &shared, &[b"Content-Encoding: aes128gcm\0"])?;
-    let nonce: [u8; 12] = derive(&salt, &shared, &[b"Content-Encoding: nonce\0"])?;
+    let key_material: [u8; 32] = derive(auth, secret, &[b"WebPush: info\0", browser_key, sender_key])?;
+    let key: [u8; 16] = derive(&salt, &key_material, &[b"Content-Encoding: aes128gcm\0"])?;
+    let nonce: [u8; 12] = derive(&salt, &key_material, &[b"Content-Encoding: nonce\0"])?;
+
     let mut sealed = [text, &[LAST_RECORD]].concat();
     let key = LessSafeKey::new(UnboundKey::new(&AES_128_GCM, &key)?);
     key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut sealed)?;

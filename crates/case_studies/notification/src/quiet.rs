@@ -9,9 +9,8 @@ use crate::{
     zone::{Zone, from_unix_seconds, unix_seconds},
 };
 
-// In seconds.
-const MINUTE: i64 = 60;
-const DAY: i64 = 24 * 60 * MINUTE;
+const MINUTE_SECONDS: i64 = 60;
+const DAY_SECONDS: i64 = 24 * 60 * MINUTE_SECONDS;
 
 /// Quiet hours, from one time of the day to another, by the clocks of a time zone. They span midnight if the
 /// end is the earlier one.
@@ -78,6 +77,9 @@ impl Quiet {
     /// outside, whatever they skip or repeat until then.
     #[must_use]
     pub fn until(self, now: Time) -> Option<Time> {
+        /// No zone changes its clocks this often within a day or two.
+        const MAX_TRANSITIONS: usize = 8;
+
         if self.is_never() {
             return None;
         }
@@ -86,14 +88,15 @@ impl Quiet {
         let mut at = start;
 
         // Each pass goes to the end of the quiet hours, or to the next change of the clocks if that comes
-        // first. No zone changes them eight times within a day or two.
-        for _ in 0..8 {
-            let second_of_day = (at + self.zone.offset(at)).rem_euclid(DAY);
-            if !self.covers(second_of_day / MINUTE) {
+        // first.
+        for _ in 0..MAX_TRANSITIONS {
+            let second_of_day = (at + self.zone.offset(at)).rem_euclid(DAY_SECONDS);
+            if !self.covers(second_of_day / MINUTE_SECONDS) {
                 break;
             }
 
-            let end = at + (i64::from(self.to) * MINUTE - second_of_day).rem_euclid(DAY);
+            let end_second_of_day = i64::from(self.to) * MINUTE_SECONDS;
+            let end = at + (end_second_of_day - second_of_day).rem_euclid(DAY_SECONDS);
             match self.zone.next_transition(at) {
                 // After the change, the clocks may show a quiet time again.
                 Some(transition) if transition <= end => at = transition,
@@ -104,7 +107,8 @@ impl Quiet {
             }
         }
 
-        from_unix_seconds(at).filter(|_| at > start)
+        let is_quiet_now = at > start;
+        if is_quiet_now { from_unix_seconds(at) } else { None }
     }
 
     fn covers(self, minute: i64) -> bool {
@@ -155,21 +159,28 @@ impl Quiet {
 
 /// Reads a time of the day like `22:30` or `7:00`, as minutes since midnight.
 pub(crate) fn parse_time_of_day(text: &str) -> Result<u16> {
-    if let Some((hour, minute)) = text.trim().split_once(':')
-        && matches!((hour.len(), minute.len()), (1 | 2, 2))
-        && hour
-            .bytes()
-            .chain(minute.bytes())
-            .all(|byte| byte.is_ascii_digit())
-        && let (Ok(hour @ 0..24), Ok(minute @ 0..60)) = (hour.parse::<u16>(), minute.parse::<u16>())
-    {
-        return Ok(hour * 60 + minute);
+    minutes_since_midnight(text.trim()).ok_or_else(|| {
+        let message = format!("{} is not a time of day like 22:30", quote(text));
+        invalid("parse", message)
+    })
+}
+
+fn minutes_since_midnight(text: &str) -> Option<u16> {
+    let (hour, minute) = text.split_once(':')?;
+
+    // `parse` alone would also accept a sign, and any number of digits.
+    let has_valid_lengths = matches!(hour.len(), 1 | 2) && minute.len() == 2;
+    let has_only_digits = hour
+        .bytes()
+        .chain(minute.bytes())
+        .all(|byte| byte.is_ascii_digit());
+    if !has_valid_lengths || !has_only_digits {
+        return None;
     }
 
-    Err(invalid(
-        "parse",
-        format!("{} is not a time of day like 22:30", quote(text)),
-    ))
+    let hour: u16 = hour.parse().ok()?;
+    let minute: u16 = minute.parse().ok()?;
+    (hour < 24 && minute < 60).then_some(hour * 60 + minute)
 }
 
 /// Writes minutes since midnight like `07:00`.

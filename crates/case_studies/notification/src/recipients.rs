@@ -2,6 +2,9 @@
 //!
 //! Opt-outs are stored with the recipient who made them, but they hold for the *address*. If two recipients
 //! have the same mailbox or phone, however it is spelled, an opt-out of one stops the messages to both.
+//!
+//! Each recipient has a number. The `Directory` has the names and profiles, behind a lock. `Preferences` has
+//! the opt-outs and quiet hours, which workers read without one.
 
 use std::sync::Arc;
 
@@ -103,7 +106,8 @@ impl Recipients {
         let mut names: Vec<&str> = categories.iter().map(|category| &*category.name).collect();
         names.sort_unstable();
         names.dedup();
-        if names.len() < categories.len() || names.contains(&"") {
+        let has_duplicates = names.len() < categories.len();
+        if has_duplicates || names.contains(&"") {
             return Err(invalid("configure", "each category needs a unique name"));
         }
 
@@ -262,7 +266,10 @@ impl Recipients {
     }
 
     pub(crate) fn check_name(name: &str) -> Result<()> {
-        if name.trim().is_empty() || name.len() > 200 || name.contains(char::is_control) {
+        const MAX_NAME_BYTES: usize = 200;
+
+        let has_valid_length = !name.trim().is_empty() && name.len() <= MAX_NAME_BYTES;
+        if !has_valid_length || name.contains(char::is_control) {
             return Err(invalid(
                 "add",
                 "a recipient's name has 1 to 200 bytes, without control characters",
@@ -382,11 +389,15 @@ impl Recipients {
             return Some(DropReason::Unreachable);
         }
 
+        if flags.has_opted_out(category, channel) {
+            return Some(DropReason::OptedOut);
+        }
+
         // Most recipients share no address, and need no lock.
-        let has_opted_out = flags.has_opted_out(category, channel)
-            || (flags.may_share_address()
-                && self.opted_out_with_same_address(to, category, channel).is_some());
-        has_opted_out.then_some(DropReason::OptedOut)
+        if flags.may_share_address() && self.opted_out_with_same_address(to, category, channel).is_some() {
+            return Some(DropReason::OptedOut);
+        }
+        None
     }
 
     /// Any recipient with the address of `recipient` on `channel` who has opted out of `category` there.
@@ -412,11 +423,10 @@ impl Recipients {
         let Some(store) = &self.store else {
             return Ok(());
         };
-        let _saving = self.save_locks[recipient.0 as usize % self.save_locks.len()]
-            .lock()
-            .await;
+        let stripe = recipient.0 as usize % self.save_locks.len();
+        let _saving = self.save_locks[stripe].lock().await;
 
-        // A service that assigns the numbers itself stores its recipients itself.
+        // A number that is not in the directory was assigned by the application, which also stores it.
         let Some(entry) = self.directory.read().get(recipient).cloned() else {
             return Ok(());
         };

@@ -47,6 +47,16 @@ pub struct Faults {
     pub gone: u32,
 }
 
+/// One of the fields of [`Faults`].
+#[derive(Clone, Copy)]
+enum Fault {
+    Later,
+    Unknown,
+    Hang,
+    Refused,
+    Gone,
+}
+
 impl FromStr for Faults {
     type Err = Error;
 
@@ -123,59 +133,29 @@ impl Provider for Recording {
     }
 
     fn try_send(&self, message: &OutgoingMessage) -> Option<Outcome> {
-        let Faults {
-            seed,
-            later,
-            unknown,
-            hang,
-            refused,
-            gone,
-        } = self.faults;
-
-        // A number below a million that is the same whenever this attempt is made.
-        let attempt =
-            u64::from(message.attempt) << 8 | u64::from(message.round) << 16 | message.channel as u64;
-        let chance = (mix(mix(seed ^ message.id) ^ attempt) % 1_000_000) as u32;
-
-        // Each fault has a range of its own within the million.
-        let mut end = 0;
-        let mut occurs = |share: u32| {
-            end += share;
-            (end - share..end).contains(&chance)
-        };
-
-        if occurs(later) {
-            return Some(Outcome::Later {
+        match self.faults.draw(message) {
+            Some(Fault::Later) => Some(Outcome::Later {
                 after: None,
                 why: "421 try again later".into(),
-            });
-        }
-
-        if occurs(hang) {
-            return None;
-        }
-
-        if occurs(refused) {
-            return Some(Outcome::Refused {
+            }),
+            Some(Fault::Hang) => None,
+            Some(Fault::Refused) => Some(Outcome::Refused {
                 why: "554 refused".into(),
-            });
-        }
-
-        if occurs(gone) {
-            return Some(Outcome::Gone {
+            }),
+            Some(Fault::Gone) => Some(Outcome::Gone {
                 why: "550 no such user".into(),
-            });
+            }),
+            Some(Fault::Unknown) => {
+                self.keep(message);
+                Some(Outcome::Unknown {
+                    why: "the connection broke".into(),
+                })
+            }
+            None => {
+                self.keep(message);
+                Some(Outcome::Sent)
+            }
         }
-
-        self.keep(message);
-
-        if occurs(unknown) {
-            return Some(Outcome::Unknown {
-                why: "the connection broke".into(),
-            });
-        }
-
-        Some(Outcome::Sent)
     }
 
     /// Only attempts that hang get here.
@@ -185,12 +165,37 @@ impl Provider for Recording {
 }
 
 impl Faults {
+    /// The fault of this attempt, if it has one. That is the same whenever the attempt is made.
+    #[inline]
+    fn draw(self, message: &OutgoingMessage) -> Option<Fault> {
+        // `mix` is a hash function.
+        let attempt =
+            (u64::from(message.round) << 16) | (u64::from(message.attempt) << 8) | message.channel as u64;
+        let hash = mix(mix(self.seed ^ message.id) ^ attempt);
+        let mut point = (hash % 1_000_000) as u32;
+
+        // The faults have consecutive ranges within the million, each as long as its share.
+        for (fault, share) in [
+            (Fault::Later, self.later),
+            (Fault::Hang, self.hang),
+            (Fault::Refused, self.refused),
+            (Fault::Gone, self.gone),
+            (Fault::Unknown, self.unknown),
+        ] {
+            if point < share {
+                return Some(fault);
+            }
+            point -= share;
+        }
+        None
+    }
+
     /// Sets one rate from a text like `later 10%`; `None` if it is written differently.
     fn set(&mut self, text: &str) -> Option<()> {
         let (name, percent) = text.split_once(' ')?;
         let percent: f64 = percent.trim().strip_suffix('%')?.trim().parse().ok()?;
 
-        let rate = match name {
+        let parts_per_million = match name {
             "later" => &mut self.later,
             "unknown" => &mut self.unknown,
             "hang" => &mut self.hang,
@@ -199,9 +204,11 @@ impl Faults {
             _ => return None,
         };
 
-        (0.0..=100.0)
-            .contains(&percent)
-            .then(|| *rate = (percent * 10_000.0).round() as u32)
+        if !(0.0..=100.0).contains(&percent) {
+            return None;
+        }
+        *parts_per_million = (percent * 10_000.0).round() as u32;
+        Some(())
     }
 
     /// Sets the seed.

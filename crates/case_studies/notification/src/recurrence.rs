@@ -1,4 +1,7 @@
 //! The times of a notification that is sent again and again.
+//!
+//! A `Time` is an instant. A `DateTime` is a *local time*: what the clocks of a zone show. `Zone::resolve`
+//! converts a local time to an instant, and `Zone::local_time` converts back.
 
 use std::{fmt, str::FromStr, time::Duration};
 
@@ -82,7 +85,7 @@ impl Recurrence {
     #[must_use]
     pub fn first(self, zone: Zone, from: Time) -> Option<Time> {
         match self.rule {
-            Rule::Every(_) | Rule::EveryDays(_) => self.before_end(from),
+            Rule::Every(_) | Rule::EveryDays(_) => self.if_before_end(from),
             // `after` excludes its argument, so it gets the nanosecond before `from`.
             _ => self.after(zone, Time::from_nanos(from.as_nanos().saturating_sub(1))),
         }
@@ -94,25 +97,28 @@ impl Recurrence {
     pub fn after(self, zone: Zone, last: Time) -> Option<Time> {
         let next = match self.rule {
             Rule::Weekly { weekdays, minute } => next_on_date(zone, last, minute, |date| {
-                weekdays >> date.weekday().to_monday_zero_offset() & 1 == 1
+                has_weekday(weekdays, date.weekday().to_monday_zero_offset() as usize)
             })?,
             Rule::Monthly { day, minute } => next_on_date(zone, last, minute, |date| {
                 date.day() == day.min(date.days_in_month())
             })?,
-            Rule::EveryDays(days) => mark_if_skipped(zone, add_days(intended_local_time(zone, last), days)?)?,
+            Rule::EveryDays(days) => {
+                let local = add_days(intended_local_time(zone, last), days)?;
+                resolve_with_mark(zone, local)?
+            }
             Rule::Every(interval) => last + interval,
         };
 
-        self.before_end(next)
+        self.if_before_end(next)
     }
 
     /// The first time at or after `from`, for a recurrence whose intervals count from an earlier start.
-    /// `start` is what the clocks of `zone` show then, and `start_time` is that instant.
+    /// `local_start` is what the clocks of `zone` show then, and `start_time` is that instant.
     #[cfg(feature = "http")]
     pub(crate) fn first_since(
         self,
         zone: Zone,
-        start: DateTime,
+        local_start: DateTime,
         start_time: Time,
         from: Time,
     ) -> Option<Time> {
@@ -123,7 +129,7 @@ impl Recurrence {
             Rule::Weekly { .. } | Rule::Monthly { .. } => return self.first(zone, from.max(start_time)),
             Rule::EveryDays(days) => {
                 let intervals = elapsed.as_secs() / DAY_SECONDS / days;
-                mark_if_skipped(zone, add_days(start, intervals * days)?)?
+                resolve_with_mark(zone, add_days(local_start, intervals * days)?)?
             }
             Rule::Every(interval) => {
                 let intervals = elapsed.as_secs() / interval.as_secs();
@@ -134,19 +140,18 @@ impl Recurrence {
         while unix_seconds(next) < unix_seconds(from) {
             next = self.after(zone, next)?;
         }
-        self.before_end(next)
+        self.if_before_end(next)
     }
 
     /// Moves the recurrence from the zone `old` to `new`, together with its `next` time. Both that time and
     /// the end keep their date and their time of day.
     pub(crate) fn moved(self, old: Zone, new: Zone, next: Time) -> Option<(Self, Time)> {
-        let mut local = intended_local_time(old, next);
+        let local = intended_local_time(old, next);
         let next = match self.rule {
             Rule::Every(_) => return Some((self, next)),
-            Rule::EveryDays(_) => mark_if_skipped(new, local)?,
+            Rule::EveryDays(_) => resolve_with_mark(new, local)?,
             Rule::Weekly { minute, .. } | Rule::Monthly { minute, .. } => {
-                local = at_minute(local.date(), minute);
-                new.resolve(local)?
+                new.resolve(at_minute(local.date(), minute))?
             }
         };
 
@@ -156,7 +161,7 @@ impl Recurrence {
         Some((Self { until, ..self }, next))
     }
 
-    fn before_end(self, at: Time) -> Option<Time> {
+    fn if_before_end(self, at: Time) -> Option<Time> {
         self.until.is_none_or(|end| at < end).then_some(at)
     }
 }
@@ -174,6 +179,11 @@ fn next_on_date(zone: Zone, last: Time, minute: u16, matches: impl Fn(Date) -> b
         .find(|time| *time > last)
 }
 
+/// Whether the bits of `weekdays` have the day with this index; Monday is 0.
+const fn has_weekday(weekdays: u8, index: usize) -> bool {
+    weekdays & (1 << index) != 0
+}
+
 fn at_minute(date: Date, minute: u16) -> DateTime {
     date.to_datetime(civil::time((minute / 60) as i8, (minute % 60) as i8, 0, 0))
 }
@@ -189,23 +199,24 @@ fn add_days(local: DateTime, days: u64) -> Option<DateTime> {
 const SKIPPED_MARK: Duration = Duration::from_nanos(1);
 
 /// When the clocks of `zone` show `local`, with [`SKIPPED_MARK`] if they skip it.
-fn mark_if_skipped(zone: Zone, local: DateTime) -> Option<Time> {
+fn resolve_with_mark(zone: Zone, local: DateTime) -> Option<Time> {
     let time = zone.resolve(local)?;
     let is_skipped = zone.local_time(time) > local;
     Some(if is_skipped { time + SKIPPED_MARK } else { time })
 }
 
-/// The inverse of [`mark_if_skipped`].
+/// The inverse of [`resolve_with_mark`].
 fn intended_local_time(zone: Zone, time: Time) -> DateTime {
     /// More than the clocks skip in spring.
     const MAX_SKIP: Duration = Duration::from_secs(3 * 3_600);
 
-    if time.since(Time::ZERO).subsec_nanos() != SKIPPED_MARK.subsec_nanos() {
+    let is_marked = time.since(Time::ZERO).subsec_nanos() == SKIPPED_MARK.subsec_nanos();
+    if !is_marked {
         return zone.local_time(time);
     }
 
-    // What the clocks would show if they had not been changed.
-    let before_change = Time::ZERO + time.since(Time::ZERO + MAX_SKIP);
+    // Goes back to before the change of the clocks, and counts on from there as if there had been none.
+    let before_change = Time::from_nanos(time.as_nanos().saturating_sub(MAX_SKIP.as_nanos() as u64));
     zone.local_time(before_change).saturating_add(MAX_SKIP)
 }
 
@@ -314,7 +325,7 @@ impl fmt::Display for Recurrence {
             } => write!(f, "daily {}", format_time_of_day(minute))?,
             Rule::Weekly { weekdays, minute } => {
                 let names: Vec<&str> = (0..7)
-                    .filter(|index| weekdays >> index & 1 == 1)
+                    .filter(|index| has_weekday(weekdays, *index))
                     .map(|index| &WEEKDAYS[index][..3])
                     .collect();
                 write!(f, "weekly {} {}", names.join(","), format_time_of_day(minute))?;

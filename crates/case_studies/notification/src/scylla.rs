@@ -60,7 +60,7 @@ pub struct CqlRecipientStore {
 }
 
 struct Statements {
-    epoch: PreparedStatement,
+    select_epoch: PreparedStatement,
     insert_epoch: PreparedStatement,
     update_epoch: PreparedStatement,
     load: PreparedStatement,
@@ -110,7 +110,7 @@ impl CqlRecipientStore {
     async fn epoch_of(&self, page: i32) -> Result<Option<i64>> {
         let row = self
             .cql
-            .row::<(Option<i64>,)>("open", &self.statements.epoch, (&*self.name, page))
+            .row::<(Option<i64>,)>("open", &self.statements.select_epoch, (&*self.name, page))
             .await?;
         Ok(row.and_then(|(epoch,)| epoch))
     }
@@ -146,7 +146,9 @@ impl CqlRecipientStore {
                 return Err(taken_over(op));
             }
 
-            if expected == Some(self.epoch) || self.replace_epoch(page, expected).await? {
+            // The replacement fails if another process changes the epoch first. The loop then reads it again.
+            let is_fenced = expected == Some(self.epoch) || self.replace_epoch(page, expected).await?;
+            if is_fenced {
                 self.fenced_pages.lock().insert(page);
             }
         }
@@ -171,11 +173,11 @@ impl Statements {
         let read = Consistency::Serial;
         let write = Consistency::Quorum;
         let columns = "name, choices, zone, quiet, email, phone, endpoint, p256dh, auth";
-        // `name = ?, choices = ?, .., auth`. The statement adds the last `= ?`.
-        let assignments = columns.replace(',', " = ?,");
+        let assignments = "name = ?, choices = ?, zone = ?, quiet = ?, email = ?, phone = ?, endpoint = ?, \
+                           p256dh = ?, auth = ?";
 
         Ok(Self {
-            epoch: prepare(format!("SELECT epoch FROM {table} {partition} LIMIT 1"), read).await?,
+            select_epoch: prepare(format!("SELECT epoch FROM {table} {partition} LIMIT 1"), read).await?,
             insert_epoch: prepare(
                 format!("UPDATE {table} SET epoch = ? {partition} IF epoch = null"),
                 write,
@@ -192,7 +194,7 @@ impl Statements {
             )
             .await?,
             save: prepare(
-                format!("UPDATE {table} SET {assignments} = ? {partition} AND person = ? IF epoch = ?"),
+                format!("UPDATE {table} SET {assignments} {partition} AND person = ? IF epoch = ?"),
                 write,
             )
             .await?,
@@ -205,7 +207,7 @@ impl RecipientStore for CqlRecipientStore {
         Box::pin(async move {
             let mut records = Vec::new();
             let mut page = page_of(from);
-            let from = number(from);
+            let first_number = stored_number(from);
 
             // Numbers are consecutive, so a page that is not full is the last one.
             while records.len() < max {
@@ -213,14 +215,18 @@ impl RecipientStore for CqlRecipientStore {
                 let limit = i32::try_from(max - records.len()).unwrap_or(i32::MAX);
                 let rows = self
                     .cql
-                    .rows::<Row>("load", &self.statements.load, (&*self.name, page, from, limit))
+                    .rows::<Row>(
+                        "load",
+                        &self.statements.load,
+                        (&*self.name, page, first_number, limit),
+                    )
                     .await?;
-                let is_full = rows
+                let is_page_full = rows
                     .last()
                     .is_some_and(|(number, ..)| (number + 1) % PAGE_SIZE == 0);
 
                 records.extend(rows.into_iter().filter_map(to_record));
-                if !is_full {
+                if !is_page_full {
                     break;
                 }
                 page += 1;
@@ -255,11 +261,12 @@ impl RecipientStore for CqlRecipientStore {
                 auth,
                 &*self.name,
                 page,
-                number(person),
+                stored_number(person),
                 self.epoch,
             );
 
-            if self.cql.transact("save", &self.statements.save, values).await? {
+            let was_applied = self.cql.transact("save", &self.statements.save, values).await?;
+            if was_applied {
                 Ok(())
             } else {
                 Err(taken_over("save"))
@@ -283,10 +290,10 @@ fn to_record(
 }
 
 fn page_of(person: RecipientId) -> i32 {
-    number(person) / PAGE_SIZE
+    stored_number(person) / PAGE_SIZE
 }
 
-fn number(person: RecipientId) -> i32 {
+fn stored_number(person: RecipientId) -> i32 {
     i32::try_from(person.0).unwrap_or(i32::MAX)
 }
 

@@ -5,13 +5,14 @@
 //! is alive by renewing a *lease* with each write. Other processes stand by, and take over when the lease
 //! expires.
 //!
-//! Each value has a kind and a key, whose texts are part of the stored format. The value begins with a byte
-//! for the version of its format; the rest is in the order of this table:
+//! The server stores values by *kind* and key; both are part of the stored format. `record` has the bytes of
+//! the values, `journal` turns changes into writes, `writer` sends these and renews the lease, and `storage`
+//! is what each server implements.
 //!
 //! | kind | key | value |
 //! |---|---|---|
-//! | `notices` | the id | a notification as it was accepted: its progress, the tenant, the recipient, the category, the priority, the route, its plan (a local time, a recurrence or a digest), the zone of that, the content |
-//! | `states` | the id | the progress since then, which stays for a while after the notification has ended: the number of changes, when it starts, when it expires, and for each channel the state, the attempts, the round, some flags, and when it is due |
+//! | `notices` | the id | a notification as it was accepted |
+//! | `states` | the id | its progress since then, which stays for a while after it has ended |
 //! | `dead` | `4711.sms` | a dead letter: when it was given up, and why |
 //! | `keys` | the key of a notification | the id, and when it was accepted |
 //! | `people` | the number | opt-outs, name, zone, quiet hours, addresses |
@@ -54,7 +55,7 @@ mod writer;
 use batch::Key;
 use journal::ServerJournal;
 use storage::QueueStorage;
-use writer::{End, LeasedWriter};
+use writer::{LeasedWriter, OwnershipEnd};
 
 #[cfg(feature = "postgres")]
 use self::postgres::PostgresStorage;
@@ -173,7 +174,7 @@ impl ServerQueue {
     /// The next call returns the same secret.
     pub async fn secret(&self, new: [u8; 32]) -> Result<[u8; 32]> {
         let secret = self.get_or_insert("links", &new).await?;
-        let backend = self.0.journal.backend();
+        let backend = self.journal().backend();
         (*secret)
             .try_into()
             .map_err(|_| Error::new(ErrorKind::Corrupt, backend, "secret", "the secret is damaged"))
@@ -191,9 +192,9 @@ impl ServerQueue {
     ///
     /// The next call returns the same value.
     pub async fn get_or_insert(&self, name: &str, new: &[u8]) -> Result<Box<[u8]>> {
-        let journal = &self.0.journal;
+        let journal = self.journal();
         journal.check_size("keep", new)?;
-        journal.check_ready("keep")?;
+        journal.check_writable("keep")?;
 
         let (value, written) = {
             let mut secrets = journal.secrets.lock();
@@ -220,7 +221,7 @@ impl ServerQueue {
     ///
     /// Cancel safe.
     pub async fn lost(&self) {
-        if self.0.journal.writer.end().await == End::Released {
+        if self.journal().writer.ownership_end().await == OwnershipEnd::Released {
             std::future::pending::<()>().await;
         }
     }
@@ -232,7 +233,7 @@ impl ServerQueue {
     /// After a dropped call, this happens in the background.
     pub async fn hand_over(&self) {
         self.close();
-        self.0.journal.writer.release().await;
+        self.journal().writer.release().await;
     }
 
     /// Deletes the queue with all its notifications and recipients, after tests and trials. No process may
@@ -247,7 +248,11 @@ impl ServerQueue {
     /// A dropped call may leave some of the queue.
     pub async fn remove(&self) -> Result<()> {
         self.hand_over().await;
-        self.0.journal.writer.storage().remove().await
+        self.journal().writer.storage().remove().await
+    }
+
+    fn journal(&self) -> &ServerJournal {
+        &self.0.journal
     }
 }
 
@@ -387,12 +392,12 @@ impl ServerQueueOptions {
     /// Takes the lease, and loads the queue. Returns `None` if another process owns it.
     async fn claim_and_load(&self) -> Result<Option<ServerQueue>> {
         // The time is read before the request, so the lease ends here no later than on the server.
-        let claimed = Instant::now();
+        let claimed_at = Instant::now();
         if !self.storage.claim(self.lease).await? {
             return Ok(None);
         }
 
-        let writer = LeasedWriter::new(Arc::clone(&self.storage), self.lease, claimed);
+        let writer = LeasedWriter::new(Arc::clone(&self.storage), self.lease, claimed_at);
         let mut loaded = match self.storage.load().await {
             Ok(loaded) => loaded,
             Err(error) => {
@@ -411,14 +416,14 @@ impl ServerQueueOptions {
             last_id: AtomicU64::new(stored.last_id),
         };
 
-        let end = journal.writer.end();
+        let ownership_end = journal.writer.ownership_end();
         let queue = JournaledQueue::new(journal, self.settings, Arc::clone(&self.clock), stored);
         let close = queue.closer();
         let name = self.name.clone();
 
         // The queue is closed as soon as this process no longer owns it.
         tokio::spawn(async move {
-            if end.await == End::Lost {
+            if ownership_end.await == OwnershipEnd::Lost {
                 telemetry::taken_over(&name);
             }
             close();
@@ -433,13 +438,13 @@ backends::impl_debug!(ServerQueueOptions { storage, name });
 impl RecipientStore for ServerQueue {
     fn load(&self, from: RecipientId, max: usize) -> BoxFuture<'_, Result<Vec<RecipientRecord>>> {
         Box::pin(async move {
-            let journal = &self.0.journal;
-            journal.check_held("load")?;
+            let journal = self.journal();
+            journal.check_ownership("load")?;
 
             let recipients = journal.recipients.lock();
-            let records = recipients.range(from.0..).take(max).map(|(person, bytes)| {
-                record::decode_recipient(RecipientId(*person), bytes).ok_or_else(|| {
-                    let text = format!("the recipient {person} is damaged");
+            let records = recipients.range(from.0..).take(max).map(|(number, bytes)| {
+                record::decode_recipient(RecipientId(*number), bytes).ok_or_else(|| {
+                    let text = format!("the recipient {number} is damaged");
                     Error::new(ErrorKind::Corrupt, journal.backend(), "load", text)
                 })
             });
@@ -449,12 +454,12 @@ impl RecipientStore for ServerQueue {
 
     fn save(&self, record: RecipientRecord) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let journal = &self.0.journal;
+            let journal = self.journal();
             let bytes = record::encode_recipient(&record);
             journal.check_size("save", &bytes)?;
-            journal.check_ready("save")?;
+            journal.check_writable("save")?;
 
-            // The lock keeps the copy and the server in the same order.
+            // Under the lock, saves reach the copy in memory and the server in the same order.
             let written = {
                 let mut recipients = journal.recipients.lock();
                 let written = journal

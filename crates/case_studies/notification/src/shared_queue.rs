@@ -36,20 +36,29 @@ pub(crate) struct SharedQueue {
 }
 
 impl SharedQueue {
-    /// Ids begin after `last_id`, and after the current time in microseconds. So they differ from those of
-    /// earlier processes even if nothing was stored, and no two messages have the same name.
-    pub(crate) fn new(
+    pub(crate) fn in_memory(settings: Settings, clock: Arc<dyn Clock>, backend: &'static str) -> Self {
+        let queue = DeliveryQueue::new(settings, first_id(&*clock, 0));
+        Self::new(queue, clock, backend)
+    }
+
+    /// Creates a queue that collects its changes, for the caller to store. `last_id` is the last id that an
+    /// earlier process has assigned.
+    #[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
+    pub(crate) fn durable(
         settings: Settings,
         clock: Arc<dyn Clock>,
         backend: &'static str,
         last_id: u64,
-        is_journaled: bool,
     ) -> Self {
-        let first_id = clock.now().as_micros().max(last_id) + 1;
+        let queue = DeliveryQueue::new(settings, first_id(&*clock, last_id)).with_journal();
+        Self::new(queue, clock, backend)
+    }
+
+    fn new(queue: DeliveryQueue, clock: Arc<dyn Clock>, backend: &'static str) -> Self {
         Self {
             backend,
             clock,
-            queue: Mutex::new(DeliveryQueue::new(settings, first_id, is_journaled)),
+            queue: Mutex::new(queue),
             general_workers: Default::default(),
             reserved_workers: Default::default(),
             timer_task: Notify::new(),
@@ -100,18 +109,18 @@ impl SharedQueue {
 
     /// Waits for messages, and takes up to `max` of them. `store` is called under the lock with the changes
     /// that have to be stored before they are sent; its result is returned with them.
-    /// A `reserved` worker takes only critical messages.
+    /// A reserved worker takes only critical messages.
     pub(crate) async fn take<T>(
         &self,
         channel: Channel,
-        reserved: bool,
+        is_reserved: bool,
         max: usize,
         store: impl Fn(Vec<Change>) -> T,
     ) -> Result<(Vec<OutgoingMessage>, T)> {
         /// Under load more messages come soon, and yielding is cheaper than being woken for a few.
         const YIELDS_BEFORE_SLEEP: u32 = 3;
 
-        let workers = if reserved {
+        let workers = if is_reserved {
             &self.reserved_workers
         } else {
             &self.general_workers
@@ -129,8 +138,11 @@ impl SharedQueue {
             let mut batch = Vec::new();
             let mut has_more = false;
             let stored = self.with(|queue, now| {
-                has_more = queue.take(now, channel, reserved, max, &mut batch);
-                (!batch.is_empty()).then(|| store(queue.take_changes()))
+                has_more = queue.take(now, channel, is_reserved, max, &mut batch);
+                if batch.is_empty() {
+                    return None;
+                }
+                Some(store(queue.take_changes()))
             });
 
             if let Some(stored) = stored {
@@ -171,11 +183,12 @@ impl SharedQueue {
         const MAX_SLEEP: Duration = Duration::from_secs(1);
 
         while !self.is_closed() {
-            let (next, now) = self.with(|queue, now| (queue.advance(now, TIMERS_PER_LOCK), now));
-            match next {
-                Some(next) if next <= now => yield_now().await,
-                Some(next) => {
-                    let _ = timeout(next.since(now).min(MAX_SLEEP), self.timer_task.notified()).await;
+            let (next_timer, now) = self.with(|queue, now| (queue.advance(now, TIMERS_PER_LOCK), now));
+            match next_timer {
+                // More timers have expired than one turn of the lock handles.
+                Some(expiry) if expiry <= now => yield_now().await,
+                Some(expiry) => {
+                    let _ = timeout(expiry.since(now).min(MAX_SLEEP), self.timer_task.notified()).await;
                 }
                 None => self.timer_task.notified().await,
             }
@@ -191,6 +204,12 @@ impl SharedQueue {
         self.timer_task.notify_one();
         self.capacity_waiters.notify_waiters();
     }
+}
+
+/// Ids begin after `last_id`, and after the current time in microseconds. So they differ from those of
+/// earlier processes even if nothing was stored, and receivers do not take a new message for a duplicate.
+fn first_id(clock: &dyn Clock, last_id: u64) -> u64 {
+    clock.now().as_micros().max(last_id) + 1
 }
 
 backends::impl_debug!(SharedQueue { backend });

@@ -72,8 +72,10 @@ impl Sms {
         };
 
         // A profile may have the number as a person wrote it. Other forms are left to the gateway.
-        let phone =
-            Address::parse(Channel::Sms, &phone).map_or_else(|_| phone.to_string(), |address| address.text);
+        let phone = match Address::parse(Channel::Sms, &phone) {
+            Ok(address) => address.text,
+            Err(_) => phone.into(),
+        };
 
         let rendered = match self.templates.render_outgoing(message) {
             Ok(rendered) => rendered,

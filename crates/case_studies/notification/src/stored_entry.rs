@@ -76,14 +76,20 @@ pub(crate) fn decode_deliveries(bytes: &[u8]) -> Option<[Delivery; 3]> {
 
 fn decode_delivery(bytes: &[u8]) -> Option<Delivery> {
     let (&[state, attempts, round, flags], retry_at) = bytes.split_first_chunk()?;
-    let is_sender_known = flags & (RECORDED | REALLY_SENT) != 0;
+    let was_recorded = if flags & RECORDED != 0 {
+        Some(true)
+    } else if flags & REALLY_SENT != 0 {
+        Some(false)
+    } else {
+        None
+    };
 
     Some(Delivery {
         state: *State::ALL.get(usize::from(state))?,
         attempts,
         round,
         may_have_arrived: flags & MAY_HAVE_ARRIVED != 0,
-        was_recorded: is_sender_known.then_some(flags & RECORDED != 0),
+        was_recorded,
         retry_at: Time::from_nanos(u64::from_le_bytes(retry_at.try_into().ok()?)),
     })
 }
@@ -117,8 +123,8 @@ impl StoredPlan {
     /// The due time of a local time is computed again, since the rules of its zone may have changed. If the
     /// zone no longer exists, the due time stays as it was.
     pub(crate) fn restore(&self, entry: &mut Entry) {
-        let is_waiting = |delivery: &Delivery| matches!(delivery.state, State::Held | State::Unasked);
-        if !entry.deliveries.iter().all(is_waiting) {
+        let has_not_started = |delivery: &Delivery| matches!(delivery.state, State::Held | State::Unasked);
+        if !entry.deliveries.iter().all(has_not_started) {
             return;
         }
         let Some(plan) = self.parse() else { return };

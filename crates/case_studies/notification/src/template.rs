@@ -167,17 +167,22 @@ fn parse(mut template: &str) -> Option<Vec<Token<'_>>> {
     let mut tokens = Vec::new();
     while let Some((literal, rest)) = template.split_once("{{") {
         let (field, rest) = rest.split_once("}}")?;
-        let (name, rest, is_raw) = match (field.strip_prefix('{'), rest.strip_prefix('}')) {
-            (Some(name), Some(rest)) => (name, rest, true),
-            _ => (field, rest, false),
-        };
-
         tokens.push(Token::Literal(literal));
-        tokens.push(Token::Field {
-            name: name.trim(),
-            is_raw,
-        });
-        template = rest;
+
+        // Of three braces, one is left at the start of `field`, and one at the start of `rest`.
+        if let (Some(name), Some(after_braces)) = (field.strip_prefix('{'), rest.strip_prefix('}')) {
+            tokens.push(Token::Field {
+                name: name.trim(),
+                is_raw: true,
+            });
+            template = after_braces;
+        } else {
+            tokens.push(Token::Field {
+                name: field.trim(),
+                is_raw: false,
+            });
+            template = rest;
+        }
     }
 
     tokens.push(Token::Literal(template));
@@ -237,8 +242,9 @@ fn text_to_html(text: &str) -> String {
         for span in finder.spans(paragraph) {
             let escaped = Text(span.as_str()).to_string();
             let is_web_address = escaped.starts_with("https://") || escaped.starts_with("http://");
+            let is_link = span.kind().is_some();
 
-            if span.kind().is_some() && is_web_address {
+            if is_link && is_web_address {
                 html.push_str(&format!("<a href=\"{escaped}\">{escaped}</a>"));
             } else {
                 html.push_str(&escaped.replace('\n', "<br>\n"));

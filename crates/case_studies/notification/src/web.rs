@@ -61,7 +61,7 @@ use state::AppState;
 #[expect(deprecated, reason = "the names of 0.1.0 stay at their paths")]
 pub use crate::deprecated::http::{Order, Reach};
 
-const DESCRIPTION: &str = include_str!("web/api.json");
+const OPENAPI: &str = include_str!("web/api.json");
 const MAX_BODY_BYTES: usize = 64 << 10;
 
 /// The parts from which the service is made.
@@ -137,7 +137,7 @@ impl Site {
 
         Router::new()
             .route("/health", get(health))
-            .route("/openapi.json", get(describe))
+            .route("/openapi.json", get(openapi))
             .route(
                 "/unsubscribe/{token}",
                 get(unsubscribe::confirm).post(unsubscribe::opt_out),
@@ -153,15 +153,15 @@ impl Site {
 
 /// Lets `routes` demand one role for reading and one for writing, and refuse unknown parameters.
 fn protect(routes: Router<AppState>, access: Option<&Access>, read: Role, write: Role) -> Router<AppState> {
-    let routes = refuse_unknown_parameters(routes, DESCRIPTION);
+    let routes = refuse_unknown_parameters(routes, OPENAPI);
     match access {
         Some(access) => access.guard(routes, read, write),
-        None => routes.layer(from_fn(same_site)),
+        None => routes.layer(from_fn(refuse_cross_site_changes)),
     }
 }
 
 /// Refuses changes that a page of another site asks a browser for.
-async fn same_site(request: Request, next: Next) -> Response {
+async fn refuse_cross_site_changes(request: Request, next: Next) -> Response {
     if is_cross_site(&request) && !is_reading(request.method()) {
         return json::error(StatusCode::FORBIDDEN, "another site may not change anything here");
     }
@@ -170,19 +170,28 @@ async fn same_site(request: Request, next: Next) -> Response {
 
 fn is_cross_site(request: &Request) -> bool {
     let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
-    match (header("sec-fetch-site"), header("origin")) {
-        (Some(site), _) => !matches!(site, "same-origin" | "none"),
-        (None, Some(origin)) => origin.split_once("://").map(|(_, host)| host) != header("host"),
-        (None, None) => false,
+
+    // `none` stands for a request that the user has made, as by a bookmark.
+    if let Some(site) = header("sec-fetch-site") {
+        return !matches!(site, "same-origin" | "none");
     }
+
+    // Older browsers send only `Origin`, and other clients neither header.
+    let Some(origin) = header("origin") else {
+        return false;
+    };
+    let origin_host = origin.split_once("://").map(|(_, host)| host);
+    origin_host != header("host")
 }
 
 async fn page(State(app): State<AppState>, headers: HeaderMap) -> Response {
-    let may = json!({ "write": app.may(&headers, Role::Write), "operate": app.may(&headers, Role::Operate) });
+    let permissions =
+        json!({ "write": app.may(&headers, Role::Write), "operate": app.may(&headers, Role::Operate) });
     let page = include_str!("web/page.html")
         .replace("{{logout}}", if app.has_tokens() { LOGOUT } else { "" })
-        .replace("{{may}}", &may.to_string());
+        .replace("{{may}}", &permissions.to_string());
 
+    // `FOLLOW` is the script that follows the live data.
     app.html("Notifications", &format!("<script>\n{FOLLOW}</script>\n{page}"))
 }
 
@@ -190,8 +199,8 @@ async fn events(State(app): State<AppState>, headers: HeaderMap) -> Response {
     app.feeds.events(app.may(&headers, Role::Operate))
 }
 
-async fn describe() -> Response {
-    ([(header::CONTENT_TYPE, "application/json")], DESCRIPTION).into_response()
+async fn openapi() -> Response {
+    ([(header::CONTENT_TYPE, "application/json")], OPENAPI).into_response()
 }
 
 async fn health(State(app): State<AppState>) -> HandlerResult {

@@ -76,7 +76,8 @@ impl Zone {
 
     /// The zone that a time like `2027-03-28T09:00[Asia/Tokyo]` names, if any.
     pub(crate) fn in_brackets(time: &str) -> Result<Option<Self>> {
-        time.split(['[', ']']).nth(1).map(Self::named).transpose()
+        let name = time.split(['[', ']']).nth(1);
+        name.map(Self::named).transpose()
     }
 
     pub(crate) const fn index(self) -> u16 {
@@ -94,8 +95,9 @@ impl Zone {
 
         let cached = cache.load(Ordering::Relaxed);
         let cached_minute = (cached >> 32) as u32;
+        let cached_offset = i64::from(cached as u32) - OFFSET_BIAS;
         if cached != 0 && minute == Some(cached_minute) {
-            return i64::from(cached as u32) - OFFSET_BIAS;
+            return cached_offset;
         }
 
         let offset = i64::from(self.rules().to_offset(timestamp(second)).seconds());

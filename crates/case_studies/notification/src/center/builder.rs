@@ -122,19 +122,7 @@ impl Builder {
             .providers
             .map(|providers| or_default_provider(providers, any_provider_sends));
 
-        let configs: [WorkerConfig; 3] = std::array::from_fn(|index| {
-            self.workers[index].unwrap_or_else(|| providers[index][0].provider.staff())
-        });
-        if configs
-            .iter()
-            .any(|config| config.general == 0 || config.lot == 0)
-        {
-            return Err(invalid(
-                "start",
-                "each channel needs a worker with a batch size above zero",
-            ));
-        }
-
+        let configs = worker_configs(self.workers, &providers)?;
         let worker_count = configs
             .iter()
             .map(|config| config.general.saturating_add(config.reserved))
@@ -163,6 +151,32 @@ impl Builder {
             _running: running,
         })))
     }
+}
+
+/// The workers of each channel: those that were `configured`, or else those that its first provider requests.
+fn worker_configs(
+    configured: [Option<WorkerConfig>; 3],
+    providers: &[Box<[GuardedProvider]>; 3],
+) -> Result<[WorkerConfig; 3]> {
+    let configs = Channel::ALL.map(|channel| {
+        let first_provider = &providers[channel as usize][0].provider;
+        configured[channel as usize].unwrap_or_else(|| first_provider.staff())
+    });
+
+    for WorkerConfig {
+        general,
+        lot: batch_size,
+        ..
+    } in configs
+    {
+        if general == 0 || batch_size == 0 {
+            return Err(invalid(
+                "start",
+                "each channel needs a worker with a batch size above zero",
+            ));
+        }
+    }
+    Ok(configs)
 }
 
 /// Gives a channel without providers one. It records messages only if no channel sends any: otherwise a

@@ -107,12 +107,14 @@ impl Dispatcher {
             return Attempt::Skipped(verdict);
         }
 
+        // A guard that admits the message may return a callback, to learn how the attempt ended.
         let admitted: Result<Vec<_>, _> = guarded.guards.iter().map(|guard| guard.admit()).collect();
         let callbacks = match admitted {
             Ok(callbacks) => callbacks,
             Err(delay) => return Attempt::Deferred(delay),
         };
 
+        // `try_send` returns `None` if the provider has to wait.
         let outcome = match catch_unwind(AssertUnwindSafe(|| guarded.provider.try_send(message))) {
             Ok(Some(outcome)) => outcome,
             Ok(None) => {
@@ -122,7 +124,7 @@ impl Dispatcher {
                 *now = self.clock.now();
                 outcome
             }
-            Err(_) => panicked(),
+            Err(_) => outcome_of_panic(),
         };
 
         // A provider that refuses this one message still works. Guards such as circuit breakers are told so.
@@ -140,6 +142,7 @@ impl Dispatcher {
     /// The verdict on a message that must not be sent now.
     #[inline]
     fn reason_to_skip(&self, message: &OutgoingMessage, now: Time) -> Option<Verdict> {
+        // Another process may own the queue by now.
         if !self.queue.may_send() {
             return Some(Verdict::postponed(now));
         }
@@ -179,13 +182,14 @@ impl Dispatcher {
         )
         .await;
         outcome.unwrap_or_else(|_| Outcome::Unknown {
-            why: format!("no answer within {:?}", self.timeout).into(),
+            why: format!("no reply within {:?}", self.timeout).into(),
         })
     }
 
     /// Decides what becomes of a message after an attempt.
     pub(super) async fn verdict(&self, message: &OutgoingMessage, outcome: Outcome, now: Time) -> Verdict {
-        let (retry_after, reason, may_have_arrived) = match outcome {
+        let may_have_arrived = matches!(outcome, Outcome::Unknown { .. });
+        let (retry_after, reason) = match outcome {
             Outcome::Sent => return Verdict::Sent,
             Outcome::Refused { why } => return self.give_up(message, &why),
             Outcome::NoAddress => return Verdict::Dropped(DropReason::Unreachable),
@@ -193,8 +197,8 @@ impl Dispatcher {
                 self.mark_unreachable(message, &why).await;
                 return Verdict::Dropped(DropReason::Unreachable);
             }
-            Outcome::Later { after, why } => (after, why, false),
-            Outcome::Unknown { why } => (None, why, true),
+            Outcome::Later { after, why } => (after, why),
+            Outcome::Unknown { why } => (None, why),
         };
 
         // The seed gives each message a random pause of its own.
@@ -215,7 +219,7 @@ impl Dispatcher {
     pub(super) fn verdict_after_panic(&self, message: &OutgoingMessage) -> Verdict {
         const RETRY_DELAY: Duration = Duration::from_secs(60);
 
-        telemetry::attempt_failed("none", &self.recipients, message, &panicked());
+        telemetry::attempt_failed("none", &self.recipients, message, &outcome_of_panic());
         Verdict::Again {
             at: self.clock.now() + self.backoff.most.min(RETRY_DELAY),
             failed: true,
@@ -248,10 +252,10 @@ impl Dispatcher {
 /// Polls the future of a provider. If that panics, the worker continues.
 fn poll_provider(sending: &mut BoxFuture<'_, Outcome>, context: &mut Context<'_>) -> Poll<Outcome> {
     let polled = catch_unwind(AssertUnwindSafe(|| sending.as_mut().poll(context)));
-    polled.unwrap_or_else(|_| Poll::Ready(panicked()))
+    polled.unwrap_or_else(|_| Poll::Ready(outcome_of_panic()))
 }
 
-fn panicked() -> Outcome {
+fn outcome_of_panic() -> Outcome {
     Outcome::Unknown {
         why: "the channel panicked while it sent the message".into(),
     }

@@ -4,7 +4,7 @@
 use std::{
     future::poll_fn,
     panic::{AssertUnwindSafe, catch_unwind},
-    pin::pin,
+    pin::{Pin, pin},
     sync::Arc,
     task::Poll,
     time::Duration,
@@ -36,6 +36,7 @@ pub(super) fn start(
     let (running, shutdown) = watch::channel(());
     let mut tasks = JoinSet::new();
 
+    // `tend` runs the timers, by which messages become due.
     let queue = Arc::clone(&dispatcher.queue);
     let mut timers_shutdown = shutdown.clone();
     tasks.spawn(async move {
@@ -49,7 +50,8 @@ pub(super) fn start(
     for (channel, config) in Channel::ALL.into_iter().zip(configs) {
         telemetry::register_counters(channel);
 
-        for (index, gate) in gates.by_ref().take(config.general + config.reserved).enumerate() {
+        let channel_gates = gates.by_ref().take(config.general + config.reserved);
+        for (index, gate) in channel_gates.enumerate() {
             let worker = Worker {
                 gate,
                 dispatcher: Arc::clone(dispatcher),
@@ -136,16 +138,14 @@ impl Worker {
 
         for message in batch {
             // The message gets a verdict whatever panics on the way.
-            let mut sending = pin!(self.send(message, &mut now));
-            let verdict = poll_fn(|context| {
-                let polled = catch_unwind(AssertUnwindSafe(|| sending.as_mut().poll(context)));
-                polled.unwrap_or_else(|_| Poll::Ready(self.dispatcher.verdict_after_panic(message)))
-            });
+            let sending = self.send(message, &mut now);
+            let verdict = catch_panic(pin!(sending)).await;
+            let verdict = verdict.unwrap_or_else(|| self.dispatcher.verdict_after_panic(message));
 
             verdicts.push(Settled {
                 handle: message.handle,
                 channel: self.channel,
-                verdict: verdict.await,
+                verdict,
             });
         }
 
@@ -205,4 +205,15 @@ impl Worker {
         };
         telemetry::message_lost(&self.dispatcher.recipients, message, reason);
     }
+}
+
+/// Awaits `future`; returns `None` if it panics.
+fn catch_panic<F: Future>(mut future: Pin<&mut F>) -> impl Future<Output = Option<F::Output>> {
+    poll_fn(move |context| {
+        let poll = AssertUnwindSafe(|| future.as_mut().poll(context));
+        match catch_unwind(poll) {
+            Ok(polled) => polled.map(Some),
+            Err(_) => Poll::Ready(None),
+        }
+    })
 }

@@ -15,9 +15,17 @@ use crate::{
     schedule::Plan,
 };
 
+/// What the provider of a channel does with a message that it accepts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ProviderKind {
+    Sending,
+    /// It only records the message, which reaches nobody.
+    Recording,
+}
+
 impl DeliveryQueue {
-    /// Applies the verdicts of a worker. `is_recorded` says that its provider only records messages.
-    pub(crate) fn settle(&mut self, now: Time, batch: Vec<Settled>, is_recorded: bool) {
+    /// Applies the verdicts of a worker: what has become of each message of its batch.
+    pub(crate) fn settle(&mut self, now: Time, batch: Vec<Settled>, provider: ProviderKind) {
         for Settled {
             handle,
             channel,
@@ -27,7 +35,7 @@ impl DeliveryQueue {
             let handle = Handle::from_bits(handle);
             if self.is_with_worker(handle, channel) {
                 self.counts.sending[channel as usize] -= 1;
-                self.apply_verdict(now, handle.slot, channel, verdict, is_recorded);
+                self.apply_verdict(now, handle.slot, channel, verdict, provider);
                 self.continue_route(now, handle.slot, channel);
             }
         }
@@ -42,7 +50,14 @@ impl DeliveryQueue {
     }
 
     #[inline]
-    fn apply_verdict(&mut self, now: Time, slot: u32, channel: Channel, verdict: Verdict, is_recorded: bool) {
+    fn apply_verdict(
+        &mut self,
+        now: Time,
+        slot: u32,
+        channel: Channel,
+        verdict: Verdict,
+        provider: ProviderKind,
+    ) {
         let index = channel as usize;
         let entry = &mut self.entries[slot as usize];
         let delivery = &mut entry.deliveries[index];
@@ -51,16 +66,20 @@ impl DeliveryQueue {
             Verdict::Sent => {
                 delivery.count_attempt();
                 delivery.state = State::Sent;
-                delivery.was_recorded = Some(is_recorded);
+                delivery.was_recorded = Some(provider == ProviderKind::Recording);
                 self.counts.sent[index] += 1;
                 self.counts.repeated[index] += u64::from(delivery.may_have_arrived);
             }
-            Verdict::Again { at, failed, doubt } => {
+            Verdict::Again {
+                at,
+                failed,
+                doubt: may_have_arrived,
+            } => {
                 if failed {
                     delivery.count_attempt();
                     self.counts.failed[index] += 1;
                 }
-                delivery.may_have_arrived |= doubt;
+                delivery.may_have_arrived |= may_have_arrived;
                 self.retry_later(at, slot, channel);
             }
             Verdict::Dead(reason) => {
@@ -111,11 +130,15 @@ impl DeliveryQueue {
         let entry = &self.entries[slot as usize];
         let state = entry.deliveries[channel as usize].state;
 
-        if entry.route.fallback_after().is_some() && !state.is_open() {
+        let has_fallbacks = entry.route.fallback_after().is_some();
+        let has_ended = !state.is_open();
+
+        if has_fallbacks && has_ended {
             if state == State::Sent {
                 self.stop(slot, State::Unneeded);
-            } else if !entry.channels_in(State::Held).is_empty() {
-                self.timers.remove(Timer::start(entry.at, slot));
+            } else if entry.has_message_in(State::Held) {
+                // The next channel starts now, instead of at its timer.
+                self.timers.remove(Timer::start(entry.starts_at, slot));
                 self.start(now, now, slot);
             }
         }
@@ -130,7 +153,7 @@ impl DeliveryQueue {
             return Channels::NONE;
         };
 
-        // It may be here for its dead letters alone.
+        // A finished notification keeps its slot while it has dead letters.
         if !self.entries[slot as usize].is_open() {
             return Channels::NONE;
         }
@@ -147,10 +170,10 @@ impl DeliveryQueue {
         let entry = &mut self.entries[slot as usize];
         entry.is_stopped = true;
 
-        // `at` is zero unless a timer is set for the start, or for the next channel of the route.
-        if entry.at > Time::ZERO {
-            self.timers.remove(Timer::start(entry.at, slot));
-            entry.at = Time::ZERO;
+        // `starts_at` is zero unless a timer is set for the start, or for the next channel of the route.
+        if entry.starts_at > Time::ZERO {
+            self.timers.remove(Timer::start(entry.starts_at, slot));
+            entry.starts_at = Time::ZERO;
         }
 
         let mut stopped = Channels::NONE;
@@ -171,7 +194,9 @@ impl DeliveryQueue {
             stopped = stopped.with(channel);
 
             // The messages of a notification that is replaced become `Unasked`, and do not count.
-            self.counts.stopped[index] += u64::from(final_state != State::Unasked);
+            if final_state != State::Unasked {
+                self.counts.stopped[index] += 1;
+            }
         }
 
         stopped
@@ -191,7 +216,7 @@ impl DeliveryQueue {
             self.wakeups.capacity = true;
         }
 
-        if entry.channels_in(State::Dead).is_empty() {
+        if !entry.has_message_in(State::Dead) {
             self.retire(slot);
         }
     }

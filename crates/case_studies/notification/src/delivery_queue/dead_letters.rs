@@ -14,6 +14,7 @@ use crate::{
 /// The limit for the contents of all dead letters, beside the limit for their number in the settings.
 const MAX_BYTES: usize = 256 << 20;
 
+/// When a message was given up, and why.
 #[derive(Debug)]
 pub(super) struct DeadEntry {
     at: Time,
@@ -64,6 +65,7 @@ impl DeliveryQueue {
 
         let entry = &mut self.entries[slot as usize];
         if !entry.is_open() {
+            // The notification had finished, and is in progress again.
             self.counts.open += 1;
             self.content_bytes += entry.content_bytes();
         }
@@ -83,7 +85,7 @@ impl DeliveryQueue {
         true
     }
 
-    /// Makes a dead letter of a message that is being settled.
+    /// Makes a dead letter of a message that a worker has just given up, and adds that to the journal.
     pub(super) fn add_dead_letter(&mut self, id: u64, channel: Channel, at: Time, reason: Box<str>) {
         self.journal_change(|| Change::DeadLetterAdded {
             id,
@@ -98,7 +100,7 @@ impl DeliveryQueue {
         }
     }
 
-    /// Adds a dead letter that is in the journal already.
+    /// Adds a dead letter to memory only, as it is in the journal already.
     pub(crate) fn insert_dead_letter(&mut self, id: u64, channel: Channel, at: Time, reason: Box<str>) {
         let slot = self.slots.get(&id);
         let content_bytes = slot.map_or(0, |slot| self.entries[*slot as usize].content_bytes());
@@ -132,8 +134,8 @@ impl DeliveryQueue {
     }
 
     /// Drops the oldest dead letter, and its notification if nothing else keeps it. The notification
-    /// `being_settled` stays in any case: the caller ends it.
-    fn evict_oldest(&mut self, being_settled: u64) {
+    /// `current_id`, which the caller is changing, stays in any case: the caller ends it.
+    fn evict_oldest(&mut self, current_id: u64) {
         let Some((&(id, channel), _)) = self.dead_letters.first_key_value() else {
             return;
         };
@@ -152,7 +154,8 @@ impl DeliveryQueue {
             attempts: delivery.attempts,
         });
 
-        if id != being_settled && !entry.is_open() && entry.channels_in(State::Dead).is_empty() {
+        let is_needed = entry.is_open() || entry.has_message_in(State::Dead);
+        if id != current_id && !is_needed {
             self.retire(slot);
         }
     }

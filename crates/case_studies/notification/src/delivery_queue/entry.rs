@@ -1,4 +1,7 @@
 //! A notification as the queue holds it: an [`Entry`] with a [`Delivery`] for each channel.
+//!
+//! The queue keeps each entry in a *slot*, an index that is reused later. A *digest* is one message into
+//! which several notifications, its *items*, are merged.
 
 use std::{sync::Arc, time::Duration};
 
@@ -29,7 +32,7 @@ pub(crate) struct Entry {
     pub(crate) is_stopped: bool,
     pub(crate) route: Route,
     /// When the notification starts, or when its next channel is tried; zero for neither.
-    pub(crate) at: Time,
+    pub(crate) starts_at: Time,
     pub(crate) expires: Time,
     /// By channel.
     pub(crate) deliveries: [Delivery; 3],
@@ -60,7 +63,7 @@ pub(crate) struct Delivery {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Progress {
     pub(crate) version: u32,
-    pub(crate) at: Time,
+    pub(crate) starts_at: Time,
     pub(crate) expires: Time,
     pub(crate) deliveries: [Delivery; 3],
 }
@@ -85,13 +88,14 @@ impl Entry {
     pub(super) fn new(now: Time, id: u64, notification: &Notification, default_lifetime: Duration) -> Self {
         let schedule = notification.at.as_ref();
         let plan = schedule.and_then(|schedule| schedule.plan);
-        let at = match (schedule, plan) {
+        let starts_at = match (schedule, plan) {
             // A recurrence that begins in the past keeps its rhythm.
             (Some(schedule), Some(Plan::Recurring(..))) if schedule.at > Time::ZERO => schedule.at,
             (Some(schedule), _) => schedule.at.max(now),
             (None, _) => now,
         };
 
+        // The channels of the route are held until the start. The others are not used.
         let mut deliveries = [Delivery::new(State::Unasked); 3];
         for channel in notification.route.order() {
             deliveries[channel as usize].state = State::Held;
@@ -108,8 +112,8 @@ impl Entry {
             priority: notification.priority,
             is_stopped: false,
             route: notification.route,
-            at,
-            expires: at + notification.lifetime.unwrap_or(default_lifetime),
+            starts_at,
+            expires: starts_at + notification.lifetime.unwrap_or(default_lifetime),
             deliveries,
             content: notification.content.clone(),
             plan: plan.map(Arc::new),
@@ -128,6 +132,10 @@ impl Entry {
             .collect()
     }
 
+    pub(super) fn has_message_in(&self, state: State) -> bool {
+        self.deliveries.iter().any(|delivery| delivery.state == state)
+    }
+
     pub(super) fn content_bytes(&self) -> usize {
         self.content.as_deref().map_or(0, Content::memory_bytes)
     }
@@ -144,14 +152,15 @@ impl Entry {
 
     /// Moves the start to `at`. The lifetime stays the same.
     pub(crate) fn reschedule(&mut self, at: Time) {
-        self.expires = at + self.expires.since(self.at);
-        self.at = at;
+        let lifetime = self.expires.since(self.starts_at);
+        self.expires = at + lifetime;
+        self.starts_at = at;
     }
 
     pub(crate) const fn progress(&self) -> Progress {
         Progress {
             version: self.version,
-            at: self.at,
+            starts_at: self.starts_at,
             expires: self.expires,
             deliveries: self.deliveries,
         }
@@ -159,7 +168,7 @@ impl Entry {
 
     pub(crate) const fn set_progress(&mut self, progress: &Progress) {
         self.version = progress.version;
-        self.at = progress.at;
+        self.starts_at = progress.starts_at;
         self.expires = progress.expires;
         self.deliveries = progress.deliveries;
     }
@@ -183,7 +192,7 @@ impl Entry {
             attempt: delivery.attempts + 1,
             round: delivery.round,
             repeat: delivery.may_have_arrived,
-            queued: queued.since,
+            queued: queued.due_at,
             expires: self.expires,
             content: self.content.clone(),
             handle: handle.to_bits(),
@@ -204,7 +213,9 @@ impl Delivery {
     }
 
     pub(super) fn count_attempt(&mut self) {
-        self.attempts = self.attempts.saturating_add(1).min(254);
+        const MAX_ATTEMPTS: u8 = u8::MAX - 1;
+
+        self.attempts = self.attempts.saturating_add(1).min(MAX_ATTEMPTS);
     }
 
     /// Whether no provider has seen the message.

@@ -3,6 +3,9 @@
 //! - A recurring notification stays in the queue. Each time it is due, a copy is sent: an *occurrence*.
 //! - The *items* of a digest are all due at the same time. They are then merged into one of them.
 //! - A local time moves when the recipient moves to another time zone.
+//!
+//! The queue holds each notification as an `Entry` in a *slot*, an index into its `entries`. The `journal_*`
+//! methods note a change for a durable queue to store.
 
 use std::{sync::Arc, time::Duration};
 
@@ -65,7 +68,7 @@ impl DeliveryQueue {
     pub(crate) fn prepare(&mut self, now: Time, id: u64, notification: &Notification) -> Entry {
         let mut entry = Entry::new(now, id, notification, self.settings.lifetime);
         if let Some(key) = entry.digest_key() {
-            let due = self.digest_end(now, key, entry.at);
+            let due = self.join_digest(now, key, entry.starts_at);
             entry.reschedule(due);
         }
         entry
@@ -74,24 +77,25 @@ impl DeliveryQueue {
     /// Admits an entry that was stored after [`prepare`](Self::prepare). If its digest has left meanwhile, it
     /// joins the next one.
     pub(crate) fn admit_prepared(&mut self, now: Time, mut entry: Entry) {
-        let missed_digest = entry.digest_key().filter(|_| entry.at <= now);
-        if let Some(key) = missed_digest {
-            entry.reschedule(self.digest_end(now, key, now));
+        let mut is_rescheduled = false;
+        if let Some(key) = entry.digest_key()
+            && entry.starts_at <= now
+        {
+            entry.reschedule(self.join_digest(now, key, now));
+            is_rescheduled = true;
         }
 
         let id = entry.id;
         self.admit(now, entry);
 
-        if missed_digest.is_some()
-            && let Some(&slot) = self.slots.get(&id)
-        {
+        if is_rescheduled && let Some(&slot) = self.slots.get(&id) {
             self.journal_progress(slot);
         }
     }
 
-    /// When the digest with this key is due. If none is being collected, a new one begins, which is due after
-    /// its period, but not before `earliest`.
-    fn digest_end(&mut self, now: Time, key: DigestKey, earliest: Time) -> Time {
+    /// Returns when the digest with this key is due. If none is being collected, a new one begins, which is
+    /// due after its period, but not before `earliest`.
+    fn join_digest(&mut self, now: Time, key: DigestKey, earliest: Time) -> Time {
         // Removes past digests whenever the map would have to grow.
         if self.digest_ends.len() == self.digest_ends.capacity() {
             self.digest_ends.retain(|_, end| *end > now);
@@ -111,9 +115,9 @@ impl DeliveryQueue {
 
         // After a restart, later items join those that were stored.
         if let Some(key) = entry.digest_key()
-            && entry.at > now
+            && entry.starts_at > now
         {
-            self.digest_ends.insert(key, entry.at);
+            self.digest_ends.insert(key, entry.starts_at);
         }
         if matches!(plan, Plan::Recurring(..)) {
             self.recurring.insert(entry.id);
@@ -161,7 +165,7 @@ impl DeliveryQueue {
         Some(Recurring {
             id,
             to: entry.to,
-            next: entry.at,
+            next: entry.starts_at,
             recurrence,
             zone: zone.zone,
             content: entry.content.clone(),
@@ -172,7 +176,9 @@ impl DeliveryQueue {
     fn send_occurrence(&mut self, now: Time, mut due: Time, slot: u32, recurrence: Recurrence, zone: Zone) {
         // After an outage, only the last time that was missed counts.
         let mut next = recurrence.after(zone, due);
-        while let Some(missed) = next.filter(|next| *next <= now) {
+        while let Some(missed) = next
+            && missed <= now
+        {
             due = missed;
             next = recurrence.after(zone, missed);
         }
@@ -188,6 +194,7 @@ impl DeliveryQueue {
         match next {
             Some(next) => self.move_start(slot, next),
             None => {
+                // That was the last occurrence.
                 self.stop(slot, State::Expired);
             }
         }
@@ -206,28 +213,28 @@ impl DeliveryQueue {
         let Some(key) = digest.digest_key() else { return };
 
         // The other items still have their timers. That of `digest_slot` has just expired, and is gone.
-        let mut items: Vec<u32> = self.timers.starting_at(due).collect();
-        items.retain(|item| self.entries[*item as usize].digest_key() == Some(key));
-        items.push(digest_slot);
-        items.sort_unstable_by_key(|item| self.entries[*item as usize].id);
+        let mut item_slots: Vec<u32> = self.timers.starting_at(due).collect();
+        item_slots.retain(|slot| self.entries[*slot as usize].digest_key() == Some(key));
+        item_slots.push(digest_slot);
+        item_slots.sort_unstable_by_key(|slot| self.entries[*slot as usize].id);
 
         let mut contents = Vec::new();
         let mut total_bytes = 0;
-        for item in items {
-            let content = self.entries[item as usize].content.clone();
+        for slot in item_slots {
+            let content = self.entries[slot as usize].content.clone();
             let bytes = content.as_deref().map_or(0, Content::text_bytes);
 
-            if item != digest_slot && total_bytes + bytes > MAX_DIGEST_BYTES {
-                let next_digest = self.digest_end(now, key, now);
-                self.move_start(item, next_digest);
-                self.journal_progress(item);
+            if slot != digest_slot && total_bytes + bytes > MAX_DIGEST_BYTES {
+                let next_digest = self.join_digest(now, key, now);
+                self.move_start(slot, next_digest);
+                self.journal_progress(slot);
                 continue;
             }
 
             total_bytes += bytes;
             contents.extend(content);
-            if item != digest_slot {
-                self.end_as_merged(item, digest_id);
+            if slot != digest_slot {
+                self.end_as_merged(slot, digest_id);
             }
         }
 
@@ -267,9 +274,11 @@ impl DeliveryQueue {
 
         for slot in slots {
             let entry = &mut self.entries[slot as usize];
-            let plan = entry.plan().filter(|plan| plan.recipient_zone() == Some(old));
-            if let Some((plan, due)) = plan.and_then(|plan| plan.moved_to(new, entry.at)) {
-                entry.plan = Some(Arc::new(plan));
+            if let Some(plan) = entry.plan()
+                && plan.recipient_zone() == Some(old)
+                && let Some((moved_plan, due)) = plan.moved_to(new, entry.starts_at)
+            {
+                entry.plan = Some(Arc::new(moved_plan));
                 self.move_start(slot, due);
                 self.journal_entry(slot);
             }
@@ -279,7 +288,7 @@ impl DeliveryQueue {
     /// Lets an entry that has not started start at another time.
     fn move_start(&mut self, slot: u32, at: Time) {
         let entry = &mut self.entries[slot as usize];
-        self.timers.remove(Timer::start(entry.at, slot));
+        self.timers.remove(Timer::start(entry.starts_at, slot));
         entry.reschedule(at);
         self.timers.add(Timer::start(at, slot));
     }
@@ -295,7 +304,7 @@ mod tests {
         const HOUR: Duration = Duration::from_secs(3_600);
 
         let at = |hours: u32| Time::ZERO + HOUR * (100 + hours);
-        let mut queue = DeliveryQueue::new(Settings::default(), 1, true);
+        let mut queue = DeliveryQueue::new(Settings::default(), 1).with_journal();
         let item = Notification::new(RecipientId(0)).at(Schedule::digest(HOUR));
         let [first, late] = [1, 2].map(|id| queue.prepare(at(0), id, &item));
 
@@ -305,6 +314,6 @@ mod tests {
         queue.admit_prepared(at(1), late);
         assert_eq!(queue.advance(at(1), 9), Some(at(2)));
         let changes = queue.take_changes();
-        assert!(matches!(changes[..], [Change::Updated { id: 2, progress }] if progress.at == at(2)));
+        assert!(matches!(changes[..], [Change::Updated { id: 2, progress }] if progress.starts_at == at(2)));
     }
 }

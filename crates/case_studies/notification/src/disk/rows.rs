@@ -86,18 +86,19 @@ fn read_entry(row: &Row<'_>) -> Result<Entry> {
         tenant,
         to: RecipientId(to),
         category,
-        priority: variant(&Priority::ALL, priority).ok_or_else(|| damaged(row, "priority"))?,
+        priority: variant_at(&Priority::ALL, priority).ok_or_else(|| damaged(row, "priority"))?,
         is_stopped: false,
         route: Route::from_bits(route),
-        at: time(at),
+        starts_at: time(at),
         expires: time(expires),
-        deliveries: decode(legs, stored_entry::decode_deliveries).ok_or_else(|| damaged(row, "legs"))?,
+        deliveries: decode_versioned(legs, stored_entry::decode_deliveries)
+            .ok_or_else(|| damaged(row, "legs"))?,
         content: None,
         plan: None,
     };
 
     if let Some(bytes) = content {
-        let content = decode(bytes, Content::from_bytes).ok_or_else(|| damaged(row, "content"))?;
+        let content = decode_versioned(bytes, Content::from_bytes).ok_or_else(|| damaged(row, "content"))?;
         entry.content = Some(Arc::new(content));
     }
     if let (Some(text), Some(zone)) = (plan, zone) {
@@ -108,12 +109,13 @@ fn read_entry(row: &Row<'_>) -> Result<Entry> {
 
 fn read_ended(row: &Row<'_>) -> Result<(u64, [Delivery; 3])> {
     let (id, legs) = row.try_into()?;
-    let deliveries = decode(legs, stored_entry::decode_deliveries).ok_or_else(|| damaged(row, "legs"))?;
+    let deliveries =
+        decode_versioned(legs, stored_entry::decode_deliveries).ok_or_else(|| damaged(row, "legs"))?;
     Ok((unsigned(id), deliveries))
 }
 
 fn read_dead_letter(row: &Row<'_>) -> Result<StoredDeadLetter> {
-    let channel = variant(&Channel::ALL, row.get("channel")?);
+    let channel = variant_at(&Channel::ALL, row.get("channel")?);
 
     Ok(StoredDeadLetter {
         id: unsigned(row.get("id")?),
@@ -123,15 +125,15 @@ fn read_dead_letter(row: &Row<'_>) -> Result<StoredDeadLetter> {
     })
 }
 
-/// Stores new notifications, except those whose idempotency key was seen within `keys_for`.
+/// Stores new notifications, except those whose idempotency key was seen within `key_lifetime`.
 pub(super) fn insert(
     connection: &Connection,
-    new: &[NewEntry],
+    entries: &[NewEntry],
     now: Time,
-    keys_for: Duration,
+    key_lifetime: Duration,
 ) -> Result<Vec<Receipt>> {
-    if new.iter().any(|new| new.idempotency_key.is_some()) {
-        let max_age = i64::try_from(keys_for.as_nanos()).unwrap_or(i64::MAX);
+    if entries.iter().any(|new| new.idempotency_key.is_some()) {
+        let max_age = i64::try_from(key_lifetime.as_nanos()).unwrap_or(i64::MAX);
         let sql = "DELETE FROM notification_keys WHERE at < ?1";
         execute(connection, sql, [nanos(now).saturating_sub(max_age)])?;
     }
@@ -142,16 +144,19 @@ pub(super) fn insert(
          VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13)",
     )?;
 
-    let mut receipts = Vec::with_capacity(new.len());
+    let mut receipts = Vec::with_capacity(entries.len());
     for NewEntry {
         entry,
         idempotency_key,
-    } in new
+    } in entries
     {
         if let Some(key) = idempotency_key
-            && let Some(id) = claim_key(connection, key, entry.id, now)?
+            && let Some(earlier_id) = claim_key(connection, key, entry.id, now)?
         {
-            receipts.push(Receipt { id, known: true });
+            receipts.push(Receipt {
+                id: earlier_id,
+                known: true,
+            });
             continue;
         }
 
@@ -165,7 +170,8 @@ pub(super) fn insert(
     Ok(receipts)
 }
 
-/// Returns the id that has `key`. If there is none, `id` has it from now on.
+/// Returns the id of an earlier notification with this idempotency key. If there is none, stores the key for
+/// `id`.
 fn claim_key(connection: &Connection, key: &str, id: u64, now: Time) -> Result<Option<u64>> {
     let mut find = connection.prepare_cached("SELECT id FROM notification_keys WHERE key = ?1")?;
     if let Some(known) = find.query_row([key], |row| row.get(0)).optional()? {
@@ -225,42 +231,48 @@ fn write_entry(statement: &mut Statement<'_>, entry: &Entry) -> Result<()> {
         entry.category,
         entry.priority as u8,
         entry.route.to_bits(),
-        nanos(entry.at),
+        nanos(entry.starts_at),
         nanos(entry.expires),
         plan.as_ref().map(|plan| &plan.text),
         plan.as_ref().map(|plan| &plan.zone),
-        legs(&entry.deliveries),
+        encode_legs(&entry.deliveries),
         content,
     ])?;
     Ok(())
 }
 
 /// Stores `changes`. Later changes may be stored already.
-pub(super) fn record(connection: &Connection, changes: &[Change]) -> Result<()> {
+pub(super) fn store_changes(connection: &Connection, changes: &[Change]) -> Result<()> {
     for (index, change) in changes.iter().enumerate() {
-        // Most updates are followed by the end of their notification, which makes them needless.
-        if let Change::Updated { id, .. } = change
-            && let Some(Change::Removed { id: ended } | Change::Completed { id: ended, .. }) =
-                changes.get(index + 1)
-            && ended == id
-        {
-            continue;
+        if !is_superseded(change, changes.get(index + 1)) {
+            store_change(connection, change)?;
         }
-
-        record_one(connection, change)?;
     }
 
     Ok(())
 }
 
-fn record_one(connection: &Connection, change: &Change) -> Result<()> {
+/// Whether `change` is an update that the `next` change makes needless by ending the notification. That is so
+/// for most updates.
+fn is_superseded(change: &Change, next: Option<&Change>) -> bool {
+    let Change::Updated { id: updated, .. } = change else {
+        return false;
+    };
+    matches!(next, Some(Change::Removed { id } | Change::Completed { id, .. }) if id == updated)
+}
+
+fn store_change(connection: &Connection, change: &Change) -> Result<()> {
     match change {
         Change::Stored(entry) => upsert(connection, entry),
         Change::Updated { id, progress } => update(connection, *id, progress),
         Change::Completed { id, progress } => {
             delete(connection, *id)?;
             let sql = "INSERT OR REPLACE INTO notification_ended (id, legs) VALUES (?1, ?2)";
-            execute(connection, sql, params![*id as i64, legs(&progress.deliveries)])
+            execute(
+                connection,
+                sql,
+                params![*id as i64, encode_legs(&progress.deliveries)],
+            )
         }
         Change::Forgotten { id } => execute(
             connection,
@@ -295,9 +307,9 @@ fn update(connection: &Connection, id: u64, progress: &Progress) -> Result<()> {
     let values = params![
         id as i64,
         progress.version,
-        nanos(progress.at),
+        nanos(progress.starts_at),
         nanos(progress.expires),
-        legs(&progress.deliveries),
+        encode_legs(&progress.deliveries),
     ];
     execute(connection, sql, values)
 }
@@ -388,7 +400,7 @@ fn query<T>(
 }
 
 /// The value of the column `legs`: the version of the format, then the state on each channel.
-fn legs(deliveries: &[Delivery; 3]) -> Vec<u8> {
+fn encode_legs(deliveries: &[Delivery; 3]) -> Vec<u8> {
     versioned(&stored_entry::encode_deliveries(deliveries))
 }
 
@@ -401,11 +413,11 @@ fn versioned(bytes: &[u8]) -> Vec<u8> {
     clippy::needless_pass_by_value,
     reason = "it says as which type the column is read"
 )]
-fn decode<T>(bytes: Vec<u8>, decoder: fn(&[u8]) -> Option<T>) -> Option<T> {
+fn decode_versioned<T>(bytes: Vec<u8>, decoder: fn(&[u8]) -> Option<T>) -> Option<T> {
     decoder(bytes.strip_prefix(&[VERSION])?)
 }
 
-fn variant<T: Copy>(all: &[T], index: u8) -> Option<T> {
+fn variant_at<T: Copy>(all: &[T], index: u8) -> Option<T> {
     all.get(usize::from(index)).copied()
 }
 

@@ -24,14 +24,19 @@ use crate::idn;
 const NOT_A_URL: &str = "this is not a URL like smtp://127.0.0.1:25";
 const NO_TLS: &str = "TLS cannot be set up for the mail server";
 
+/// The reply with which a server closes the connection.
+const CLOSING_CONNECTION: u16 = 421;
+/// The reply of a server that does not accept an address outside ASCII (RFC 6531).
+const MAILBOX_NAME_NOT_ALLOWED: u16 = 553;
+
 pub(super) struct Server {
     host: String,
     port: u16,
     tls: Tls,
     /// The name with which this machine greets the server.
-    name: ClientId,
+    client_id: ClientId,
     credentials: Option<Credentials>,
-    /// Idle connections. The one that was used last is taken first.
+    /// Idle connections, each with the time of its last use. The one that was used last is taken first.
     idle: Mutex<Vec<(AsyncSmtpConnection, Instant)>>,
 }
 
@@ -55,19 +60,29 @@ pub(super) struct Failure {
     pub(super) stage: Stage,
     /// The status of the server's reply, if there was one.
     pub(super) code: Option<u16>,
-    /// The text of the reply.
-    pub(super) text: Box<str>,
-    /// The whole failure in words.
-    pub(super) why: Box<str>,
+    pub(super) reply_text: Box<str>,
+    /// The failure as it is shown to operators.
+    pub(super) description: Box<str>,
 }
 
-impl Stage {
-    fn failed(self) -> impl Fn(Error) -> Failure {
-        move |error| Failure {
-            stage: self,
+impl Failure {
+    /// Returns a function that converts an error of the command at `stage`.
+    fn at(stage: Stage) -> impl Fn(Error) -> Self {
+        move |error| Self {
+            stage,
             code: error.status().map(u16::from),
-            text: error.source().map(ToString::to_string).unwrap_or_default().into(),
-            why: error.to_string().into(),
+            reply_text: error.source().map(ToString::to_string).unwrap_or_default().into(),
+            description: error.to_string().into(),
+        }
+    }
+
+    /// A failure that this client has found by itself, without a reply of the server.
+    fn local(stage: Stage, code: Option<u16>, reason: &str) -> Self {
+        Self {
+            stage,
+            code,
+            reply_text: reason.into(),
+            description: reason.into(),
         }
     }
 }
@@ -89,17 +104,9 @@ impl Server {
         let host = url.host_str().filter(|host| !host.is_empty()).ok_or(NOT_A_URL)?;
         let host = host.trim_start_matches('[').trim_end_matches(']');
 
-        let credentials = match url.password() {
-            Some(password) => {
-                let decoded = percent_decode(url.username()).zip(percent_decode(password));
-                let (user, password) =
-                    decoded.ok_or("the user or the password of the mail server is not UTF-8")?;
-                Some(Credentials::new(user, password))
-            }
-            None => None,
-        };
+        let credentials = parse_credentials(&url)?;
 
-        let name = match url.path().trim_matches('/') {
+        let client_id = match url.path().trim_matches('/') {
             "" => ClientId::default(),
             name => ClientId::Domain(name.to_owned()),
         };
@@ -109,7 +116,7 @@ impl Server {
             host: host.to_owned(),
             port: url.port().unwrap_or(default_port),
             tls,
-            name,
+            client_id,
             credentials,
             idle: Mutex::default(),
         })
@@ -132,13 +139,15 @@ impl Server {
                 return result;
             };
 
-            // The server has closed the idle connection, and may have said so.
-            if was_idle && *stage == Stage::Sender && matches!(code, None | Some(421)) {
+            // The server may have closed the connection while it was idle, with or without a reply.
+            let is_closed = matches!(*code, None | Some(CLOSING_CONNECTION));
+            let is_first_command = *stage == Stage::Sender;
+            if was_idle && is_first_command && is_closed {
                 continue;
             }
 
-            // After a refusal, the connection can be reset and used again. With 421, the server closes it.
-            if code.is_some_and(|code| code != 421) && connection.command(Rset).await.is_ok() {
+            // After a refusal, the connection can be reset and used again.
+            if !is_closed && connection.command(Rset).await.is_ok() {
                 self.return_to_pool(connection);
             }
             return result;
@@ -149,7 +158,7 @@ impl Server {
         /// Older connections are dropped, before the server would close them.
         const MAX_IDLE_TIME: Duration = Duration::from_secs(60);
         let mut idle = self.idle.lock();
-        idle.retain(|(_, since)| since.elapsed() < MAX_IDLE_TIME);
+        idle.retain(|(_, last_used)| last_used.elapsed() < MAX_IDLE_TIME);
         idle.pop().map(|(connection, _)| connection)
     }
 
@@ -172,29 +181,24 @@ impl Server {
         let mut connection = AsyncSmtpConnection::connect_tokio1(
             server,
             Some(CONNECT_TIMEOUT),
-            &self.name,
+            &self.client_id,
             tls_from_start,
             None,
         )
         .await
-        .map_err(Stage::Connection.failed())?;
+        .map_err(Failure::at(Stage::Connection))?;
 
         match &self.tls {
             Tls::Required(parameters) | Tls::Opportunistic(parameters) if connection.can_starttls() => {
                 connection
-                    .starttls(parameters.clone(), &self.name)
+                    .starttls(parameters.clone(), &self.client_id)
                     .await
-                    .map_err(Stage::Connection.failed())?;
+                    .map_err(Failure::at(Stage::Connection))?;
             }
             Tls::Required(_) => {
                 let reason =
                     "the mail server does not offer STARTTLS; use smtps://, or allow plain text by ?tls=none";
-                return Err(Failure {
-                    stage: Stage::Connection,
-                    code: None,
-                    text: reason.into(),
-                    why: reason.into(),
-                });
+                return Err(Failure::local(Stage::Connection, None, reason));
             }
             _ => {}
         }
@@ -203,9 +207,21 @@ impl Server {
             connection
                 .auth(DEFAULT_MECHANISMS, credentials)
                 .await
-                .map_err(Stage::Connection.failed())?;
+                .map_err(Failure::at(Stage::Connection))?;
         }
         Ok(connection)
+    }
+}
+
+/// The login in a URL; `None` if that has no password.
+fn parse_credentials(url: &Url) -> Result<Option<Credentials>, &'static str> {
+    let Some(password) = url.password() else {
+        return Ok(None);
+    };
+
+    match (percent_decode(url.username()), percent_decode(password)) {
+        (Some(user), Some(password)) => Ok(Some(Credentials::new(user, password))),
+        _ => Err("the user or the password of the mail server is not UTF-8"),
     }
 }
 
@@ -253,14 +269,12 @@ async fn deliver(
     let mut parameters = Vec::new();
     if !from.user().is_ascii() || !to.user().is_ascii() {
         if !supports(Extension::SmtpUtfEight) {
-            let why: Box<str> = "the mail server does not accept addresses that are not ASCII".into();
-            // The reply that a server would give itself (RFC 6531).
-            return Err(Failure {
-                stage: Stage::Recipient,
-                code: Some(553),
-                text: why.clone(),
-                why,
-            });
+            let reason = "the mail server does not accept addresses that are not ASCII";
+            return Err(Failure::local(
+                Stage::Recipient,
+                Some(MAILBOX_NAME_NOT_ALLOWED),
+                reason,
+            ));
         }
 
         parameters.push(MailParameter::SmtpUtfEight);
@@ -273,24 +287,20 @@ async fn deliver(
     connection
         .command(Mail::new(Some(from.clone()), parameters))
         .await
-        .map_err(Stage::Sender.failed())?;
+        .map_err(Failure::at(Stage::Sender))?;
     connection
         .command(Rcpt::new(to.clone(), Vec::new()))
         .await
-        .map_err(Stage::Recipient.failed())?;
-    connection.command(Data).await.map_err(Stage::Data.failed())?;
-    connection.message(mail).await.map_err(Stage::Mail.failed())?;
+        .map_err(Failure::at(Stage::Recipient))?;
+    connection.command(Data).await.map_err(Failure::at(Stage::Data))?;
+    connection.message(mail).await.map_err(Failure::at(Stage::Mail))?;
     Ok(())
 }
 
 /// Returns `None` if the result is not UTF-8.
 fn percent_decode(text: &str) -> Option<String> {
-    Some(
-        percent_encoding::percent_decode_str(text)
-            .decode_utf8()
-            .ok()?
-            .into_owned(),
-    )
+    let decoded = percent_encoding::percent_decode_str(text).decode_utf8().ok()?;
+    Some(decoded.into_owned())
 }
 
 backends::impl_debug!(Server { host, port });
@@ -307,7 +317,7 @@ mod tests {
             server.credentials,
             Some(Credentials::new("me@shop".into(), "a+b%".into()))
         );
-        assert_eq!(server.name, ClientId::Domain("shop.example".into()));
+        assert_eq!(server.client_id, ClientId::Domain("shop.example".into()));
 
         let ports = [
             "smtp://[::1]",

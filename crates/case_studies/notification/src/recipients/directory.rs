@@ -45,17 +45,16 @@ impl Directory {
     /// Finds a recipient by name, and by any spelling of a name that is an address.
     #[cfg(feature = "http")]
     pub(super) fn find_any_spelling(&self, name: &str) -> Option<RecipientId> {
-        let exact = self.find(name);
-        let Some(address) = Address::in_name(name) else {
-            return exact;
+        let exact_match = self.find(name);
+        let Some(address) = Address::from_name(name) else {
+            return exact_match;
         };
 
+        // The index also lists recipients that have the address only in their profile. They do not count.
         let key = address.key();
-        let listed = self.by_address.get(&key).into_iter().flatten().copied();
-        exact
-            .into_iter()
-            .chain(listed)
-            .find(|id| self.entries[id.0 as usize].is_named_by(&key))
+        let with_address = self.by_address.get(&key).into_iter().flatten().copied();
+        let mut candidates = exact_match.into_iter().chain(with_address);
+        candidates.find(|id| self.entries[id.0 as usize].is_named_by(&key))
     }
 
     /// All recipients that are listed under the address of `id` on `channel`, including that one.
@@ -71,7 +70,7 @@ impl Directory {
 
         let entry = DirectoryEntry { name, profile };
         for key in entry.keys() {
-            self.list(id, key, preferences);
+            self.add_to_index(id, key, preferences);
         }
         self.entries.push(entry);
     }
@@ -84,16 +83,16 @@ impl Directory {
         let new_keys = entry.keys();
 
         for key in old_keys.iter().filter(|key| !new_keys.contains(key)) {
-            self.unlist(id, key);
+            self.remove_from_index(id, key);
         }
         for key in new_keys.into_iter().filter(|key| !old_keys.contains(key)) {
-            self.list(id, key, preferences);
+            self.add_to_index(id, key, preferences);
         }
     }
 
     /// Lists a recipient under an address. If that is shared now, `preferences` learn of it, which workers
     /// read without the lock of the directory.
-    fn list(&mut self, id: RecipientId, key: Box<str>, preferences: &Preferences) {
+    fn add_to_index(&mut self, id: RecipientId, key: Box<str>, preferences: &Preferences) {
         let listed = self
             .by_address
             .entry(key)
@@ -107,7 +106,7 @@ impl Directory {
         listed.push(id);
     }
 
-    fn unlist(&mut self, id: RecipientId, key: &str) {
+    fn remove_from_index(&mut self, id: RecipientId, key: &str) {
         let Some(listed) = self.by_address.get_mut(key) else {
             return;
         };
@@ -122,7 +121,7 @@ impl Directory {
 impl DirectoryEntry {
     /// The keys under which the recipient is listed, each once.
     fn keys(&self) -> Vec<Box<str>> {
-        let of_name = Address::in_name(&self.name).map(|address| address.key());
+        let of_name = Address::from_name(&self.name).map(|address| address.key());
         let of_profile = [Channel::Email, Channel::Sms].map(|channel| self.key_on(channel));
 
         let mut keys: Vec<_> = of_profile.into_iter().chain([of_name]).flatten().collect();
@@ -136,20 +135,21 @@ impl DirectoryEntry {
     fn key_on(&self, channel: Channel) -> Option<Box<str>> {
         let address = match self.profile.address(channel) {
             Some(text) => Address::parse(channel, text).ok(),
-            None => Address::in_name(&self.name).filter(|address| address.channel == channel),
+            None => Address::from_name(&self.name).filter(|address| address.channel == channel),
         };
         address.map(|address| address.key())
     }
 
-    /// Whether this is the recipient that the address with this key stands for.
+    /// Whether the name of the recipient is the address with this key, in any spelling.
     #[cfg(feature = "http")]
     fn is_named_by(&self, key: &str) -> bool {
         if self.name.to_lowercase() == key {
             return true;
         }
 
-        // 0.1.0 added names like `Ada <ada@example.com>` without an address. Nothing reaches these.
-        let is_spelling = Address::in_name(&self.name).is_some_and(|address| *address.key() == *key);
+        // 0.1.0 added names like `Ada <ada@example.com>` without an address. No message can reach such a
+        // recipient, so it does not count.
+        let is_spelling = Address::from_name(&self.name).is_some_and(|address| *address.key() == *key);
         is_spelling && !self.profile.channels().is_empty()
     }
 }

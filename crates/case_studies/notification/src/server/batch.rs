@@ -51,7 +51,7 @@ impl Key {
         }
     }
 
-    /// The key with this [`kind`](Self::kind) and text; `None` if no release has written it.
+    /// The key with this [`kind`](Self::kind) and text; `None` if this release does not know it.
     pub(super) fn parse(kind: usize, text: &str) -> Option<Self> {
         Some(match kind {
             0 => Self::Notification(text.parse().ok()?),
@@ -92,10 +92,13 @@ pub(super) struct WriteBatch {
 }
 
 impl WriteBatch {
-    /// Whether further changes belong in a new batch: at 4,096 keys or 1 MiB. A larger one would keep other
-    /// clients of the server waiting.
+    /// Whether further changes belong in a new batch. A larger one would keep other clients of the server
+    /// waiting.
     pub(super) fn is_full(&self) -> bool {
-        self.values.len() >= 4_096 || self.bytes >= 1 << 20
+        const MAX_KEYS: usize = 4_096;
+        const MAX_BYTES: usize = 1 << 20;
+
+        self.values.len() >= MAX_KEYS || self.bytes >= MAX_BYTES
     }
 
     /// Sets `key` to `value`, with the version of the format as a first byte.
@@ -110,7 +113,7 @@ impl WriteBatch {
     }
 
     /// Adds the changes of `later`, which happened after these.
-    pub(super) fn add(&mut self, later: Self) {
+    pub(super) fn merge(&mut self, later: Self) {
         self.bytes += later.bytes;
         self.values.extend(later.values);
     }

@@ -1,4 +1,6 @@
 //! The journal of a queue on a server: turns the changes of the queue into writes of keys and values.
+//!
+//! The `LeasedWriter` collects these writes in batches, and sends them while this process owns the queue.
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +23,7 @@ use super::{
 use crate::{
     delivery_queue::{Change, Entry},
     idempotency::IdempotencyKeys,
-    journaled_queue::{Inserted, Journal, NewEntry, Written},
+    journaled_queue::{Inserted, Journal, NewEntry, PendingWrite},
     queue::{Receipt, Settings},
 };
 
@@ -40,7 +42,7 @@ pub(crate) struct ServerJournal {
 
 impl ServerJournal {
     /// Waits for `written`, but fails as soon as the server accepts no writes.
-    pub(super) async fn wait_for(&self, op: &'static str, written: Written<()>) -> Result<()> {
+    pub(super) async fn wait_for(&self, op: &'static str, written: PendingWrite<()>) -> Result<()> {
         tokio::select! {
             biased;
             written = written => written,
@@ -126,8 +128,8 @@ impl Journal for ServerJournal {
         self.writer.storage().backend()
     }
 
-    fn insert(&self, new: Vec<NewEntry>, now: Time, settings: &Settings) -> Written<Inserted> {
-        let values: Vec<_> = new
+    fn insert(&self, entries: Vec<NewEntry>, now: Time, settings: &Settings) -> PendingWrite<Inserted> {
+        let values: Vec<_> = entries
             .iter()
             .map(|new| record::encode_notification(&new.entry))
             .collect();
@@ -135,54 +137,52 @@ impl Journal for ServerJournal {
             return Box::pin(async { Err(error) });
         }
 
-        // Held until the keys are in the batch, so that a repetition is not acknowledged before the original.
-        let has_keys = new.iter().any(|new| new.idempotency_key.is_some());
+        // Held until the keys are in the batch, so that a duplicate is not acknowledged before the original.
+        let has_keys = entries.iter().any(|new| new.idempotency_key.is_some());
         let mut keys = has_keys.then(|| self.idempotency_keys.lock());
 
-        let mut receipts = Vec::with_capacity(new.len());
+        let mut receipts = Vec::with_capacity(entries.len());
         let written = self.writer.write("put", |batch| {
-            for (
-                NewEntry {
-                    entry,
-                    idempotency_key,
-                },
-                value,
-            ) in new.iter().zip(values)
-            {
-                if let (Some(keys), Some(key)) = (&mut keys, idempotency_key) {
+            for (new, value) in entries.iter().zip(values) {
+                let id = new.entry.id;
+
+                if let (Some(keys), Some(key)) = (&mut keys, &new.idempotency_key) {
                     let on_expired = |expired| batch.remove(Key::Idempotency(expired));
-                    if let Some(id) = keys.claim(now, key, entry.id, settings, on_expired) {
-                        receipts.push(Receipt { id, known: true });
+                    if let Some(earlier_id) = keys.claim(now, key, id, settings, on_expired) {
+                        receipts.push(Receipt {
+                            id: earlier_id,
+                            known: true,
+                        });
                         continue;
                     }
                     batch.set(
                         Key::Idempotency(Arc::from(&**key)),
-                        record::encode_key_claim(entry.id, now),
+                        record::encode_key_claim(id, now),
                     );
                 }
 
-                batch.set(Key::Notification(entry.id), value);
-                receipts.push(Receipt {
-                    id: entry.id,
-                    known: false,
-                });
+                batch.set(Key::Notification(id), value);
+                receipts.push(Receipt { id, known: false });
             }
 
-            self.add_last_id(batch, new.last().map_or(0, |last| last.entry.id));
+            self.add_last_id(batch, entries.last().map_or(0, |last| last.entry.id));
         });
         drop(keys);
 
-        Box::pin(async move { written.await.map(|()| (receipts, new)) })
+        Box::pin(async move {
+            written.await?;
+            Ok(Inserted { entries, receipts })
+        })
     }
 
-    fn record(&self, op: &'static str, changes: Vec<Change>) -> Written<()> {
+    fn store(&self, op: &'static str, changes: Vec<Change>) -> PendingWrite<()> {
         if changes.is_empty() {
             return Box::pin(async { Ok(()) });
         }
         self.writer.write(op, |batch| self.add_changes(batch, changes))
     }
 
-    fn replace(&self, changes: Vec<Change>, entry: Entry) -> Written<()> {
+    fn replace(&self, changes: Vec<Change>, entry: Entry) -> PendingWrite<()> {
         let value = record::encode_notification(&entry);
         self.writer.write("replace", |batch| {
             self.add_changes(batch, changes);
@@ -190,19 +190,19 @@ impl Journal for ServerJournal {
         })
     }
 
-    fn check_held(&self, op: &'static str) -> Result<()> {
-        self.writer.check_held(op)
+    fn check_ownership(&self, op: &'static str) -> Result<()> {
+        self.writer.check_ownership(op)
     }
 
-    fn check_ready(&self, op: &'static str) -> Result<()> {
-        self.writer.check_ready(op)
+    fn check_writable(&self, op: &'static str) -> Result<()> {
+        self.writer.check_writable(op)
     }
 
     fn failure(&self, op: &'static str) -> impl Future<Output = Error> + Send {
         self.writer.failure(op)
     }
 
-    fn is_held(&self) -> bool {
-        self.writer.is_held()
+    fn has_valid_lease(&self) -> bool {
+        self.writer.has_valid_lease()
     }
 }

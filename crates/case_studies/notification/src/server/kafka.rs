@@ -13,6 +13,8 @@
 //!
 //! A process that stands by follows the log. Once no `lease` record has come for the length of the lease, it
 //! fences the owner, writes a lease of its own, and reads up to that record. It then has all values.
+//!
+//! Dropping a client of the driver can block, so `drop_later` does that on another thread.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -45,12 +47,12 @@ use tokio::{
 use super::{
     batch::{Key, VERSION, WriteBatch},
     loaded::LoadedValues,
-    storage::{self, QueueStorage},
+    storage::{self, Ownership, QueueStorage},
 };
 use crate::provider::BoxFuture;
 
 const BACKEND: &str = "kafka";
-const LEASE: &str = "lease";
+const LEASE_KEY: &str = "lease";
 /// How long brokers keep the record of a removal, for processes that read along.
 const TOMBSTONE_RETENTION: Duration = Duration::from_secs(24 * 3_600);
 
@@ -66,12 +68,12 @@ pub(super) struct KafkaStorage {
 
 /// Follows the log. After an error, records may be missing, and a new reader has to start from the beginning.
 struct Reader {
-    fetched: RecordQueue<DefaultConsumerContext>,
+    incoming: RecordQueue<DefaultConsumerContext>,
     values: LoadedValues,
     /// Whether it has reached the end of the log.
     is_at_end: bool,
-    /// The owner of the queue, and how long it may be silent.
-    lease: Option<(String, Duration)>,
+    /// The last `lease` record; `None` if no process owns the queue.
+    lease: Option<Lease>,
     /// How often the owner changed, counting changes from and to no owner.
     owner_changes: u64,
     /// How many `lease` records it has read.
@@ -82,6 +84,14 @@ struct Reader {
     last_read_at: Time,
     /// Whether a read has failed, so that records may be missing.
     has_failed: bool,
+}
+
+/// The value of a `lease` record.
+struct Lease {
+    /// The name of the owner of the queue.
+    holder: String,
+    /// How long it may be silent.
+    duration: Duration,
 }
 
 struct Writer {
@@ -108,7 +118,7 @@ impl KafkaStorage {
         Self {
             kafka,
             topic: format!("{name}.notification1").into(),
-            holder: storage::holder(),
+            holder: storage::new_holder_name(),
             reader: Mutex::default(),
             writer: Mutex::default(),
         }
@@ -134,13 +144,13 @@ impl KafkaStorage {
             ("max.message.bytes", "1048588"),
         ];
 
-        let shape = TopicSpec {
+        let spec = TopicSpec {
             partitions: 1,
             // The default of the brokers.
             replicas: -1,
             settings: &settings,
         };
-        self.topic("open").open(&shape).await.map(drop)
+        self.topic("open").open(&spec).await.map(drop)
     }
 
     fn read_from(&self, offset: Offset) -> Result<Reader> {
@@ -152,7 +162,7 @@ impl KafkaStorage {
         ];
 
         Ok(Reader {
-            fetched: self.topic("open").read_from(offset, &settings, || {})?,
+            incoming: self.topic("open").read_from(offset, &settings, || {})?,
             values: LoadedValues::default(),
             is_at_end: false,
             lease: None,
@@ -168,24 +178,27 @@ impl KafkaStorage {
     async fn is_owned_by_another(&self, reader: &mut Reader) -> Result<bool> {
         // Each process waits up to a quarter of the lease longer, so that several do not claim at once. The
         // jitter is in 1,024ths of the lease.
-        let jitter = (RandomState::new().hash_one(0) % 256) as u32;
+        let random = RandomState::new().hash_one(0);
+        let jitter = (random % 256) as u32;
         let mut renewals_at_start = None;
 
         loop {
             reader.read().await?;
 
             if reader.is_at_end {
-                let Some((holder, lease)) = &reader.lease else {
+                let Some(lease) = &reader.lease else {
                     return Ok(false);
                 };
 
-                let has_expired = reader.silence >= *lease + *lease * jitter / 1_024;
-                if *holder == self.holder || has_expired {
+                let extra_wait = lease.duration * jitter / 1_024;
+                let has_expired = reader.silence >= lease.duration + extra_wait;
+                if lease.holder == self.holder || has_expired {
                     return Ok(false);
                 }
 
                 // Only a new record proves that the owner is alive.
-                if reader.renewals > *renewals_at_start.get_or_insert(reader.renewals) {
+                let earlier_renewals = *renewals_at_start.get_or_insert(reader.renewals);
+                if reader.renewals > earlier_renewals {
                     return Ok(true);
                 }
             }
@@ -216,13 +229,16 @@ impl KafkaStorage {
     }
 
     /// Creates a producer that fences off all earlier ones, and ends their transactions.
-    async fn fence(&self, op: &'static str) -> Result<FutureProducer> {
-        let deadline = self.kafka.request_timeout();
+    async fn new_fencing_producer(&self, op: &'static str) -> Result<FutureProducer> {
+        let request_timeout = self.kafka.request_timeout();
         let mut config = self.kafka.client_config();
         config
             .set("transactional.id", &*self.topic)
-            .set("message.timeout.ms", deadline.as_millis().to_string())
-            .set("transaction.timeout.ms", (2 * deadline).as_millis().to_string())
+            .set("message.timeout.ms", request_timeout.as_millis().to_string())
+            .set(
+                "transaction.timeout.ms",
+                (2 * request_timeout).as_millis().to_string(),
+            )
             // With more requests in flight, a new partition can lose records.
             .set("max.in.flight.requests.per.connection", "1")
             .set("queue.buffering.max.messages", "1000000")
@@ -230,23 +246,23 @@ impl KafkaStorage {
 
         let begin = move || {
             let producer: FutureProducer = config.create()?;
-            producer.init_transactions(deadline)?;
+            producer.init_transactions(request_timeout)?;
             Ok(producer)
         };
 
         blocking(op, begin).await
     }
 
-    /// Writes `batch` in one transaction; returns `false` if another process has taken over. The transaction
-    /// renews the lease for `lease`, or releases the queue if that is `None`.
-    async fn send(&self, batch: &WriteBatch, lease: Option<Duration>) -> Result<bool> {
+    /// Writes `batch` in one transaction. That renews the lease for `lease`, or releases the queue if that is
+    /// `None`.
+    async fn write_transaction(&self, batch: &WriteBatch, lease: Option<Duration>) -> Result<Ownership> {
         let mut writer = self.writer.lock().await;
         let Some(writer) = &mut *writer else {
-            return Ok(false);
+            return Ok(Ownership::Lost);
         };
 
-        if !self.recover(writer).await? {
-            return Ok(false);
+        if self.recover(writer).await? == Ownership::Lost {
+            return Ok(Ownership::Lost);
         }
 
         // If this call fails or is dropped before the commit, the open transaction makes the producer
@@ -263,13 +279,14 @@ impl KafkaStorage {
             .map(|(key, value)| (format!("{}/{key}", Key::KINDS[key.kind()]), value));
 
         // The lease comes last, so `lease_delivery` ends up with its future.
-        for (key, value) in values.chain([(LEASE.to_owned(), lease.as_deref())]) {
+        for (key, value) in values.chain([(LEASE_KEY.to_owned(), lease.as_deref())]) {
             let record = FutureRecord::to(&self.topic).partition(0).key(&key);
-            match writer.producer.send_result(FutureRecord {
+            let record = FutureRecord {
                 payload: value,
                 ..record
-            }) {
-                Ok(lease_delivery) => writer.lease_delivery = Some(lease_delivery),
+            };
+            match writer.producer.send_result(record) {
+                Ok(delivery) => writer.lease_delivery = Some(delivery),
                 Err((error, _)) => return writer.on_error(error),
             }
         }
@@ -278,19 +295,21 @@ impl KafkaStorage {
         self.commit(writer).await
     }
 
-    /// Cleans up after a write that has failed. Returns `false` if another process has taken over.
-    async fn recover(&self, writer: &mut Writer) -> Result<bool> {
+    /// Cleans up after a write that has failed.
+    async fn recover(&self, writer: &mut Writer) -> Result<Ownership> {
         match writer.recovery {
-            Recovery::Nothing => Ok(true),
+            Recovery::Nothing => Ok(Ownership::Kept),
             Recovery::Commit => self.commit(writer).await,
             Recovery::NewProducer => {
-                let producer = self.fence("write").await?;
+                let producer = self.new_fencing_producer("write").await?;
                 drop_later(mem::replace(&mut writer.producer, producer));
 
                 // The new producer has fenced every other one, even that of a process that took over
                 // meanwhile. So the log has to show that none did. If one did, neither of the two owns the
                 // queue now.
-                self.is_sole_owner_since(writer.lease_offset).await
+                self.is_sole_owner_since(writer.lease_offset)
+                    .await
+                    .map(Ownership::kept_if)
             }
         }
     }
@@ -302,15 +321,15 @@ impl KafkaStorage {
         value
     }
 
-    /// Commits the open transaction. Returns `false` if another process has taken over.
-    async fn commit(&self, writer: &mut Writer) -> Result<bool> {
+    /// Commits the open transaction.
+    async fn commit(&self, writer: &mut Writer) -> Result<Ownership> {
         let producer = writer.producer.clone();
-        let deadline = self.kafka.request_timeout();
+        let request_timeout = self.kafka.request_timeout();
 
         let commit = move || {
             // The commit reports what was not stored in time.
-            let _ = flush(&producer, deadline);
-            Ok(producer.commit_transaction(deadline))
+            let _ = flush(&producer, request_timeout);
+            Ok(producer.commit_transaction(request_timeout))
         };
 
         let committed = blocking("write", commit).await?;
@@ -326,23 +345,20 @@ impl KafkaStorage {
             writer.lease_offset = writer.lease_offset.max(lease.offset);
         }
 
-        Ok(true)
+        Ok(Ownership::Kept)
     }
 }
 
 impl Writer {
-    /// Returns `false` if a newer producer has taken over, and an error if the write may be tried again.
-    fn on_error(&mut self, error: KafkaError) -> Result<bool> {
-        let fatal = self.producer.client().fatal_error().map(|(code, _)| code);
-        let is_fenced = |code| {
-            matches!(
-                code,
-                Code::Fenced | Code::ProducerFenced | Code::InvalidProducerEpoch
-            )
-        };
-
-        if fatal.or(error.rdkafka_error_code()).is_some_and(is_fenced) {
-            return Ok(false);
+    /// Returns `Lost` if a newer producer has taken over, and an error if the write may be tried again.
+    fn on_error(&mut self, error: KafkaError) -> Result<Ownership> {
+        let fatal_code = self.producer.client().fatal_error().map(|(code, _)| code);
+        let is_fenced = matches!(
+            fatal_code.or(error.rdkafka_error_code()),
+            Some(Code::Fenced | Code::ProducerFenced | Code::InvalidProducerEpoch)
+        );
+        if is_fenced {
+            return Ok(Ownership::Lost);
         }
 
         // A retriable call can be made again. After any other error the driver can fail for good, even when
@@ -357,18 +373,18 @@ impl Writer {
 impl Reader {
     /// The owner of the queue.
     fn holder(&self) -> Option<&String> {
-        self.lease.as_ref().map(|(holder, _)| holder)
+        self.lease.as_ref().map(|lease| &lease.holder)
     }
 
     /// Reads all records that have arrived.
     async fn read(&mut self) -> Result<()> {
-        let last = mem::replace(&mut self.last_read_at, WallClock.now());
+        let previous_read_at = mem::replace(&mut self.last_read_at, WallClock.now());
 
         // This stays set if the call fails or is dropped.
         self.has_failed = true;
 
         // Brokers delete the records of removals after `TOMBSTONE_RETENTION`. Half of it leaves a margin.
-        if self.last_read_at.since(last) > TOMBSTONE_RETENTION / 2 {
+        if self.last_read_at.since(previous_read_at) > TOMBSTONE_RETENTION / 2 {
             let text = "this process was frozen for so long that it may have missed records";
             return Err(Error::new(ErrorKind::Unavailable, BACKEND, "open", text));
         }
@@ -394,7 +410,7 @@ impl Reader {
     fn read_batch(&mut self) -> Result<bool> {
         const MAX_RECORDS: usize = 1_000;
 
-        let records = self.fetched.take(MAX_RECORDS);
+        let records = self.incoming.take(MAX_RECORDS);
         for record in records.iter() {
             match record.error() {
                 None => self.add(record).ok_or_else(|| {
@@ -417,24 +433,22 @@ impl Reader {
         // No value is empty, so an empty one is a removal.
         let value = Some(record.payload()).filter(|value| !value.is_empty());
 
-        if key != LEASE {
+        if key != LEASE_KEY {
             let (kind, text) = key.split_once('/')?;
             let kind = Key::KINDS.iter().position(|known| *known == kind)?;
             return self.values.add(kind, text.as_bytes(), value);
         }
 
         let lease = match value {
-            Some(value) => {
-                let (lease, holder) = value.strip_prefix(&[VERSION])?.split_first_chunk()?;
-                let lease = Duration::from_millis(u64::from_le_bytes(*lease));
-                Some((str::from_utf8(holder).ok()?.to_owned(), lease))
-            }
+            Some(value) => Some(decode_lease(value)?),
             None => None,
         };
 
-        let last = mem::replace(&mut self.lease, lease);
-        let last_holder = last.map(|(holder, _)| holder);
-        self.owner_changes += u64::from(last_holder.as_ref() != self.holder());
+        let new_holder = lease.as_ref().map(|lease| &lease.holder);
+        if new_holder != self.holder() {
+            self.owner_changes += 1;
+        }
+        self.lease = lease;
         self.renewals += 1;
         self.silence = Duration::ZERO;
         Some(())
@@ -449,6 +463,14 @@ impl Reader {
             self.silence += POLL_INTERVAL;
         }
     }
+}
+
+fn decode_lease(value: &[u8]) -> Option<Lease> {
+    let (millis, holder) = value.strip_prefix(&[VERSION])?.split_first_chunk()?;
+    Some(Lease {
+        holder: str::from_utf8(holder).ok()?.to_owned(),
+        duration: Duration::from_millis(u64::from_le_bytes(*millis)),
+    })
 }
 
 impl QueueStorage for KafkaStorage {
@@ -470,9 +492,9 @@ impl QueueStorage for KafkaStorage {
 
             let reader = match &mut *reader {
                 Some(reader) => reader,
-                none => {
+                empty => {
                     self.create_topic().await?;
-                    none.insert(self.read_from(Offset::Beginning)?)
+                    empty.insert(self.read_from(Offset::Beginning)?)
                 }
             };
 
@@ -480,7 +502,7 @@ impl QueueStorage for KafkaStorage {
                 return Ok(false);
             }
 
-            let producer = self.fence("open").await?;
+            let producer = self.new_fencing_producer("open").await?;
             let writer = Writer {
                 producer,
                 recovery: Recovery::Nothing,
@@ -489,7 +511,11 @@ impl QueueStorage for KafkaStorage {
             };
 
             drop_later(self.writer.lock().await.replace(writer));
-            if !self.send(&WriteBatch::default(), Some(lease)).await? {
+            if self
+                .write_transaction(&WriteBatch::default(), Some(lease))
+                .await?
+                == Ownership::Lost
+            {
                 return Ok(false);
             }
 
@@ -507,7 +533,7 @@ impl QueueStorage for KafkaStorage {
             let mut reader = self.reader.lock().await;
             let reader = match &mut *reader {
                 Some(reader) => reader,
-                none => none.insert(self.read_from(Offset::Beginning)?),
+                empty => empty.insert(self.read_from(Offset::Beginning)?),
             };
 
             reader.read_to_end().await?;
@@ -517,20 +543,24 @@ impl QueueStorage for KafkaStorage {
 
     fn load(&self) -> BoxFuture<'_, Result<LoadedValues>> {
         Box::pin(async {
-            let Some(Reader { fetched, values, .. }) = self.reader.lock().await.take() else {
+            let Some(Reader { incoming, values, .. }) = self.reader.lock().await.take() else {
                 return Ok(LoadedValues::default());
             };
-            drop_later(fetched);
+            drop_later(incoming);
             Ok(values)
         })
     }
 
-    fn write<'a>(&'a self, batch: &'a WriteBatch, lease: Duration) -> BoxFuture<'a, Result<bool>> {
-        Box::pin(self.send(batch, Some(lease)))
+    fn write<'a>(&'a self, batch: &'a WriteBatch, lease: Duration) -> BoxFuture<'a, Result<Ownership>> {
+        Box::pin(self.write_transaction(batch, Some(lease)))
     }
 
     fn release(&self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async { self.send(&WriteBatch::default(), None).await.map(drop) })
+        Box::pin(async {
+            self.write_transaction(&WriteBatch::default(), None)
+                .await
+                .map(drop)
+        })
     }
 
     fn remove(&self) -> BoxFuture<'_, Result<()>> {

@@ -103,7 +103,9 @@ impl LoadedValues {
             }
             queue.entries.push(entry);
         }
-        queue.entries.sort_unstable_by_key(|entry| (entry.at, entry.id));
+        queue
+            .entries
+            .sort_unstable_by_key(|entry| (entry.starts_at, entry.id));
 
         // The progress that is left belongs to notifications that have ended.
         for (id, progress) in mem::take(&mut self.progress) {

@@ -20,7 +20,7 @@ use backends::{
 use super::{
     batch::WriteBatch,
     loaded::LoadedValues,
-    storage::{self, QueueStorage},
+    storage::{self, Ownership, QueueStorage},
 };
 use crate::provider::BoxFuture;
 
@@ -36,7 +36,7 @@ pub(super) struct PostgresStorage {
     /// The name of this process in the lease, which no other process has.
     holder: String,
     /// The number of the queue in `notice_queues1`, once it was claimed; 0 before.
-    queue: AtomicI32,
+    queue_number: AtomicI32,
     /// The number of the last write. A write that was given up may still arrive, and must not undo later
     /// ones.
     last_write: AtomicI64,
@@ -47,8 +47,8 @@ impl PostgresStorage {
         Self {
             postgres,
             name: name.into(),
-            holder: storage::holder(),
-            queue: AtomicI32::new(0),
+            holder: storage::new_holder_name(),
+            queue_number: AtomicI32::new(0),
             last_write: AtomicI64::new(0),
         }
     }
@@ -58,12 +58,27 @@ impl PostgresStorage {
     }
 
     /// Runs a statement whose first argument is the number of the queue.
-    async fn query(&self, op: &'static str, sql: &str, other_values: &[Value<'_>]) -> Result<Vec<Row>> {
-        let queue = self.queue.load(Ordering::Relaxed);
-        let queue: [Value<'_>; 1] = [(&queue, Type::INT4)];
+    async fn query_queue(&self, op: &'static str, sql: &str, other_values: &[Value<'_>]) -> Result<Vec<Row>> {
+        let number = self.queue_number.load(Ordering::Relaxed);
+        let first_value: [Value<'_>; 1] = [(&number, Type::INT4)];
         self.postgres
-            .query(op, sql, &[&queue, other_values].concat())
+            .query(op, sql, &[&first_value, other_values].concat())
             .await
+    }
+
+    /// Adds a row of the query in `load`.
+    fn load_row(&self, row: &Row, loaded: &mut LoadedValues) -> Result<()> {
+        let kind = usize::try_from(column::<i32>("open", row, 0)?).unwrap_or(usize::MAX);
+        let full_key = column("open", row, 2)?;
+        let value = column("open", row, 3)?;
+
+        loaded.add(kind, full_key, Some(value)).ok_or_else(|| {
+            let text = format!(
+                "the queue {} has a value that this release cannot read",
+                self.name
+            );
+            Error::new(ErrorKind::Corrupt, BACKEND, "open", text)
+        })
     }
 
     fn next_write_number(&self) -> i64 {
@@ -102,7 +117,8 @@ impl QueueStorage for PostgresStorage {
                 .ok_or_else(|| Error::unexpected_reply(BACKEND, "open"))?;
             // The function returns NULL if another process holds the lease.
             let queue: Option<i32> = column("open", row, 0)?;
-            self.queue.store(queue.unwrap_or_default(), Ordering::Relaxed);
+            self.queue_number
+                .store(queue.unwrap_or_default(), Ordering::Relaxed);
             Ok(queue.is_some())
         })
     }
@@ -113,11 +129,13 @@ impl QueueStorage for PostgresStorage {
             let rows = self
                 .postgres
                 .query("open", sql, &[(&self.name, Type::TEXT)])
-                .await;
+                .await
+                .map_err(Error::mark_idempotent)?;
 
-            rows.map_err(Error::mark_idempotent)?
-                .first()
-                .map_or(Ok(None), |row| column("open", row, 0))
+            match rows.first() {
+                Some(row) => column("open", row, 0),
+                None => Ok(None),
+            }
         })
     }
 
@@ -138,24 +156,15 @@ impl QueueStorage for PostgresStorage {
             loop {
                 let values: [Value<'_>; 2] = [(&last_kind, Type::INT4), (&last_key, Type::BYTEA)];
                 let rows = self
-                    .query("open", &sql, &values)
+                    .query_queue("open", &sql, &values)
                     .await
                     .map_err(Error::mark_idempotent)?;
                 for row in &rows {
-                    let kind = usize::try_from(column::<i32>("open", row, 0)?).unwrap_or(usize::MAX);
-                    let key = column("open", row, 2)?;
-                    let value = column("open", row, 3)?;
-
-                    loaded.add(kind, key, Some(value)).ok_or_else(|| {
-                        let text = format!(
-                            "the queue {} has a value that this release cannot read",
-                            self.name
-                        );
-                        Error::new(ErrorKind::Corrupt, BACKEND, "open", text)
-                    })?;
+                    self.load_row(row, &mut loaded)?;
                 }
 
-                let Some(last) = rows.last().filter(|_| rows.len() == PAGE_SIZE) else {
+                // A page that is not full is the last one.
+                let Some(last) = rows.get(PAGE_SIZE - 1) else {
                     return Ok(loaded);
                 };
                 last_kind = column("open", last, 0)?;
@@ -164,23 +173,23 @@ impl QueueStorage for PostgresStorage {
         })
     }
 
-    fn write<'a>(&'a self, batch: &'a WriteBatch, lease: Duration) -> BoxFuture<'a, Result<bool>> {
+    fn write<'a>(&'a self, batch: &'a WriteBatch, lease: Duration) -> BoxFuture<'a, Result<Ownership>> {
         Box::pin(async move {
             // The function takes the batch as parallel arrays.
             let mut removed_kinds = Vec::new();
             let mut removed_keys = Vec::new();
-            let mut kinds = Vec::new();
-            let mut keys = Vec::new();
-            let mut bytes = Vec::new();
+            let mut set_kinds = Vec::new();
+            let mut set_keys = Vec::new();
+            let mut set_values = Vec::new();
 
             for (key, value) in batch.iter() {
                 let kind = key.kind() as i32;
                 let text = key.to_string().into_bytes();
 
                 if let Some(value) = value {
-                    kinds.push(kind);
-                    keys.push(text);
-                    bytes.push(value);
+                    set_kinds.push(kind);
+                    set_keys.push(text);
+                    set_values.push(value);
                 } else {
                     removed_kinds.push(kind);
                     removed_keys.push(text);
@@ -193,25 +202,25 @@ impl QueueStorage for PostgresStorage {
                 (&self.next_write_number(), Type::INT8),
                 (&removed_kinds, Type::INT4_ARRAY),
                 (&removed_keys, Type::BYTEA_ARRAY),
-                (&kinds, Type::INT4_ARRAY),
-                (&keys, Type::BYTEA_ARRAY),
-                (&bytes, Type::BYTEA_ARRAY),
+                (&set_kinds, Type::INT4_ARRAY),
+                (&set_keys, Type::BYTEA_ARRAY),
+                (&set_values, Type::BYTEA_ARRAY),
             ];
 
             let sql = "SELECT patterns.notice_write1($1, $2, $3, $4, $5, $6, $7, $8, $9)";
-            let rows = self.query("write", sql, &values).await?;
+            let rows = self.query_queue("write", sql, &values).await?;
 
             let row = rows
                 .first()
                 .ok_or_else(|| Error::unexpected_reply(BACKEND, "write"))?;
-            column("write", row, 0)
+            column("write", row, 0).map(Ownership::kept_if)
         })
     }
 
     fn release(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async {
             let sql = "UPDATE patterns.notice_queues1 SET holder = NULL, heard = NULL WHERE queue = $1 AND holder = $2";
-            self.query("release", sql, &[(&self.holder, Type::TEXT)])
+            self.query_queue("release", sql, &[(&self.holder, Type::TEXT)])
                 .await
                 .map(drop)
         })
@@ -223,10 +232,10 @@ impl QueueStorage for PostgresStorage {
             let sql = "DELETE FROM patterns.notice_values1 WHERE ctid = ANY (ARRAY(
                     SELECT ctid FROM patterns.notice_values1 WHERE queue = $1 LIMIT 10000
                 )) RETURNING 1";
-            while !self.query("remove", sql, &[]).await?.is_empty() {}
+            while !self.query_queue("remove", sql, &[]).await?.is_empty() {}
 
             let sql = "DELETE FROM patterns.notice_queues1 WHERE queue = $1";
-            self.query("remove", sql, &[]).await.map(drop)
+            self.query_queue("remove", sql, &[]).await.map(drop)
         })
     }
 }

@@ -6,7 +6,7 @@
 //! The parts of each value, with their sizes in bytes:
 //!
 //! ```text
-//! progress       version 4, at 8, expires 8, deliveries 36
+//! progress       version 4, start 8, expiry 8, deliveries 36
 //! notification   progress, tenant 4, recipient 4, category 1, priority 1, route 8,
 //!                plan (text), its zone (text), content (the rest; none if empty)
 //! dead letter    time 8, reason (the rest)
@@ -43,7 +43,7 @@ pub(super) fn encode_progress(progress: &Progress) -> Vec<u8> {
     // The version and the two times take 20 bytes.
     let mut bytes = Vec::with_capacity(20 + DELIVERIES_LEN);
     bytes.extend(progress.version.to_le_bytes());
-    bytes.extend(progress.at.as_nanos().to_le_bytes());
+    bytes.extend(progress.starts_at.as_nanos().to_le_bytes());
     bytes.extend(progress.expires.as_nanos().to_le_bytes());
     bytes.extend(stored_entry::encode_deliveries(&progress.deliveries));
     bytes
@@ -84,7 +84,7 @@ pub(super) fn decode_notification(id: u64, bytes: &[u8]) -> Option<StoredNotific
         priority: *Priority::ALL.get(usize::from(decoder.u8()?))?,
         is_stopped: false,
         route: Route::from_bits(i64::from_le_bytes(decoder.array()?)),
-        at: progress.at,
+        starts_at: progress.starts_at,
         expires: progress.expires,
         deliveries: progress.deliveries,
         content: None,
@@ -144,7 +144,8 @@ pub(super) fn encode_recipient(record: &RecipientRecord) -> Vec<u8> {
 pub(super) fn decode_recipient(id: RecipientId, bytes: &[u8]) -> Option<RecipientRecord> {
     let mut decoder = Decoder(bytes);
     let choices = decoder.u64()?;
-    let name = decoder.text()??.into();
+    // A missing name counts as damage, too.
+    let name = decoder.text().flatten()?.into();
 
     let mut texts = stored_profile::Texts::default();
     for text in &mut texts {
@@ -195,17 +196,18 @@ impl<'a> Decoder<'a> {
 
     fn progress(&mut self) -> Option<Progress> {
         let version = self.u32()?;
-        let at = self.time()?;
+        let starts_at = self.time()?;
         let expires = self.time()?;
 
         Some(Progress {
             version,
-            at,
+            starts_at,
             expires,
             deliveries: stored_entry::decode_deliveries(&self.array::<DELIVERIES_LEN>()?)?,
         })
     }
 
+    /// Returns `None` for damaged bytes, and `Some(None)` for a missing text.
     #[expect(clippy::option_option, reason = "damaged, or none")]
     fn text(&mut self) -> Option<Option<&'a str>> {
         let length = self.u32()?;

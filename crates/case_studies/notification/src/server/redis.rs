@@ -19,7 +19,7 @@ use backends::{
 use super::{
     batch::{Key, WriteBatch},
     loaded::LoadedValues,
-    storage::{self, QueueStorage},
+    storage::{self, Ownership, QueueStorage},
 };
 use crate::provider::BoxFuture;
 
@@ -43,11 +43,21 @@ impl RedisStorage {
             keys: parts
                 .map(|part| format!("{{{name}}}:notification1:{part}"))
                 .collect(),
-            holder: storage::holder(),
+            holder: storage::new_holder_name(),
             claim: Script::new("open", include_str!("lua/claim.lua")),
             write: Script::new("write", include_str!("lua/write.lua")),
             release: Script::new("release", include_str!("lua/release.lua")),
         }
+    }
+
+    /// The key of the lease, as a list of keys for a script.
+    fn lease_key(&self) -> &[String] {
+        &self.keys[..1]
+    }
+
+    /// The keys of the hashes, by kind of value.
+    fn hash_keys(&self) -> &[String] {
+        &self.keys[1..]
     }
 
     /// Runs a script that replies with zero if another process holds the lease, and returns whether this one
@@ -68,7 +78,7 @@ impl RedisStorage {
     async fn load_hash(&self, kind: usize, hash: &str, loaded: &mut LoadedValues) -> Result<()> {
         let mut cursor = "0".to_owned();
         loop {
-            let (next, pairs) = self.scan(hash, &cursor).await?;
+            let (next_cursor, pairs) = self.scan(hash, &cursor).await?;
             for pair in pairs.chunks_exact(2) {
                 let [Value::BulkString(field), Value::BulkString(value)] = pair else {
                     return Err(Error::unexpected_reply(self.backend(), "open"));
@@ -80,10 +90,10 @@ impl RedisStorage {
                 })?;
             }
 
-            if next == "0" {
+            if next_cursor == "0" {
                 return Ok(());
             }
-            cursor = next;
+            cursor = next_cursor;
         }
     }
 
@@ -114,7 +124,7 @@ impl QueueStorage for RedisStorage {
             let lease = lease.as_millis().to_string();
             self.run_script(
                 &self.claim,
-                &self.keys[..1],
+                self.lease_key(),
                 &[self.holder.as_bytes(), lease.as_bytes()],
             )
             .await
@@ -123,7 +133,7 @@ impl QueueStorage for RedisStorage {
 
     fn holder(&self) -> BoxFuture<'_, Result<Option<String>>> {
         Box::pin(async {
-            self.query("open", cmd("HGET").arg(&self.keys[0]).arg("holder"))
+            self.query("open", cmd("HGET").arg(self.lease_key()).arg("holder"))
                 .await
                 .map_err(Error::mark_idempotent)
         })
@@ -132,7 +142,7 @@ impl QueueStorage for RedisStorage {
     fn load(&self) -> BoxFuture<'_, Result<LoadedValues>> {
         Box::pin(async {
             let mut loaded = LoadedValues::default();
-            for (kind, hash) in self.keys[1..].iter().enumerate() {
+            for (kind, hash) in self.hash_keys().iter().enumerate() {
                 self.load_hash(kind, hash, &mut loaded).await?;
             }
 
@@ -140,7 +150,7 @@ impl QueueStorage for RedisStorage {
         })
     }
 
-    fn write<'a>(&'a self, batch: &'a WriteBatch, lease: Duration) -> BoxFuture<'a, Result<bool>> {
+    fn write<'a>(&'a self, batch: &'a WriteBatch, lease: Duration) -> BoxFuture<'a, Result<Ownership>> {
         const KINDS: usize = Key::KINDS.len();
 
         Box::pin(async move {
@@ -159,24 +169,27 @@ impl QueueStorage for RedisStorage {
             // These count arguments, and each pair is two: a field and its value.
             let set_counts = set.each_ref().map(|pairs| (2 * pairs.len()).to_string());
 
-            // `lua/write.lua` describes the arguments.
+            // The arguments: the holder and the lease; for each kind, a count and the fields to delete; then
+            // for each kind, a count and the pairs to set.
             let mut args = vec![self.holder.as_bytes(), lease.as_bytes()];
-            for (count, texts) in removed_counts.iter().zip(&removed) {
+            for (count, fields) in removed_counts.iter().zip(&removed) {
                 args.push(count.as_bytes());
-                args.extend(texts.iter().map(String::as_bytes));
+                args.extend(fields.iter().map(String::as_bytes));
             }
 
             for (count, pairs) in set_counts.iter().zip(&set) {
                 args.push(count.as_bytes());
-                args.extend(pairs.iter().flat_map(|(text, value)| [text.as_bytes(), value]));
+                args.extend(pairs.iter().flat_map(|(field, value)| [field.as_bytes(), value]));
             }
-            self.run_script(&self.write, &self.keys, &args).await
+
+            let is_owner = self.run_script(&self.write, &self.keys, &args).await?;
+            Ok(Ownership::kept_if(is_owner))
         })
     }
 
     fn release(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async {
-            self.run_script(&self.release, &self.keys[..1], &[self.holder.as_bytes()])
+            self.run_script(&self.release, self.lease_key(), &[self.holder.as_bytes()])
                 .await
                 .map(drop)
         })

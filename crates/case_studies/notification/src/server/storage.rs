@@ -23,7 +23,7 @@ pub(super) trait QueueStorage: fmt::Debug + Send + Sync + 'static {
     /// Takes the queue, unless another process holds a lease on it. Returns whether it did.
     fn claim(&self, lease: Duration) -> BoxFuture<'_, Result<bool>>;
 
-    /// The [`holder`] that owns the queue, if the server knows it.
+    /// The [name](new_holder_name) of the process that owns the queue, if the server knows it.
     fn holder(&self) -> BoxFuture<'_, Result<Option<String>>> {
         Box::pin(async { Ok(None) })
     }
@@ -31,9 +31,9 @@ pub(super) trait QueueStorage: fmt::Debug + Send + Sync + 'static {
     /// Loads all values, after a claim.
     fn load(&self) -> BoxFuture<'_, Result<LoadedValues>>;
 
-    /// Writes all of `batch`, and extends the lease. Returns `false`, with nothing written, if another
-    /// process owns the queue. After an error, the batch is written again, together with later changes.
-    fn write<'a>(&'a self, batch: &'a WriteBatch, lease: Duration) -> BoxFuture<'a, Result<bool>>;
+    /// Writes all of `batch`, and extends the lease. Nothing is written if another process has taken over.
+    /// After an error, the batch is written again, together with later changes.
+    fn write<'a>(&'a self, batch: &'a WriteBatch, lease: Duration) -> BoxFuture<'a, Result<Ownership>>;
 
     /// Releases the queue, so that another process can take it at once.
     fn release(&self) -> BoxFuture<'_, Result<()>>;
@@ -42,14 +42,29 @@ pub(super) trait QueueStorage: fmt::Debug + Send + Sync + 'static {
     fn remove(&self) -> BoxFuture<'_, Result<()>>;
 }
 
+/// What a write has shown about who owns the queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ownership {
+    /// This process owns it.
+    Kept,
+    /// Another process has taken over.
+    Lost,
+}
+
+impl Ownership {
+    pub(super) const fn kept_if(is_owner: bool) -> Self {
+        if is_owner { Self::Kept } else { Self::Lost }
+    }
+}
+
 /// The name of this process in a lease: a random token, and a description like `process 4711 on web-1`. A
 /// name that is read from a server may lack the description.
-pub(super) fn holder() -> String {
+pub(super) fn new_holder_name() -> String {
     let random = || RandomState::new().hash_one(0);
     format!("{:016x}{:016x} {}", random(), random(), ownership::this_process())
 }
 
-/// The description in the name of a [`holder`].
+/// The description in the [name of a holder](new_holder_name).
 pub(super) fn process_of(holder: &str) -> Option<&str> {
     holder.split_once(' ').map(|(_, process)| process)
 }

@@ -21,8 +21,11 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-use super::{batch::WriteBatch, storage::QueueStorage};
-use crate::journaled_queue::{RETRY_DELAY, Written};
+use super::{
+    batch::WriteBatch,
+    storage::{Ownership, QueueStorage},
+};
+use crate::journaled_queue::{PendingWrite, RETRY_DELAY};
 
 /// Writes what is left when it is dropped, and then releases the queue.
 #[derive(Debug)]
@@ -35,10 +38,9 @@ struct Inner {
     /// Wakes the task that writes.
     notify: Notify,
     status: watch::Sender<WriterStatus>,
-    /// When the queue was claimed.
-    start: Instant,
-    /// No other process can own the queue until this many nanoseconds after `start`.
-    held_until: AtomicU64,
+    claimed_at: Instant,
+    /// No other process can own the queue until this many nanoseconds after `claimed_at`.
+    lease_end_nanos: AtomicU64,
     is_releasing: AtomicBool,
 }
 
@@ -46,20 +48,20 @@ struct Inner {
 struct Backlog {
     batches: VecDeque<WriteBatch>,
     /// The number of the last batch. Batches are counted from one.
-    last: u64,
+    last_number: u64,
 }
 
 #[derive(Debug, Default)]
 struct WriterStatus {
     /// The number of the last batch that the server has.
-    written: u64,
+    last_written: u64,
     /// Why nothing can be written at the moment.
     failure: Option<Arc<Error>>,
-    end: Option<End>,
+    end: Option<OwnershipEnd>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum End {
+pub(super) enum OwnershipEnd {
     /// Another process owns the queue.
     Lost,
     /// This process has released the queue.
@@ -67,16 +69,16 @@ pub(super) enum End {
 }
 
 impl LeasedWriter {
-    /// Begins to write, after a claim that was made at `claimed`.
-    pub(super) fn new(storage: Arc<dyn QueueStorage>, lease: Duration, claimed: Instant) -> Self {
+    /// Begins to write, after this process has claimed the queue.
+    pub(super) fn new(storage: Arc<dyn QueueStorage>, lease: Duration, claimed_at: Instant) -> Self {
         let inner = Arc::new(Inner {
             storage,
             lease,
             backlog: Mutex::default(),
             notify: Notify::new(),
             status: watch::Sender::default(),
-            start: claimed,
-            held_until: AtomicU64::new(nanos(lease)),
+            claimed_at,
+            lease_end_nanos: AtomicU64::new(nanos(lease)),
             is_releasing: AtomicBool::new(false),
         });
 
@@ -90,18 +92,18 @@ impl LeasedWriter {
 
     /// Adds changes to the next batch. The future completes when the server has them. They are written even
     /// if it is dropped.
-    pub(super) fn write(&self, op: &'static str, fill: impl FnOnce(&mut WriteBatch)) -> Written<()> {
+    pub(super) fn write(&self, op: &'static str, fill: impl FnOnce(&mut WriteBatch)) -> PendingWrite<()> {
         let number = {
             let mut backlog = self.0.backlog.lock();
             if backlog.batches.back().is_none_or(WriteBatch::is_full) {
                 backlog.batches.push_back(WriteBatch::default());
-                backlog.last += 1;
+                backlog.last_number += 1;
             }
 
             if let Some(batch) = backlog.batches.back_mut() {
                 fill(batch);
             }
-            backlog.last
+            backlog.last_number
         };
 
         self.0.notify.notify_one();
@@ -109,37 +111,39 @@ impl LeasedWriter {
     }
 
     /// Completes when the server has everything that was added before.
-    pub(super) fn flush(&self, op: &'static str) -> Written<()> {
-        let last = self.0.backlog.lock().last;
+    pub(super) fn flush(&self, op: &'static str) -> PendingWrite<()> {
+        let last = self.0.backlog.lock().last_number;
         self.wait_for_batch(op, last)
     }
 
     /// Completes when the server has the batch with this number.
-    fn wait_for_batch(&self, op: &'static str, number: u64) -> Written<()> {
+    fn wait_for_batch(&self, op: &'static str, number: u64) -> PendingWrite<()> {
         let backend = self.0.storage.backend();
         let mut status = self.0.status.subscribe();
         Box::pin(async move {
             let status = status
-                .wait_for(|status| status.written >= number || status.end.is_some())
+                .wait_for(|status| status.last_written >= number || status.end.is_some())
                 .await;
             match status {
-                Ok(status) if status.written >= number => Ok(()),
-                // The last write may have succeeded.
+                Ok(status) if status.last_written >= number => Ok(()),
+                // The ownership has ended first. Its last write may have succeeded all the same.
                 Ok(status) => Err(closed_error(backend, op, status.end).with_retry(Retry::Ambiguous)),
                 Err(_) => Err(closed_error(backend, op, None).with_retry(Retry::Ambiguous)),
             }
         })
     }
 
-    pub(super) fn check_held(&self, op: &'static str) -> Result<()> {
+    /// Fails if this process has lost or released the queue.
+    pub(super) fn check_ownership(&self, op: &'static str) -> Result<()> {
         match self.0.status.borrow().end {
             Some(end) => Err(closed_error(self.0.storage.backend(), op, Some(end))),
             None => Ok(()),
         }
     }
 
-    pub(super) fn check_ready(&self, op: &'static str) -> Result<()> {
-        self.check_held(op)?;
+    /// Fails also while the server accepts no writes.
+    pub(super) fn check_writable(&self, op: &'static str) -> Result<()> {
+        self.check_ownership(op)?;
         match &self.0.status.borrow().failure {
             Some(failure) => Err(self.0.unavailable(op, failure)),
             None => Ok(()),
@@ -157,35 +161,37 @@ impl LeasedWriter {
     }
 
     /// Whether no other process can own the queue.
-    pub(super) fn is_held(&self) -> bool {
-        nanos(self.0.start.elapsed()) < self.0.held_until.load(Ordering::Acquire)
+    pub(super) fn has_valid_lease(&self) -> bool {
+        nanos(self.0.claimed_at.elapsed()) < self.0.lease_end_nanos.load(Ordering::Acquire)
     }
 
     /// Writes what is left, and releases the queue.
     pub(super) async fn release(&self) {
-        self.0.release();
-        self.end().await;
+        self.0.request_release();
+        self.ownership_end().await;
     }
 
     /// Completes when this process no longer owns the queue, and returns the reason.
-    pub(super) fn end(&self) -> impl Future<Output = End> + Send + 'static {
+    pub(super) fn ownership_end(&self) -> impl Future<Output = OwnershipEnd> + Send + 'static {
         let mut status = self.0.status.subscribe();
         async move {
             let end = status.wait_for(|status| status.end.is_some()).await;
-            end.ok().and_then(|status| status.end).unwrap_or(End::Released)
+            end.ok()
+                .and_then(|status| status.end)
+                .unwrap_or(OwnershipEnd::Released)
         }
     }
 }
 
 impl Drop for LeasedWriter {
     fn drop(&mut self) {
-        self.0.release();
+        self.0.request_release();
     }
 }
 
 impl Inner {
     async fn run(self: Arc<Self>) {
-        let mut renewed_at = self.start;
+        let mut renewed_at = self.claimed_at;
         let end = loop {
             let (batch, number) = self.next_batch();
 
@@ -196,7 +202,7 @@ impl Inner {
                 None if self.is_releasing.load(Ordering::Acquire) => {
                     // If this fails, other processes wait for the end of the lease.
                     let _ = self.storage.release().await;
-                    break End::Released;
+                    break OwnershipEnd::Released;
                 }
                 None if Instant::now() >= renew_at => WriteBatch::default(),
                 None => {
@@ -205,13 +211,13 @@ impl Inner {
                 }
             };
 
-            match self.write(batch, number).await {
+            match self.write_with_retries(batch, number).await {
                 Ok(started) => renewed_at = started,
                 Err(end) => break end,
             }
         };
 
-        self.held_until.store(0, Ordering::Release);
+        self.lease_end_nanos.store(0, Ordering::Release);
         self.status.send_modify(|status| status.end = Some(end));
     }
 
@@ -220,26 +226,30 @@ impl Inner {
     fn next_batch(&self) -> (Option<WriteBatch>, u64) {
         let mut backlog = self.backlog.lock();
         let batch = backlog.batches.pop_front();
-        (batch, backlog.last - backlog.batches.len() as u64)
+        (batch, backlog.last_number - backlog.batches.len() as u64)
     }
 
     /// Writes a batch, and tries again until that succeeds. Returns when the last attempt began.
-    async fn write(&self, mut batch: WriteBatch, mut number: u64) -> Result<Instant, End> {
+    async fn write_with_retries(
+        &self,
+        mut batch: WriteBatch,
+        mut number: u64,
+    ) -> Result<Instant, OwnershipEnd> {
         let mut has_failed_before = false;
         loop {
             let started = Instant::now();
             match self.storage.write(&batch, self.lease).await {
-                Ok(true) => {
-                    self.held_until
-                        .store(nanos(started + self.lease - self.start), Ordering::Release);
+                Ok(Ownership::Kept) => {
+                    let lease_end = started + self.lease;
+                    self.lease_end_nanos
+                        .store(nanos(lease_end - self.claimed_at), Ordering::Release);
                     self.status.send_modify(|status| {
-                        status.written = number;
+                        status.last_written = number;
                         status.failure = None;
                     });
                     return Ok(started);
                 }
-                // The server says that another process holds the lease.
-                Ok(false) => return Err(End::Lost),
+                Ok(Ownership::Lost) => return Err(OwnershipEnd::Lost),
                 Err(error) => {
                     // One failure may only be a broken connection, so callers learn of the second in a row.
                     if has_failed_before {
@@ -251,10 +261,8 @@ impl Inner {
             }
 
             // A process that is ending stops trying once its lease has expired.
-            if self.is_releasing.load(Ordering::Acquire)
-                && nanos(started - self.start) > self.held_until.load(Ordering::Acquire)
-            {
-                return Err(End::Released);
+            if self.is_releasing.load(Ordering::Acquire) && self.had_lease_expired(started) {
+                return Err(OwnershipEnd::Released);
             }
 
             sleep(RETRY_DELAY).await;
@@ -263,13 +271,17 @@ impl Inner {
             // since later changes can remove what this batch adds.
             let mut backlog = self.backlog.lock();
             for later in backlog.batches.drain(..) {
-                batch.add(later);
+                batch.merge(later);
             }
-            number = backlog.last;
+            number = backlog.last_number;
         }
     }
 
-    fn release(&self) {
+    fn had_lease_expired(&self, at: Instant) -> bool {
+        nanos(at - self.claimed_at) > self.lease_end_nanos.load(Ordering::Acquire)
+    }
+
+    fn request_release(&self) {
         self.is_releasing.store(true, Ordering::Release);
         self.notify.notify_one();
     }
@@ -282,9 +294,9 @@ impl Inner {
 
 backends::impl_debug!(Inner { storage, lease });
 
-fn closed_error(backend: &'static str, op: &'static str, end: Option<End>) -> Error {
+fn closed_error(backend: &'static str, op: &'static str, end: Option<OwnershipEnd>) -> Error {
     let text = match end {
-        Some(End::Lost) => "another process has taken over the queue",
+        Some(OwnershipEnd::Lost) => "another process has taken over the queue",
         _ => "the queue was closed",
     };
     Error::new(ErrorKind::Closed, backend, op, text)

@@ -22,6 +22,7 @@ pub(super) fn reason(recipients: &Recipients, message: &OutgoingMessage, text: &
     redact(addresses.into_iter().flatten(), content, text)
 }
 
+/// Hides the words of `text` that may come from the `addresses` or from the `content` of the message.
 fn redact<'a>(
     addresses: impl Iterator<Item = &'a str>,
     content: impl Iterator<Item = &'a str>,
@@ -31,11 +32,10 @@ fn redact<'a>(
     const MAX_WORDS: usize = 50;
 
     let mut private: HashSet<String> = addresses.flat_map(alphanumeric_runs).collect();
-    // Short words reveal nothing, and a reason without its "not" would say the opposite.
     private.extend(
         content
             .flat_map(alphanumeric_runs)
-            .filter(|part| part.len() > 3 || part.bytes().any(|b| b.is_ascii_digit())),
+            .filter(|run| is_revealing(run)),
     );
 
     let words = text
@@ -57,6 +57,7 @@ fn redact<'a>(
             HIDDEN
         };
 
+        // Several hidden words in a row get one mark.
         if word == HIDDEN && redacted.ends_with(HIDDEN) {
             continue;
         }
@@ -68,6 +69,13 @@ fn redact<'a>(
     }
 
     redacted
+}
+
+/// Short words of a message reveal nothing, and a reason without its "not" would say the opposite.
+fn is_revealing(run: &str) -> bool {
+    const MAX_HARMLESS_LEN: usize = 3;
+
+    run.len() > MAX_HARMLESS_LEN || count_digits(run) > 0
 }
 
 /// Whether a word looks like an address or a long number, or has one of the `private` runs.

@@ -86,6 +86,7 @@ impl Writer {
 
     /// Adds the value of a field. With `is_url_encoded`, it is not percent-encoded within a URL.
     pub(super) fn push_value(&mut self, value: &str, is_url_encoded: bool) {
+        // Directly after the `=` of an attribute, the field begins a value without quotation marks.
         if let HtmlContext::BeforeValue { is_url } = self.context {
             self.context = HtmlContext::Value {
                 is_url,
@@ -107,18 +108,31 @@ impl Writer {
             value.retain(|c| !c.is_control() || matches!(c, '\n' | '\t'));
         }
 
-        // Writing to a string does not fail.
-        let _ = match (self.format, self.context) {
-            (Format::Subject | Format::Text, _) => self.output.write_str(&value),
-            (Format::Html, HtmlContext::Content | HtmlContext::Value { quote: Some(_), .. }) => {
-                write!(self.output, "{}", Text(value))
+        if self.format == Format::Html {
+            self.push_html_escaped(&value);
+        } else {
+            self.output.push_str(&value);
+        }
+    }
+
+    fn push_html_escaped(&mut self, value: &str) {
+        // Writing to a string does not fail. `Text` escapes the characters that HTML reserves.
+        if matches!(
+            self.context,
+            HtmlContext::Content | HtmlContext::Value { quote: Some(_), .. }
+        ) {
+            let _ = write!(self.output, "{}", Text(value));
+            return;
+        }
+
+        // Without quotation marks, even a space would begin another attribute.
+        for c in value.chars() {
+            if c.is_alphanumeric() {
+                self.output.push(c);
+            } else {
+                let _ = write!(self.output, "&#{};", u32::from(c));
             }
-            // Without quotation marks, a space would begin another attribute.
-            (Format::Html, _) => value.chars().try_for_each(|c| match c {
-                _ if c.is_alphanumeric() => self.output.write_char(c),
-                _ => write!(self.output, "&#{};", u32::from(c)),
-            }),
-        };
+        }
     }
 
     /// The beginning of the URL within which the output ends, if it does. That is empty at the start of an
@@ -131,43 +145,43 @@ impl Writer {
             return Some(self.output[start..].trim_start());
         }
 
-        let is_url_character = |c: char| (c.is_ascii_graphic() || c.is_alphanumeric()) && !"<>\"".contains(c);
         let last_word = self.output.rsplit(|c| !is_url_character(c)).next()?;
-        (last_word.contains("://") || last_word.contains("mailto:")).then_some(last_word)
+        let is_url = last_word.contains("://") || last_word.contains("mailto:");
+        is_url.then_some(last_word)
     }
 
     /// The context once `c` is added to the output.
     fn context_after(&self, c: char) -> HtmlContext {
         use HtmlContext::{BeforeValue, Content, Tag, Value};
 
-        match (self.context, c) {
-            (Content, '<') => Tag,
+        let position = self.output.len();
+        match self.context {
+            Content if c == '<' => Tag,
+
             // The `<` of `a < b` opens no tag.
-            (Tag, _) if self.output.ends_with('<') && !(c.is_ascii_alphabetic() || "/!".contains(c)) => {
-                Content
-            }
-            (Tag | BeforeValue { .. } | Value { quote: None, .. }, '>') => Content,
-            (Tag, '=') => BeforeValue {
+            Tag if self.output.ends_with('<') && !can_begin_tag(c) => Content,
+            Tag if c == '>' => Content,
+            Tag if c == '=' => BeforeValue {
                 is_url: self.ends_with_url_attribute(),
             },
-            (BeforeValue { is_url }, '"' | '\'') => Value {
+
+            BeforeValue { .. } if c == '>' => Content,
+            BeforeValue { is_url } if matches!(c, '"' | '\'') => Value {
                 is_url,
                 quote: Some(c),
-                start: self.output.len() + 1,
+                start: position + 1,
             },
-            (BeforeValue { is_url }, _) if !c.is_whitespace() => Value {
+            BeforeValue { is_url } if !c.is_whitespace() => Value {
                 is_url,
                 quote: None,
-                start: self.output.len(),
+                start: position,
             },
-            (
-                Value {
-                    quote: Some(quote), ..
-                },
-                _,
-            ) if c == quote => Tag,
-            (Value { quote: None, .. }, _) if c.is_whitespace() => Tag,
-            (context, _) => context,
+
+            Value { quote, .. } if quote == Some(c) => Tag,
+            Value { quote: None, .. } if c == '>' => Content,
+            Value { quote: None, .. } if c.is_whitespace() => Tag,
+
+            unchanged => unchanged,
         }
     }
 
@@ -185,6 +199,16 @@ impl Writer {
     }
 }
 
+/// Whether `c` after a `<` makes that a tag, an end tag or a comment.
+const fn can_begin_tag(c: char) -> bool {
+    c.is_ascii_alphabetic() || matches!(c, '/' | '!')
+}
+
+fn is_url_character(c: char) -> bool {
+    let is_visible = c.is_ascii_graphic() || c.is_alphanumeric();
+    is_visible && !matches!(c, '<' | '>' | '"')
+}
+
 fn has_safe_scheme(url: &str) -> bool {
     SAFE_SCHEMES.iter().any(|scheme| {
         url.get(..scheme.len())
@@ -196,8 +220,9 @@ fn has_safe_scheme(url: &str) -> bool {
 fn encode_for_url(url: &str, value: &str) -> String {
     let is_in_host = url.split_once("://").is_some_and(|(_, rest)| !rest.contains('/'));
 
-    // Beside letters and digits.
+    // The characters that stay as they are, beside letters and digits.
     let unencoded = if url.contains(['?', '#']) {
+        // A query or a fragment.
         "-._~"
     } else if is_in_host {
         // The value is a host, or all the rest of the URL.

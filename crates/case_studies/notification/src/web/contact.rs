@@ -66,7 +66,7 @@ const HIDDEN: &str = "..";
 /// the first address of the profile.
 pub(super) fn new_recipient(name: &str) -> (String, Profile) {
     let mut profile = Profile::default();
-    let Some(address) = Address::in_name(name) else {
+    let Some(address) = Address::from_name(name) else {
         return (name.to_owned(), profile);
     };
 
@@ -108,7 +108,10 @@ fn normalize(channel: Channel, posted: Option<Box<str>>, stored: &Profile) -> Re
 impl ContactDetails {
     /// Checks the details, and makes the profile that replaces the `stored` one.
     pub(super) fn into_profile(self, stored: &Profile) -> Result<Profile> {
-        let zone = self.zone.map_or(Ok(Zone::UTC), |zone| Zone::named(&zone))?;
+        let zone = match self.zone {
+            Some(name) => Zone::named(&name)?,
+            None => Zone::UTC,
+        };
         let mut quiet = match self.quiet {
             Some(hours) => Quiet::new(&hours.from, &hours.to, zone)?,
             None => Quiet::default(),
@@ -160,7 +163,8 @@ impl ContactDetails {
 }
 
 impl PushSubscription {
-    /// Hidden keys stand for those of the `stored` profile.
+    /// Checks the subscription. A client may post back the `HIDDEN` keys of a response: the subscription of
+    /// the `stored` profile then stays, if it has the same endpoint.
     fn into_subscription(self, stored: &Profile) -> Result<Subscription> {
         const MAX_ENDPOINT_LEN: usize = 4_096;
         const MAX_KEY_LEN: usize = 200;
@@ -172,8 +176,8 @@ impl PushSubscription {
 
         if *p256dh == *HIDDEN || *auth == *HIDDEN {
             let text = "\"..\" stands for keys that are known here, and those of this subscription are not";
-            let same = stored.push.clone().filter(|push| push.endpoint == endpoint);
-            return same.ok_or_else(|| invalid("read", text));
+            let known = stored.push.clone().filter(|push| push.endpoint == endpoint);
+            return known.ok_or_else(|| invalid("read", text));
         }
 
         if endpoint.len() > MAX_ENDPOINT_LEN || p256dh.len().max(auth.len()) > MAX_KEY_LEN {
@@ -181,7 +185,9 @@ impl PushSubscription {
                 format!("a push endpoint has at most {MAX_ENDPOINT_LEN} bytes, and a key {MAX_KEY_LEN}");
             return Err(invalid("read", text));
         }
-        if !url::Url::parse(&endpoint).is_ok_and(|url| matches!(url.scheme(), "https" | "http")) {
+
+        let is_http = url::Url::parse(&endpoint).is_ok_and(|url| matches!(url.scheme(), "https" | "http"));
+        if !is_http {
             return Err(invalid(
                 "read",
                 "the push endpoint is not a URL like https://push.example/1",

@@ -85,13 +85,14 @@ pub(super) async fn publish_until_dropped(center: Weak<Center>, feeds: Feeds) {
         };
 
         let total: u64 = counts.sent.iter().sum();
-        let earlier = std::mem::replace(&mut earlier_totals[position], total);
-        let sent_per_s = (total - earlier) * 1_000 / (INTERVAL.as_millis() as u64 * WINDOW as u64);
+        let sent_in_window = total - earlier_totals[position];
+        earlier_totals[position] = total;
 
-        if feeds
-            .publish(Snapshot::take(&center, &counts, sent_per_s).await)
-            .is_err()
-        {
+        let window_ms = INTERVAL.as_millis() as u64 * WINDOW as u64;
+        let sent_per_s = sent_in_window * 1_000 / window_ms;
+
+        let snapshot = Snapshot::take(&center, &counts, sent_per_s).await;
+        if feeds.publish(snapshot).is_err() {
             return;
         }
 

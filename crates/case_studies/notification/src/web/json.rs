@@ -38,6 +38,7 @@ pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> backends::Result<T> {
 /// that is wrong.
 pub(super) fn parse_members<T: DeserializeOwned>(members: &Map<String, Value>) -> backends::Result<T> {
     T::deserialize(members).map_err(|error| {
+        // Parsing each member alone finds the wrong one.
         for (name, value) in members {
             if let Err(cause) = T::deserialize(json!({ name: value })) {
                 return invalid("read", format!("{}: {cause}", quote(name)));
@@ -67,16 +68,18 @@ impl From<Error> for ErrorResponse {
 
 /// The message of an error, without the operation and the kind that `Display` puts around it.
 pub(crate) fn bare_message(error: &Error) -> String {
-    let whole = error.to_string();
-    let message = whole
-        .strip_suffix(" (invalid)")
-        .filter(|_| !error.backend().is_empty());
-    match message {
-        Some(text) => text
-            .split_once(": ")
-            .map_or(text, |(_, message)| message)
-            .to_owned(),
-        None => whole,
+    let displayed = error.to_string();
+    if error.backend().is_empty() {
+        return displayed;
+    }
+
+    // An error about input is displayed as `BACKEND OPERATION: MESSAGE (invalid)`. Others stay as they are.
+    let Some(without_kind) = displayed.strip_suffix(" (invalid)") else {
+        return displayed;
+    };
+    match without_kind.split_once(": ") {
+        Some((_origin, message)) => message.to_owned(),
+        None => without_kind.to_owned(),
     }
 }
 
@@ -87,12 +90,13 @@ impl IntoResponse for ErrorResponse {
             self.0.kind(),
             ErrorKind::Invalid | ErrorKind::Conflict | ErrorKind::Overloaded
         );
-        let text = is_for_client.then(|| bare_message(&self.0));
+        let message = is_for_client.then(|| bare_message(&self.0));
+
+        // `Problem` has a status and a general text for each kind of error. `finish` adds headers such as
+        // `Retry-After`, and attaches the error for the log.
         let problem = Problem::from(self.0);
-        problem.finish(error(
-            problem.status(),
-            text.as_deref().unwrap_or(problem.detail()),
-        ))
+        let text = message.as_deref().unwrap_or(problem.detail());
+        problem.finish(error(problem.status(), text))
     }
 }
 
@@ -105,7 +109,8 @@ pub(super) async fn as_problem(response: Response) -> Response {
 
     let status = response.status();
     let is_page = has_type(response.headers(), "text/html");
-    if is_page || !(status.is_client_error() || status.is_server_error()) {
+    let is_error = status.is_client_error() || status.is_server_error();
+    if is_page || !is_error {
         return response;
     }
 
@@ -147,8 +152,12 @@ fn shorten(text: &str) -> String {
     if text.len() <= 3 * KEPT_BYTES {
         return text.to_owned();
     }
-    let end = &text[truncate(text, text.len() - KEPT_BYTES).len()..];
-    format!("{} .. {end}", truncate(text, KEPT_BYTES))
+
+    // `truncate` cuts between characters.
+    let start = truncate(text, KEPT_BYTES);
+    let before_end = truncate(text, text.len() - KEPT_BYTES);
+    let end = &text[before_end.len()..];
+    format!("{start} .. {end}")
 }
 
 #[cfg(test)]

@@ -82,7 +82,7 @@ pub(super) struct Posted {
     pub(super) is_list: bool,
     pub(super) timing: Timing,
     /// The other members. Those that `to` and `timing` have are empty here.
-    pub(super) rest: NewNotification,
+    pub(super) members: NewNotification,
 }
 
 /// A notification for one of the recipients of a request.
@@ -97,7 +97,16 @@ pub(super) struct Addressed {
 struct Target {
     name: String,
     profile: Profile,
+    /// `None` for a new recipient.
     id: Option<RecipientId>,
+}
+
+/// What two targets have in common if they are the same recipient.
+#[derive(PartialEq, Eq, Hash)]
+enum Identity {
+    Known(RecipientId),
+    /// The name, in lower case if it is an address.
+    New(String),
 }
 
 /// The member `fields`, with each value as it is written. A parsed `19.90` would have lost its zero.
@@ -130,22 +139,27 @@ impl Posted {
         let timing = Timing::take_from(&mut members)?;
         // `fields` is read from the body again, where its numbers are still as they were written.
         let has_fields = members.remove("fields").is_some();
-        let mut rest: NewNotification = json::parse_members(&members).map_err(mention_timing_members)?;
+        let mut other_members: NewNotification =
+            json::parse_members(&members).map_err(mention_timing_members)?;
         if has_fields {
-            rest.fields = parse_fields(body)?;
+            other_members.fields = parse_fields(body)?;
         }
 
         Ok(Self {
             to,
             is_list,
             timing,
-            rest,
+            members: other_members,
         })
     }
 
     /// Makes a notification for each recipient, and adds those that are new. A recipient that is named twice
     /// gets one.
-    pub(super) async fn address(&self, app: &AppState, max_recipients: usize) -> Result<Vec<Addressed>> {
+    pub(super) async fn to_notifications(
+        &self,
+        app: &AppState,
+        max_recipients: usize,
+    ) -> Result<Vec<Addressed>> {
         let common = self.without_recipient(app)?;
         let targets = self.targets(app.recipients(), max_recipients.min(MAX_RECIPIENTS))?;
         check_size(app, &common, targets.len())?;
@@ -171,19 +185,23 @@ impl Posted {
                 None => app.find_or_add(&target.name).await?,
             };
 
-            let recipient = (!is_single).then_some(notification.to);
-            notification.key = self.rest.key.as_deref().map(|key| stored_key(key, recipient));
+            let list_member = if is_single { None } else { Some(notification.to) };
+            notification.key = self
+                .members
+                .key
+                .as_deref()
+                .map(|key| stored_key(key, list_member));
         }
         Ok(addressed)
     }
 
     /// What the notifications of all recipients have in common.
     fn without_recipient(&self, app: &AppState) -> Result<Notification> {
-        let posted = &self.rest;
-        let category = posted
-            .category
-            .as_deref()
-            .map_or(Ok(0), |name| app.recipients().category(name))?;
+        let posted = &self.members;
+        let category = match &posted.category {
+            Some(name) => app.recipients().category(name)?,
+            None => 0,
+        };
 
         let channels = posted.channels.as_deref().unwrap_or(&Channel::ALL);
         if channels.is_empty() {
@@ -194,7 +212,7 @@ impl Posted {
             None => Route::all(channels.iter().copied().collect()),
         };
 
-        // The recipient 0 is a placeholder, which `address` replaces.
+        // The recipient 0 is a placeholder, which `to_notifications` replaces.
         Ok(Notification::new(RecipientId(0))
             .category(category)
             .priority(posted.priority.unwrap_or(Priority::Normal))
@@ -204,7 +222,7 @@ impl Posted {
     }
 
     fn content(&self, app: &AppState) -> Result<Content> {
-        let posted = &self.rest;
+        let posted = &self.members;
         let content = match (&posted.template, &posted.subject, &posted.text) {
             (Some(template), None, None) => Content {
                 template: template.clone(),
@@ -280,13 +298,12 @@ impl Target {
         })
     }
 
-    /// What two targets have in common if they are the same recipient: the number, or else the new name.
-    fn identity(&self) -> (Option<RecipientId>, String) {
+    fn identity(&self) -> Identity {
         let is_address = !self.profile.channels().is_empty();
         match self.id {
-            Some(id) => (Some(id), String::new()),
-            None if is_address => (None, self.name.to_lowercase()),
-            None => (None, self.name.clone()),
+            Some(id) => Identity::Known(id),
+            None if is_address => Identity::New(self.name.to_lowercase()),
+            None => Identity::New(self.name.clone()),
         }
     }
 }
@@ -296,7 +313,11 @@ impl Target {
 fn names_in<'a>(recipients: &Recipients, to: &'a str) -> Vec<&'a str> {
     let profile = recipients.find(to).and_then(|id| recipients.profile(id));
     let is_name = profile.is_some_and(|profile| !profile.channels().is_empty());
-    split_list(to).filter(|_| !is_name).unwrap_or_else(|| vec![to])
+
+    match split_list(to) {
+        Some(addresses) if !is_name => addresses,
+        _ => vec![to],
+    }
 }
 
 /// Whether any channel of the notification can reach the recipient. If none can, that is an error, unless the
@@ -315,12 +336,13 @@ fn check_reachable(app: &AppState, target: &Target, notification: &Notification)
         parse_address(Channel::Sms, &target.name)?;
     }
 
-    if notification.at.is_some() {
+    let is_for_later = notification.at.is_some();
+    if is_for_later {
         return Ok(false);
     }
 
-    let unserved = channels().find(|channel| target.profile.channels().contains(*channel));
-    let text = match unserved {
+    let without_server = channels().find(|channel| target.profile.channels().contains(*channel));
+    let text = match without_server {
         Some(channel) => format!(
             "{} cannot be reached: no server is configured for {channel}",
             quote(&target.name)

@@ -28,26 +28,30 @@ const TOO_LATE: &str = "the notification has been sent, or does not exist";
 /// `POST /notifications`. The notifications of a list of recipients are accepted together or not at all.
 pub(super) async fn accept(State(app): State<AppState>, headers: HeaderMap, body: Bytes) -> HandlerResult {
     let mut posted = Posted::parse(&body)?;
-    if posted.rest.key.is_none() {
-        posted.rest.key = idempotency_key(&headers)?;
+    if posted.members.key.is_none() {
+        posted.members.key = idempotency_key(&headers)?;
     }
 
-    // While this is held, no recipient moves to another time zone, which would miss this notification.
-    let _zones_stay = if posted.timing.has_local_times() {
+    // While this is held, no recipient changes the time zone. Such a change moves the recipient's waiting
+    // notifications, and would miss this one.
+    let _zone_guard = if posted.timing.has_local_times() {
         Some(app.zone_lock.read().await)
     } else {
         None
     };
-    let addressed = posted.address(&app, usize::MAX).await?;
-    let notifications: Vec<_> = addressed.iter().map(|one| one.notification.clone()).collect();
+    let addressed = posted.to_notifications(&app, usize::MAX).await?;
+    let notifications: Vec<_> = addressed
+        .iter()
+        .map(|addressed| addressed.notification.clone())
+        .collect();
     let receipts = app.center.send_all(&notifications).await?;
 
     let mut described = Vec::with_capacity(receipts.len());
-    for (receipt, one) in receipts.into_iter().zip(&addressed) {
-        described.push(describe_receipt(receipt, one.is_unreachable));
+    for (receipt, addressed) in receipts.into_iter().zip(&addressed) {
+        described.push(describe_receipt(receipt, addressed.is_unreachable));
     }
 
-    // Clients that send to one recipient read the receipt at the top.
+    // Clients that send to one recipient expect the members of its receipt at the top level.
     let mut response = described.first().cloned().unwrap_or_default();
     if posted.is_list || described.len() > 1 {
         for (receipt, notification) in described.iter_mut().zip(&notifications) {
@@ -87,12 +91,14 @@ pub(super) async fn status(State(app): State<AppState>, Path(id): Path<u64>) -> 
     for channel in Channel::ALL {
         let index = channel as usize;
         let state = status.states[index];
-        if state == DeliveryState::Unasked {
+        let is_channel_unused = state == DeliveryState::Unasked;
+        if is_channel_unused {
             continue;
         }
 
         // The last attempt of a message that was sent has not failed.
-        let failed_attempts = status.attempts[index].saturating_sub(u8::from(state == DeliveryState::Sent));
+        let successful_attempts = u8::from(state == DeliveryState::Sent);
+        let failed_attempts = status.attempts[index].saturating_sub(successful_attempts);
         let mut described = json!({ "state": state.as_str(), "failed_attempts": failed_attempts });
 
         // "Recorded" means that no server was configured, so the message reached nobody. That may have
@@ -114,9 +120,9 @@ pub(super) async fn replace(State(app): State<AppState>, Path(id): Path<u64>, bo
     let posted = Posted::parse(&body)?;
 
     // While this is held, no recipient moves to another time zone. A replacement has one recipient.
-    let _zones_stay = app.zone_lock.read().await;
-    for one in posted.address(&app, 1).await? {
-        if !app.center.replace(id, one.notification).await? {
+    let _zone_guard = app.zone_lock.read().await;
+    for addressed in posted.to_notifications(&app, 1).await? {
+        if !app.center.replace(id, addressed.notification).await? {
             return Ok(json::error(StatusCode::CONFLICT, TOO_LATE));
         }
     }

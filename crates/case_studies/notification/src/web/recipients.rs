@@ -32,6 +32,7 @@ use crate::{
 #[serde(deny_unknown_fields)]
 struct RecipientView {
     name: Box<str>,
+    /// How the recipient can be reached.
     reach: ContactDetails,
     opt_outs: OptOuts,
 }
@@ -39,16 +40,16 @@ struct RecipientView {
 /// The names of categories, by channel.
 type OptOuts = BTreeMap<Channel, Vec<Box<str>>>;
 
-/// An opt-out, or its end.
+/// Opts out of a category on a channel, or in again.
 #[derive(Clone, Copy)]
-struct Choice {
+struct OptOutChange {
     category: u8,
     channel: Channel,
     is_opted_out: bool,
 }
 
 /// The name of a recipient, the name of a category, and a channel.
-type ChoicePath = Path<(String, String, Channel)>;
+type OptOutPath = Path<(String, String, Channel)>;
 
 pub(super) async fn get(State(app): State<AppState>, Path(name): Path<String>) -> HandlerResult {
     let recipients = app.recipients();
@@ -88,24 +89,24 @@ pub(super) async fn put(
     let members: Map<String, Value> = json::parse(&body)?;
 
     // Only the response to `GET` has the member `reach`.
-    let (details, choices) = if members.contains_key("reach") {
+    let (details, changes) = if members.contains_key("reach") {
         let view: RecipientView = json::parse(&body)?;
-        let known = recipients.find_any_spelling(&name);
-        (view.reach, changed_choices(recipients, known, &view.opt_outs)?)
+        let existing = recipients.find_any_spelling(&name);
+        (view.reach, diff_opt_outs(recipients, existing, &view.opt_outs)?)
     } else {
         (json::parse_members::<ContactDetails>(&members)?, Vec::new())
     };
 
     let profile = details.into_profile(&current_profile(recipients, &name))?;
-    if !choices.is_empty() && !app.may(&headers, Role::Operate) {
+    if !changes.is_empty() && !app.may(&headers, Role::Operate) {
         let text = "changing opt-outs needs a token with the role operate";
         return Ok(json::error(StatusCode::FORBIDDEN, text));
     }
 
     let id = app.find_or_add(&name).await?;
     save_profile(&app, id, profile.zone, profile.channels(), |_| Ok(profile)).await?;
-    for choice in choices {
-        choice.apply(recipients, id).await?;
+    for change in changes {
+        change.apply(recipients, id).await?;
     }
     Ok(json::response(StatusCode::OK, &json!({ "name": name })))
 }
@@ -140,28 +141,28 @@ pub(super) async fn patch(
     Ok(json::response(StatusCode::OK, &response))
 }
 
-pub(super) async fn opt_out(State(app): State<AppState>, path: ChoicePath, body: Bytes) -> HandlerResult {
-    choose(&app, path, &body, true).await
+pub(super) async fn opt_out(State(app): State<AppState>, path: OptOutPath, body: Bytes) -> HandlerResult {
+    set_opt_out(&app, path, &body, true).await
 }
 
-pub(super) async fn opt_in(State(app): State<AppState>, path: ChoicePath, body: Bytes) -> HandlerResult {
-    choose(&app, path, &body, false).await
+pub(super) async fn opt_in(State(app): State<AppState>, path: OptOutPath, body: Bytes) -> HandlerResult {
+    set_opt_out(&app, path, &body, false).await
 }
 
 /// Opts the recipient in the path out, or in again. A recipient who is new is added.
-async fn choose(app: &AppState, path: ChoicePath, body: &[u8], is_opted_out: bool) -> HandlerResult {
+async fn set_opt_out(app: &AppState, path: OptOutPath, body: &[u8], is_opted_out: bool) -> HandlerResult {
     json::refuse_members(body)?;
     let Path((name, category, channel)) = path;
 
     let category = app.recipients().category(&category)?;
-    let choice = Choice {
+    let change = OptOutChange {
         category,
         channel,
         is_opted_out,
     };
-    choice.check(app.recipients())?;
+    change.check(app.recipients())?;
 
-    choice
+    change
         .apply(app.recipients(), app.find_or_add(&name).await?)
         .await?;
     Ok(StatusCode::NO_CONTENT.into_response())
@@ -172,11 +173,14 @@ fn current_profile(recipients: &Recipients, name: &str) -> Profile {
     let stored = recipients
         .find_any_spelling(name)
         .and_then(|id| recipients.profile(id));
-    stored.unwrap_or_else(|| new_recipient(name).1)
+    stored.unwrap_or_else(|| {
+        let (_normalized_name, profile) = new_recipient(name);
+        profile
+    })
 }
 
-/// Changes a profile, whose time zone will be `new_zone`. The addresses on `revalidated` count as valid
-/// again.
+/// Changes a profile, and moves the recipient's waiting notifications if `new_zone` is another time zone. The
+/// addresses on `revalidated` are used again, even if a provider has reported them as gone.
 async fn save_profile(
     app: &AppState,
     id: RecipientId,
@@ -200,39 +204,41 @@ async fn save_profile(
     recipients.modify(id, revalidated, change).await
 }
 
-/// The choices by which the `wanted` opt-outs differ from those that the recipient has.
-fn changed_choices(
+/// The changes by which the `wanted` opt-outs differ from those that the recipient has.
+fn diff_opt_outs(
     recipients: &Recipients,
-    known: Option<RecipientId>,
+    id: Option<RecipientId>,
     wanted: &OptOuts,
-) -> Result<Vec<Choice>> {
+) -> Result<Vec<OptOutChange>> {
+    // Refuses unknown categories.
     for name in wanted.values().flatten() {
         recipients.category(name)?;
     }
 
-    let mut choices = Vec::new();
+    let mut changes = Vec::new();
     for (category, definition) in (0..).zip(recipients.categories()) {
         for channel in Channel::ALL {
             let is_opted_out = wanted
                 .get(&channel)
                 .is_some_and(|names| names.contains(&definition.name));
-            let was_opted_out = known.is_some_and(|id| recipients.has_opted_out(id, category, channel));
+            let was_opted_out = id.is_some_and(|id| recipients.has_opted_out(id, category, channel));
 
             if is_opted_out != was_opted_out {
-                let choice = Choice {
+                let change = OptOutChange {
                     category,
                     channel,
                     is_opted_out,
                 };
-                choice.check(recipients)?;
-                choices.push(choice);
+                change.check(recipients)?;
+                changes.push(change);
             }
         }
     }
-    Ok(choices)
+    Ok(changes)
 }
 
-impl Choice {
+impl OptOutChange {
+    /// Refuses an opt-out of a mandatory (`binding`) category.
     fn check(self, recipients: &Recipients) -> Result<()> {
         let category = &recipients.categories()[usize::from(self.category)];
         if self.is_opted_out && category.binding {

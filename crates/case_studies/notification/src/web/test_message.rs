@@ -35,6 +35,13 @@ enum TestRecipient {
     Address(Box<str>),
 }
 
+/// What became of the test message.
+struct TestResult {
+    outcome: &'static str,
+    /// `None` if it was sent.
+    reason: Option<Box<str>>,
+}
+
 pub(super) async fn send(
     State(app): State<AppState>,
     Path(channel): Path<Channel>,
@@ -42,8 +49,8 @@ pub(super) async fn send(
 ) -> HandlerResult {
     let recipient: TestRecipient = json::parse(&body)?;
 
-    let (outcome, reason) = if app.center.is_recording(channel) {
-        ("recorded", Some(NO_SERVER.into()))
+    let TestResult { outcome, reason } = if app.center.is_recording(channel) {
+        TestResult::not_sent("recorded", NO_SERVER)
     } else {
         send_to(&app, recipient.resolve(&app, channel).await?, channel).await?
     };
@@ -52,13 +59,8 @@ pub(super) async fn send(
     Ok(json::response(StatusCode::OK, &response))
 }
 
-/// Sends the test, and returns the name of its outcome, with a reason unless it was sent.
-async fn send_to(
-    app: &AppState,
-    to: RecipientId,
-    channel: Channel,
-) -> Result<(&'static str, Option<Box<str>>)> {
-    // A category without opt-outs is best, if there is one.
+async fn send_to(app: &AppState, to: RecipientId, channel: Channel) -> Result<TestResult> {
+    // No opt-out can stop a message of a mandatory (`binding`) category, so one is used if there is any.
     let mandatory = app
         .recipients()
         .categories()
@@ -74,20 +76,32 @@ async fn send_to(
         .profile(to)
         .is_some_and(|profile| profile.channels().contains(channel));
     Ok(match outcome {
-        Outcome::Sent => ("sent", None),
-        Outcome::Later { why, .. } => ("failed", Some(why)),
-        Outcome::Unknown { why } => ("unknown", Some(why)),
-        Outcome::Refused { why } => ("refused", Some(why)),
-        Outcome::Gone { why } => ("unreachable", Some(why)),
-        Outcome::NoAddress if has_address => ("unreachable", Some(NO_SERVER.into())),
-        Outcome::NoAddress => (
-            "unreachable",
-            Some("the recipient has no address for this channel".into()),
-        ),
+        Outcome::Sent => TestResult {
+            outcome: "sent",
+            reason: None,
+        },
+        Outcome::Later { why, .. } => TestResult::not_sent("failed", why),
+        Outcome::Unknown { why } => TestResult::not_sent("unknown", why),
+        Outcome::Refused { why } => TestResult::not_sent("refused", why),
+        Outcome::Gone { why } => TestResult::not_sent("unreachable", why),
+        Outcome::NoAddress if has_address => TestResult::not_sent("unreachable", NO_SERVER),
+        Outcome::NoAddress => {
+            TestResult::not_sent("unreachable", "the recipient has no address for this channel")
+        }
     })
 }
 
+impl TestResult {
+    fn not_sent(outcome: &'static str, reason: impl Into<Box<str>>) -> Self {
+        Self {
+            outcome,
+            reason: Some(reason.into()),
+        }
+    }
+}
+
 impl TestRecipient {
+    /// Returns the recipient to send to. For an address, one is added or changed.
     async fn resolve(self, app: &AppState, channel: Channel) -> Result<RecipientId> {
         match self {
             Self::To(name) => {

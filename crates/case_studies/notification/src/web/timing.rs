@@ -41,8 +41,8 @@ pub(super) struct Timing {
 impl Timing {
     /// Removes its members from those of a request.
     pub(super) fn take_from(members: &mut Map<String, Value>) -> Result<Self> {
-        let own = MEMBERS.into_iter().filter_map(|name| members.remove_entry(name));
-        json::parse_members(&own.collect())
+        let timing_members = MEMBERS.into_iter().filter_map(|name| members.remove_entry(name));
+        json::parse_members(&timing_members.collect())
     }
 
     /// Whether the time zone of a recipient may matter.
@@ -57,7 +57,6 @@ impl Timing {
     /// Sets the schedule and the lifetime of the `notification` to a recipient in `recipient_zone`.
     pub(super) fn apply(
         &self,
-
         recipient_zone: Zone,
         now: Time,
         notification: &mut Notification,
@@ -67,28 +66,28 @@ impl Timing {
         }
         notification.lifetime = self.within_s.map(Duration::from_secs);
 
-        let at = self.at.as_deref();
-        let zone_member = self.zone.as_deref().map(Zone::named).transpose()?;
-        let named_zone = at.map_or(Ok(None), Zone::in_brackets)?.or(zone_member);
+        let named_zone = self.named_zone()?;
         let zone = named_zone.unwrap_or(recipient_zone);
-        let start = at.map(|at| Schedule::parse(at, zone)).transpose()?;
+        let start = self
+            .at
+            .as_deref()
+            .map(|at| Schedule::parse(at, zone))
+            .transpose()?;
+        self.check_combination()?;
 
-        let schedule = match (&self.repeat, &self.until, self.digest_s, start) {
-            (None, None, None, None) => return Ok(()),
-            (None, None, None, Some(start)) if start.time() <= now => {
+        let schedule = if let Some(seconds) = self.digest_s {
+            digest(seconds)?
+        } else if let Some(repeat) = &self.repeat {
+            let start = start.unwrap_or(Schedule::at(now));
+            recurring(repeat.parse()?, &start, self.until.as_deref(), zone, now)?
+        } else if let Some(start) = start {
+            if start.time() <= now {
                 return send_late(now.since(start.time()), notification);
             }
-            (None, None, None, Some(start)) => start,
-            (Some(repeat), until, None, start) => {
-                let start = start.unwrap_or(Schedule::at(now));
-                recurring(repeat.parse()?, &start, until.as_deref(), zone, now)?
-            }
-            (None, None, Some(seconds), None) => digest(seconds)?,
-            _ => {
-                let text =
-                    r#""until" needs "repeat", and "digest_s" goes with neither of them nor with "at""#;
-                return Err(invalid("read", text));
-            }
+            start
+        } else {
+            // The notification is due at once.
+            return Ok(());
         };
 
         // Unless the request names a zone, the schedule moves when the recipient changes theirs.
@@ -97,6 +96,27 @@ impl Timing {
         } else {
             schedule.following_recipient()
         });
+        Ok(())
+    }
+
+    /// The zone that the request names: in brackets after `at`, or else in `zone`.
+    fn named_zone(&self) -> Result<Option<Zone>> {
+        let in_member = self.zone.as_deref().map(Zone::named).transpose()?;
+        let in_brackets = match &self.at {
+            Some(at) => Zone::in_brackets(at)?,
+            None => None,
+        };
+        Ok(in_brackets.or(in_member))
+    }
+
+    fn check_combination(&self) -> Result<()> {
+        let has_end_without_repeat = self.until.is_some() && self.repeat.is_none();
+        let is_scheduled_digest = self.is_digest() && (self.at.is_some() || self.repeat.is_some());
+
+        if has_end_without_repeat || is_scheduled_digest {
+            let text = r#""until" needs "repeat", and "digest_s" goes with neither of them nor with "at""#;
+            return Err(invalid("read", text));
+        }
         Ok(())
     }
 }
@@ -136,29 +156,8 @@ fn recurring(
     /// A start that has passed by less than this means "now", by the clock of the sender.
     const GRACE: Duration = Duration::from_secs(60);
 
-    let local_start = match start.plan {
-        Some(Plan::Local(local, _)) => local,
-        _ => zone.local_time(start.time()),
-    };
-    let first_since =
-        |recurrence: Recurrence, from| recurrence.first_since(zone, local_start, start.time(), from);
-
     if let Some(until) = until {
-        // The end of a `Recurrence` is the first time that it leaves out, while `until` is included.
-        let end = match end_of_day(until, zone) {
-            Some(midnight) => midnight,
-            None => {
-                let last = Schedule::parse(until, zone)?.time();
-                let is_occurrence =
-                    first_since(recurrence, last).map(unix_seconds) == Some(unix_seconds(last));
-                if is_occurrence {
-                    last + Duration::from_secs(1)
-                } else {
-                    last
-                }
-            }
-        };
-        recurrence = recurrence.until(end);
+        recurrence = recurrence.until(exclusive_end(until, recurrence, start, zone)?);
     }
 
     let from = if now.since(start.time()) < GRACE {
@@ -166,7 +165,7 @@ fn recurring(
     } else {
         now
     };
-    let first = first_since(recurrence, from).ok_or_else(|| {
+    let first = first_occurrence(recurrence, start, zone, from).ok_or_else(|| {
         invalid(
             "read",
             "nothing would be sent: the end is before the start, or has passed",
@@ -175,11 +174,40 @@ fn recurring(
     Schedule::recurring(recurrence, zone, first)
 }
 
+/// Converts `until`, which is included, to the end of a `Recurrence`, which is the first time that is left
+/// out.
+fn exclusive_end(until: &str, recurrence: Recurrence, start: &Schedule, zone: Zone) -> Result<Time> {
+    if let Some(midnight) = end_of_day(until, zone) {
+        return Ok(midnight);
+    }
+
+    let last = Schedule::parse(until, zone)?.time();
+    let next = first_occurrence(recurrence, start, zone, last);
+    let is_occurrence = next.map(unix_seconds) == Some(unix_seconds(last));
+    Ok(if is_occurrence {
+        last + Duration::from_secs(1)
+    } else {
+        last
+    })
+}
+
+/// The first time at or after `from` of a recurrence whose rhythm begins at `start`.
+fn first_occurrence(recurrence: Recurrence, start: &Schedule, zone: Zone, from: Time) -> Option<Time> {
+    let local_start = match start.plan {
+        Some(Plan::Local(local, _)) => local,
+        _ => zone.local_time(start.time()),
+    };
+    recurrence.first_since(zone, local_start, start.time(), from)
+}
+
 /// When the day ends in `zone`, if `text` is a date without a time.
 fn end_of_day(text: &str, zone: Zone) -> Option<Time> {
     let text = text.trim();
     let is_date = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
+    if !is_date {
+        return None;
+    }
 
-    let date: Date = text.parse().ok().filter(|_| is_date)?;
+    let date: Date = text.parse().ok()?;
     zone.resolve(date.tomorrow().ok()?.into())
 }
