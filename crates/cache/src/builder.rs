@@ -256,7 +256,7 @@ impl<S, T> Builder<S, T> {
         let capability = self.store.capability();
         let fail = |kind, message: &str| Err(Error::new(kind, capability.backend, "build", message));
 
-        if let Some(message) = self.settings.first_invalid() {
+        if let Some(message) = self.settings.validation_error() {
             return fail(ErrorKind::Config, message);
         }
 
@@ -269,15 +269,15 @@ impl<S, T> Builder<S, T> {
             return fail(ErrorKind::Unsupported, &message);
         }
 
-        self.filter.check()?;
+        self.filter.check_hasher()?;
 
-        let label = self.name.unwrap_or_default();
+        let name = self.name.unwrap_or_default();
         let rng = self.seed.map_or_else(SeededRng::new, SeededRng::seeded);
 
         let inner = Arc::new(Inner {
             source: self.source,
             store: self.store,
-            refreshes: Arc::new(Semaphore::new(
+            refresh_permits: Arc::new(Semaphore::new(
                 self.settings.max_refreshes.min(Semaphore::MAX_PERMITS),
             )),
             retry_queue: InvalidationQueue::new(self.settings.max_pending),
@@ -287,25 +287,23 @@ impl<S, T> Builder<S, T> {
             last_rejection: Mutex::new(None),
             registration: Arc::new(()),
             filter: self.filter,
-            counters: Counters::new(capability.backend, &label),
-            name: label,
+            counters: Counters::new(capability.backend, &name),
+            name,
             rng,
             closed: AtomicBool::new(false),
         });
 
         // Refuse a cache that would share its keys with a cache of other rows. The registry identifies a
         // source by its address, which is final only now that the source is in the `Arc`.
-        let rows = SourceId::of(&inner.source, self.table);
-        if !registry::register(
-            &inner.registration,
-            inner.store.place(),
-            inner.store.unnamed(),
-            rows,
-        ) {
+        let source_id = SourceId::of(&inner.source, self.table);
+        let namespace = inner.store.place();
+        let default_server = inner.store.unnamed();
+        let is_registered = registry::register(&inner.registration, namespace, default_server, source_id);
+        if !is_registered {
             return fail(ErrorKind::Config, NAME_CONFLICT);
         }
 
-        Ok(Cache(inner))
+        Ok(Cache { inner })
     }
 }
 
@@ -324,15 +322,14 @@ impl Settings {
     }
 
     /// Returns a description of the first invalid setting.
-    fn first_invalid(&self) -> Option<&'static str> {
+    fn validation_error(&self) -> Option<&'static str> {
         let min = Duration::from_millis(1);
-        let is_fraction = |number: f64| (0.0..1.0).contains(&number);
 
         if self.ttl < min || self.negative_ttl.is_some_and(|ttl| ttl < min) {
             Some("a lifetime must be at least a millisecond")
-        } else if !is_fraction(self.jitter) {
+        } else if !(0.0..1.0).contains(&self.jitter) {
             Some("the jitter must be at least 0, and below 1")
-        } else if !(self.early_refresh.is_finite() && self.early_refresh >= 0.0) {
+        } else if !self.early_refresh.is_finite() || self.early_refresh < 0.0 {
             Some("early_refresh must be a number, at least 0")
         } else if self.lease < min || self.floor < min {
             Some("leases and floors must last at least a millisecond")

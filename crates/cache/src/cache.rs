@@ -1,7 +1,8 @@
 //! [`Cache`], and the path of a read up to its hit or miss. Misses continue in `load.rs`, and writes in
 //! `write.rs`.
 //!
-//! A *row* is in the database (the source), and an *entry* is its cached copy in the store.
+//! A *row* is in the database (the source), and an *entry* is its cached copy in the store. An optional
+//! membership *filter* in front of both knows keys that certainly have no row.
 
 use std::{
     borrow::Cow,
@@ -58,7 +59,9 @@ use crate::{
 /// # Ok(())
 /// # }
 /// ```
-pub struct Cache<K: Key, V, S, T>(pub(crate) Arc<Inner<K, V, S, T>>);
+pub struct Cache<K: Key, V, S, T> {
+    pub(crate) inner: Arc<Inner<K, V, S, T>>,
+}
 
 /// The state that the clones of a cache share.
 pub(crate) struct Inner<K: Key, V, S, T> {
@@ -80,7 +83,7 @@ pub(crate) struct Inner<K: Key, V, S, T> {
     /// Failed invalidations that wait for a retry. The entries of their keys must not be served.
     pub(crate) retry_queue: InvalidationQueue<K>,
     /// Limits the number of refreshes in the background.
-    pub(crate) refreshes: Arc<Semaphore>,
+    pub(crate) refresh_permits: Arc<Semaphore>,
     pub(crate) counters: Counters,
     pub(crate) rng: SeededRng,
     /// Whether this cache or its store was closed.
@@ -123,28 +126,28 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// Cancel-safe: the load continues without its caller, and its result is cached.
     pub fn get(&self, key: &K) -> impl Future<Output = Result<Option<V>>> + Send {
         async move {
-            if !self.0.filter.is_disabled() && self.0.is_denied(key).await {
+            if !self.inner.filter.is_disabled() && self.inner.filter_denies(key).await {
                 // The filter knows that there is no row.
-                return self.0.check_open("get").map(|()| None);
+                return self.inner.check_open("get").map(|()| None);
             }
 
-            let canonical = self.0.source.canonical_key(key);
+            let canonical = self.inner.source.canonical_key(key);
             let key = canonical.as_ref().unwrap_or(key);
 
-            if self.0.retry_queue.contains(key) {
+            if self.inner.retry_queue.contains(key) {
                 // The entry may be stale, so the store is skipped. It thus cannot report that it is closed.
-                self.0.check_open("get")?;
+                self.inner.check_open("get")?;
             } else {
-                match self.0.store.get(key).await {
-                    Ok(Some(entry)) => return Ok(self.0.serve(key, entry)),
+                match self.inner.store.get(key).await {
+                    Ok(Some(entry)) => return Ok(self.inner.serve(key, entry)),
                     Ok(None) => {}
                     // A store that fails is a miss, unless it is closed.
-                    Err(error) => self.0.record_store_error(error)?,
+                    Err(error) => self.inner.record_store_error(error)?,
                 }
             }
 
-            self.0.counters.misses.increment();
-            self.0.load(key).await
+            self.inner.counters.misses.increment();
+            self.inner.load(key).await
         }
     }
 
@@ -160,34 +163,37 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// Cancel-safe, like [`get`](Self::get).
     pub fn get_many(&self, keys: &[K]) -> impl Future<Output = Vec<Result<Option<V>>>> + Send {
         async move {
-            if self.0.filter.is_disabled() {
+            if self.inner.filter.is_disabled() {
                 return self.get_many_unfiltered(keys).await;
             }
 
-            let is_denied = self.0.filter.absent(keys).await.unwrap_or_else(|_| {
-                self.0.counters.filter_errors.increment();
-                vec![false; keys.len()]
-            });
+            let absent_flags = match self.inner.filter.which_are_absent(keys).await {
+                Ok(flags) => flags,
+                Err(_) => {
+                    self.inner.counters.filter_errors.increment();
+                    vec![false; keys.len()]
+                }
+            };
 
-            let allowed: Vec<K> = keys
-                .iter()
-                .zip(&is_denied)
-                .filter(|(_, is_denied)| !**is_denied)
-                .map(|(key, _)| key.clone())
-                .collect();
+            let mut allowed = Vec::new();
+            for (key, &is_absent) in keys.iter().zip(&absent_flags) {
+                if !is_absent {
+                    allowed.push(key.clone());
+                }
+            }
 
             let mut values = self.get_many_unfiltered(&allowed).await.into_iter();
 
             // Put the keys that the filter denied back between the others.
             let mut results = Vec::with_capacity(keys.len());
-            for is_denied in is_denied {
-                let result = if is_denied {
-                    self.0.counters.filtered.increment();
-                    self.0.check_open("get_many").map(|()| None)
+            for is_absent in absent_flags {
+                let result = if is_absent {
+                    self.inner.counters.filtered.increment();
+                    self.inner.check_open("get_many").map(|()| None)
                 } else {
                     values
                         .next()
-                        .unwrap_or_else(|| Err(self.0.closed("get_many", RUNTIME_ENDED)))
+                        .unwrap_or_else(|| Err(self.inner.closed_error("get_many", RUNTIME_ENDED)))
                 };
                 results.push(result);
             }
@@ -198,36 +204,40 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 
     /// Reads all `keys` from the store, and loads those that it lacks.
     async fn get_many_unfiltered(&self, keys: &[K]) -> Vec<Result<Option<V>>> {
-        if self.0.is_closed() {
+        if self.inner.is_closed() {
             return keys
                 .iter()
-                .map(|_| Err(self.0.closed("get_many", CLOSED)))
+                .map(|_| Err(self.inner.closed_error("get_many", CLOSED)))
                 .collect();
         }
 
         // Check the queue before the query as well: the response may be older than an invalidation that is
         // delivered in the meantime.
-        let keys = &*self.0.canonical_keys(keys);
-        let was_queued: Vec<bool> = keys.iter().map(|key| self.0.retry_queue.contains(key)).collect();
-        let entries = self.0.store.get_many(keys).await;
+        let keys = &*self.inner.canonical_keys(keys);
+        let was_queued: Vec<bool> = keys
+            .iter()
+            .map(|key| self.inner.retry_queue.contains(key))
+            .collect();
+        let entries = self.inner.store.get_many(keys).await;
 
         let mut values = Vec::with_capacity(keys.len());
         let mut missing = Vec::new();
         for (index, (key, entry)) in keys.iter().zip(entries).enumerate() {
-            let may_be_stale = was_queued[index] || self.0.retry_queue.contains(key);
-            let entry = match entry {
-                _ if may_be_stale => Ok(None),
-                Ok(entry) => Ok(entry),
-                Err(error) => self.0.record_store_error(error).map(|()| None),
+            let may_be_stale = was_queued[index] || self.inner.retry_queue.contains(key);
+            let entry = if may_be_stale {
+                Ok(None)
+            } else {
+                // A store that fails is a miss, unless it is closed.
+                entry.or_else(|error| self.inner.record_store_error(error).map(|()| None))
             };
 
             let value = match entry {
-                Ok(Some(entry)) => Ok(self.0.serve(key, entry)),
+                Ok(Some(entry)) => Ok(self.inner.serve(key, entry)),
                 Ok(None) => {
                     missing.push(index);
 
                     // The load replaces this, unless the runtime ends first.
-                    Err(self.0.closed("get_many", RUNTIME_ENDED))
+                    Err(self.inner.closed_error("get_many", RUNTIME_ENDED))
                 }
                 Err(closed) => Err(closed),
             };
@@ -245,13 +255,14 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         let mut loads = JoinSet::new();
 
         loop {
-            let free = self.0.settings.max_batch_loads - loads.len();
-            for index in missing.by_ref().take(free) {
-                let inner = Arc::clone(&self.0);
+            let free_slots = self.inner.settings.max_batch_loads - loads.len();
+            for index in missing.by_ref().take(free_slots) {
+                let inner = Arc::clone(&self.inner);
                 let key = keys[index].clone();
                 inner.counters.misses.increment();
 
                 let load = async move { (index, inner.load(&key).await) };
+                // If the caller is itself a load, the detection of cycles must follow into the new task.
                 loads.spawn(deadlock::inherit(Box::pin(load)));
             }
 
@@ -295,13 +306,17 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     }
 
     async fn write_or_delete(&self, key: &K, value: Option<V>) -> Result<Acks, WriteError> {
-        let inner = Arc::clone(&self.0);
+        let inner = Arc::clone(&self.inner);
         let key = key.clone();
 
         // A caller that is dropped between the write and the invalidation would leave a stale entry.
         let written =
             run_to_completion(Box::pin(async move { inner.write(&key, value.as_ref()).await })).await;
-        written.unwrap_or_else(|| Err(WriteError::Source(self.0.closed("write", RUNTIME_ENDED))))
+        written.unwrap_or_else(|| {
+            Err(WriteError::Source(
+                self.inner.closed_error("write", RUNTIME_ENDED),
+            ))
+        })
     }
 
     /// Invalidates the entry of `key` after another program has written the row. `floor` states which
@@ -320,26 +335,26 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         key: &K,
         floor: crate::Floor,
     ) -> impl Future<Output = Result<Acks, WriteError>> + Send {
-        async move { self.0.invalidate(key, floor).await }
+        async move { self.inner.invalidate(key, floor).await }
     }
 
     /// Returns the counters.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        self.0.counters.read()
+        self.inner.counters.read()
     }
 
     /// Returns why the last refused value was not cached: it is too large, or its codec cannot restore it.
     /// Such a row is loaded for each read, and counted in [`Stats::not_kept`].
     #[must_use]
     pub fn last_rejection(&self) -> Option<String> {
-        self.0.last_rejection.lock().clone()
+        self.inner.last_rejection.lock().clone()
     }
 
     /// Returns the number of invalidations that wait for a retry.
     #[must_use]
     pub fn pending(&self) -> usize {
-        self.0.retry_queue.len()
+        self.inner.retry_queue.len()
     }
 
     /// Returns the cases in which this configuration may leave a stale entry until it expires. Two cases
@@ -347,18 +362,19 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// invalidation, and a failover to a replica that had not acknowledged the invalidation.
     #[must_use]
     pub fn stale_risks(&self) -> Vec<StaleRisk> {
-        let Settings { protocol, ack, .. } = self.0.settings;
+        let Settings { protocol, ack, .. } = self.inner.settings;
         let mut risks = Vec::new();
         if protocol != Protocol::Lease {
             risks.push(StaleRisk::Protocol(protocol));
         }
 
-        if self.0.source.reads() == Reads::MayLag {
+        if self.inner.source.reads() == Reads::MayLag {
             risks.push(StaleRisk::ReplicaLag);
         }
 
-        let no_replica = matches!(ack, Ack::None | Ack::Replicas(0) | Ack::Fsync { replicas: 0, .. });
-        if no_replica && self.0.store.capability().replicas {
+        let waits_for_no_replica =
+            matches!(ack, Ack::None | Ack::Replicas(0) | Ack::Fsync { replicas: 0, .. });
+        if waits_for_no_replica && self.inner.store.capability().replicas {
             risks.push(StaleRisk::Failover);
         }
         risks
@@ -366,12 +382,12 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 
     /// Returns the store of the entries.
     pub fn store(&self) -> &T {
-        &self.0.store
+        &self.inner.store
     }
 
     /// Returns the source of the rows.
     pub fn source(&self) -> &S {
-        &self.0.source
+        &self.inner.source
     }
 
     /// Checks that the store responds. Cancel-safe.
@@ -380,7 +396,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     ///
     /// Returns an error if the store cannot serve requests now.
     pub fn health(&self) -> impl Future<Output = Result<()>> + Send {
-        async move { self.0.store.health().await }
+        async move { self.inner.store.health().await }
     }
 
     /// Closes the cache and its store, and thereby every cache on that store. Later calls fail without access
@@ -406,16 +422,16 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// Cancel-safe.
     pub fn close(&self) -> impl Future<Output = Result<()>> + Send {
         async move {
-            self.0.closed.store(true, Ordering::Release);
-            self.0.store.close().await?;
+            self.inner.closed.store(true, Ordering::Release);
+            self.inner.store.close().await?;
 
-            match self.0.retry_queue.len() {
+            match self.inner.retry_queue.len() {
                 0 => Ok(()),
                 queued => {
                     let message = format!("{queued} invalidations were not delivered");
                     Err(Error::new(
                         ErrorKind::Conflict,
-                        self.0.backend(),
+                        self.inner.backend(),
                         "close",
                         message,
                     ))
@@ -438,8 +454,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             self.counters.stale_hits.increment();
         }
 
-        let rng = || fraction(self.rng.next());
-        if freshness::is_due(entry.fresh_ms, entry.load_ms, self.settings.early_refresh, rng) {
+        let random = || fraction(self.rng.next());
+        if freshness::should_refresh(entry.fresh_ms, entry.load_ms, self.settings.early_refresh, random) {
             self.refresh(key, entry.fresh_until);
         }
         entry.value
@@ -449,8 +465,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     fn canonical_keys<'a>(&self, keys: &'a [K]) -> Cow<'a, [K]> {
         let mut canonical = Cow::Borrowed(keys);
         for (index, key) in keys.iter().enumerate() {
-            if let Some(key) = self.source.canonical_key(key) {
-                canonical.to_mut()[index] = key;
+            if let Some(canonical_key) = self.source.canonical_key(key) {
+                canonical.to_mut()[index] = canonical_key;
             }
         }
 
@@ -459,28 +475,27 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 
     /// Returns whether the filter knows that `key` has no row, and counts that. A filter that fails denies
     /// nothing.
-    async fn is_denied(&self, key: &K) -> bool {
-        let is_denied = match self.filter.try_absent(key) {
-            Some(is_denied) => Ok(is_denied),
-            None => self
-                .filter
-                .absent(std::slice::from_ref(key))
-                .await
-                .map(|is_denied| is_denied == [true]),
+    async fn filter_denies(&self, key: &K) -> bool {
+        let is_absent = match self.filter.is_absent_now(key) {
+            Some(is_absent) => is_absent,
+            None => match self.filter.which_are_absent(std::slice::from_ref(key)).await {
+                Ok(flags) => flags == [true],
+                Err(_) => {
+                    self.counters.filter_errors.increment();
+                    return false;
+                }
+            },
         };
 
-        match is_denied {
-            Ok(true) => self.counters.filtered.increment(),
-            Ok(false) => {}
-            Err(_) => self.counters.filter_errors.increment(),
+        if is_absent {
+            self.counters.filtered.increment();
         }
-
-        matches!(is_denied, Ok(true))
+        is_absent
     }
 
     /// Counts an error of the store. Returns it only if the store is closed.
     fn record_store_error(&self, error: Error) -> Result<()> {
-        if self.was_closed(&error) {
+        if self.close_if_store_closed(&error) {
             return Err(error);
         }
         self.counters.store_errors.increment();
@@ -492,7 +507,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     }
 
     /// Creates an error of the kind [`Closed`](ErrorKind::Closed).
-    pub(crate) fn closed(&self, op: &'static str, message: &'static str) -> Error {
+    pub(crate) fn closed_error(&self, op: &'static str, message: &'static str) -> Error {
         Error::new(ErrorKind::Closed, self.backend(), op, message)
     }
 
@@ -502,19 +517,19 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 
     pub(crate) fn check_open(&self, op: &'static str) -> Result<()> {
         if self.is_closed() {
-            Err(self.closed(op, CLOSED))
+            Err(self.closed_error(op, CLOSED))
         } else {
             Ok(())
         }
     }
 
     /// Returns whether `error` says that the store is closed. If so, it marks this cache as closed, too.
-    pub(crate) fn was_closed(&self, error: &Error) -> bool {
-        let closed = error.kind() == ErrorKind::Closed;
-        if closed {
+    pub(crate) fn close_if_store_closed(&self, error: &Error) -> bool {
+        let is_store_closed = error.kind() == ErrorKind::Closed;
+        if is_store_closed {
             self.closed.store(true, Ordering::Release);
         }
-        closed
+        is_store_closed
     }
 }
 
@@ -523,16 +538,18 @@ pub(crate) const RUNTIME_ENDED: &str = "the runtime has ended";
 
 impl<K: Key, V, S, T> Clone for Cache<K, V, S, T> {
     fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
+        Self {
+            inner: Arc::clone(&self.inner),
+        }
     }
 }
 
 impl<K: Key, V, S: fmt::Debug, T: fmt::Debug> fmt::Debug for Cache<K, V, S, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Cache")
-            .field("source", &self.0.source)
-            .field("store", &self.0.store)
-            .field("flights", &self.0.flights)
+            .field("source", &self.inner.source)
+            .field("store", &self.inner.store)
+            .field("flights", &self.inner.flights)
             .finish_non_exhaustive()
     }
 }

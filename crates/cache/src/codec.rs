@@ -43,7 +43,7 @@ impl Raw {
 }
 
 /// Implements [`Codec`] on [`Raw`] for each type, with the given conversion from bytes.
-macro_rules! raw {
+macro_rules! impl_raw_codec {
     ($($type:ty: |$bytes:ident| $decode:expr;)*) => {$(
         impl Codec<$type> for Raw {
             fn fingerprint(&self) -> u64 {
@@ -62,7 +62,7 @@ macro_rules! raw {
     )*};
 }
 
-raw! {
+impl_raw_codec! {
     Bytes: |bytes| Some(bytes);
     Vec<u8>: |bytes| Some(bytes.into());
     String: |bytes| String::from_utf8(bytes.into()).ok();
@@ -98,9 +98,10 @@ impl Json {
     }
 
     fn fingerprint_of(name: &str, version: u32) -> u64 {
-        // The upper half of the seed is "JSON" in ASCII. It distinguishes this hash from those of other
-        // codecs.
-        xxh3_64_with_seed(name.as_bytes(), 0x4a53_4f4e << 32 | u64::from(version))
+        // The upper half of the seed distinguishes this hash from those of other codecs.
+        let codec_tag = u64::from(u32::from_be_bytes(*b"JSON"));
+        let seed = (codec_tag << 32) | u64::from(version);
+        xxh3_64_with_seed(name.as_bytes(), seed)
     }
 }
 

@@ -41,7 +41,7 @@ backends::conformance_case!(Fixture, Capability);
 /// Returns all cases.
 #[must_use]
 pub fn cases() -> Vec<Case> {
-    let all = [
+    let groups = [
         reads::cases,
         leases::cases,
         fills::cases,
@@ -50,7 +50,10 @@ pub fn cases() -> Vec<Case> {
         lifecycle::cases,
     ];
 
-    all.into_iter().flat_map(|cases| cases()).collect()
+    groups
+        .into_iter()
+        .flat_map(|cases_of_group| cases_of_group())
+        .collect()
 }
 
 backends::impl_debug!(Fixture { store, prefix });
@@ -170,11 +173,11 @@ fn version(version: u64) -> Version {
 }
 
 /// Creates a row that is fresh for 30 seconds and kept for 60.
-fn row(value: &str, number: u64) -> Fill<String> {
+fn row(value: &str, row_version: u64) -> Fill<String> {
     let value = Some(value.to_owned());
     Fill {
         value,
-        version: version(number),
+        version: version(row_version),
         fresh: MINUTE / 2,
         keep: MINUTE,
         load_time: Duration::ZERO,

@@ -41,12 +41,13 @@ impl<K: Key> Cooldowns<K> {
 
     /// Returns whether refreshes of `key` are paused.
     pub(crate) fn is_paused(&self, key: &K) -> bool {
-        self.count.load(Ordering::Relaxed) > 0
-            && self
-                .keys
-                .lock()
-                .get(key)
-                .is_some_and(|cooldown| Instant::now() < cooldown.until)
+        if self.count.load(Ordering::Relaxed) == 0 {
+            return false;
+        }
+
+        let keys = self.keys.lock();
+        keys.get(key)
+            .is_some_and(|cooldown| Instant::now() < cooldown.until)
     }
 
     /// Records a failed load of `key`, and pauses its refreshes. `random` provides the jitter of the pause.

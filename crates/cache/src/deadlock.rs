@@ -19,8 +19,14 @@ tokio::task_local! {
 /// loads that read a cache.
 static WAITS: Mutex<Option<WaitGraph>> = Mutex::new(None);
 
-/// For each flight, the id and the key of every flight that it waits for.
-type WaitGraph = HashMap<u64, Vec<(u64, String)>>;
+/// For each flight, the flights that it waits for.
+type WaitGraph = HashMap<u64, Vec<Edge>>;
+
+/// A flight that is waited for, and the key that it loads.
+struct Edge {
+    flight: u64,
+    key: String,
+}
 
 /// Marks `load` as the load of `flight`, so that `begin_wait` knows who waits if `load` reads a cache.
 pub(crate) fn run_as_load<F: Future>(flight: u64, load: F) -> TaskLocalFuture<u64, F> {
@@ -29,8 +35,8 @@ pub(crate) fn run_as_load<F: Future>(flight: u64, load: F) -> TaskLocalFuture<u6
 
 /// Makes `work`, which will run in another task, a part of the caller's load, if the caller is one.
 pub(crate) fn inherit<T: 'static>(work: BoxFuture<'static, T>) -> BoxFuture<'static, T> {
-    match CURRENT_FLIGHT.try_with(|load| *load) {
-        Ok(load) => Box::pin(run_as_load(load, work)),
+    match CURRENT_FLIGHT.try_with(|flight| *flight) {
+        Ok(flight) => Box::pin(run_as_load(flight, work)),
         Err(_) => work,
     }
 }
@@ -41,84 +47,109 @@ pub(crate) fn is_loading() -> bool {
     CURRENT_FLIGHT.try_with(|_| ()).is_ok()
 }
 
-/// Records that the load in the current task waits for `flight`, until the returned guard is dropped. Returns
+/// Records that the load in the current task waits for the flight `awaited`, until the returned guard is dropped. Returns
 /// `None` outside of a load.
 ///
 /// Returns an error that names the keys if this would create a cycle.
-pub(crate) fn begin_wait(flight: u64, key: &impl fmt::Debug) -> Result<Option<WaitGuard>, String> {
-    let Ok(load) = CURRENT_FLIGHT.try_with(|load| *load) else {
+pub(crate) fn begin_wait(awaited: u64, key: &impl fmt::Debug) -> Result<Option<WaitGuard>, String> {
+    let Ok(waiter) = CURRENT_FLIGHT.try_with(|flight| *flight) else {
         return Ok(None);
     };
 
     let key = format!("{key:?}");
     let mut waits = WAITS.lock();
+    let graph = waits.get_or_insert_default();
 
-    let waits = waits.get_or_insert_default();
-    if let Some(mut keys) = find_path(waits, flight, load) {
-        // `keys` leads from `flight` to this load. It is empty if the load waits for itself.
-        let own_key = keys.last().unwrap_or(&key).clone();
+    if let Some(mut keys) = find_path(graph, awaited, waiter) {
+        // The path ends with the key of the waiter. It is empty if the load waits for itself.
+        let waiter_key = keys.last().unwrap_or(&key).clone();
         keys.insert(0, key);
-        return Err(format!(
-            "a cycle: the load of {own_key} reads {}",
-            keys.join(", whose load reads ")
-        ));
+        let chain = keys.join(", whose load reads ");
+        return Err(format!("a cycle: the load of {waiter_key} reads {chain}"));
     }
 
-    waits.entry(load).or_default().push((flight, key));
-    Ok(Some(WaitGuard { load, flight }))
+    graph
+        .entry(waiter)
+        .or_default()
+        .push(Edge { flight: awaited, key });
+    Ok(Some(WaitGuard { waiter, awaited }))
 }
 
 /// Returns the keys of the flights after `from`, up to and including `to`. Returns `None` unless `from` is
 /// `to`, or waits for it directly or through others.
-fn find_path(waits: &WaitGraph, from: u64, to: u64) -> Option<Vec<String>> {
+fn find_path(graph: &WaitGraph, from: u64, to: u64) -> Option<Vec<String>> {
     if from == to {
         return Some(Vec::new());
     }
 
-    // A depth-first search, which notes for each flight its predecessor and its key.
-    let mut reached_from: HashMap<u64, (u64, &str)> = HashMap::new();
-    let mut unvisited = vec![from];
-    while let Some(flight) = unvisited.pop() {
-        for (next, key) in waits.get(&flight).into_iter().flatten() {
-            if reached_from.contains_key(next) {
+    // A depth-first search.
+    let mut visits = HashMap::new();
+    let mut stack = vec![from];
+    while let Some(flight) = stack.pop() {
+        let Some(edges) = graph.get(&flight) else {
+            continue;
+        };
+
+        for edge in edges {
+            if visits.contains_key(&edge.flight) {
                 continue;
             }
 
-            reached_from.insert(*next, (flight, key));
+            let visit = Visit {
+                predecessor: flight,
+                key: &edge.key,
+            };
+            visits.insert(edge.flight, visit);
 
-            if *next == to {
-                let steps =
-                    std::iter::successors(reached_from.get(next), |(flight, _)| reached_from.get(flight));
-                let mut keys: Vec<_> = steps.map(|(_, key)| (*key).to_owned()).collect();
-                keys.reverse();
-                return Some(keys);
+            if edge.flight == to {
+                return Some(keys_on_path(&visits, to));
             }
-
-            unvisited.push(*next);
+            stack.push(edge.flight);
         }
     }
 
     None
 }
 
+/// How the search has reached a flight, and the key of that flight.
+struct Visit<'a> {
+    predecessor: u64,
+    key: &'a str,
+}
+
+/// Follows the predecessors of `last` back to the start of the search, which has no visit.
+fn keys_on_path(visits: &HashMap<u64, Visit<'_>>, last: u64) -> Vec<String> {
+    let mut keys = Vec::new();
+    let mut flight = last;
+    while let Some(visit) = visits.get(&flight) {
+        keys.push(visit.key.to_owned());
+        flight = visit.predecessor;
+    }
+
+    keys.reverse();
+    keys
+}
+
 /// Records that a load waits for a flight.
 #[derive(Debug)]
 pub(crate) struct WaitGuard {
-    load: u64,
-    flight: u64,
+    waiter: u64,
+    awaited: u64,
 }
 
 impl Drop for WaitGuard {
     fn drop(&mut self) {
         let mut waits = WAITS.lock();
-        let Some(waits) = waits.as_mut() else { return };
-        if let Some(flights) = waits.get_mut(&self.load) {
-            if let Some(index) = flights.iter().position(|(flight, _)| *flight == self.flight) {
-                flights.swap_remove(index);
-            }
-            if flights.is_empty() {
-                waits.remove(&self.load);
-            }
+        let Some(graph) = waits.as_mut() else { return };
+        let Some(edges) = graph.get_mut(&self.waiter) else {
+            return;
+        };
+
+        if let Some(index) = edges.iter().position(|edge| edge.flight == self.awaited) {
+            edges.swap_remove(index);
+        }
+        if edges.is_empty() {
+            graph.remove(&self.waiter);
         }
     }
 }

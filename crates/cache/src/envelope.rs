@@ -28,54 +28,54 @@ pub(crate) const ROW_IS_ABSENT: u8 = 2;
 /// A decoded value.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Envelope<V> {
-    /// A lease or a floor, without content.
+    /// Only a lease or a floor, without content.
     Bare,
     /// Content, which may have expired.
     Content(Content<V>),
-    /// Data of another program, a newer release or another codec. If the header has the known format,
-    /// `fresh_until` identifies the content for a lease.
+    /// Data of another program, a newer release or another codec.
     Undecodable {
-        /// The [`Content::fresh_until`] of content that the caller's codec wrote but cannot read.
+        /// The [`Content::fresh_until`] in the header, if the format and the codec are known. A request for a
+        /// lease names the content that it wants to replace by this time.
         fresh_until: Option<u64>,
     },
 }
 
 /// Decodes a value with `codec`. The payload is a slice of `bytes`, not a copy.
 pub(crate) fn read<V, C: Codec<V>>(mut bytes: Bytes, codec: &C) -> Envelope<V> {
-    let foreign = Envelope::Undecodable { fresh_until: None };
+    let unknown_format = Envelope::Undecodable { fresh_until: None };
     let Some(&header) = bytes.first_chunk::<HEADER_LEN>() else {
-        return foreign;
+        return unknown_format;
     };
     bytes.advance(HEADER_LEN);
 
     if !header.starts_with(&FORMAT) {
-        return foreign;
+        return unknown_format;
     }
 
     let has_value = match header[KIND] {
         NO_CONTENT => return Envelope::Bare,
         HAS_VALUE => true,
         ROW_IS_ABSENT => false,
-        _ => return foreign,
+        _ => return unknown_format,
     };
 
     if u64_at(&header, FINGERPRINT) != codec.fingerprint() {
-        return foreign;
+        return unknown_format;
     }
 
     let fresh_until = u64_at(&header, FRESH_UNTIL);
-    let unreadable = Envelope::Undecodable {
+    let damaged_content = Envelope::Undecodable {
         fresh_until: Some(fresh_until),
     };
 
     let value = if has_value { codec.decode(bytes) } else { None };
     if has_value && value.is_none() {
-        return unreadable;
+        return damaged_content;
     }
 
     // An invalid version shows that another program wrote the value.
     let Some(version) = Version::new(u64_at(&header, VERSION)) else {
-        return unreadable;
+        return damaged_content;
     };
 
     Envelope::Content(Content {

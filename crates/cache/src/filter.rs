@@ -42,15 +42,15 @@ mod disabled {
             clippy::unnecessary_wraps,
             reason = "the signature is the same with and without the feature"
         )]
-        pub(crate) const fn check(&self) -> Result<()> {
+        pub(crate) const fn check_hasher(&self) -> Result<()> {
             Ok(())
         }
 
-        pub(crate) fn absent<K: Key>(&self, keys: &[K]) -> Ready<Result<Vec<bool>>> {
+        pub(crate) fn which_are_absent<K: Key>(&self, keys: &[K]) -> Ready<Result<Vec<bool>>> {
             ready(Ok(vec![false; keys.len()]))
         }
 
-        pub(crate) fn try_absent<K: Key>(&self, _: &K) -> Option<bool> {
+        pub(crate) fn is_absent_now<K: Key>(&self, _: &K) -> Option<bool> {
             Some(false)
         }
 
@@ -97,7 +97,7 @@ mod enabled {
         pub(crate) membership: Arc<dyn DynMembership>,
         /// Identifies the hasher and its seed.
         fingerprint: u64,
-        hash: Arc<HashFn>,
+        hash_bytes: Arc<HashFn>,
     }
 
     impl Filter {
@@ -106,17 +106,18 @@ mod enabled {
                 static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
             }
 
-            let hash = |bytes: &mut Vec<u8>| {
-                bytes.clear();
-                key.encode(bytes);
-                (self.hash)(bytes)
-            };
-
             // If encoding a key reads the cache, the inner call needs a buffer of its own.
-            BUFFER.with(|bytes| match bytes.try_borrow_mut() {
-                Ok(mut bytes) => hash(&mut bytes),
-                Err(_) => hash(&mut Vec::new()),
+            BUFFER.with(|buffer| match buffer.try_borrow_mut() {
+                Ok(mut buffer) => self.hash_with_buffer(key, &mut buffer),
+                Err(_) => self.hash_with_buffer(key, &mut Vec::new()),
             })
+        }
+
+        #[inline]
+        fn hash_with_buffer<K: Key>(&self, key: &K, buffer: &mut Vec<u8>) -> u64 {
+            buffer.clear();
+            key.encode(buffer);
+            (self.hash_bytes)(buffer)
         }
     }
 
@@ -127,16 +128,17 @@ mod enabled {
                 filter: Some(Filter {
                     membership,
                     fingerprint,
-                    hash: Arc::new(move |key| hasher.hash(key)),
+                    hash_bytes: Arc::new(move |key| hasher.hash(key)),
                 }),
             }
         }
 
         /// Checks that the filter was built with this hasher.
-        pub(crate) fn check(&self) -> Result<()> {
-            self.filter
-                .as_ref()
-                .map_or(Ok(()), |filter| filter.membership.asked_with(filter.fingerprint))
+        pub(crate) fn check_hasher(&self) -> Result<()> {
+            match &self.filter {
+                Some(filter) => filter.membership.asked_with(filter.fingerprint),
+                None => Ok(()),
+            }
         }
 
         #[inline]
@@ -145,7 +147,7 @@ mod enabled {
         }
 
         /// Returns which of `keys` certainly have no row in the database.
-        pub(crate) async fn absent<K: Key>(&self, keys: &[K]) -> Result<Vec<bool>> {
+        pub(crate) async fn which_are_absent<K: Key>(&self, keys: &[K]) -> Result<Vec<bool>> {
             let Some(filter) = &self.filter else {
                 return Ok(vec![false; keys.len()]);
             };
@@ -160,9 +162,10 @@ mod enabled {
 
         /// Returns whether `key` certainly has no row, or `None` if that takes a round trip.
         #[inline]
-        pub(crate) fn try_absent<K: Key>(&self, key: &K) -> Option<bool> {
+        pub(crate) fn is_absent_now<K: Key>(&self, key: &K) -> Option<bool> {
             let filter = self.filter.as_ref()?;
-            Some(filter.membership.look(filter.hash(key))? == Answer::Absent)
+            let answer = filter.membership.look(filter.hash(key))?;
+            Some(answer == Answer::Absent)
         }
 
         /// Adds a key before its row is written.

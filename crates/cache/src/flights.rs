@@ -5,7 +5,8 @@
 //!
 //! A follower must not get a value that was read before it arrived, because a write may have finished in
 //! between. The leader therefore counts a *step* before each read. A follower accepts a value only if its
-//! step began after the follower joined, and otherwise tries again.
+//! step began after the follower joined, and otherwise tries again. For example, one that joins during step 2
+//! accepts a value from step 3, but not that from step 2.
 
 use std::{
     cell::Cell,
@@ -101,8 +102,9 @@ pub(crate) struct Follower<V> {
 impl<K: Clone + Eq + Hash, V: Clone> Flights<K, V> {
     pub(crate) fn new() -> Self {
         // Eight shards for each CPU. A power of two lets `shard` select one by a mask.
-        let shards = thread::available_parallelism().map_or(4, usize::from) * 8;
-        let shards = (0..shards.next_power_of_two()).map(|_| Arc::default()).collect();
+        let cpus = thread::available_parallelism().map_or(4, usize::from);
+        let shard_count = (cpus * 8).next_power_of_two();
+        let shards = (0..shard_count).map(|_| Arc::default()).collect();
         Self {
             shards,
             hasher: DefaultHashBuilder::default(),
@@ -120,10 +122,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Flights<K, V> {
         let shard = self.shard(key);
         let mut flights = shard.lock();
         if let Some(flight) = flights.get(key)
-            && flight
-                .deadline
-                .zip(period)
-                .is_none_or(|(deadline, period)| period.start < deadline)
+            && !flight.is_overdue(period)
         {
             flight.progress.lock().has_followers = true;
             return Role::Follower(Follower {
@@ -154,7 +153,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Flights<K, V> {
     }
 
     /// Returns whether a load of `key` is in progress.
-    pub(crate) fn has(&self, key: &K) -> bool {
+    pub(crate) fn is_loading(&self, key: &K) -> bool {
         self.shard(key).lock().contains_key(key)
     }
 
@@ -172,8 +171,20 @@ impl<K: Clone + Eq + Hash, V: Clone> Flights<K, V> {
 
     fn shard(&self, key: &K) -> &Arc<Shard<K, V>> {
         // The low bits select the bucket within the shard.
-        let index = (self.hasher.hash_one(key) >> 32) as usize & (self.shards.len() - 1);
-        &self.shards[index]
+        let high_bits = (self.hasher.hash_one(key) >> 32) as usize;
+        let mask = self.shards.len() - 1;
+        &self.shards[high_bits & mask]
+    }
+}
+
+impl<V> Flight<V> {
+    /// Returns whether the deadline has passed at the start of `period`.
+    #[inline]
+    fn is_overdue(&self, period: Option<&Range<Instant>>) -> bool {
+        match (self.deadline, period) {
+            (Some(deadline), Some(period)) => period.start >= deadline,
+            _ => false,
+        }
     }
 }
 
@@ -226,7 +237,7 @@ impl<K: Eq + Hash, V> Drop for Leader<K, V> {
 
         drop(flights);
 
-        let without_result = if thread::panicking() {
+        let fallback = if thread::panicking() {
             FlightResult::Panicked
         } else {
             FlightResult::Retry
@@ -235,7 +246,7 @@ impl<K: Eq + Hash, V> Drop for Leader<K, V> {
         let mut progress = self.flight.progress.lock();
         // No caller can join any more, so a flight without followers needs no result.
         if progress.has_followers {
-            progress.result = Some(self.result.take().unwrap_or(without_result));
+            progress.result = Some(self.result.take().unwrap_or(fallback));
             drop(progress);
             self.flight.finished.notify_waiters();
         }

@@ -46,7 +46,7 @@ pub(crate) enum PushResult {
     /// Queued. A task is already delivering.
     Queued,
     /// Queued. The caller must start a task that delivers.
-    QueuedFirst,
+    StartDelivery,
     /// The queue is full.
     Full,
 }
@@ -87,11 +87,12 @@ impl<K: Key> InvalidationQueue<K> {
             self.count.fetch_add(1, Ordering::Release);
         }
 
-        if std::mem::replace(&mut state.is_delivering, true) {
-            PushResult::Queued
-        } else {
-            PushResult::QueuedFirst
+        if state.is_delivering {
+            return PushResult::Queued;
         }
+
+        state.is_delivering = true;
+        PushResult::StartDelivery
     }
 
     /// Returns whether an invalidation of `key` is queued.
@@ -106,19 +107,19 @@ impl<K: Key> InvalidationQueue<K> {
 
     /// Returns the next invalidation. If there is none, it also clears `is_delivering`, so the calling task
     /// must end.
-    pub(crate) fn peek(&self) -> Option<(K, QueuedInvalidation)> {
+    pub(crate) fn next_to_deliver(&self) -> Option<(K, QueuedInvalidation)> {
         let mut state = self.state.lock();
-        let first = state
-            .order
-            .front()
-            .and_then(|key| Some((key.clone(), *state.queued.get(key)?)));
+        let first = match state.order.front() {
+            Some(key) => state.queued.get(key).map(|queued| (key.clone(), *queued)),
+            None => None,
+        };
 
         state.is_delivering = first.is_some();
         first
     }
 
     /// Removes the invalidation of `key` after its delivery, unless another write has changed it since
-    /// [`peek`](Self::peek) returned `queued`.
+    /// [`next_to_deliver`](Self::next_to_deliver) returned `queued`.
     pub(crate) fn remove_delivered(&self, key: &K, queued: QueuedInvalidation) {
         let mut state = self.state.lock();
         if state.queued.get(key) == Some(&queued) {
@@ -157,11 +158,11 @@ mod tests {
     fn keeps_the_highest_floor_of_each_key_and_no_more_keys_than_fit() {
         let floor = |version| Floor::at(Version::new(version).unwrap());
         let queue: InvalidationQueue<u64> = InvalidationQueue::new(1);
-        assert_eq!(queue.push(&1, floor(5)), PushResult::QueuedFirst);
+        assert_eq!(queue.push(&1, floor(5)), PushResult::StartDelivery);
         assert_eq!(queue.push(&2, floor(1)), PushResult::Full);
         assert_eq!(queue.push(&1, floor(3)), PushResult::Queued);
 
-        let (key, queued) = queue.peek().unwrap();
+        let (key, queued) = queue.next_to_deliver().unwrap();
         assert_eq!((key, queued.floor), (1, floor(5)));
         assert_eq!(queue.push(&1, floor(5)), PushResult::Queued);
         queue.remove_delivered(&1, queued);
@@ -169,12 +170,15 @@ mod tests {
             queue.contains(&1),
             "one more write asked for it while it was on its way"
         );
-        queue.remove_delivered(&1, queue.peek().unwrap().1);
-        assert_eq!((queue.contains(&1), queue.peek(), queue.len()), (false, None, 0));
+        queue.remove_delivered(&1, queue.next_to_deliver().unwrap().1);
+        assert_eq!(
+            (queue.contains(&1), queue.next_to_deliver(), queue.len()),
+            (false, None, 0)
+        );
 
         assert_eq!(
             queue.push(&1, floor(8)),
-            PushResult::QueuedFirst,
+            PushResult::StartDelivery,
             "the last delivery has ended"
         );
     }
@@ -187,13 +191,16 @@ mod tests {
         }
 
         queue.move_to_back();
-        let (key, queued) = queue.peek().unwrap();
+        let (key, queued) = queue.next_to_deliver().unwrap();
         assert_eq!(key, 2);
         queue.remove_delivered(&2, queued);
 
-        let turns: Vec<u64> = (0..3)
-            .map(|_| (queue.peek().unwrap().0, queue.move_to_back()).0)
-            .collect();
+        let mut turns = Vec::new();
+        for _ in 0..3 {
+            let (key, _) = queue.next_to_deliver().unwrap();
+            turns.push(key);
+            queue.move_to_back();
+        }
         assert_eq!(turns, [3, 1, 3]);
     }
 }

@@ -31,7 +31,8 @@ impl Key for Vec<u8> {
     }
 }
 
-macro_rules! numbers {
+/// Implements [`Key`] for integer types.
+macro_rules! impl_key_for_integers {
     ($($number:ty)*) => {$(
         /// Encoded as decimal digits, which are readable in a console.
         impl Key for $number {
@@ -49,4 +50,4 @@ macro_rules! numbers {
     )*};
 }
 
-numbers!(u32 u64 i32 i64 u128);
+impl_key_for_integers!(u32 u64 i32 i64 u128);

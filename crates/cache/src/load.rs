@@ -30,12 +30,12 @@ struct Loaded<V> {
     step: Step,
 }
 
-/// The result of a request for a lease.
+/// The result of a request for a lease. `L` is the guard that represents a granted one.
 pub(crate) enum LeaseOutcome<L, V> {
     /// The lease was granted. Load the row and fill the entry.
-    Lease(L),
+    Granted(L),
     /// There is no lease. Load the row, but do not fill the entry.
-    None,
+    NotGranted,
     /// Another process has filled the entry.
     Filled(Option<V>, Step),
 }
@@ -52,14 +52,15 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 }
                 Role::Follower(follower) => {
                     let _wait_guard = self.begin_wait(follower.flight_id(), key)?;
-                    if !std::mem::replace(&mut has_waited, true) {
+                    if !has_waited {
+                        has_waited = true;
                         self.counters.coalesced.increment();
                     }
 
                     match follower.wait().await {
                         FlightResult::Value(value, _) => return Ok(value),
-                        FlightResult::Failed(error) => return Err(follower_error(&error)),
-                        FlightResult::Panicked => return Err(self.leader_panicked()),
+                        FlightResult::Failed(error) => return Err(error_for_caller(&error)),
+                        FlightResult::Panicked => return Err(self.leader_panic_error()),
                         // The value was read before this caller joined, or nothing was loaded.
                         FlightResult::Retry => {}
                     }
@@ -91,22 +92,22 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 
         run_to_completion(load)
             .await
-            .unwrap_or_else(|| Err(self.closed("get", RUNTIME_ENDED)))
+            .unwrap_or_else(|| Err(self.closed_error("get", RUNTIME_ENDED)))
     }
 
     /// Loads the row. Returns the result for the leader, and that for its followers.
     async fn lead(self: &Arc<Self>, leader: &Leader<K, V>) -> (Result<Option<V>>, FlightResult<V>) {
         let outcome = match self.settings.protocol {
             Protocol::Lease => self.acquire_lease(leader).await,
-            Protocol::DeleteAfter | Protocol::DeleteFirst => LeaseOutcome::None,
+            Protocol::DeleteAfter | Protocol::DeleteFirst => LeaseOutcome::NotGranted,
         };
 
         let lease = match outcome {
             LeaseOutcome::Filled(value, step) => {
                 return (Ok(value.clone()), FlightResult::Value(value, step));
             }
-            LeaseOutcome::Lease(lease) => Some(lease),
-            LeaseOutcome::None => None,
+            LeaseOutcome::Granted(lease) => Some(lease),
+            LeaseOutcome::NotGranted => None,
         };
 
         match self.load_and_fill(lease, leader).await {
@@ -116,7 +117,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             ),
             Err(error) => {
                 let error = Arc::new(error);
-                (Err(follower_error(&error)), FlightResult::Failed(error))
+                (Err(error_for_caller(&error)), FlightResult::Failed(error))
             }
         }
     }
@@ -131,7 +132,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 
         // An invalidation has not reached the server yet, so its entry cannot be trusted.
         if self.retry_queue.contains(key) {
-            return LeaseOutcome::None;
+            return LeaseOutcome::NotGranted;
         }
 
         let mut wait_deadline = None;
@@ -139,12 +140,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         loop {
             // Create the guard first: if this call is dropped during the request, the lease may already be
             // granted.
-            let mut lease = Lease {
-                inner: self,
-                key,
-                token: self.rng.token(),
-                needs_release: true,
-            };
+            let mut lease = self.new_lease_guard(key);
             let request = LeaseRequest {
                 token: lease.token,
                 ttl: self.settings.lease,
@@ -153,7 +149,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             let step = leader.begin_step();
 
             match self.store.lease(key, request).await {
-                Ok(LeaseResponse::Granted) => return LeaseOutcome::Lease(lease),
+                Ok(LeaseResponse::Granted) => return LeaseOutcome::Granted(lease),
                 Ok(LeaseResponse::Filled(entry)) => {
                     lease.needs_release = false;
                     return LeaseOutcome::Filled(entry.value, step);
@@ -165,7 +161,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                     let now = Instant::now();
                     let deadline = *wait_deadline.get_or_insert(now + self.settings.lease);
                     if now >= deadline {
-                        return LeaseOutcome::None;
+                        return LeaseOutcome::NotGranted;
                     }
 
                     let pause = backoff.pause_with_random(self.rng.next());
@@ -173,9 +169,20 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 }
                 Err(_) => {
                     self.counters.store_errors.increment();
-                    return LeaseOutcome::None;
+                    return LeaseOutcome::NotGranted;
                 }
             }
+        }
+    }
+
+    /// Creates the guard for a lease that is about to be requested, with a new token.
+    #[inline]
+    fn new_lease_guard<'a>(self: &'a Arc<Self>, key: &'a K) -> Lease<'a, K, V, S, T> {
+        Lease {
+            inner: self,
+            key,
+            token: self.rng.token(),
+            needs_release: true,
         }
     }
 
@@ -186,7 +193,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         leader: &Leader<K, V>,
     ) -> Result<Loaded<V>> {
         let key = leader.key();
-        let step = leader.begin_step();
+        let load_step = leader.begin_step();
         let started = Instant::now();
         let load = self.source.load(key);
 
@@ -201,12 +208,12 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 
         // A load that is ready at once needs neither a timer nor renewals.
         let mut load = std::pin::pin!(load);
-        let loaded = match poll_once(load.as_mut()).await {
-            Poll::Ready(loaded) => loaded,
-            Poll::Pending => self.finish_load(load, lease.as_ref(), started).await,
+        let result = match poll_once(load.as_mut()).await {
+            Poll::Ready(result) => result,
+            Poll::Pending => self.wait_for_load(load, lease.as_ref(), started).await,
         };
 
-        let row = match loaded {
+        let row = match result {
             Ok(row) => row,
             Err(error) => {
                 self.counters.failed_loads.increment();
@@ -217,28 +224,32 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         self.counters.loads.increment();
         let mut loaded = Loaded {
             value: row.value.clone(),
-            step,
+            step: load_step,
         };
 
         // The jitter of the lifetime reuses the random token. Drawing another number would cost a write to
         // memory that all threads share.
-        let random = lease
-            .as_ref()
-            .map_or_else(|| self.rng.next(), |lease| lease.token.0.get());
+        let random = match &lease {
+            Some(lease) => lease.token.0.get(),
+            None => self.rng.next(),
+        };
 
         match (lease, self.fill_for(row, started.elapsed(), random)) {
             (Some(mut lease), Some(fill)) => {
-                let step = leader.begin_step();
+                let fill_step = leader.begin_step();
+                let was_lease_valid = lease.fill(fill).await;
 
                 // If the lease was still valid, there was no invalidation since the load began. The value is
                 // then also current for followers that joined during the load.
-                if lease.fill(fill).await {
-                    loaded.step = step;
+                if was_lease_valid {
+                    loaded.step = fill_step;
                 }
             }
+            // The protocols without leases store the row unconditionally.
             (None, Some(fill)) if self.settings.protocol != Protocol::Lease => {
-                let put = self.store.put(key, fill).await;
-                put.unwrap_or_else(|error| self.record_fill_error(&error));
+                if let Err(error) = self.store.put(key, fill).await {
+                    self.record_fill_error(&error);
+                }
             }
             // There is no lease, or the absence of rows is not cached.
             _ => {}
@@ -248,7 +259,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     }
 
     /// Waits for a load until its timeout, and keeps its lease valid in the meantime.
-    async fn finish_load(
+    async fn wait_for_load(
         &self,
         load: Pin<&mut impl Future<Output = Result<Row<V>>>>,
         lease: Option<&Lease<'_, K, V, S, T>>,
@@ -301,15 +312,17 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         })
     }
 
-    /// Refreshes the entry of `key` in the background, unless a load is in progress. `seen` is the
-    /// `fresh_until` of the entry to replace, which identifies it.
-    pub(crate) fn refresh(self: &Arc<Self>, key: &K, seen: u64) {
-        if self.settings.protocol != Protocol::Lease || self.flights.has(key) || self.cooldowns.is_paused(key)
-        {
+    /// Refreshes the entry of `key` in the background, unless a load is in progress. `old_fresh_until`
+    /// identifies the entry to replace.
+    pub(crate) fn refresh(self: &Arc<Self>, key: &K, old_fresh_until: u64) {
+        if self.settings.protocol != Protocol::Lease {
+            return;
+        }
+        if self.flights.is_loading(key) || self.cooldowns.is_paused(key) {
             return;
         }
 
-        let Ok(permit) = Arc::clone(&self.refreshes).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&self.refresh_permits).try_acquire_owned() else {
             self.counters.refreshes_skipped.increment();
             return;
         };
@@ -320,30 +333,24 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 
         let inner = Arc::clone(self);
         let key = key.clone();
-        detach(&runtime, async move {
-            inner.refresh_now(&key, seen).await;
+        spawn_boxed(&runtime, async move {
+            inner.refresh_now(&key, old_fresh_until).await;
             drop(permit);
         });
     }
 
-    /// Reloads the row, unless another caller or process loads it, or has replaced the entry `seen`.
-    async fn refresh_now(self: &Arc<Self>, key: &K, seen: u64) {
+    /// Reloads the row, unless another caller or process loads it, or has replaced the old entry.
+    async fn refresh_now(self: &Arc<Self>, key: &K, old_fresh_until: u64) {
         let Role::Leader(leader) = self.flights.join(key) else {
             return;
         };
 
         let flight_id = leader.flight_id();
-        let mut lease = Lease {
-            inner: self,
-            key,
-            token: self.rng.token(),
-            needs_release: true,
-        };
-
+        let mut lease = self.new_lease_guard(key);
         let request = LeaseRequest {
             token: lease.token,
             ttl: self.settings.lease,
-            seen: Some(seen),
+            seen: Some(old_fresh_until),
         };
 
         let Ok(LeaseResponse::Granted) = self.store.lease(key, request).await else {
@@ -368,7 +375,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         leader.finish(flight_result);
     }
 
-    fn leader_panicked(&self) -> Error {
+    fn leader_panic_error(&self) -> Error {
         Error::new(
             ErrorKind::Unavailable,
             self.backend(),
@@ -379,7 +386,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 }
 
 /// Runs `work` in a task. Its type is erased, so that a task is compiled once for all types of caches.
-pub(crate) fn detach(runtime: &Handle, work: impl Future<Output = ()> + Send + 'static) {
+pub(crate) fn spawn_boxed(runtime: &Handle, work: impl Future<Output = ()> + Send + 'static) {
     fn spawn(runtime: &Handle, work: BoxFuture<'static, ()>) {
         runtime.spawn(work);
     }
@@ -398,9 +405,9 @@ where
     // Spawning costs more than a load or a write in memory, so try without a task. A load inside of another
     // load always gets one, because a long chain of them would overflow the stack.
     if !deadlock::is_loading()
-        && let Poll::Ready(done) = poll_once(work.as_mut()).await
+        && let Poll::Ready(output) = poll_once(work.as_mut()).await
     {
-        return Some(done);
+        return Some(output);
     }
 
     let work: BoxFuture<'static, F::Output> = work;
@@ -411,7 +418,7 @@ where
     };
 
     match tokio::spawn(work).await {
-        Ok(done) => Some(done),
+        Ok(output) => Some(output),
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
             // The task is cancelled only when the runtime ends.
@@ -447,11 +454,14 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 
         match &filled {
             Ok(FillResponse::Stored) => {}
-            Ok(FillResponse::Refused(refusal)) => self.inner.counters.refused(*refusal),
+            Ok(FillResponse::Refused(refusal)) => self.inner.counters.count_refusal(*refusal),
             Err(error) => self.inner.record_fill_error(error),
         }
 
-        filled.is_ok_and(|filled| filled != FillResponse::Refused(Refusal::Revoked))
+        match filled {
+            Ok(FillResponse::Refused(Refusal::Revoked)) | Err(_) => false,
+            Ok(_) => true,
+        }
     }
 
     /// Renews the lease during `load`, but only until `deadline`, because other processes wait for its
@@ -469,7 +479,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             let token = self.token;
 
             // The load does not wait for the renewal. A revoked lease stays lost.
-            detach(&Handle::current(), async move {
+            spawn_boxed(&Handle::current(), async move {
                 drop(inner.store.renew(&key, token, ttl).await);
             });
         }
@@ -490,7 +500,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             let token = self.token;
 
             // There is at most one such task for each load. If the release fails, the lease expires.
-            detach(
+            spawn_boxed(
                 &runtime,
                 async move { drop(inner.store.release(&key, token).await) },
             );
@@ -498,8 +508,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     }
 }
 
-/// Creates an error for one more follower from the shared `error`.
-fn follower_error(error: &Arc<Error>) -> Error {
+/// Creates an error for one caller of a flight from the shared `error`.
+fn error_for_caller(error: &Arc<Error>) -> Error {
     let message = format!("the load failed: {error}");
     Error::new(error.kind(), error.backend(), "load", message)
         .with_retry(error.retry())

@@ -9,6 +9,7 @@ use std::{
     borrow::Borrow,
     fmt,
     hash::{BuildHasher, Hash},
+    ops::Deref,
     str::FromStr,
     sync::{
         Arc,
@@ -22,7 +23,7 @@ use clock::{Clock, CoarseClock};
 use parking_lot::Mutex;
 
 pub use self::builder::MemoryBuilder;
-use self::shard::{Lookup, Shard};
+use self::shard::{Lookup, Miss, Shard};
 pub(crate) use self::{builder::DEFAULT_CAPACITY, weight::WeightLimit};
 use crate::{
     Ack, Acks, Capability, Entry, Fill, Floor, LeaseRequest, Store,
@@ -36,6 +37,9 @@ mod shard;
 mod weight;
 
 pub(crate) const BACKEND: &str = "memory";
+
+/// The `idle_ms` of a read that does not extend the life of its entry.
+pub(crate) const NO_IDLE_TIME: u64 = 0;
 
 type HashBuilder = hashbrown::DefaultHashBuilder;
 
@@ -83,6 +87,15 @@ type LockedShard<K, V> = CachePadded<Mutex<Shard<K, V>>>;
 /// together.
 #[repr(align(128))]
 struct CachePadded<T>(T);
+
+impl<T> Deref for CachePadded<T> {
+    type Target = T;
+
+    #[inline]
+    fn deref(&self) -> &T {
+        &self.0
+    }
+}
 
 /// Selects the entry to evict.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -167,11 +180,11 @@ where
         K: Borrow<Q>,
         Q: Hash + Eq + ?Sized,
     {
-        self.get_and_touch(key, 0)
+        self.get_and_touch(key, NO_IDLE_TIME)
     }
 
     /// Returns the entry of `key`, and keeps it for at least another `idle_ms`, but not beyond the time at
-    /// which it becomes stale. An `idle_ms` of 0 changes nothing.
+    /// which it becomes stale. [`NO_IDLE_TIME`] changes nothing.
     #[inline]
     pub(crate) fn get_and_touch<Q>(&self, key: &Q, idle_ms: u64) -> Option<Entry<V>>
     where
@@ -182,9 +195,8 @@ where
         let mut shard = self.shard(lookup).lock();
         match shard.get(lookup, key, idle_ms) {
             Ok(entry) => Some(entry),
-            // A miss. `index` is that of the key's node, if it has one without content to serve.
-            Err(index) => {
-                let evicted = shard.record_miss(lookup, index);
+            Err(Miss { node_index }) => {
+                let evicted = shard.record_miss(lookup, node_index);
                 drop(shard);
                 drop(evicted);
                 None
@@ -195,11 +207,11 @@ where
     /// Requests a lease to fill `key`. See [`Store::lease`].
     pub fn lease_now(&self, key: &K, request: LeaseRequest) -> LeaseResponse<Entry<V>> {
         let lookup = self.lookup(key);
-        let ms = ms_up(request.ttl);
-        let (leased, evicted) = self
-            .shard(lookup)
-            .lock()
-            .lease(lookup, key, request.token, ms, request.seen);
+        let ttl_ms = millis_rounded_up(request.ttl);
+        let (leased, evicted) =
+            self.shard(lookup)
+                .lock()
+                .lease(lookup, key, request.token, ttl_ms, request.seen);
         drop(evicted);
         leased
     }
@@ -223,13 +235,13 @@ where
 
     /// Stores a loaded row if the lease of `token` is still valid. See [`Store::fill`].
     pub fn fill_now(&self, key: &K, token: LeaseToken, fill: Fill<V>) -> FillResponse {
-        if self.excess_weight(key, &fill).is_some() {
+        if self.weight_if_too_heavy(key, &fill).is_some() {
             self.release_now(key, token);
             return FillResponse::Refused(Refusal::Revoked);
         }
 
         let lookup = self.lookup(key);
-        let content = content(fill, lookup.now);
+        let content = to_content(fill, lookup.now);
         let (filled, evicted) = self.shard(lookup).lock().fill(lookup, key, token, content);
         drop(evicted);
         self.enforce_weight_limit();
@@ -239,7 +251,9 @@ where
     /// Extends a lease. See [`Store::renew`].
     pub fn renew_now(&self, key: &K, token: LeaseToken, ttl: Duration) -> bool {
         let lookup = self.lookup(key);
-        self.shard(lookup).lock().renew(lookup, key, token, ms_up(ttl))
+        self.shard(lookup)
+            .lock()
+            .renew(lookup, key, token, millis_rounded_up(ttl))
     }
 
     /// Releases a lease. See [`Store::release`].
@@ -253,19 +267,19 @@ where
     /// `keep`. See [`Store::invalidate`].
     pub fn invalidate_now(&self, key: &K, floor: Floor, keep: Duration) {
         let lookup = self.lookup(key);
-        let ms = ms_up(keep);
-        let evicted = self.shard(lookup).lock().invalidate(lookup, key, floor, ms);
+        let keep_ms = millis_rounded_up(keep);
+        let evicted = self.shard(lookup).lock().invalidate(lookup, key, floor, keep_ms);
         drop(evicted);
     }
 
     /// Stores a row without a lease, regardless of the floor. See [`Store::put`].
     pub fn put_now(&self, key: &K, fill: Fill<V>) {
-        if self.excess_weight(key, &fill).is_some() {
+        if self.weight_if_too_heavy(key, &fill).is_some() {
             return self.remove_now(key);
         }
 
         let lookup = self.lookup(key);
-        let content = content(fill, lookup.now);
+        let content = to_content(fill, lookup.now);
         let evicted = self.shard(lookup).lock().put(lookup, key, content);
         drop(evicted);
         self.enforce_weight_limit();
@@ -273,10 +287,10 @@ where
 
     /// Returns the weight of the value if it alone exceeds the limit for the whole store, and otherwise
     /// `None`.
-    fn excess_weight(&self, key: &K, fill: &Fill<V>) -> Option<u64> {
+    fn weight_if_too_heavy(&self, key: &K, fill: &Fill<V>) -> Option<u64> {
         let weight_limit = self.weight_limit.as_ref()?;
-        Some(weight_limit.weigh_value(key, fill.value.as_ref()))
-            .filter(|weight| *weight > weight_limit.limit())
+        let weight = weight_limit.weigh_value(key, fill.value.as_ref());
+        (weight > weight_limit.limit()).then_some(weight)
     }
 
     /// Evicts entries, one shard after the other, until the total weight is within the limit.
@@ -286,22 +300,22 @@ where
             return;
         };
 
-        // Stop once as many shards in a row as there are had nothing to evict.
-        let mut empty_shards = 0;
-        while weight_limit.total() > weight_limit.limit() && empty_shards < self.shards.len() {
-            let shard = &self.shards[weight_limit.next_shard(self.shards.len())].0;
-            // No key is looked up, so the hash is unused.
-            let evicted = shard.lock().evict_content(Lookup {
-                now: self.now(),
-                hash: 0,
-                hasher: &self.hasher,
-            });
-            empty_shards = if evicted.is_some() { 0 } else { empty_shards + 1 };
+        // Stop after a full round in which no shard had anything to evict.
+        let shard_count = self.shards.len();
+        let mut empty_in_a_row = 0;
+        while weight_limit.total() > weight_limit.limit() && empty_in_a_row < shard_count {
+            let shard = &self.shards[weight_limit.next_shard(shard_count)];
+            let evicted = shard.lock().evict_content(self.lookup_without_key());
+            if evicted.is_some() {
+                empty_in_a_row = 0;
+            } else {
+                empty_in_a_row += 1;
+            }
         }
     }
 
     fn check_weight(&self, op: &'static str, key: &K, fill: &Fill<V>) -> Result<()> {
-        let Some(weight) = self.excess_weight(key, fill) else {
+        let Some(weight) = self.weight_if_too_heavy(key, fill) else {
             return Ok(());
         };
         let message = format!("a value weighs {weight}, which exceeds the maximum total weight");
@@ -319,10 +333,9 @@ where
     /// remain. Shards are cleared one after the other. Content that existed before the call, and loads that
     /// were running then, do not survive it.
     pub fn clear(&self) {
-        let now = self.now();
-        let hasher = &self.hasher;
+        let lookup = self.lookup_without_key();
         for shard in &self.shards {
-            shard.0.lock().clear(Lookup { now, hash: 0, hasher });
+            shard.lock().clear(lookup);
         }
     }
 
@@ -330,7 +343,7 @@ where
     /// turn.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.shards.iter().map(|shard| shard.0.lock().len()).sum()
+        self.shards.iter().map(|shard| shard.lock().len()).sum()
     }
 
     /// Returns whether there are no entries.
@@ -352,30 +365,40 @@ where
             ..Stats::default()
         };
         for shard in &self.shards {
-            let counts = shard.0.lock().counts();
-            total.entries += counts.entries;
-            total.bare += counts.bare;
-            total.hits += counts.hits;
-            total.misses += counts.misses;
-            total.evicted += counts.evicted;
-            total.expired += counts.expired;
+            let shard_stats = shard.lock().stats();
+            total.entries += shard_stats.entries;
+            total.bare += shard_stats.bare;
+            total.hits += shard_stats.hits;
+            total.misses += shard_stats.misses;
+            total.evicted += shard_stats.evicted;
+            total.expired += shard_stats.expired;
         }
 
         total
     }
 
+    /// Reads the clock and hashes `key`, so that neither happens under the lock of its shard.
     #[inline]
     fn lookup<Q: Hash + ?Sized>(&self, key: &Q) -> Lookup<'_> {
         Lookup {
-            now: self.now(),
+            now: self.now_ms(),
             hash: self.hasher.hash_one(key),
             hasher: &self.hasher,
         }
     }
 
-    /// Returns the time in milliseconds.
+    /// Reads the clock for an operation on a whole shard, which does not use the hash.
     #[inline]
-    fn now(&self) -> u64 {
+    fn lookup_without_key(&self) -> Lookup<'_> {
+        Lookup {
+            now: self.now_ms(),
+            hash: 0,
+            hasher: &self.hasher,
+        }
+    }
+
+    #[inline]
+    fn now_ms(&self) -> u64 {
         self.clock.now().as_nanos() / 1_000_000
     }
 
@@ -383,8 +406,9 @@ where
     /// table uses the lowest and the highest bits.
     #[inline]
     fn shard(&self, lookup: Lookup<'_>) -> &Mutex<Shard<K, V>> {
-        let shard = (lookup.hash >> 40) as usize & (self.shards.len() - 1);
-        &self.shards[shard].0
+        let mask = self.shards.len() - 1;
+        let index = (lookup.hash >> 40) as usize & mask;
+        &self.shards[index]
     }
 
     fn check_open(&self, op: &'static str) -> Result<()> {
@@ -417,7 +441,7 @@ impl<K, V, C> Memory<K, V, C> {
     }
 }
 
-fn content<V>(fill: Fill<V>, now: u64) -> Content<V> {
+fn to_content<V>(fill: Fill<V>, now: u64) -> Content<V> {
     let Fill {
         value,
         version,
@@ -429,8 +453,8 @@ fn content<V>(fill: Fill<V>, now: u64) -> Content<V> {
     Content {
         value,
         version,
-        fresh_until: now.saturating_add(ms_down(fresh)),
-        expires_at: now.saturating_add(ms_down(keep)),
+        fresh_until: now.saturating_add(millis_rounded_down(fresh)),
+        expires_at: now.saturating_add(millis_rounded_down(keep)),
         load_ms: u32::try_from(load_time.as_millis()).unwrap_or(u32::MAX),
     }
 }
@@ -440,14 +464,17 @@ const MAX_MS: u64 = 1 << 51;
 
 /// Rounds down to milliseconds, so that content is never kept longer than requested.
 #[inline]
-pub(crate) fn ms_down(duration: Duration) -> u64 {
-    (duration.as_secs().min(MAX_MS) * 1_000 + u64::from(duration.subsec_millis())).min(MAX_MS)
+pub(crate) fn millis_rounded_down(duration: Duration) -> u64 {
+    // Limit the seconds first, so that the product cannot overflow.
+    let seconds = duration.as_secs().min(MAX_MS);
+    let millis = seconds * 1_000 + u64::from(duration.subsec_millis());
+    millis.min(MAX_MS)
 }
 
 /// Rounds up to milliseconds, so that leases and floors never end early.
 #[inline]
-fn ms_up(duration: Duration) -> u64 {
-    ms_down(duration.saturating_add(Duration::from_nanos(999_999)))
+fn millis_rounded_up(duration: Duration) -> u64 {
+    millis_rounded_down(duration.saturating_add(Duration::from_nanos(999_999)))
 }
 
 impl<K, V, C> Store<K, V> for Memory<K, V, C>
@@ -487,6 +514,7 @@ where
         Ok(self.renew_now(key, token, ttl))
     }
 
+    /// Returns the namespace of a store that caches share by name. The address of its shards identifies it.
     fn place(&self) -> Option<String> {
         self.is_named
             .then(|| format!("{BACKEND} {:p}\n", self.shards.as_ptr()))

@@ -80,9 +80,12 @@ where
         Storage::Memory => {
             // Values in memory are not encoded.
             drop(codec);
-            let health = async |store: Arc<dyn DynStore<K, V>>| store.as_ref().health().await;
-            let make = || Ok(Arc::new(Memory::builder().build::<K, V>()?.named()) as Arc<dyn DynStore<K, V>>);
-            backend.in_memory(name, health, make).await?
+
+            // The backend keeps one store for each name, and creates it on first use.
+            let check_health = async |store: Arc<dyn DynStore<K, V>>| store.as_ref().health().await;
+            let create =
+                || Ok(Arc::new(Memory::builder().build::<K, V>()?.named()) as Arc<dyn DynStore<K, V>>);
+            backend.in_memory(name, check_health, create).await?
         }
         #[cfg(feature = "redis")]
         Storage::Redis(redis) => Arc::new(

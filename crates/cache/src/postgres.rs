@@ -24,7 +24,7 @@ mod row;
 mod snapshot;
 mod table;
 
-use table::{Origin, Table};
+use table::{SetBy, Table};
 
 const BACKEND: &str = "postgres";
 
@@ -146,7 +146,7 @@ impl<K, V> PostgresSource<K, V> {
     pub fn versions(schema: &str, table: &str) -> String {
         format!(
             "{}\n{}\n",
-            table::add_versions(table),
+            table::add_version_column(table),
             table::add_version_trigger(&quote_schema(schema), table)
         )
     }
@@ -199,11 +199,8 @@ END $changes$;
             .query(op, &self.table.select_spelling(), &[(&key, Type::TEXT)])
             .await;
         let rows = rows.map_err(Error::mark_idempotent)?;
-        let stored: &str = column(
-            op,
-            rows.first().ok_or_else(|| Error::unexpected_reply(BACKEND, op))?,
-            0,
-        )?;
+        let row = rows.first().ok_or_else(|| Error::unexpected_reply(BACKEND, op))?;
+        let stored: &str = column(op, row, 0)?;
 
         let cached_as = |key: &str| {
             self.table
@@ -224,8 +221,8 @@ END $changes$;
         ))
     }
 
-    /// The columns that a write of `value` sets.
-    fn fields(&self, key: &str, value: &impl Serialize) -> Result<Map<String, Json>> {
+    /// Returns the columns that a write of `value` sets, with their values as JSON.
+    fn columns_to_write(&self, key: &str, value: &impl Serialize) -> Result<Map<String, Json>> {
         lossless::check(value).map_err(|message| invalid("store", message.into()))?;
         let value = serde_json::to_value(value).map_err(|error| invalid("store", error.to_string()))?;
         let Json::Object(all_fields) = value else {
@@ -241,10 +238,11 @@ END $changes$;
                 return Err(invalid("store", format!("{} has no column {name}", self.name)));
             };
 
-            match column.origin {
-                Origin::Database => {}
-                Origin::Identity { .. } if value.is_null() => {}
-                Origin::Writer | Origin::Identity { .. } => {
+            match column.set_by {
+                // The database provides these values.
+                SetBy::Database => {}
+                SetBy::Identity { .. } if value.is_null() => {}
+                SetBy::Writer | SetBy::Identity { .. } => {
                     let type_mismatch = || {
                         invalid(
                             "store",
@@ -252,7 +250,7 @@ END $changes$;
                         )
                     };
 
-                    let value = row::encode(value, column.content).ok_or_else(type_mismatch)?;
+                    let value = row::encode(value, column.kind).ok_or_else(type_mismatch)?;
                     fields.insert(name, value);
                 }
             }
@@ -262,53 +260,55 @@ END $changes$;
         Ok(fields)
     }
 
-    /// Writes a row, and returns the floor.
-    async fn write(&self, sql: &str, values: &[Value<'_>], is_delete: bool) -> Result<Floor, SourceError> {
-        match self.postgres.query("store", sql, values).await {
-            Ok(rows) => {
-                let Some(row) = rows.first() else {
-                    let text = format!(
-                        "{} took no row: the key does not fit its column, or a trigger skipped it",
-                        self.name
-                    );
-                    return Err(invalid("store", text).into());
-                };
+    /// Inserts or updates a row, and returns the floor.
+    async fn upsert(&self, key: &str, fields: Map<String, Json>) -> Result<Floor, SourceError> {
+        let sql = self.table.upsert(|name| fields.contains_key(name));
+        let json = Json::Object(fields).to_string();
+        let version = self
+            .write(&sql, &[(&key, Type::TEXT), (&json, Type::TEXT)])
+            .await?;
+        Ok(Floor::below(version))
+    }
 
-                let version = version(column("store", row, 0)?)?;
+    /// Deletes a row, and returns the floor.
+    async fn delete(&self, key: &str) -> Result<Floor, SourceError> {
+        let version = self.write(&self.table.delete(), &[(&key, Type::TEXT)]).await?;
 
-                // A delete draws a version that no row has, so that version is stale as well.
-                Ok(if is_delete {
-                    Floor::at(version)
-                } else {
-                    Floor::below(version)
-                })
-            }
-            // If the write took effect, its version is unknown, and every one may be stale until the floor
-            // has ended.
-            Err(error) => {
-                let has_failed = error.retry() != Retry::Ambiguous;
-                let floor = if has_failed {
-                    Floor::UNKNOWN
-                } else {
-                    Floor::at(Version::MAX)
-                };
+        // A delete draws a version that no row has, so that version is stale as well.
+        Ok(Floor::at(version))
+    }
 
-                Err(SourceError { error, floor })
-            }
-        }
+    /// Executes a statement that writes a row, and returns the version of the write.
+    async fn write(&self, sql: &str, values: &[Value<'_>]) -> Result<Version, SourceError> {
+        let rows = self
+            .postgres
+            .query("store", sql, values)
+            .await
+            .map_err(failed_write)?;
+
+        let Some(row) = rows.first() else {
+            let message = format!(
+                "{} took no row: the key does not fit its column, or a trigger skipped it",
+                self.name
+            );
+            return Err(invalid("store", message).into());
+        };
+
+        Ok(to_version(column("store", row, 0)?)?)
     }
 }
 
 impl<K: Display + 'static, V> PostgresSource<K, V> {
     /// The key as statements take it, or `None` if no row can have it.
-    async fn literal(&self, op: &'static str, text: String) -> Result<Option<String>> {
+    async fn key_literal(&self, op: &'static str, key: String) -> Result<Option<String>> {
         let key_type = self.table.key_type;
-        let Some(literal) = key_type.literal(&text) else {
+        let Some(literal) = key_type.literal(&key) else {
             return Ok(None);
         };
 
         // Only a `String` can spell one key in several ways.
-        if TypeId::of::<K>() == TypeId::of::<String>() && key_type.has_unknown_spellings(&literal) {
+        let is_string_key = TypeId::of::<K>() == TypeId::of::<String>();
+        if is_string_key && key_type.has_unknown_spellings(&literal) {
             self.check_spelling(op, &literal).await?;
         }
         Ok(Some(literal.into_owned()))
@@ -333,13 +333,14 @@ where
     }
 
     fn canonical_key(&self, key: &K) -> Option<K> {
+        // Only `String` keys have several spellings. The casts through `Any` test whether `K` is `String`.
         let text: &String = (key as &dyn Any).downcast_ref()?;
         let canonical: Box<dyn Any> = Box::new(self.table.key_type.canonical(text)?);
         canonical.downcast().ok().map(|key| *key)
     }
 
     async fn load(&self, key: &K) -> Result<Row<V>> {
-        let Some(key) = self.literal("load", key.to_string()).await? else {
+        let Some(key) = self.key_literal("load", key.to_string()).await? else {
             return Ok(Row::ABSENT);
         };
 
@@ -356,31 +357,26 @@ where
                 let value = value.map_err(|error| {
                     corrupt(format!("a row of {} does not suit the type: {error}", self.name))
                 })?;
-                Ok(Row::new(value, version(column("load", row, 0)?)?))
+                Ok(Row::new(value, to_version(column("load", row, 0)?)?))
             }
             _ => Err(corrupt(format!("{} has several rows with one key", self.name))),
         }
     }
 
     async fn store(&self, key: &K, value: Option<&V>) -> Result<Floor, SourceError> {
-        match (self.literal("store", key.to_string()).await?, value) {
-            (Some(key), Some(value)) => {
-                let fields = self.fields(&key, value)?;
-                let sql = self.table.upsert(|name| fields.contains_key(name));
-                let json = Json::Object(fields).to_string();
-                self.write(&sql, &[(&key, Type::TEXT), (&json, Type::TEXT)], false)
-                    .await
+        let Some(key) = self.key_literal("store", key.to_string()).await? else {
+            // No row can have this key, so there is nothing to delete.
+            if value.is_none() {
+                return Ok(Floor::UNKNOWN);
             }
-            (Some(key), None) => {
-                self.write(&self.table.delete(), &[(&key, Type::TEXT)], true)
-                    .await
-            }
-            (None, Some(_)) => Err(invalid(
-                "store",
-                format!("the key does not fit its column in {}", self.name),
-            )
-            .into()),
-            (None, None) => Ok(Floor::UNKNOWN),
+
+            let message = format!("the key does not fit its column in {}", self.name);
+            return Err(invalid("store", message).into());
+        };
+
+        match value {
+            Some(value) => self.upsert(&key, self.columns_to_write(&key, value)?).await,
+            None => self.delete(&key).await,
         }
     }
 }
@@ -399,11 +395,24 @@ fn quote_schema(schema: &str) -> String {
     }
 }
 
+/// Adds the floor to the error of a write.
+fn failed_write(error: Error) -> SourceError {
+    // If the write may have taken effect, its version is unknown, so every version counts as stale.
+    let may_have_applied = error.retry() == Retry::Ambiguous;
+    let floor = if may_have_applied {
+        Floor::at(Version::MAX)
+    } else {
+        Floor::UNKNOWN
+    };
+
+    SourceError { error, floor }
+}
+
 fn invalid(op: &'static str, text: String) -> Error {
     Error::new(ErrorKind::Invalid, BACKEND, op, text)
 }
 
-fn version(number: i64) -> Result<Version> {
+fn to_version(number: i64) -> Result<Version> {
     let version = u64::try_from(number).ok().and_then(Version::new);
     version.ok_or_else(|| {
         Error::new(

@@ -27,23 +27,22 @@ struct Registration {
 /// Distinguishes the rows of different caches.
 #[derive(Clone, Debug)]
 pub(crate) struct SourceId {
-    /// The type of the source.
-    source: TypeId,
+    source_type: TypeId,
     /// The address of the source, or 0 if its type has no fields.
     address: usize,
     /// The table that the source itself reports.
     table: Option<String>,
     /// The table that the user has declared for the cache.
-    declared: Option<String>,
+    declared_table: Option<String>,
 }
 
 impl SourceId {
-    pub(crate) fn of<K, V>(source: &impl Source<K, V>, declared: Option<String>) -> Self {
+    pub(crate) fn of<K, V>(source: &impl Source<K, V>, declared_table: Option<String>) -> Self {
         Self {
-            source: source.source_type(),
+            source_type: source.source_type(),
             address: source.source_address(),
             table: source.table(),
-            declared,
+            declared_table,
         }
     }
 }
@@ -81,8 +80,10 @@ pub(crate) fn register(
 impl Registration {
     /// Returns whether `other` lies inside of this namespace, as the name `shop:eu` does in `shop`.
     fn contains(&self, other: &Self) -> bool {
-        let namespaces = self.namespace.as_ref().zip(other.namespace.as_ref());
-        namespaces.is_some_and(|(ours, theirs)| ours != theirs && theirs.starts_with(ours))
+        match (&self.namespace, &other.namespace) {
+            (Some(outer), Some(inner)) => outer != inner && inner.starts_with(outer),
+            _ => false,
+        }
     }
 
     fn conflicts_with(&self, other: &Self) -> bool {
@@ -90,25 +91,27 @@ impl Registration {
             return true;
         }
 
-        let share_default_name = self.default_server.is_some() && self.default_server == other.default_server;
+        let share_default_prefix =
+            self.default_server.is_some() && self.default_server == other.default_server;
         let share_namespace = self.namespace.is_some() && self.namespace == other.namespace;
-        if !share_default_name && !share_namespace {
+        if !share_default_prefix && !share_namespace {
             return false;
         }
 
         let ours = &self.source_id;
         let theirs = &other.source_id;
-        if ours.declared.is_some() && theirs.declared.is_some() {
-            return ours.declared != theirs.declared;
+        if ours.declared_table.is_some() && theirs.declared_table.is_some() {
+            return ours.declared_table != theirs.declared_table;
         }
 
-        if ours.source != theirs.source || ours.table != theirs.table {
+        if ours.source_type != theirs.source_type || ours.table != theirs.table {
             return true;
         }
 
-        // Two sources of one type may differ in their fields. Only a name that the user gave to both says
-        // that they do not.
-        share_default_name && ours.table.is_none() && ours.address != theirs.address
+        // Two sources of one type that name no table may still have different rows. If the user gave both
+        // caches the same name, that is intended. Under the default prefix, it may be an accident.
+        let may_have_other_rows = ours.table.is_none() && ours.address != theirs.address;
+        share_default_prefix && may_have_other_rows
     }
 }
 
@@ -121,10 +124,10 @@ mod tests {
         let try_register = |server: &str, table: &str, address| {
             let table = Some(table.to_owned());
             let source_id = SourceId {
-                source: TypeId::of::<u8>(),
+                source_type: TypeId::of::<u8>(),
                 address,
                 table,
-                declared: None,
+                declared_table: None,
             };
 
             let cache = Arc::new(());

@@ -29,10 +29,10 @@ impl SeededRng {
 
     #[inline]
     pub(crate) fn next(&self) -> u64 {
-        let z = self.0.fetch_add(STEP, Relaxed).wrapping_add(STEP);
-        let z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        let bits = self.0.fetch_add(STEP, Relaxed).wrapping_add(STEP);
+        let bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        bits ^ (bits >> 31)
     }
 
     #[inline]
@@ -45,5 +45,8 @@ impl SeededRng {
 #[inline]
 pub(crate) fn fraction(random: u64) -> f64 {
     // 53 bits are as many as an `f64` represents exactly.
-    ((random >> 11) + 1) as f64 / (1_u64 << 53) as f64
+    const BITS: u32 = 53;
+
+    let numerator = (random >> (u64::BITS - BITS)) + 1;
+    numerator as f64 / (1_u64 << BITS) as f64
 }

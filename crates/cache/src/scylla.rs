@@ -59,7 +59,7 @@ pub use scan::KeyScan;
 pub use timestamps::Timestamps;
 
 use crate::{Floor, Key, Reads, Row, Source, SourceError, Version};
-use values::Values;
+use values::ValueCodec;
 
 const BACKEND: &str = "scylla";
 
@@ -70,7 +70,7 @@ const BACKEND: &str = "scylla";
 /// use cache::{Raw, Source, scylla::CqlSource};
 ///
 /// let config = backends::Config::parse("scylla://127.0.0.1/shop")?;
-/// // Values are bytes, unless the builder says otherwise.
+/// // ValueCodec are bytes, unless the builder says otherwise.
 /// let users = CqlSource::builder(backends::Cql::connect(&config).await?)
 ///     .codec::<String>(Raw)
 ///     .create::<u64>("users")
@@ -86,7 +86,7 @@ pub struct CqlSource<K, V> {
     insert: PreparedStatement,
     delete: PreparedStatement,
     reads: Reads,
-    values: Values<V>,
+    codec: ValueCodec<V>,
     timestamps: Arc<Timestamps>,
     keys: PhantomData<fn(&K)>,
 }
@@ -157,14 +157,14 @@ impl<K: Key, V: Send + Sync + 'static> Source<K, V> for CqlSource<K, V> {
             .map_err(corrupt)?
         {
             Some((Some(value), Some(writetime))) => {
-                let version = version(writetime).ok_or_else(|| {
+                let version = to_version(writetime).ok_or_else(|| {
                     corrupt(format!(
                         "a row was written with the timestamp {writetime}, which is not a valid version"
                     ))
                 })?;
 
                 let value =
-                    (self.values.decode)(value).ok_or_else(|| corrupt("the value of a row is damaged"))?;
+                    (self.codec.decode)(value).ok_or_else(|| corrupt("the value of a row is damaged"))?;
                 Ok(Row::new(value, version))
             }
             // Another program has set the value to null, so the row counts as absent.
@@ -177,7 +177,7 @@ impl<K: Key, V: Send + Sync + 'static> Source<K, V> for CqlSource<K, V> {
     async fn store(&self, key: &K, value: Option<&V>) -> Result<Floor, SourceError> {
         let session = self.cql.session()?;
         let key = encode_key(key, "store")?;
-        let value = value.map(|value| self.values.bytes(value)).transpose()?;
+        let value = value.map(|value| self.codec.encode_to_vec(value)).transpose()?;
         let version = self.timestamps.next()?;
         let floor = self.timestamps.floor(version);
 
@@ -222,7 +222,7 @@ fn encode_key<K: Key>(key: &K, op: &'static str) -> Result<Vec<u8>> {
 }
 
 /// Returns `None` for a timestamp that only a `USING TIMESTAMP` of another program can create.
-fn version(writetime: i64) -> Option<Version> {
+fn to_version(writetime: i64) -> Option<Version> {
     u64::try_from(writetime)
         .ok()
         .and_then(Version::new)
@@ -276,10 +276,10 @@ mod tests {
 
     #[test]
     fn what_is_no_version_is_none() {
-        assert_eq!(version(1), Version::new(1));
-        assert_eq!(version((1 << 53) - 1), Some(Version::MAX));
+        assert_eq!(to_version(1), Version::new(1));
+        assert_eq!(to_version((1 << 53) - 1), Some(Version::MAX));
         for writetime in [i64::MIN, -1, 0, 1 << 53, i64::MAX] {
-            assert_eq!(version(writetime), None, "{writetime}");
+            assert_eq!(to_version(writetime), None, "{writetime}");
         }
     }
 }

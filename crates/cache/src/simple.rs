@@ -44,7 +44,9 @@ mod redis;
 /// # Ok(())
 /// # }
 /// ```
-pub struct SimpleCache<K, V>(Arc<Inner<K, V>>);
+pub struct SimpleCache<K, V> {
+    inner: Arc<Inner<K, V>>,
+}
 
 struct Inner<K, V> {
     location: Location<K, V>,
@@ -84,7 +86,7 @@ where
         K: Borrow<Q>,
         Q: Eq + Hash + ToOwned<Owned = K> + ?Sized,
     {
-        match self.in_memory(key) {
+        match self.get_from_memory(key) {
             Some(value) => Some(value),
             None => self.entries().get(&key.to_owned()).await,
         }
@@ -118,7 +120,7 @@ where
         K: Borrow<Q>,
         Q: Eq + Hash + ToOwned<Owned = K> + ?Sized,
     {
-        if let Some(value) = self.in_memory(key) {
+        if let Some(value) = self.get_from_memory(key) {
             return Ok(value);
         }
 
@@ -127,7 +129,7 @@ where
             self.entries(),
             key.to_owned(),
             load,
-            self.0.load_timeout,
+            self.inner.load_timeout,
         ))
         .await
     }
@@ -216,19 +218,19 @@ where
 
     /// Returns the value of `key` if it is in the memory of this process, without an allocation.
     #[inline]
-    fn in_memory<Q: Eq + Hash + ?Sized>(&self, key: &Q) -> Option<V>
+    fn get_from_memory<Q: Eq + Hash + ?Sized>(&self, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,
     {
-        match &self.0.location {
-            Location::Memory(memory) => memory.hit(key),
+        match &self.inner.location {
+            Location::Memory(memory) => memory.get_from_memory(key),
             #[cfg(feature = "redis")]
-            Location::Redis(redis) => redis.hit(key),
+            Location::Redis(redis) => redis.get_from_memory(key),
         }
     }
 
     fn entries(&self) -> &dyn Entries<K, V> {
-        match &self.0.location {
+        match &self.inner.location {
             Location::Memory(memory) => memory,
             #[cfg(feature = "redis")]
             Location::Redis(redis) => redis.entries(),
@@ -238,13 +240,15 @@ where
 
 impl<K, V> Clone for SimpleCache<K, V> {
     fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
+        Self {
+            inner: Arc::clone(&self.inner),
+        }
     }
 }
 
 impl<K, V> fmt::Debug for SimpleCache<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let location = match self.0.location {
+        let location = match self.inner.location {
             Location::Memory(_) => "memory",
             #[cfg(feature = "redis")]
             Location::Redis(_) => "redis",

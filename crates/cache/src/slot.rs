@@ -47,8 +47,12 @@ impl Admission {
     /// Returns the time at which both the lease and the floor have ended.
     #[inline]
     pub(crate) fn ends_at(&self) -> u64 {
-        let lease = self.lease.map_or(0, |_| self.leased_until);
-        lease.max(self.floor_until)
+        let lease_end = if self.lease.is_some() {
+            self.leased_until
+        } else {
+            0
+        };
+        lease_end.max(self.floor_until)
     }
 }
 
@@ -71,7 +75,7 @@ pub struct Content<V> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LeaseToken(pub NonZeroU64);
 
-/// The response to a request for a lease.
+/// The response to a request for a lease. `C` is the type of the existing content.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaseResponse<C> {
     /// The caller holds the lease. Load the row, then fill the entry or release the lease.
@@ -83,6 +87,18 @@ pub enum LeaseResponse<C> {
     },
     /// Another caller has filled the entry.
     Filled(C),
+}
+
+impl<C> LeaseResponse<C> {
+    /// Converts the content of `Filled`.
+    #[inline]
+    pub(crate) fn map_filled<T>(self, convert: impl FnOnce(C) -> T) -> LeaseResponse<T> {
+        match self {
+            Self::Granted => LeaseResponse::Granted,
+            Self::Held { for_ms } => LeaseResponse::Held { for_ms },
+            Self::Filled(content) => LeaseResponse::Filled(convert(content)),
+        }
+    }
 }
 
 /// The response to a fill.
@@ -137,12 +153,12 @@ impl<V> Slot<V> {
     ) -> LeaseResponse<&Content<V>> {
         let is_held = self.lease.is_some() && now < self.leased_until;
 
-        // This takes two lookups, because the borrow checker does not accept a conditional return of the
-        // borrowed content.
-        if self
+        let has_unseen_content = self
             .get(now)
-            .is_some_and(|content| seen != Some(content.fresh_until))
-        {
+            .is_some_and(|content| seen != Some(content.fresh_until));
+        if has_unseen_content {
+            // A second lookup, because the borrow checker does not accept a conditional return of the first.
+            // It always finds the content.
             return self
                 .get(now)
                 .map_or(LeaseResponse::Granted, LeaseResponse::Filled);
@@ -162,14 +178,14 @@ impl<V> Slot<V> {
     /// Stores `content` if the lease is still valid and the content is strictly newer than the floor. This
     /// ends the lease.
     pub fn fill(&mut self, now: u64, token: LeaseToken, content: Content<V>) -> FillResponse {
-        if self.lease != Some(token) || now >= self.leased_until {
+        if !self.is_leased_to(token, now) {
             return FillResponse::Refused(Refusal::Revoked);
         }
 
         self.lease = None;
         if now < self.floor_until && content.version <= self.floor {
-            let tie = content.version == self.floor || content.value.is_none();
-            return FillResponse::Refused(if tie { Refusal::Tie } else { Refusal::Older });
+            let is_tie = content.version == self.floor || content.value.is_none();
+            return FillResponse::Refused(if is_tie { Refusal::Tie } else { Refusal::Older });
         }
 
         if self
@@ -187,7 +203,7 @@ impl<V> Slot<V> {
 
     /// Extends a valid lease so that it lasts at least `ms` from now. Returns whether it was valid.
     pub fn renew(&mut self, now: u64, token: LeaseToken, ms: u64) -> bool {
-        let is_valid = self.lease == Some(token) && now < self.leased_until;
+        let is_valid = self.is_leased_to(token, now);
         if is_valid {
             self.leased_until = self.leased_until.max(now.saturating_add(ms));
         }
@@ -198,9 +214,8 @@ impl<V> Slot<V> {
     #[inline]
     pub(crate) fn touch(&mut self, now: u64, ms: u64) {
         if let Some(content) = &mut self.content {
-            content.expires_at = content
-                .expires_at
-                .max(content.fresh_until.min(now.saturating_add(ms)));
+            let extended = now.saturating_add(ms).min(content.fresh_until);
+            content.expires_at = content.expires_at.max(extended);
         }
     }
 
@@ -270,8 +285,17 @@ impl<V> Slot<V> {
     /// Returns the time at which the content, the lease and the floor have all ended. The slot can then be
     /// dropped.
     pub fn ends_at(&self) -> u64 {
-        let content = self.content.as_ref().map_or(0, |content| content.expires_at);
-        let lease = self.lease.map_or(0, |_| self.leased_until);
-        content.max(lease).max(self.floor_until)
+        let content_end = self.content.as_ref().map_or(0, |content| content.expires_at);
+        let lease_end = if self.lease.is_some() {
+            self.leased_until
+        } else {
+            0
+        };
+        content_end.max(lease_end).max(self.floor_until)
+    }
+
+    #[inline]
+    fn is_leased_to(&self, token: LeaseToken, now: u64) -> bool {
+        self.lease == Some(token) && now < self.leased_until
     }
 }

@@ -19,12 +19,12 @@ macro_rules! counters {
 
         #[derive(Debug)]
         pub(crate) struct Counters {
-            $(pub(crate) $name: Count,)*
+            $(pub(crate) $name: StripedCounter,)*
         }
 
         impl Counters {
             pub(crate) fn new(backend: &'static str, cache: &str) -> Self {
-                Self { $($name: Count::new(backend, cache, stringify!($name)),)* }
+                Self { $($name: StripedCounter::new(backend, cache, stringify!($name)),)* }
             }
 
             pub(crate) fn read(&self) -> Stats {
@@ -66,7 +66,7 @@ counters! {
     /// Values that the store refused because of their size, or because their codec cannot restore them; see
     /// [`Cache::last_rejection`](crate::Cache::last_rejection).
     #[doc(alias = "rejected")]
-not_kept,
+    not_kept,
     /// Writes that the database confirmed.
     writes,
     /// Invalidations that the store confirmed.
@@ -78,7 +78,7 @@ not_kept,
     invalidations_dropped,
     /// Invalidations that were less durable than requested.
     #[doc(alias = "under_replicated")]
-invalidations_under,
+    invalidations_under,
     /// Failed calls of the store. A read that fails is a miss.
     store_errors,
 }
@@ -89,7 +89,7 @@ const STRIPES: usize = 8;
 /// thread always increments the same one. With the feature `metrics`, it also increments the metric
 /// `patterns.cache.events`, with the labels of [`backends::telemetry`] and its own name as the outcome.
 #[derive(Debug)]
-pub(crate) struct Count {
+pub(crate) struct StripedCounter {
     stripes: [Stripe; STRIPES],
     #[cfg(feature = "metrics")]
     metric: backends::telemetry::kit::Counter,
@@ -100,13 +100,13 @@ pub(crate) struct Count {
 struct Stripe(AtomicU64);
 
 thread_local! {
-    static STRIPE: usize = {
-        static THREADS: AtomicUsize = AtomicUsize::new(0);
-        THREADS.fetch_add(1, Relaxed) % STRIPES
+    static THREAD_STRIPE: usize = {
+        static THREAD_COUNT: AtomicUsize = AtomicUsize::new(0);
+        THREAD_COUNT.fetch_add(1, Relaxed) % STRIPES
     };
 }
 
-impl Count {
+impl StripedCounter {
     #[cfg_attr(
         not(feature = "metrics"),
         expect(unused_variables, reason = "labels of a metric")
@@ -127,7 +127,7 @@ impl Count {
 
     #[inline]
     pub(crate) fn increment(&self) {
-        let stripe = STRIPE.try_with(|stripe| *stripe).unwrap_or_default();
+        let stripe = THREAD_STRIPE.try_with(|stripe| *stripe).unwrap_or_default();
         self.stripes[stripe].0.fetch_add(1, Relaxed);
         #[cfg(feature = "metrics")]
         self.metric.add(1);
@@ -139,7 +139,7 @@ impl Count {
 }
 
 impl Counters {
-    pub(crate) fn refused(&self, refusal: Refusal) {
+    pub(crate) fn count_refusal(&self, refusal: Refusal) {
         match refusal {
             Refusal::Revoked => self.refused_revoked.increment(),
             Refusal::Older => self.refused_older.increment(),

@@ -47,11 +47,12 @@ pub struct Tiered<K: Key, V: Clone + Send + Sync + 'static, T, C: Clock = Coarse
     copies: Arc<LocalCopies<K, V, C>>,
     shared: T,
     /// The maximum age of a copy.
-    ttl: Duration,
+    max_age: Duration,
     rng: SeededRng,
     subscriber: JoinHandle<()>,
 }
 
+/// The copies, which the task that receives the invalidations shares.
 pub(crate) struct LocalCopies<K, V, C = CoarseClock> {
     memory: Memory<K, LocalCopy<V>, C>,
     subscribed: AtomicBool,
@@ -67,9 +68,9 @@ struct LocalCopy<V> {
 
 /// How long the floor of an invalidated copy lasts. Reads of the shared store that began before the
 /// invalidation have finished by then.
-const FLOOR: Duration = Duration::from_secs(3);
+const FLOOR_DURATION: Duration = Duration::from_secs(3);
 /// How long the lease of a copy lasts. A response of the shared store that takes longer is not copied.
-const LEASE: Duration = Duration::from_secs(3);
+const LEASE_DURATION: Duration = Duration::from_secs(3);
 
 impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSource<K>> Tiered<K, V, T> {
     /// Keeps up to `capacity` copies of the entries in `shared`, each for at most `ttl`. If an invalidation
@@ -104,7 +105,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
         Ok(Self {
             copies,
             shared,
-            ttl,
+            max_age: ttl,
             rng: SeededRng::new(),
             subscriber,
         })
@@ -140,25 +141,29 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
     fn lease_copy(&self, key: &K) -> Option<LeaseToken> {
         let request = LeaseRequest {
             token: self.rng.token(),
-            ttl: LEASE,
+            ttl: LEASE_DURATION,
             seen: None,
         };
-        self.copies.lease(key, request).then_some(request.token)
+        let is_granted = self.copies.try_lease(key, request);
+        is_granted.then_some(request.token)
     }
 
     /// Ends the lease of a copy, and stores the copy if the shared store had an entry.
-    fn finish_copy(&self, key: &K, token: Option<LeaseToken>, found: &Result<Option<Entry<V>>>) {
-        match (found, token) {
-            (Ok(Some(entry)), Some(token)) => self.store_copy(key, token, entry),
-            (_, Some(token)) => self.copies.memory.release_now(key, token),
-            (_, None) => {}
+    fn finish_copy(&self, key: &K, token: Option<LeaseToken>, result: &Result<Option<Entry<V>>>) {
+        let Some(token) = token else {
+            return;
+        };
+
+        match result {
+            Ok(Some(entry)) => self.store_copy(key, token, entry),
+            Ok(None) | Err(_) => self.copies.memory.release_now(key, token),
         }
     }
 
     /// Stores a copy of `entry`, which was read under the lease of `token`.
     fn store_copy(&self, key: &K, token: LeaseToken, entry: &Entry<V>) {
         let fresh = Duration::from_millis(u64::try_from(entry.fresh_ms).unwrap_or_default());
-        let keep = self.ttl.min(Duration::from_millis(entry.expires_ms));
+        let keep = self.max_age.min(Duration::from_millis(entry.expires_ms));
         let copy = LocalCopy {
             value: entry.value.clone(),
             fresh_until: entry.fresh_until,
@@ -177,7 +182,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
 }
 
 /// Returns the entry that the copy represents.
-fn entry<V>(copy: Entry<LocalCopy<V>>) -> Option<Entry<V>> {
+fn unwrap_copy<V>(copy: Entry<LocalCopy<V>>) -> Option<Entry<V>> {
     let LocalCopy { value, fresh_until } = copy.value?;
     let Entry {
         version,
@@ -207,9 +212,11 @@ async fn apply_invalidations<K: Key, V: Clone + Send + Sync + 'static, C: Clock>
 
     while let Some(event) = events.next().await {
         match event {
-            InvalidationEvent::Invalidated { key, floor } => copies.memory.invalidate_now(&key, floor, FLOOR),
+            InvalidationEvent::Invalidated { key, floor } => {
+                copies.memory.invalidate_now(&key, floor, FLOOR_DURATION)
+            }
             InvalidationEvent::Linked => {
-                // A running read may have begun before the subscription was established.
+                // The subscription is active. A running read may have begun before that.
                 copies.clear();
                 copies.subscribed.store(true, Ordering::Release);
             }
@@ -235,7 +242,8 @@ impl<K: Clone + Eq + Hash, V: Clone, C: Clock> LocalCopies<K, V, C> {
     where
         K: Borrow<Q>,
     {
-        self.get(key)?.value?.value
+        let copy = self.get(key)?.value?;
+        copy.value
     }
 
     /// Drops all copies.
@@ -245,13 +253,14 @@ impl<K: Clone + Eq + Hash, V: Clone, C: Clock> LocalCopies<K, V, C> {
 
     /// Stops the use of copies and drops them, because invalidations may be missed.
     fn disable(&self) {
-        if self.subscribed.swap(false, Ordering::AcqRel) {
+        let was_subscribed = self.subscribed.swap(false, Ordering::AcqRel);
+        if was_subscribed {
             self.subscriptions_lost.fetch_add(1, Ordering::Relaxed);
         }
         self.memory.clear();
     }
 
-    fn lease(&self, key: &K, request: LeaseRequest) -> bool {
+    fn try_lease(&self, key: &K, request: LeaseRequest) -> bool {
         self.subscribed.load(Ordering::Acquire)
             && matches!(self.memory.lease_now(key, request), LeaseResponse::Granted)
     }
@@ -280,40 +289,43 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
 
     async fn get(&self, key: &K) -> Result<Option<Entry<V>>> {
         if let Some(copy) = self.copies.get(key) {
-            return Ok(entry(copy));
+            return Ok(unwrap_copy(copy));
         }
 
         // Take the lease before the query, so that a later invalidation prevents the response from being
         // copied.
         let token = self.lease_copy(key);
-        let found = self.shared.get(key).await;
-        self.finish_copy(key, token, &found);
-        found
+        let result = self.shared.get(key).await;
+        self.finish_copy(key, token, &result);
+        result
     }
 
     async fn get_many(&self, keys: &[K]) -> Vec<Result<Option<Entry<V>>>> {
-        let mut found: Vec<_> = keys
-            .iter()
-            .map(|key| Ok(self.copies.get(key).and_then(entry)))
-            .collect();
-        let missing = |found: &Result<Option<Entry<V>>>| matches!(found, Ok(None));
-
-        let indices: Vec<usize> = (0..keys.len()).filter(|index| missing(&found[*index])).collect();
-        if indices.is_empty() {
-            return found;
+        let mut results = Vec::with_capacity(keys.len());
+        let mut missing_indices = Vec::new();
+        for (index, key) in keys.iter().enumerate() {
+            let entry = self.copies.get(key).and_then(unwrap_copy);
+            if entry.is_none() {
+                missing_indices.push(index);
+            }
+            results.push(Ok(entry));
         }
 
-        let missing_keys: Vec<K> = indices.iter().map(|index| keys[*index].clone()).collect();
+        if missing_indices.is_empty() {
+            return results;
+        }
+
+        // As in `get`, take the leases before the query.
+        let missing_keys: Vec<K> = missing_indices.iter().map(|index| keys[*index].clone()).collect();
         let tokens: Vec<_> = missing_keys.iter().map(|key| self.lease_copy(key)).collect();
+        let responses = self.shared.get_many(&missing_keys).await;
 
-        let shared = self.shared.get_many(&missing_keys).await;
-        for (((index, key), token), result) in indices.into_iter().zip(&missing_keys).zip(tokens).zip(shared)
-        {
-            self.finish_copy(key, token, &result);
-            found[index] = result;
+        for ((index, token), response) in missing_indices.into_iter().zip(tokens).zip(responses) {
+            self.finish_copy(&keys[index], token, &response);
+            results[index] = response;
         }
 
-        found
+        results
     }
 
     async fn lease(&self, key: &K, request: LeaseRequest) -> Result<LeaseResponse<Entry<V>>> {
@@ -354,7 +366,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
 
         // Invalidate the copy after the shared store; otherwise a read in between would copy the old entry
         // again. Do this even if the shared store has failed.
-        self.copies.memory.invalidate_now(key, floor, FLOOR);
+        self.copies.memory.invalidate_now(key, floor, FLOOR_DURATION);
         acks
     }
 
@@ -391,7 +403,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: fmt::Debug, C: Clock> fmt::Deb
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Tiered")
             .field("shared", &self.shared)
-            .field("ttl", &self.ttl)
+            .field("ttl", &self.max_age)
             .finish_non_exhaustive()
     }
 }

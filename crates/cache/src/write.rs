@@ -11,7 +11,7 @@ use tokio::runtime::Handle;
 
 use crate::{
     Ack, Acks, Floor, Key, Protocol, Source, Store, WriteError, cache::Inner, invalidation_queue::PushResult,
-    load::detach,
+    load::spawn_boxed,
 };
 
 /// The pauses between attempts to deliver queued invalidations.
@@ -34,9 +34,9 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             _ => None,
         };
 
-        // The database gets the key as the caller has spelled it.
-        let canonical = self.source.canonical_key(key);
+        // The database gets the key as the caller has spelled it, and the cache uses its canonical spelling.
         let given_key = key;
+        let canonical = self.source.canonical_key(key);
         let key = canonical.as_ref().unwrap_or(key);
 
         if self.settings.protocol == Protocol::DeleteFirst {
@@ -51,18 +51,17 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         let guard = WriteGuard {
             inner: self,
             key,
-            done: false,
+            is_armed: true,
         };
 
         let stored = self.source.store(given_key, value).await;
 
-        // A write that may still take effect stays unsettled, so that rebuilds of the filter keep its key.
-        let is_outcome_known = match &stored {
-            Ok(_) => true,
-            Err(failed) => failed.error.retry() != Retry::Ambiguous,
-        };
-
-        if is_outcome_known && let Some(announced) = announced {
+        // *Settle* the announcement: tell the filter that the write has ended. A write that may still take
+        // effect stays unsettled, so that rebuilds of the filter keep its key.
+        let may_still_apply = stored
+            .as_ref()
+            .is_err_and(|failed| failed.error.retry() == Retry::Ambiguous);
+        if !may_still_apply && let Some(announced) = announced {
             announced.settle();
         }
 
@@ -78,7 +77,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             Protocol::DeleteFirst => Ok(Acks::default()),
         };
 
-        guard.done();
+        guard.disarm();
 
         match stored {
             Ok(_) => {
@@ -128,38 +127,35 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     }
 
     fn handle_failed_invalidation(self: &Arc<Self>, key: &K, floor: Floor, error: Error) -> WriteError {
-        if !self.was_closed(&error) {
+        if !self.close_if_store_closed(&error) {
             self.counters.store_errors.increment();
         }
-        let queued = self.queue(key, floor, &error);
+        let queued = self.queue_invalidation(key, floor, &error);
         WriteError::NotInvalidated { error, queued }
     }
 
     /// Queues an invalidation for a retry. Returns `false` if the queue is full or the cache is closed.
-    fn queue(self: &Arc<Self>, key: &K, floor: Floor, reason: &dyn std::fmt::Display) -> bool {
+    fn queue_invalidation(self: &Arc<Self>, key: &K, floor: Floor, reason: &dyn std::fmt::Display) -> bool {
         if self.is_closed() {
-            self.counters.invalidations_dropped.increment();
-            self.report_stale(false, reason);
+            self.record_dropped(reason);
             return false;
         }
 
-        let queued = self.retry_queue.push(key, floor);
+        let pushed = self.retry_queue.push(key, floor);
 
         // New reads see the queued invalidation, and must not join a load that began earlier.
         self.flights.detach(key);
 
-        if queued == PushResult::Full {
-            self.counters.invalidations_dropped.increment();
-            self.report_stale(false, reason);
+        if pushed == PushResult::Full {
+            self.record_dropped(reason);
             return false;
         }
 
-        self.counters.invalidations_queued.increment();
-        self.report_stale(true, reason);
+        self.record_queued(reason);
 
-        if queued == PushResult::QueuedFirst {
+        if pushed == PushResult::StartDelivery {
             match Handle::try_current() {
-                Ok(runtime) => detach(&runtime, deliver(Arc::clone(self))),
+                Ok(runtime) => spawn_boxed(&runtime, deliver_queued(Arc::clone(self))),
                 // There is no runtime. The next failed invalidation tries again to start the task.
                 Err(_) => self.retry_queue.abandon_delivery(),
             }
@@ -170,24 +166,31 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 }
 
 impl<K: Key, V, S, T> Inner<K, V, S, T> {
-    /// Reports an entry that may be stale in the store, until its invalidation is delivered or it expires.
-    fn report_stale(&self, is_queued: bool, reason: &dyn std::fmt::Display) {
+    /// Counts and logs an invalidation that waits for a retry.
+    #[cfg_attr(
+        not(feature = "tracing"),
+        expect(unused_variables, reason = "only for the log")
+    )]
+    fn record_queued(&self, reason: &dyn std::fmt::Display) {
+        self.counters.invalidations_queued.increment();
         #[cfg(feature = "tracing")]
-        if is_queued {
-            tracing::warn!(cache = &*self.name, %reason, "an invalidation failed, and is tried again");
-        } else {
-            tracing::error!(
-                cache = &*self.name, %reason, "an invalidation is lost: other processes may read an old entry until it expires"
-            );
-        }
+        tracing::warn!(cache = &*self.name, %reason, "an invalidation failed, and is tried again");
+    }
 
+    /// Counts and logs an invalidation that is given up.
+    fn record_dropped(&self, reason: &dyn std::fmt::Display) {
+        self.counters.invalidations_dropped.increment();
+        #[cfg(feature = "tracing")]
+        tracing::error!(
+            cache = &*self.name, %reason, "an invalidation is lost: other processes may read an old entry until it expires"
+        );
         #[cfg(not(feature = "tracing"))]
-        let _ = (&self.name, is_queued, reason);
+        let _ = (&self.name, reason);
     }
 }
 
 /// Delivers queued invalidations one after the other, until the queue is empty or the store is closed.
-async fn deliver<K, V, S, T>(inner: Arc<Inner<K, V, S, T>>)
+async fn deliver_queued<K, V, S, T>(inner: Arc<Inner<K, V, S, T>>)
 where
     K: Key,
     V: Clone + Send + Sync + 'static,
@@ -202,7 +205,7 @@ where
     let mut backoff = BACKOFF;
 
     let mut failures = 0;
-    while let Some((key, queued)) = inner.retry_queue.peek() {
+    while let Some((key, queued)) = inner.retry_queue.next_to_deliver() {
         // A retry does not wait for replicas or disks, because no caller is left to receive the result.
         match inner
             .store
@@ -216,7 +219,7 @@ where
                 backoff = BACKOFF;
                 failures = 0;
             }
-            Err(error) if inner.was_closed(&error) => return,
+            Err(error) if inner.close_if_store_closed(&error) => return,
             Err(_) => {
                 // Try the next key, which may be on a server that works.
                 inner.retry_queue.move_to_back();
@@ -259,12 +262,12 @@ where
 {
     inner: &'a Arc<Inner<K, V, S, T>>,
     key: &'a K,
-    done: bool,
+    is_armed: bool,
 }
 
 impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> WriteGuard<'_, K, V, S, T> {
-    fn done(mut self) {
-        self.done = true;
+    fn disarm(mut self) {
+        self.is_armed = false;
     }
 }
 
@@ -272,9 +275,9 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     for WriteGuard<'_, K, V, S, T>
 {
     fn drop(&mut self) {
-        if !self.done {
+        if self.is_armed {
             self.inner
-                .queue(self.key, Floor::UNKNOWN, &"the write ended without a result");
+                .queue_invalidation(self.key, Floor::UNKNOWN, &"the write ended without a result");
         }
     }
 }

@@ -138,8 +138,8 @@ impl Serializer for Lossless {
 
 /// Implements the traits for compound values, by checking each element.
 macro_rules! check_elements {
-    ($($part:ident: $method:ident($($name:ident: $type:ty)?);)*) => {$(
-        impl ser::$part for Lossless {
+    ($($trait_name:ident: $method:ident($($name:ident: $type:ty)?);)*) => {$(
+        impl ser::$trait_name for Lossless {
             type Ok = ();
             type Error = fmt::Error;
 

@@ -86,10 +86,12 @@ async fn of_many_loads_at_once_one_is_stored(f: Fixture) {
         tokio::spawn(async move {
             let leased = f.lease("k", number).await;
             let filled = f.fill("k", number, row(&number.to_string(), number)).await;
-            (filled == FillResponse::Stored).then(|| {
-                assert_eq!(leased, LeaseResponse::Granted);
-                number.to_string()
-            })
+            if filled != FillResponse::Stored {
+                return None;
+            }
+
+            assert_eq!(leased, LeaseResponse::Granted);
+            Some(number.to_string())
         })
     });
 

@@ -3,6 +3,9 @@
 //!
 //! The fixture `f` wraps the store. `f.lease(key, token)` and `f.fill(key, token, row)` are single calls, and
 //! `f.load` makes both. `row(value, version)` creates a row, and `no_row()` the absence of one.
+//!
+//! `floor_at(5)` refuses versions below 5 as `OLDER`, and version 5 itself as a `TIE`. `Floor::below` of
+//! version 5 equals `floor_at(4)`. A fill without a valid lease is refused as `REVOKED`.
 
 use std::time::Duration;
 

@@ -1,61 +1,58 @@
 //! Conformance cases for the store as a whole: closing, unsupported acknowledgements, and a comparison with
 //! the reference rule in [`crate::slot`] on random operations.
 //!
-//! The fixture `f` wraps the store, and `row(value, version)` creates a row.
+//! The fixture `f` wraps the store, and `row(value, version)` creates a row. A *lease* is the right to fill
+//! a key, and a *floor* is the version that a fill must exceed after an invalidation.
 
 use std::time::Duration;
 
 use super::{Case, Fixture, MINUTE, SECOND, kind_of, no_row, row, token, version};
 use crate::{
-    Ack, Entry, ErrorKind, Fill, Floor, LeaseRequest, LeaseResponse,
+    Ack, Capability, Entry, ErrorKind, Fill, Floor, LeaseRequest, LeaseResponse,
     slot::{Content, Slot},
 };
 
 pub(super) fn cases() -> Vec<Case> {
-    let mut cases = backends::cases![
+    backends::cases![
         random_operations_match_the_reference_rule,
         a_store_is_healthy_until_it_is_closed,
         a_closed_store_returns_closed,
         closing_twice_is_no_error,
-    ];
+        an_ack_of_replicas_that_cannot_be_given_is_unsupported.needs(lacks_replicas),
+        an_ack_of_the_disk_that_cannot_be_given_is_unsupported.needs(lacks_fsync),
+    ]
+}
 
-    cases.push(
-        Case::new("an_ack_of_replicas_that_cannot_be_given_is_unsupported", |f| {
-            Box::pin(unsupported(f, Ack::Replicas(1)))
-        })
-        .needs(|capability| {
-            if capability.replicas {
-                Err("no acks of replicas")
-            } else {
-                Ok(())
-            }
-        }),
-    );
+fn lacks_replicas(capability: &Capability) -> Result<(), &'static str> {
+    if capability.replicas {
+        Err("no acks of replicas")
+    } else {
+        Ok(())
+    }
+}
 
-    cases.push(
-        Case::new("an_ack_of_the_disk_that_cannot_be_given_is_unsupported", |f| {
-            Box::pin(unsupported(
-                f,
-                Ack::Fsync {
-                    local: true,
-                    replicas: 0,
-                },
-            ))
-        })
-        .needs(|capability| {
-            if capability.fsync {
-                Err("no acks of the disk")
-            } else {
-                Ok(())
-            }
-        }),
-    );
+fn lacks_fsync(capability: &Capability) -> Result<(), &'static str> {
+    if capability.fsync {
+        Err("no acks of the disk")
+    } else {
+        Ok(())
+    }
+}
 
-    cases
+async fn an_ack_of_replicas_that_cannot_be_given_is_unsupported(f: Fixture) {
+    assert_unsupported(f, Ack::Replicas(1)).await;
+}
+
+async fn an_ack_of_the_disk_that_cannot_be_given_is_unsupported(f: Fixture) {
+    let ack = Ack::Fsync {
+        local: true,
+        replicas: 0,
+    };
+    assert_unsupported(f, ack).await;
 }
 
 /// An unsupported `Ack` must change nothing.
-async fn unsupported(f: Fixture, ack: Ack) {
+async fn assert_unsupported(f: Fixture, ack: Ack) {
     assert!(!f.store.capability().supports(ack));
     f.put("k", row("v", 1)).await;
     let acks = f.store.invalidate(&f.key("k"), Floor::UNKNOWN, MINUTE, ack).await;
@@ -105,88 +102,57 @@ async fn closing_twice_is_no_error(f: Fixture) {
     }
 }
 
-/// The rule that the store is compared with: one slot for each key, on a clock that starts at zero.
-struct Model {
-    now: u64,
-    slots: [Slot<String>; KEYS],
-}
-
-const KEYS: usize = 3;
+const KEYS: [&str; 3] = ["a", "b", "c"];
 const STEPS: usize = 1_500;
 
+/// Applies each operation to the store and to a model, and compares their responses. The model has one
+/// [`Slot`] for each key, and a clock that starts at zero.
 async fn random_operations_match_the_reference_rule(f: Fixture) {
-    let mut model = Model {
-        now: 0,
-        slots: Default::default(),
-    };
-
-    // A linear congruential generator. `draw(n)` returns a number below `n`.
-    let mut random = 7_u64;
-    let mut draw = |below: u64| {
-        random = random
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
-        (random >> 33) % below
-    };
+    let mut slots: [Slot<String>; KEYS.len()] = Default::default();
+    let mut now_ms = 0;
+    let mut rng = Rng { state: 7 };
 
     for step in 0..STEPS {
-        let index = draw(KEYS as u64) as usize;
-        let key = ["a", "b", "c"][index];
-        let token_id = 1 + draw(3);
-        let row_version = draw(8);
-        let seconds = 10 * (1 + draw(4));
+        let index = rng.below(KEYS.len() as u64) as usize;
+        let key = KEYS[index];
+        let slot = &mut slots[index];
 
-        let fill = if draw(5) == 0 {
-            no_row()
-        } else {
-            row(&format!("{step}"), 1 + row_version)
-        };
+        // Small ranges, so that tokens and versions often collide.
+        let token_id = 1 + rng.below(3);
+        let row_version = rng.below(8);
+        let seconds = 10 * (1 + rng.below(4));
+        let duration = Duration::from_secs(seconds);
+        let duration_ms = seconds * 1_000;
+        let fill = random_fill(&mut rng, step, 1 + row_version, duration);
 
-        let keep = Duration::from_secs(seconds + 10 * draw(3));
-        let fill = Fill {
-            fresh: Duration::from_secs(seconds),
-            keep,
-            ..fill
-        };
-
-        let before = f.get(key).await;
-        let slot = &mut model.slots[index];
+        let store_entry = f.get(key).await;
+        let model_entry = slot.get(now_ms);
         assert_eq!(
-            before.as_ref().map(store_fields),
-            slot.get(model.now)
-                .map(|content| model_fields(content, model.now))
+            store_entry.as_ref().map(store_fields),
+            model_entry.map(|content| model_fields(content, now_ms))
         );
 
-        // Apply one operation to both. Leases and fills are the most frequent ones.
-        match draw(12) {
+        // Leases and fills are the most frequent operations.
+        match rng.below(12) {
             0..=3 => {
-                // Either both have seen the current entry, or neither has.
-                let has_seen = draw(3) > 0;
-                let seen_in_store = before.filter(|_| has_seen).map(|entry| entry.fresh_until);
-                let seen_in_model = slot
-                    .get(model.now)
-                    .filter(|_| has_seen)
-                    .map(|content| content.fresh_until);
+                // A caller that has seen the current entry may replace it.
+                let mut seen_in_store = None;
+                let mut seen_in_model = None;
+                if !rng.one_in(3) {
+                    seen_in_store = store_entry.map(|entry| entry.fresh_until);
+                    seen_in_model = model_entry.map(|content| content.fresh_until);
+                }
 
-                let leased = f
-                    .request_lease(key, token_id, Duration::from_secs(seconds), seen_in_store)
-                    .await;
-                let leased = match &leased {
-                    LeaseResponse::Granted => LeaseResponse::Granted,
-                    LeaseResponse::Held { for_ms } => LeaseResponse::Held { for_ms: *for_ms },
-                    LeaseResponse::Filled(entry) => LeaseResponse::Filled(store_fields(entry)),
-                };
-
-                let expected = match slot.lease(model.now, token(token_id), seconds * 1_000, seen_in_model) {
-                    LeaseResponse::Granted => LeaseResponse::Granted,
-                    LeaseResponse::Held { for_ms } => LeaseResponse::Held { for_ms },
-                    LeaseResponse::Filled(content) => LeaseResponse::Filled(model_fields(content, model.now)),
-                };
-
-                assert_eq!(leased, expected, "step {step}");
+                let actual = f.request_lease(key, token_id, duration, seen_in_store).await;
+                let expected = slot.lease(now_ms, token(token_id), duration_ms, seen_in_model);
+                assert_eq!(
+                    actual.map_filled(|entry| store_fields(&entry)),
+                    expected.map_filled(|content| model_fields(content, now_ms)),
+                    "step {step}"
+                );
             }
             4..=7 => {
-                let expected = slot.fill(model.now, token(token_id), content(&fill, model.now));
+                let expected = slot.fill(now_ms, token(token_id), content(&fill, now_ms));
                 assert_eq!(f.fill(key, token_id, fill).await, expected, "step {step}");
             }
             8 => {
@@ -194,50 +160,94 @@ async fn random_operations_match_the_reference_rule(f: Fixture) {
                 f.release(key, token_id).await;
             }
             9 => {
-                let floor = if draw(3) == 0 {
+                let floor = if rng.one_in(3) {
                     Floor::UNKNOWN
                 } else {
                     Floor::at(version(row_version))
                 };
 
-                slot.invalidate(model.now, floor, seconds * 1_000);
-                f.invalidate(key, floor, Duration::from_secs(seconds)).await;
+                slot.invalidate(now_ms, floor, duration_ms);
+                f.invalidate(key, floor, duration).await;
             }
-            10 if draw(2) == 0 => {
-                slot.put(content(&fill, model.now));
+            10 if rng.one_in(2) => {
+                slot.put(content(&fill, now_ms));
                 f.put(key, fill).await;
             }
             _ => {
-                model.now += 5_000;
+                now_ms += 5_000;
                 f.advance(5 * SECOND).await;
             }
         }
     }
 }
 
-/// The fields of an entry that do not depend on the start of the store's clock: value, version, `fresh_ms`
-/// and `expires_ms`.
-type EntryFields = (Option<String>, u64, i64, u64);
+/// Returns a row whose value is the number of the step, or sometimes an absent row.
+fn random_fill(rng: &mut Rng, step: usize, row_version: u64, fresh: Duration) -> Fill<String> {
+    let fill = if rng.one_in(5) {
+        no_row()
+    } else {
+        row(&step.to_string(), row_version)
+    };
+    let stale_for = Duration::from_secs(10 * rng.below(3));
+
+    Fill {
+        fresh,
+        keep: fresh + stale_for,
+        ..fill
+    }
+}
+
+/// A linear congruential generator.
+struct Rng {
+    state: u64,
+}
+
+impl Rng {
+    const MULTIPLIER: u64 = 6_364_136_223_846_793_005;
+    const INCREMENT: u64 = 1_442_695_040_888_963_407;
+
+    fn below(&mut self, bound: u64) -> u64 {
+        self.state = self
+            .state
+            .wrapping_mul(Self::MULTIPLIER)
+            .wrapping_add(Self::INCREMENT);
+        // The low bits have short periods.
+        (self.state >> 33) % bound
+    }
+
+    fn one_in(&mut self, count: u64) -> bool {
+        self.below(count) == 0
+    }
+}
+
+/// The fields of an entry that do not depend on the start of the store's clock.
+#[derive(Debug, PartialEq)]
+struct EntryFields {
+    value: Option<String>,
+    version: u64,
+    fresh_ms: i64,
+    expires_ms: u64,
+}
 
 fn store_fields(entry: &Entry<String>) -> EntryFields {
-    (
-        entry.value.clone(),
-        entry.version.get(),
-        entry.fresh_ms,
-        entry.expires_ms,
-    )
+    EntryFields {
+        value: entry.value.clone(),
+        version: entry.version.get(),
+        fresh_ms: entry.fresh_ms,
+        expires_ms: entry.expires_ms,
+    }
 }
 
-fn model_fields(content: &Content<String>, now: u64) -> EntryFields {
-    let fresh_ms = content.fresh_until.cast_signed() - now.cast_signed();
-    (
-        content.value.clone(),
-        content.version.get(),
-        fresh_ms,
-        content.expires_at - now,
-    )
+fn model_fields(content: &Content<String>, now_ms: u64) -> EntryFields {
+    EntryFields {
+        value: content.value.clone(),
+        version: content.version.get(),
+        fresh_ms: content.fresh_until.cast_signed() - now_ms.cast_signed(),
+        expires_ms: content.expires_at - now_ms,
+    }
 }
 
+/// Returns what the model stores for `fill` at the time `now`, in milliseconds.
 fn content(fill: &Fill<String>, now: u64) -> Content<String> {
     Content {
         value: fill.value.clone(),

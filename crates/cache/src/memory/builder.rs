@@ -184,11 +184,11 @@ impl<C: Clock> MemoryBuilder<C> {
             return invalid(format!("capacity is {capacity}; it must be from 1 to 2^31"));
         }
 
-        let count = shards.unwrap_or_else(|| shards_for(capacity));
-        if !count.is_power_of_two() || count > MAX_SHARDS.min(capacity) {
-            let max = MAX_SHARDS.min(capacity);
+        let shard_count = shards.unwrap_or_else(|| default_shard_count(capacity));
+        let max = MAX_SHARDS.min(capacity);
+        if !shard_count.is_power_of_two() || shard_count > max {
             return invalid(format!(
-                "shards is {count}; it must be a power of two, at most {max}"
+                "shards is {shard_count}; it must be a power of two, at most {max}"
             ));
         }
 
@@ -196,16 +196,26 @@ impl<C: Clock> MemoryBuilder<C> {
             ClockChoice::Given(clock) => clock,
             ClockChoice::Shared(start) => start()?,
         };
-        Ok(Memory::with_shards(count, capacity, policy, clock, weight_limit))
+        Ok(Memory::with_shards(
+            shard_count,
+            capacity,
+            policy,
+            clock,
+            weight_limit,
+        ))
     }
 }
 
 impl<K: Clone + Eq + Hash, V: Clone, C> Memory<K, V, C> {
     /// Creates a store with the default settings, and the valid capacity that is nearest to `capacity`.
-    pub(crate) fn clamped(capacity: usize, clock: C, weight_limit: Option<WeightLimit<K, V>>) -> Self {
+    pub(crate) fn with_clamped_capacity(
+        capacity: usize,
+        clock: C,
+        weight_limit: Option<WeightLimit<K, V>>,
+    ) -> Self {
         let capacity = capacity.clamp(1, MAX_CAPACITY);
         Self::with_shards(
-            shards_for(capacity),
+            default_shard_count(capacity),
             capacity,
             Policy::default(),
             clock,
@@ -214,22 +224,21 @@ impl<K: Clone + Eq + Hash, V: Clone, C> Memory<K, V, C> {
     }
 
     fn with_shards(
-        count: usize,
+        shard_count: usize,
         capacity: usize,
         policy: Policy,
         clock: C,
         weight_limit: Option<Arc<WeightLimit<K, V>>>,
     ) -> Self {
-        // The first shards take the remainder.
-        let shard_capacity = |shard| capacity / count + usize::from(shard < capacity % count);
-        let shard = |shard| {
-            CachePadded(Mutex::new(Shard::new(
-                shard_capacity(shard),
-                policy,
-                weight_limit.clone(),
-            )))
-        };
-        let shards = (0..count).map(shard).collect();
+        let mut shards = Vec::with_capacity(shard_count);
+        for index in 0..shard_count {
+            // The first shards take the remainder of the division, one entry each.
+            let extra = usize::from(index < capacity % shard_count);
+            let shard = Shard::new(capacity / shard_count + extra, policy, weight_limit.clone());
+            shards.push(CachePadded(Mutex::new(shard)));
+        }
+
+        let shards = shards.into_boxed_slice();
         let closed = AtomicBool::new(false);
         let hasher = HashBuilder::default();
 
@@ -248,12 +257,16 @@ impl<K: Clone + Eq + Hash, V: Clone, C> Memory<K, V, C> {
 
 /// Returns the default number of shards: a power of two that suits the CPUs, unless the shards would be too
 /// small.
-fn shards_for(capacity: usize) -> usize {
-    let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let max = threads
+fn default_shard_count(capacity: usize) -> usize {
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    let limit_by_cpus = cpus
         .saturating_mul(8)
         .clamp(64, MAX_SHARDS / 2)
         .next_power_of_two();
-    let useful = (capacity / MIN_SHARD_CAPACITY).max(1);
-    max.min(1 << useful.ilog2())
+
+    // Round down to a power of two.
+    let full_shards = (capacity / MIN_SHARD_CAPACITY).max(1);
+    let limit_by_capacity = 1 << full_shards.ilog2();
+
+    limit_by_cpus.min(limit_by_capacity)
 }

@@ -3,10 +3,13 @@
 
 use hashbrown::HashTable;
 
+/// Marks a position in the ring whose key was removed.
+const UNUSED: u32 = 0;
+
 /// A ring of fingerprints, with an index. Two keys have the same fingerprint with a probability of 2^-32. A
 /// new key is then treated as a recently evicted one.
 pub(super) struct Ghost {
-    /// The fingerprints in the order of their insertion. 0 marks an unused position.
+    /// The fingerprints in the order of their insertion.
     ring: Vec<u32>,
     /// Finds the position in `ring` of a fingerprint.
     positions: HashTable<u32>,
@@ -40,19 +43,18 @@ impl Ghost {
             self.ring.push(fingerprint);
         } else {
             let oldest = std::mem::replace(&mut self.ring[position], fingerprint);
-            if let Ok(entry) = self
-                .positions
-                .find_entry(table_hash(oldest), |i| *i as usize == position)
-            {
+
+            // The index does not have the oldest key any more if `remove` has taken it.
+            let is_overwritten = |other: &u32| *other as usize == position;
+            if let Ok(entry) = self.positions.find_entry(table_hash(oldest), is_overwritten) {
                 entry.remove();
             }
         }
 
         let ring = &self.ring;
+        let rehash = |other: &u32| table_hash(ring[*other as usize]);
         self.positions
-            .insert_unique(table_hash(fingerprint), position as u32, |i| {
-                table_hash(ring[*i as usize])
-            });
+            .insert_unique(table_hash(fingerprint), position as u32, rehash);
     }
 
     /// Returns whether the key is in the ring, and removes it.
@@ -60,15 +62,16 @@ impl Ghost {
         let fingerprint = fingerprint(hash);
         let ring = &mut self.ring;
 
+        let has_fingerprint = |position: &u32| ring[*position as usize] == fingerprint;
         let Ok(entry) = self
             .positions
-            .find_entry(table_hash(fingerprint), |i| ring[*i as usize] == fingerprint)
+            .find_entry(table_hash(fingerprint), has_fingerprint)
         else {
             return false;
         };
 
         let (position, _) = entry.remove();
-        ring[position as usize] = 0;
+        ring[position as usize] = UNUSED;
         true
     }
 
@@ -78,12 +81,12 @@ impl Ghost {
 }
 
 /// Uses bits 8 to 39 of the hash, which select neither the shard nor the tag in its table. The result is
-/// never 0, which marks an unused position.
+/// never `UNUSED`.
 fn fingerprint(hash: u64) -> u32 {
     ((hash >> 8) as u32).max(1)
 }
 
-/// Spreads a fingerprint over 64 bits, as the table needs.
+/// Spreads a fingerprint over 64 bits, as the table needs. The factor is 2^64 divided by the golden ratio.
 const fn table_hash(fingerprint: u32) -> u64 {
     (fingerprint as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }

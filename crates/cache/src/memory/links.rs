@@ -49,7 +49,7 @@ pub(super) struct LinkedQueues {
     /// Indexed by `Queue as usize`.
     queues: [List; 3],
     /// The first unused index. The others follow by `Link::next`.
-    free: u32,
+    first_free: u32,
 }
 
 /// The maximum number of uses that are counted.
@@ -67,13 +67,13 @@ impl LinkedQueues {
             links: Vec::new(),
             states: Vec::new(),
             queues,
-            free: NIL,
+            first_free: NIL,
         }
     }
 
     /// Returns whether the next call to `allocate` reuses an index.
     pub(super) const fn has_free_index(&self) -> bool {
-        self.free != NIL
+        self.first_free != NIL
     }
 
     /// Adds an unused or new index to the front of `queue`.
@@ -82,13 +82,13 @@ impl LinkedQueues {
         let link = Link { prev: NIL, next: NIL };
         let state = EntryState { queue, uses: 0 };
 
-        let index = self.free;
-        let index = if index == NIL {
+        let index = if self.first_free == NIL {
             self.links.push(link);
             self.states.push(state);
             self.links.len() as u32 - 1
         } else {
-            self.free = self.links[index as usize].next;
+            let index = self.first_free;
+            self.first_free = self.links[index as usize].next;
             self.links[index as usize] = link;
             self.states[index as usize] = state;
             index
@@ -102,8 +102,8 @@ impl LinkedQueues {
     #[inline]
     pub(super) fn free(&mut self, index: u32) {
         self.unlink(index);
-        self.links[index as usize].next = self.free;
-        self.free = index;
+        self.links[index as usize].next = self.first_free;
+        self.first_free = index;
     }
 
     /// Reserves capacity for exactly `additional` more indices.
@@ -159,16 +159,18 @@ impl LinkedQueues {
         }
     }
 
-    /// Moves an index that already is in `queue` to its front.
+    /// Moves an index that already is in `queue` to its front. Unlike `move_to_front`, it touches neither the
+    /// length of the queue nor the state of the entry.
     #[inline]
     pub(super) fn move_to_front_within(&mut self, index: u32, queue: Queue) {
         let Link { prev, next } = self.links[index as usize];
         if prev == NIL {
+            // It already is at the front.
             return;
         }
 
         let list = &mut self.queues[queue as usize];
-        let front = list.front;
+        let old_front = list.front;
         list.front = index;
 
         if next == NIL {
@@ -178,10 +180,10 @@ impl LinkedQueues {
         }
 
         self.links[prev as usize].next = next;
-        self.links[front as usize].prev = index;
+        self.links[old_front as usize].prev = index;
         self.links[index as usize] = Link {
             prev: NIL,
-            next: front,
+            next: old_front,
         };
     }
 

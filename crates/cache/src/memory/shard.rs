@@ -20,7 +20,7 @@ use std::{
 use hashbrown::HashTable;
 
 use super::{
-    HashBuilder, Policy, ShardStats,
+    HashBuilder, NO_IDLE_TIME, Policy, ShardStats,
     ghost::Ghost,
     links::{LinkedQueues, Queue},
     weight::WeightLimit,
@@ -34,11 +34,11 @@ use crate::{
 #[repr(C)]
 pub(super) struct Shard<K, V> {
     /// These come first, in the cache line of the lock, so that a hit writes to no other line of the shard.
-    counts: ShardStats,
+    stats: ShardStats,
     table: HashTable<u32>,
     /// `None` at an index that is free for reuse.
     nodes: Vec<Option<Node<K, V>>>,
-    links: LinkedQueues,
+    queues: LinkedQueues,
     /// The lease and the floor of the node at the same index.
     admissions: Vec<Admission>,
     ghost: Ghost,
@@ -56,7 +56,14 @@ pub(super) struct Node<K, V> {
 /// long.
 pub(super) type Evicted<K, V> = Option<Node<K, V>>;
 
-/// The current time, the hash of a key, and the hasher.
+/// A read that found no content to serve.
+pub(super) struct Miss {
+    /// The node of the key, if it has one: with only a lease or a floor, or with expired content.
+    pub(super) node_index: Option<u32>,
+}
+
+/// What an operation needs besides its arguments: the current time, the hash of its key, and the hasher for
+/// the keys of other nodes.
 #[derive(Clone, Copy)]
 pub(super) struct Lookup<'a> {
     pub(super) now: u64,
@@ -66,18 +73,22 @@ pub(super) struct Lookup<'a> {
 
 impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
     pub(super) fn new(capacity: usize, policy: Policy, weight_limit: Option<Arc<WeightLimit<K, V>>>) -> Self {
-        let main = capacity - small_capacity(capacity);
-        let ghost = Ghost::new(if policy == Policy::S3Fifo { main } else { 0 });
+        let main_capacity = capacity - small_capacity(capacity);
+        let ghost = Ghost::new(if policy == Policy::S3Fifo {
+            main_capacity
+        } else {
+            0
+        });
 
         Self {
             table: HashTable::new(),
             nodes: Vec::new(),
             admissions: Vec::new(),
-            links: LinkedQueues::new(),
+            queues: LinkedQueues::new(),
             ghost,
             capacity,
             policy,
-            counts: ShardStats::default(),
+            stats: ShardStats::default(),
             weight_limit,
         }
     }
@@ -86,36 +97,33 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         self.table.len()
     }
 
-    pub(super) fn counts(&self) -> ShardStats {
+    pub(super) fn stats(&self) -> ShardStats {
         ShardStats {
             entries: self.len(),
-            bare: self.links.len(Queue::Bare),
-            ..self.counts
+            bare: self.queues.len(Queue::Bare),
+            ..self.stats
         }
     }
 
-    /// Returns the entry of `key`. A miss is `Err`, with the index of the key's node if there is one, for
-    /// `record_miss`. Unless `idle_ms` is 0, a hit extends the life of the entry; see `Slot::touch`.
+    /// Returns the entry of `key`. A hit keeps the entry for at least another `idle_ms`; see `Slot::touch`.
+    /// After a miss, call `record_miss`.
     #[inline]
-    pub(super) fn get<Q>(
-        &mut self,
-        lookup: Lookup<'_>,
-        key: &Q,
-        idle_ms: u64,
-    ) -> Result<Entry<V>, Option<u32>>
+    pub(super) fn get<Q>(&mut self, lookup: Lookup<'_>, key: &Q, idle_ms: u64) -> Result<Entry<V>, Miss>
     where
         K: Borrow<Q>,
         Q: Eq + ?Sized,
     {
-        let index = self.find(lookup.hash, key).ok_or(None)?;
-        let content = self.content(index, lookup.now).ok_or(Some(index))?;
-        let entry = entry(content, lookup.now);
+        let index = self.find(lookup.hash, key).ok_or(Miss { node_index: None })?;
+        let content = self.content(index, lookup.now).ok_or(Miss {
+            node_index: Some(index),
+        })?;
+        let entry = to_entry(content, lookup.now);
 
-        if idle_ms > 0 {
+        if idle_ms != NO_IDLE_TIME {
             self.with_slot(index, |slot| slot.touch(lookup.now, idle_ms));
         }
 
-        self.counts.hits += 1;
+        self.stats.hits += 1;
         self.record_use(index);
         Ok(entry)
     }
@@ -123,32 +131,31 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
     /// Counts a miss, and drops the node at `index` if it has ended.
     #[cold]
     pub(super) fn record_miss(&mut self, lookup: Lookup<'_>, index: Option<u32>) -> Evicted<K, V> {
-        self.counts.misses += 1;
+        self.stats.misses += 1;
         self.remove_if_ended(lookup, index?)
     }
 
-    /// Requests a lease for `ms`. `seen` is the `fresh_until` of the content that the caller wants to
+    /// Requests a lease for `ttl_ms`. `seen` is the `fresh_until` of the content that the caller wants to
     /// replace.
     pub(super) fn lease(
         &mut self,
         lookup: Lookup<'_>,
         key: &K,
         token: LeaseToken,
-        ms: u64,
+        ttl_ms: u64,
         seen: Option<u64>,
     ) -> (LeaseResponse<Entry<V>>, Evicted<K, V>) {
         let (index, evicted) = self.find_or_insert(lookup, key);
-        let leased = self.with_slot(index, |slot| match slot.lease(lookup.now, token, ms, seen) {
-            LeaseResponse::Granted => LeaseResponse::Granted,
-            LeaseResponse::Held { for_ms } => LeaseResponse::Held { for_ms },
-            LeaseResponse::Filled(content) => LeaseResponse::Filled(entry(content, lookup.now)),
+        let leased = self.with_slot(index, |slot| {
+            let response = slot.lease(lookup.now, token, ttl_ms, seen);
+            response.map_filled(|content| to_entry(content, lookup.now))
         });
 
         match leased {
             LeaseResponse::Filled(_) => self.record_use(index),
             // A new lease makes it the last of the bare nodes to be evicted.
-            LeaseResponse::Granted if self.links.queue(index) == Queue::Bare => {
-                self.links.move_to_front(index, Queue::Bare);
+            LeaseResponse::Granted if self.queues.queue(index) == Queue::Bare => {
+                self.queues.move_to_front(index, Queue::Bare);
             }
             _ => (),
         }
@@ -168,7 +175,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
             return (Slot::default().fill(lookup.now, token, content), None);
         };
 
-        let filled = self.change(index, |slot| slot.fill(lookup.now, token, content));
+        let filled = self.change_content(index, |slot| slot.fill(lookup.now, token, content));
         match filled {
             FillResponse::Stored => {
                 self.record_fill(lookup, index);
@@ -178,9 +185,11 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         }
     }
 
-    pub(super) fn renew(&mut self, lookup: Lookup<'_>, key: &K, token: LeaseToken, ms: u64) -> bool {
-        let index = self.find(lookup.hash, key);
-        index.is_some_and(|index| self.with_slot(index, |slot| slot.renew(lookup.now, token, ms)))
+    pub(super) fn renew(&mut self, lookup: Lookup<'_>, key: &K, token: LeaseToken, ttl_ms: u64) -> bool {
+        let Some(index) = self.find(lookup.hash, key) else {
+            return false;
+        };
+        self.with_slot(index, |slot| slot.renew(lookup.now, token, ttl_ms))
     }
 
     pub(super) fn revoke(&mut self, lookup: Lookup<'_>, key: &K) {
@@ -208,8 +217,8 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         }
 
         let (index, evicted) = self.find_or_insert(lookup, key);
-        self.change(index, |slot| slot.invalidate(lookup.now, floor, keep_ms));
-        self.links.move_to_front(index, Queue::Bare);
+        self.change_content(index, |slot| slot.invalidate(lookup.now, floor, keep_ms));
+        self.queues.move_to_front(index, Queue::Bare);
 
         // At most one of these is set: a new floor that displaced another entry has not ended.
         self.remove_if_ended(lookup, index).or(evicted)
@@ -217,7 +226,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
 
     pub(super) fn put(&mut self, lookup: Lookup<'_>, key: &K, content: Content<V>) -> Evicted<K, V> {
         let (index, evicted) = self.find_or_insert(lookup, key);
-        self.change(index, |slot| slot.put(content));
+        self.change_content(index, |slot| slot.put(content));
         self.record_fill(lookup, index);
         evicted
     }
@@ -236,15 +245,15 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
                 continue;
             }
 
-            self.change(index, |slot| slot.invalidate(lookup.now, Floor::UNKNOWN, 0));
-            let ended = self.nodes[index as usize]
-                .as_ref()
-                .filter(|_| self.has_ended(lookup.now, index));
+            self.change_content(index, |slot| slot.invalidate(lookup.now, Floor::UNKNOWN, 0));
 
-            if let Some(hash) = ended.map(|node| lookup.hasher.hash_one(&node.key)) {
+            if self.has_ended(lookup.now, index)
+                && let Some(node) = &self.nodes[index as usize]
+            {
+                let hash = lookup.hasher.hash_one(&node.key);
                 drop(self.remove_node(hash, index));
             } else {
-                self.links.move_to_front(index, Queue::Bare);
+                self.queues.move_to_front(index, Queue::Bare);
             }
         }
     }
@@ -283,13 +292,13 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         result
     }
 
-    /// Changes a slot, and updates the total weight.
+    /// Applies an operation that may change the content of a slot, and updates the total weight.
     #[inline]
-    fn change<T>(&mut self, index: u32, operation: impl FnOnce(&mut Slot<V>) -> T) -> T {
+    fn change_content<T>(&mut self, index: u32, operation: impl FnOnce(&mut Slot<V>) -> T) -> T {
         let before = self.weight(index);
         let result = self.with_slot(index, operation);
         if let Some(weight_limit) = &self.weight_limit {
-            weight_limit.changed(before, self.weight(index));
+            weight_limit.record_change(before, self.weight(index));
         }
         result
     }
@@ -324,22 +333,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
             None
         };
 
-        if !self.links.has_free_index() && self.nodes.len() == self.nodes.capacity() {
-            // Double the vectors, from 8 nodes on, but never beyond the capacity of the shard.
-            let additional = self.nodes.len().max(8).min(self.capacity - self.nodes.len());
-            self.nodes.reserve_exact(additional);
-            self.admissions.reserve_exact(additional);
-            self.links.reserve_exact(additional);
-        }
-
-        let index = self.links.allocate(Queue::Bare);
-        if let Some(vacant) = self.nodes.get_mut(index as usize) {
-            *vacant = Some(node);
-            self.admissions[index as usize] = Admission::default();
-        } else {
-            self.nodes.push(Some(node));
-            self.admissions.push(Admission::default());
-        }
+        let index = self.insert_node(node);
 
         let nodes = &self.nodes;
         let rehash = |index: &u32| {
@@ -352,19 +346,43 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         (index, evicted)
     }
 
+    /// Stores a new node at a free index, in the queue `Bare`. The caller adds the index to the table.
+    #[inline]
+    fn insert_node(&mut self, node: Node<K, V>) -> u32 {
+        let must_grow = !self.queues.has_free_index() && self.nodes.len() == self.nodes.capacity();
+        if must_grow {
+            // Double the vectors, from 8 nodes on, but never beyond the capacity of the shard.
+            let additional = self.nodes.len().max(8).min(self.capacity - self.nodes.len());
+            self.nodes.reserve_exact(additional);
+            self.admissions.reserve_exact(additional);
+            self.queues.reserve_exact(additional);
+        }
+
+        let index = self.queues.allocate(Queue::Bare);
+        if let Some(vacant) = self.nodes.get_mut(index as usize) {
+            *vacant = Some(node);
+            self.admissions[index as usize] = Admission::default();
+        } else {
+            self.nodes.push(Some(node));
+            self.admissions.push(Admission::default());
+        }
+
+        index
+    }
+
     /// Records a use of an entry with content.
     #[inline]
     fn record_use(&mut self, index: u32) {
         match self.policy {
-            Policy::Lru => self.links.move_to_front_within(index, Queue::Main),
-            Policy::S3Fifo => self.links.record_use(index),
+            Policy::Lru => self.queues.move_to_front_within(index, Queue::Main),
+            Policy::S3Fifo => self.queues.record_use(index),
         }
     }
 
     /// Records that an entry was filled.
     fn record_fill(&mut self, lookup: Lookup<'_>, index: u32) {
-        match (self.policy, self.links.queue(index)) {
-            (Policy::Lru, _) => self.links.move_to_front(index, Queue::Main),
+        match (self.policy, self.queues.queue(index)) {
+            (Policy::Lru, _) => self.queues.move_to_front(index, Queue::Main),
             (Policy::S3Fifo, Queue::Bare) => {
                 let queue = if self.ghost.remove(lookup.hash) {
                     Queue::Main
@@ -372,8 +390,8 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
                     Queue::Small
                 };
 
-                self.links.move_to_front(index, queue);
-                self.links.set_uses(index, 0);
+                self.queues.move_to_front(index, queue);
+                self.queues.set_uses(index, 0);
             }
             (Policy::S3Fifo, Queue::Small | Queue::Main) => (),
         }
@@ -387,37 +405,40 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         if !self.has_ended(lookup.now, index) {
             return None;
         }
-        self.counts.expired += u64::from(self.links.queue(index) != Queue::Bare);
+
+        if self.queues.queue(index) != Queue::Bare {
+            self.stats.expired += 1;
+        }
         self.remove_node(lookup.hash, index)
     }
 
     fn remove_node(&mut self, hash: u64, index: u32) -> Evicted<K, V> {
         if let Some(weight_limit) = &self.weight_limit {
-            weight_limit.changed(self.weight(index), 0);
+            weight_limit.record_change(self.weight(index), 0);
         }
 
-        if let Ok(entry) = self.table.find_entry(hash, |i| *i == index) {
+        if let Ok(entry) = self.table.find_entry(hash, |other| *other == index) {
             entry.remove();
         }
 
-        self.links.free(index);
+        self.queues.free(index);
         self.nodes[index as usize].take()
     }
 
     fn evict(&mut self, lookup: Lookup<'_>) -> Evicted<K, V> {
-        let index = self.victim(lookup.now)?;
+        let index = self.select_victim(lookup.now)?;
         self.evict_index(lookup, index)
     }
 
     /// Evicts an entry with content, if there is one, to reduce the weight.
     pub(super) fn evict_content(&mut self, lookup: Lookup<'_>) -> Evicted<K, V> {
         let index = match self.policy {
-            Policy::Lru => self.links.back(Queue::Main),
+            Policy::Lru => self.queues.back(Queue::Main),
             // There may be far fewer entries than the capacity allows.
             // The size of the small queue therefore follows from the actual number.
-            Policy::S3Fifo => self.s3_fifo_victim(
+            Policy::S3Fifo => self.select_s3_fifo_victim(
                 lookup.now,
-                self.links.len(Queue::Small) + self.links.len(Queue::Main),
+                self.queues.len(Queue::Small) + self.queues.len(Queue::Main),
             ),
         };
 
@@ -426,12 +447,14 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
 
     fn evict_index(&mut self, lookup: Lookup<'_>, index: u32) -> Evicted<K, V> {
         let hash = lookup.hasher.hash_one(&self.nodes[index as usize].as_ref()?.key);
-        let queue = self.links.queue(index);
+        let queue = self.queues.queue(index);
 
         if self.has_ended(lookup.now, index) {
-            self.counts.expired += u64::from(queue != Queue::Bare);
+            if queue != Queue::Bare {
+                self.stats.expired += 1;
+            }
         } else {
-            self.counts.evicted += 1;
+            self.stats.evicted += 1;
             if queue == Queue::Small {
                 self.ghost.insert(hash);
             }
@@ -443,54 +466,59 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
     /// Selects the entry to evict. Leases and floors without content go first if they have ended, or if they
     /// exceed their share. Otherwise, keys that are requested but never filled would displace all content.
     /// They are not always first, because a running load needs its lease.
-    fn victim(&mut self, now: u64) -> Option<u32> {
-        let bare = self.links.back(Queue::Bare);
-
+    fn select_victim(&mut self, now: u64) -> Option<u32> {
         // A tenth of the capacity. Small shards allow up to 16, but at most half.
-        let bare_limit = (self.capacity / 10).max((self.capacity / 2).min(16));
+        let small_shard_limit = (self.capacity / 2).min(16);
+        let bare_limit = (self.capacity / 10).max(small_shard_limit);
 
-        let should_evict =
-            |index: &u32| self.links.len(Queue::Bare) > bare_limit || self.has_ended(now, *index);
-        if let Some(index) = bare.filter(should_evict) {
-            return Some(index);
+        let oldest_bare = self.queues.back(Queue::Bare);
+        if let Some(index) = oldest_bare {
+            let has_too_many_bare = self.queues.len(Queue::Bare) > bare_limit;
+            if has_too_many_bare || self.has_ended(now, index) {
+                return Some(index);
+            }
         }
 
-        match self.policy {
-            Policy::Lru => self.links.back(Queue::Main),
-            Policy::S3Fifo => self.s3_fifo_victim(now, self.capacity),
-        }
-        .or(bare)
+        let with_content = match self.policy {
+            Policy::Lru => self.queues.back(Queue::Main),
+            Policy::S3Fifo => self.select_s3_fifo_victim(now, self.capacity),
+        };
+        with_content.or(oldest_bare)
     }
 
-    /// Selects an entry by S3-FIFO, for queues that hold `capacity` entries.
-    fn s3_fifo_victim(&mut self, now: u64, capacity: usize) -> Option<u32> {
-        let mut oldest = [Queue::Small, Queue::Main]
-            .into_iter()
-            .filter_map(|queue| self.links.back(queue));
-        if let Some(index) = oldest.find(|index| self.has_ended(now, *index)) {
-            return Some(index);
+    /// Selects an entry by S3-FIFO, for queues that hold `capacity` entries. Entries that it passes over move
+    /// to the front of the main queue.
+    fn select_s3_fifo_victim(&mut self, now: u64, capacity: usize) -> Option<u32> {
+        // An entry that has ended goes first.
+        for queue in [Queue::Small, Queue::Main] {
+            if let Some(oldest) = self.queues.back(queue)
+                && self.has_ended(now, oldest)
+            {
+                return Some(oldest);
+            }
         }
 
         let small_limit = small_capacity(capacity);
         loop {
-            let small = self.links.back(Queue::Small);
-            let main = self.links.back(Queue::Main);
+            let oldest_small = self.queues.back(Queue::Small);
+            let oldest_main = self.queues.back(Queue::Main);
 
             // Evict from the small queue while it is at its limit, and otherwise from the main one.
-            let index = small
-                .filter(|_| self.links.len(Queue::Small) >= small_limit)
-                .or(main)
-                .or(small)?;
-            let uses = self.links.uses(index);
+            let index = if self.queues.len(Queue::Small) >= small_limit {
+                oldest_small.or(oldest_main)?
+            } else {
+                oldest_main.or(oldest_small)?
+            };
+            let uses = self.queues.uses(index);
 
             // An entry that was used gets another round in the main queue.
-            match self.links.queue(index) {
-                Queue::Small if uses > 1 => self.links.set_uses(index, 0),
-                Queue::Main if uses > 0 => self.links.set_uses(index, uses - 1),
+            match self.queues.queue(index) {
+                Queue::Small if uses > 1 => self.queues.set_uses(index, 0),
+                Queue::Main if uses > 0 => self.queues.set_uses(index, uses - 1),
                 _ => return Some(index),
             }
 
-            self.links.move_to_front(index, Queue::Main);
+            self.queues.move_to_front(index, Queue::Main);
         }
     }
 }
@@ -501,7 +529,7 @@ const fn small_capacity(capacity: usize) -> usize {
 }
 
 #[inline]
-fn entry<V: Clone>(content: &Content<V>, now: u64) -> Entry<V> {
+fn to_entry<V: Clone>(content: &Content<V>, now: u64) -> Entry<V> {
     Entry {
         value: content.value.clone(),
         version: content.version,

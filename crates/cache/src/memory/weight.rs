@@ -27,7 +27,7 @@ impl<K, V> WeightLimit<K, V> {
     }
 
     /// Records that the weight of an entry has changed.
-    pub(super) fn changed(&self, before: u64, after: u64) {
+    pub(super) fn record_change(&self, before: u64, after: u64) {
         if before != after {
             self.total.fetch_add(after, Relaxed);
             self.total.fetch_sub(before, Relaxed);

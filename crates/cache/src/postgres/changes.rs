@@ -18,7 +18,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{BACKEND, PostgresSource, key::KeyType, snapshot::Snapshot, version};
+use super::{BACKEND, PostgresSource, key::KeyType, snapshot::Snapshot, to_version};
 use crate::{Cache, Floor, Key, Source, Store, WriteError};
 
 const OP: &str = "follow";
@@ -47,10 +47,16 @@ struct Progress {
     pending: Vec<Range<i64>>,
     /// The last version that is handled of the first pending transaction.
     last_version: Option<i64>,
-    /// When the triggers were checked, and the oldest transaction that was not handled then.
-    maintained: Option<(Instant, i64)>,
+    last_maintenance: Option<Maintenance>,
     /// Old changes of the transactions below this one are being deleted.
     trim_below: Option<i64>,
+}
+
+/// When the triggers were checked, and how far the follower had come.
+#[derive(Clone, Copy)]
+struct Maintenance {
+    at: Instant,
+    oldest_unhandled: i64,
 }
 
 /// What the catalogue says about the triggers of a table.
@@ -111,7 +117,7 @@ where
         let mut progress = Progress::default();
         let mut backoff = BACKOFF;
 
-        while !self.0.is_closed() {
+        while !self.inner.is_closed() {
             match self.follow_page(&mut progress).await {
                 Ok(()) => backoff = BACKOFF,
                 Err(error) if error.kind() == ErrorKind::Closed => break,
@@ -165,36 +171,42 @@ where
 
         let mut tasks = JoinSet::new();
         for chunk in latest.chunks(INVALIDATIONS_PER_TASK) {
-            let keys = chunk
-                .iter()
-                .filter_map(|change| self.key_and_floor(change).transpose());
-            let keys = keys.collect::<Result<Vec<_>>>()?;
-            let cache = self.clone();
+            let mut invalidations = Vec::new();
+            for change in chunk {
+                invalidations.extend(self.key_and_floor(change)?);
+            }
 
-            tasks.spawn(async move {
-                for (key, floor) in keys {
-                    // The cache repeats the invalidations that it has queued.
-                    if let Err(
-                        WriteError::Closed(error) | WriteError::NotInvalidated { error, queued: false },
-                    ) = cache.invalidate(&key, floor).await
-                    {
-                        return Err(error);
-                    }
-                }
-
-                Ok(())
-            });
+            tasks.spawn(self.clone().invalidate_each(invalidations));
         }
 
-        while let Some(ended) = tasks.join_next().await {
-            let interrupted =
-                |_| Error::new(ErrorKind::Unavailable, BACKEND, OP, "an invalidation did not end");
-            ended.map_err(interrupted)??;
+        while let Some(joined) = tasks.join_next().await {
+            let Ok(result) = joined else {
+                let message = "an invalidation did not end";
+                return Err(Error::new(ErrorKind::Unavailable, BACKEND, OP, message));
+            };
+            result?;
         }
 
         Ok(())
     }
 
+    /// Invalidates one key after the other. Fails only if an invalidation is lost: the cache itself retries
+    /// those that it has queued.
+    async fn invalidate_each(self, invalidations: Vec<(K, Floor)>) -> Result<()> {
+        for (key, floor) in invalidations {
+            match self.invalidate(&key, floor).await {
+                Err(WriteError::Closed(error) | WriteError::NotInvalidated { error, queued: false }) => {
+                    return Err(error);
+                }
+                _ => {}
+            }
+        }
+
+        Ok(())
+    }
+
+    /// Returns the key of a change, and its *floor*: the highest version that it has made stale.
+    ///
     /// Returns `None` for a row that can have no entry, such as the row -1 in a cache of `u64`.
     fn key_and_floor(&self, change: &Change) -> Result<Option<(K, Floor)>> {
         let key_type = self.source().table.key_type;
@@ -203,7 +215,8 @@ where
             .and_then(|literal| literal.parse().ok())
         else {
             // If `K` is an integer type, the key is only out of its range.
-            if key_type == KeyType::Integer && "1".parse::<K>().is_ok() {
+            let cache_has_integer_keys = "1".parse::<K>().is_ok();
+            if key_type == KeyType::Integer && cache_has_integer_keys {
                 return Ok(None);
             }
 
@@ -211,51 +224,40 @@ where
             return Err(Error::new(ErrorKind::Corrupt, BACKEND, OP, text));
         };
 
-        Ok(Some((key, Floor::below(version(change.version)?))))
+        Ok(Some((key, Floor::below(to_version(change.version)?))))
     }
 
     /// Checks the triggers and deletes old changes, if that is due.
     async fn maintain(&self, progress: &mut Progress) -> Result<()> {
         let source = self.source();
+        let previous = progress.last_maintenance;
 
-        if progress
-            .maintained
-            .is_none_or(|(at, _)| at.elapsed() >= MAINTENANCE_INTERVAL)
-        {
-            let Triggers {
-                logs_writes,
-                logs_truncation,
-                has_children,
-            } = source.triggers().await?;
-            if has_children {
-                let text = format!(
-                    "writes to tables that inherit from {} cannot be followed; use PARTITION BY, or a cache for each of them",
-                    source.name
-                );
-                return Err(Error::new(ErrorKind::Config, BACKEND, OP, text));
-            }
+        if previous.is_none_or(|previous| previous.at.elapsed() >= MAINTENANCE_INTERVAL) {
+            let triggers = source.triggers().await?;
+            source.check_triggers(&triggers)?;
 
-            if !logs_writes {
-                return Err(source.missing_trigger("writes"));
-            }
-
-            if !logs_truncation && progress.maintained.is_none() {
+            // Warn only once.
+            if !triggers.logs_truncation && previous.is_none() {
                 self.warn("entries outlive a TRUNCATE", &source.missing_trigger("TRUNCATE"));
             }
 
             // Delete only changes that this follower had handled at the previous maintenance. Other followers
             // have had a whole interval to see them. A standby cannot delete.
-            progress.trim_below = progress
-                .maintained
-                .map(|(_, oldest)| oldest)
-                .filter(|_| !source.table.is_on_standby);
-            progress.maintained = Some((Instant::now(), progress.oldest_unhandled()));
+            progress.trim_below = match previous {
+                Some(previous) if !source.table.is_on_standby => Some(previous.oldest_unhandled),
+                _ => None,
+            };
+            progress.last_maintenance = Some(Maintenance {
+                at: Instant::now(),
+                oldest_unhandled: progress.oldest_unhandled(),
+            });
         }
 
+        // Delete one batch in each call, until none is left.
         if let Some(below) = progress.trim_below.take() {
             match source.trim(below).await {
-                // Delete one batch in each call, until none is left.
-                Ok(deleted) => progress.trim_below = (deleted > 0).then_some(below),
+                Ok(0) => {}
+                Ok(_) => progress.trim_below = Some(below),
                 Err(error) => self.warn("old changes are not deleted", &error),
             }
         }
@@ -265,7 +267,7 @@ where
 
     fn warn(&self, consequence: &str, error: &Error) {
         #[cfg(feature = "tracing")]
-        tracing::warn!(cache = &*self.0.name, %error, "{consequence}");
+        tracing::warn!(cache = &*self.inner.name, %error, "{consequence}");
         #[cfg(not(feature = "tracing"))]
         let _ = (self, consequence, error);
     }
@@ -273,21 +275,26 @@ where
 
 impl Progress {
     /// Makes the transactions that have ended since the last snapshot pending.
-    fn advance_to(&mut self, now: Snapshot) {
+    fn advance_to(&mut self, current: Snapshot) {
         // After a failover to a replica that lagged, numbers of transactions are given out again.
-        if now.end < self.seen.end {
+        if current.end < self.seen.end {
             self.seen = Snapshot::default();
         }
 
-        self.pending = now.ended_since(&self.seen);
+        self.pending = current.ended_since(&self.seen);
         self.last_version = None;
-        self.seen = now;
+        self.seen = current;
     }
 
     /// Records that a page of changes is handled. A page that is not full was the last one.
     fn advance_past(&mut self, changes: &[Change]) {
-        let Some(last) = changes.last().filter(|_| changes.len() >= PAGE_SIZE.into()) else {
-            return self.pending.clear();
+        let is_page_full = changes.len() >= PAGE_SIZE.into();
+        let last = match changes.last() {
+            Some(last) if is_page_full => last,
+            _ => {
+                self.pending.clear();
+                return;
+            }
         };
 
         // Continue within the transaction of the last change, after its version.
@@ -311,8 +318,9 @@ impl<K, V> PostgresSource<K, V> {
         let sql = "SELECT pg_current_snapshot()::text, pg_is_in_recovery()";
         let rows = self.postgres.query(OP, sql, &[]).await?;
         let row = rows.first().ok_or_else(|| Error::unexpected_reply(BACKEND, OP))?;
-        Snapshot::parse(column(OP, row, 0)?, column(OP, row, 1)?)
-            .ok_or_else(|| Error::unexpected_reply(BACKEND, OP))
+        let text = column(OP, row, 0)?;
+        let is_on_standby = column(OP, row, 1)?;
+        Snapshot::parse(text, is_on_standby).ok_or_else(|| Error::unexpected_reply(BACKEND, OP))
     }
 
     async fn read_changes(&self, progress: &Progress) -> Result<Vec<Change>> {
@@ -374,8 +382,24 @@ impl<K, V> PostgresSource<K, V> {
         })
     }
 
+    /// Fails unless the triggers log every write of the table's rows.
+    fn check_triggers(&self, triggers: &Triggers) -> Result<()> {
+        if triggers.has_children {
+            let text = format!(
+                "writes to tables that inherit from {} cannot be followed; use PARTITION BY, or a cache for each of them",
+                self.name
+            );
+            return Err(Error::new(ErrorKind::Config, BACKEND, OP, text));
+        }
+
+        if !triggers.logs_writes {
+            return Err(self.missing_trigger("writes"));
+        }
+        Ok(())
+    }
+
     fn missing_trigger(&self, event: &str) -> Error {
-        let remedy = Self::changes(&self.table.our_schema, &self.name, &self.table.key);
+        let remedy = Self::changes(&self.table.function_schema, &self.name, &self.table.key);
         let remedy = remedy.lines().map(str::trim).collect::<Vec<_>>().join(" ");
         let text = format!("no trigger notes {event} in {}; run: {remedy}", self.name);
         Error::new(ErrorKind::Config, BACKEND, OP, text)
@@ -410,14 +434,17 @@ impl<K, V> PostgresSource<K, V> {
 /// Whether only a change of the database or of the program can end an error. A refused login is not such an
 /// error: passwords are rotated.
 fn is_permanent(error: &Error) -> bool {
-    match error
+    // Classes of SQLSTATE codes, for a missing right, table or function, and for a missing schema.
+    const SYNTAX_OR_ACCESS: &str = "42";
+    const INVALID_SCHEMA: &str = "3F";
+
+    let driver_error = error
         .source()
-        .and_then(|source| source.downcast_ref::<DriverError>())
-    {
-        // A missing right, table, function or schema.
-        Some(driver) => driver
-            .code()
-            .is_some_and(|code| matches!(code.code().get(..2), Some("42" | "3F"))),
-        None => error.backend() == BACKEND && matches!(error.kind(), ErrorKind::Config | ErrorKind::Corrupt),
-    }
+        .and_then(|source| source.downcast_ref::<DriverError>());
+    let Some(driver_error) = driver_error else {
+        return error.backend() == BACKEND && matches!(error.kind(), ErrorKind::Config | ErrorKind::Corrupt);
+    };
+
+    let class = driver_error.code().and_then(|state| state.code().get(..2));
+    matches!(class, Some(SYNTAX_OR_ACCESS | INVALID_SCHEMA))
 }

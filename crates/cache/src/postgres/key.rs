@@ -33,8 +33,11 @@ impl KeyType {
 
     /// The key as it is written to the table, or `None` if no row can have it.
     pub(super) fn literal(self, key: &str) -> Option<Cow<'_, str>> {
+        if key.contains('\0') {
+            return None;
+        }
+
         match self {
-            _ if key.contains('\0') => None,
             Self::Text | Self::CaseInsensitive | Self::Other => Some(key.into()),
             Self::Padded => Some(key.trim_end_matches(' ').into()),
             Self::Integer => canonical_integer(key),
@@ -46,14 +49,14 @@ impl KeyType {
     pub(super) fn canonical(self, key: &str) -> Option<String> {
         match self {
             Self::Text | Self::Other => None,
-            Self::CaseInsensitive => key
-                .bytes()
-                .any(|byte| byte.is_ascii_uppercase())
-                .then(|| key.to_ascii_lowercase()),
-            _ => self
-                .literal(key)
-                .filter(|literal| literal != key)
-                .map(Cow::into_owned),
+            Self::CaseInsensitive => {
+                let has_upper_case = key.bytes().any(|byte| byte.is_ascii_uppercase());
+                has_upper_case.then(|| key.to_ascii_lowercase())
+            }
+            Self::Padded | Self::Integer | Self::Uuid => {
+                let literal = self.literal(key)?;
+                (literal != key).then(|| literal.into_owned())
+            }
         }
     }
 
@@ -88,16 +91,17 @@ fn canonical_uuid(key: &str) -> Option<Cow<'_, str>> {
         return Some(key.into());
     }
 
-    let inner = key
+    let without_braces = key
         .strip_prefix('{')
         .and_then(|rest| rest.strip_suffix('}'))
         .unwrap_or(key);
-    let mut digits = inner.replace('-', "").to_ascii_lowercase();
-    let has_whole_groups = inner
+    let mut digits = without_braces.replace('-', "").to_ascii_lowercase();
+    let has_valid_hyphens = without_braces
         .split('-')
         .all(|group| !group.is_empty() && group.len() % 4 == 0);
 
-    if !has_whole_groups || digits.len() != 32 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+    let has_32_hex_digits = digits.len() == 32 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if !has_valid_hyphens || !has_32_hex_digits {
         return None;
     }
 

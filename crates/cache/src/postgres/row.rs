@@ -16,7 +16,7 @@ use serde::{
 };
 use serde_json::{Error, Value as Json, value::RawValue};
 
-use super::table::{Column, Content};
+use super::table::{Column, ColumnKind};
 
 /// Reads the output of `to_json`.
 pub(super) fn decode<V: DeserializeOwned>(
@@ -28,64 +28,76 @@ pub(super) fn decode<V: DeserializeOwned>(
     }
 
     let fields: BTreeMap<String, &RawValue> = serde_json::from_str(json)?;
-    V::deserialize(Fields {
+    V::deserialize(RowDeserializer {
         fields: fields.into_iter(),
         columns,
-        next: None,
+        pending: None,
     })
 }
 
-/// Converts the value of a field to the form that `json_to_record` needs for a column with this `content`.
+/// Converts the value of a field to the form that `json_to_record` needs for a column with this `kind`.
 /// Returns `None` if the value does not suit the column, such as an object for a text column, which would
 /// store its JSON text.
-pub(super) fn encode(value: Json, content: Content) -> Option<Json> {
-    match (content, value) {
-        (Content::Bytes, Json::Array(numbers)) => {
+pub(super) fn encode(value: Json, kind: ColumnKind) -> Option<Json> {
+    match (kind, value) {
+        (ColumnKind::Bytes, Json::Array(numbers)) => {
             let mut text = "\\x".to_owned();
             for number in numbers {
-                write!(text, "{:02x}", u8::try_from(number.as_u64()?).ok()?).ok()?;
+                let byte = u8::try_from(number.as_u64()?).ok()?;
+                write!(text, "{byte:02x}").ok()?;
             }
             Some(Json::String(text))
         }
-        (Content::ArrayOfBytes, Json::Array(elements)) => elements
+        (ColumnKind::ArrayOfBytes, Json::Array(elements)) => elements
             .into_iter()
-            .map(|element| encode(element, Content::Bytes))
+            .map(|element| encode(element, ColumnKind::Bytes))
             .collect(),
-        (Content::Bytes, Json::Bool(_) | Json::Number(_) | Json::Object(_))
-        | (Content::Text, Json::Array(_) | Json::Object(_)) => None,
+        (ColumnKind::Bytes, Json::Bool(_) | Json::Number(_) | Json::Object(_))
+        | (ColumnKind::Text, Json::Array(_) | Json::Object(_)) => None,
         (_, value) => Some(value),
     }
 }
 
 /// A deserializer for a row with binary columns, which passes those to [`Bytea`].
-struct Fields<'a> {
+struct RowDeserializer<'a> {
     fields: btree_map::IntoIter<String, &'a RawValue>,
     columns: &'a BTreeMap<String, Column>,
-    /// The value of the last name, and whether it is binary.
-    next: Option<(&'a RawValue, bool)>,
+    /// Serde reads the name of a field and its value in two calls. This is the value between them.
+    pending: Option<FieldValue<'a>>,
 }
 
-impl<'a> MapAccess<'a> for Fields<'a> {
+enum FieldValue<'a> {
+    Binary(&'a RawValue),
+    Other(&'a RawValue),
+}
+
+impl<'a> MapAccess<'a> for RowDeserializer<'a> {
     type Error = Error;
 
     fn next_key_seed<S: DeserializeSeed<'a>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
         let Some((name, value)) = self.fields.next() else {
             return Ok(None);
         };
-        self.next = Some((value, self.columns.get(&name).is_some_and(Column::is_binary)));
+
+        let is_binary = self.columns.get(&name).is_some_and(Column::is_binary);
+        self.pending = Some(if is_binary {
+            FieldValue::Binary(value)
+        } else {
+            FieldValue::Other(value)
+        });
         seed.deserialize(name.into_deserializer()).map(Some)
     }
 
     fn next_value_seed<S: DeserializeSeed<'a>>(&mut self, seed: S) -> Result<S::Value, Error> {
-        match self.next.take() {
-            Some((value, true)) => seed.deserialize(Bytea(serde_json::from_str(value.get())?)),
-            Some((value, false)) => seed.deserialize(value),
+        match self.pending.take() {
+            Some(FieldValue::Binary(value)) => seed.deserialize(Bytea(serde_json::from_str(value.get())?)),
+            Some(FieldValue::Other(value)) => seed.deserialize(value),
             None => Err(Error::custom("a value was read before its name")),
         }
     }
 }
 
-impl<'a> Deserializer<'a> for Fields<'a> {
+impl<'a> Deserializer<'a> for RowDeserializer<'a> {
     type Error = Error;
 
     fn deserialize_any<T: Visitor<'a>>(self, visitor: T) -> Result<T::Value, Error> {
@@ -107,7 +119,7 @@ impl<'a> Deserializer<'a> for Fields<'a> {
     }
 }
 
-/// A value of `bytea` or `bytea[]`. A type that requests bytes or for a sequence gets the bytes, and a string
+/// A value of `bytea` or `bytea[]`. A type that requests bytes or a sequence gets the bytes, and a string
 /// gets `\x0102`.
 struct Bytea(Json);
 
@@ -118,14 +130,23 @@ impl Bytea {
             return Ok(None);
         };
 
-        let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
-        let bytes = text
-            .strip_prefix("\\x")
-            .and_then(|digits| digits.as_bytes().chunks(2).map(byte).collect());
-        bytes
-            .map(Some)
-            .ok_or_else(|| Error::custom("bytes are not hexadecimal: set bytea_output = hex"))
+        match parse_hex(text) {
+            Some(bytes) => Ok(Some(bytes)),
+            None => Err(Error::custom("bytes are not hexadecimal: set bytea_output = hex")),
+        }
     }
+}
+
+/// Parses a text such as `\x0102`.
+fn parse_hex(text: &str) -> Option<Vec<u8>> {
+    let digits = text.strip_prefix("\\x")?;
+
+    let mut bytes = Vec::with_capacity(digits.len() / 2);
+    for pair in digits.as_bytes().chunks(2) {
+        let pair = str::from_utf8(pair).ok()?;
+        bytes.push(u8::from_str_radix(pair, 16).ok()?);
+    }
+    Some(bytes)
 }
 
 impl<'a> Deserializer<'a> for Bytea {

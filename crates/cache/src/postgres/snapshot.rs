@@ -14,13 +14,13 @@ pub(super) struct Snapshot {
 impl Snapshot {
     /// Parses a `pg_snapshot`, `xmin:xmax:running,..`. A standby does not list the running transactions, so
     /// there only those below `xmin` are known to have ended.
-    pub(super) fn parse(text: &str, is_of_standby: bool) -> Option<Self> {
-        let (min, rest) = text.split_once(':')?;
-        let (max, running) = rest.split_once(':')?;
+    pub(super) fn parse(text: &str, is_on_standby: bool) -> Option<Self> {
+        let (xmin, rest) = text.split_once(':')?;
+        let (xmax, running) = rest.split_once(':')?;
 
-        if is_of_standby {
+        if is_on_standby {
             return Some(Self {
-                end: min.parse().ok()?,
+                end: xmin.parse().ok()?,
                 running: Vec::new(),
             });
         }
@@ -30,7 +30,7 @@ impl Snapshot {
             .map(|id| id.parse().ok())
             .collect::<Option<_>>()?;
         Some(Self {
-            end: max.parse().ok()?,
+            end: xmax.parse().ok()?,
             running,
         })
     }

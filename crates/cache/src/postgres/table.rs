@@ -1,5 +1,7 @@
 //! Reads the description of a table from PostgreSQL's catalogue, and builds the statements that read and
 //! write its rows.
+//!
+//! The table needs a column `row_version`, which a trigger sets from a sequence at each write.
 
 use std::collections::BTreeMap;
 
@@ -14,15 +16,19 @@ use backends::{
 use super::{BACKEND, key::KeyType};
 
 const OP: &str = "open";
-const VERSION: &str = "row_version";
+const VERSION_COLUMN: &str = "row_version";
 
-/// Describes the table `$1`; [`relation_field`] names the results.
+// Values of `pg_type.typcategory`.
+const STRING_CATEGORY: &str = "S";
+const ENUM_CATEGORY: &str = "E";
+
+/// Describes the table `$1`; [`table_field`] names the results.
 ///
 /// `family` is the table and those that inherit from it, except partitions, which get the triggers of their
 /// parent. The last result is the first of these that lacks the version trigger, or NULL. That trigger must
 /// be enabled, and have neither a condition nor a list of columns. The mask 23 of `tgtype` is ROW (1), BEFORE
 /// (2), INSERT (4) and UPDATE (16).
-const RELATION: &str = "
+const DESCRIBE_TABLE: &str = "
 WITH RECURSIVE family (oid, depth) AS (
     SELECT to_regclass($1)::oid, 0
     UNION
@@ -39,7 +45,7 @@ FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = to_r
 
 /// Describes each column of the table with the oid `$1`, with domains resolved to their base types;
 /// [`column_field`] names the results.
-const COLUMNS: &str = "
+const DESCRIBE_COLUMNS: &str = "
 WITH RECURSIVE types (attnum, oid) AS (
     SELECT attnum, atttypid FROM pg_attribute WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped
     UNION ALL
@@ -52,8 +58,8 @@ SELECT a.attname::text, format_type(a.atttypid, a.atttypmod), format_type(t.oid,
      WHERE indrelid = $1 AND indisunique AND indisvalid AND indnkeyatts = 1 AND indkey[0] = a.attnum AND indpred IS NULL)
 FROM types JOIN pg_type t ON t.oid = types.oid AND t.typtype <> 'd' JOIN pg_attribute a ON a.attrelid = $1 AND a.attnum = types.attnum";
 
-/// The indices of the results of [`RELATION`].
-mod relation_field {
+/// The indices of the results of [`DESCRIBE_TABLE`].
+mod table_field {
     pub(super) const OID: usize = 0;
     pub(super) const SCHEMA: usize = 1;
     pub(super) const NAME: usize = 2;
@@ -63,13 +69,12 @@ mod relation_field {
     pub(super) const WITHOUT_TRIGGER: usize = 6;
 }
 
-/// The indices of the results of [`COLUMNS`].
+/// The indices of the results of [`DESCRIBE_COLUMNS`].
 mod column_field {
     pub(super) const NAME: usize = 0;
     pub(super) const DECLARED_TYPE: usize = 1;
     pub(super) const BASE_TYPE: usize = 2;
     pub(super) const TYPE_NAME: usize = 3;
-    /// `S` for strings, and `E` for enums.
     pub(super) const TYPE_CATEGORY: usize = 4;
     pub(super) const IS_GENERATED: usize = 5;
     /// `a` for `GENERATED ALWAYS`, `d` for `BY DEFAULT`, and empty for other columns.
@@ -84,7 +89,7 @@ pub(super) struct Table {
     /// The name with its schema, both in quotes.
     pub(super) name: String,
     /// The schema of the functions of this crate, quoted if SQL needs that.
-    pub(super) our_schema: String,
+    pub(super) function_schema: String,
     pub(super) is_on_standby: bool,
     pub(super) columns: BTreeMap<String, Column>,
     /// The name of the key column.
@@ -92,9 +97,9 @@ pub(super) struct Table {
     pub(super) key_type: KeyType,
     /// The SQL expression that casts `$1` to the base type of the key. A cast to the declared type, such as
     /// `varchar(5)`, would cut or round it to the key of another row.
-    parameter: String,
+    key_parameter: String,
     /// Whether `ON CONFLICT` can be used, which a deferrable constraint rules out.
-    has_arbiter: bool,
+    supports_on_conflict: bool,
 }
 
 pub(super) struct Column {
@@ -102,15 +107,22 @@ pub(super) struct Column {
     declared_type: String,
     base_type: String,
     key_type: KeyType,
-    pub(super) content: Content,
-    pub(super) origin: Origin,
-    /// Whether its unique constraints are checked at once. `None` if it has none.
-    is_immediate: Option<bool>,
+    pub(super) kind: ColumnKind,
+    pub(super) set_by: SetBy,
+    uniqueness: Uniqueness,
+}
+
+/// Whether a column alone is unique, and when that is checked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Uniqueness {
+    NotUnique,
+    Immediate,
+    Deferrable,
 }
 
 /// The types for which JSON needs care.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Content {
+pub(super) enum ColumnKind {
     Bytes,
     ArrayOfBytes,
     Text,
@@ -119,11 +131,12 @@ pub(super) enum Content {
 
 /// Who sets a column.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(super) enum SetBy {
     Writer,
-    /// The database, unless an insert has a value. `is_fixed`: no update may set it.
+    /// The database, unless an insert has a value.
     Identity {
-        is_fixed: bool,
+        /// If so, no update may set it.
+        is_generated_always: bool,
     },
     Database,
 }
@@ -132,53 +145,40 @@ impl Table {
     /// Reads the catalogue, and refuses a table whose rows could not be served correctly.
     pub(super) async fn inspect(postgres: &Postgres, name: &str, key: &str) -> Result<Self> {
         let relations = postgres
-            .query(OP, RELATION, &[(&name, Type::TEXT)])
+            .query(OP, DESCRIBE_TABLE, &[(&name, Type::TEXT)])
             .await
             .map_err(Error::mark_idempotent)?;
         let relation = relations
             .first()
             .ok_or_else(|| config_error(format!("there is no table {name}")))?;
-        let oid: u32 = column(OP, relation, relation_field::OID)?;
+        let oid: u32 = column(OP, relation, table_field::OID)?;
 
-        let our_schema: String = column(OP, relation, relation_field::FUNCTION_SCHEMA)?;
-        let without_trigger: Option<&str> = column(OP, relation, relation_field::WITHOUT_TRIGGER)?;
+        let function_schema: String = column(OP, relation, table_field::FUNCTION_SCHEMA)?;
+        let table_without_trigger: Option<&str> = column(OP, relation, table_field::WITHOUT_TRIGGER)?;
 
         // A view has neither indexes nor triggers of its own.
-        let is_table: bool = column(OP, relation, relation_field::IS_TABLE)?;
+        let is_table: bool = column(OP, relation, table_field::IS_TABLE)?;
 
-        let mut columns = BTreeMap::new();
-        for row in postgres
-            .query(OP, COLUMNS, &[(&oid, Type::OID)])
-            .await
-            .map_err(Error::mark_idempotent)?
-        {
-            columns.insert(
-                column::<String>(OP, &row, column_field::NAME)?,
-                Column::read(&row)?,
-            );
-        }
-
-        let Some(key_column) = columns
-            .get(key)
-            .filter(|column| column.origin != Origin::Database)
-        else {
+        let columns = read_columns(postgres, oid).await?;
+        let Some(key_column) = columns.get(key).filter(|column| column.set_by != SetBy::Database) else {
             return Err(config_error(format!(
                 "{name} has no column {key} that can be written"
             )));
         };
 
-        if is_table && key_column.is_immediate.is_none() {
+        if is_table && key_column.uniqueness == Uniqueness::NotUnique {
             let remedy = format!("CREATE UNIQUE INDEX ON {name} ({})", quote(key));
             return Err(config_error(format!(
                 "{key} alone is not unique in {name}; choose another key, or run: {remedy}"
             )));
         }
 
+        let table_without_trigger = if is_table { table_without_trigger } else { None };
         check_versions(
             name,
-            &our_schema,
-            columns.get(VERSION),
-            without_trigger.filter(|_| is_table),
+            &function_schema,
+            columns.get(VERSION_COLUMN),
+            table_without_trigger,
         )?;
 
         // An integer that is too large for its column matches no row.
@@ -192,15 +192,15 @@ impl Table {
         Ok(Self {
             name: format!(
                 "{}.{}",
-                quote(column(OP, relation, relation_field::SCHEMA)?),
-                quote(column(OP, relation, relation_field::NAME)?)
+                quote(column(OP, relation, table_field::SCHEMA)?),
+                quote(column(OP, relation, table_field::NAME)?)
             ),
-            our_schema,
-            is_on_standby: column(OP, relation, relation_field::IS_ON_STANDBY)?,
+            function_schema,
+            is_on_standby: column(OP, relation, table_field::IS_ON_STANDBY)?,
             key: key.to_owned(),
             key_type,
-            parameter: format!("$1::text::{cast}"),
-            has_arbiter: key_column.is_immediate != Some(false),
+            key_parameter: format!("$1::text::{cast}"),
+            supports_on_conflict: key_column.uniqueness != Uniqueness::Deferrable,
             columns,
         })
     }
@@ -208,9 +208,11 @@ impl Table {
     /// Returns the statement that reads the version and the JSON of a row. `LIMIT 2` reveals a key that is
     /// not unique.
     pub(super) fn select(&self) -> String {
-        let Self { name, parameter, .. } = self;
+        let Self {
+            name, key_parameter, ..
+        } = self;
         format!(
-            "SELECT t.{VERSION}, to_json(t.*)::text FROM {name} t WHERE t.{} = {parameter} LIMIT 2",
+            "SELECT t.{VERSION_COLUMN}, to_json(t.*)::text FROM {name} t WHERE t.{} = {key_parameter} LIMIT 2",
             quote(&self.key)
         )
     }
@@ -220,8 +222,8 @@ impl Table {
     pub(super) fn select_spelling(&self) -> String {
         format!(
             "SELECT to_jsonb(coalesce({}, {})) #>> '{{}}'",
-            self.stored_key(),
-            self.parameter
+            self.stored_key_query(),
+            self.key_parameter
         )
     }
 
@@ -233,7 +235,7 @@ impl Table {
              SELECT nextval('patterns.row_versions1') FROM (SELECT count(*) FROM gone) gone",
             self.name,
             quote(&self.key),
-            self.stored_key()
+            self.stored_key_query()
         )
     }
 
@@ -245,41 +247,55 @@ impl Table {
     /// update.
     pub(super) fn upsert(&self, has_column: impl Fn(&str) -> bool) -> String {
         let mut definitions = Vec::new();
-        let mut inserted = Vec::new();
+        let mut column_names = Vec::new();
 
         // This keeps `SET` from being empty. The trigger then replaces the version.
-        let mut updates = vec![format!("{VERSION} = t.{VERSION}")];
+        let mut updates = vec![format!("{VERSION_COLUMN} = t.{VERSION_COLUMN}")];
         let mut conflict_updates = updates.clone();
 
         for (name, column) in self.columns.iter().filter(|(name, _)| has_column(name)) {
             let quoted = quote(name);
             definitions.push(format!("{quoted} {}", column.declared_type));
 
-            if *name != self.key && column.origin != (Origin::Identity { is_fixed: true }) {
+            let is_read_only = matches!(
+                column.set_by,
+                SetBy::Identity {
+                    is_generated_always: true
+                }
+            );
+            if *name != self.key && !is_read_only {
                 updates.push(format!("{quoted} = given.{quoted}"));
                 conflict_updates.push(format!("{quoted} = EXCLUDED.{quoted}"));
             }
-            inserted.push(quoted);
+            column_names.push(quoted);
         }
 
-        let Self { name, parameter, .. } = self;
+        let Self {
+            name, key_parameter, ..
+        } = self;
         let key = quote(&self.key);
-        let stored_key = self.stored_key();
-        let [definitions, inserted, updates, conflict_updates] =
-            [definitions, inserted, updates, conflict_updates].map(|list| list.join(", "));
+        let stored_key_query = self.stored_key_query();
+        let definitions = definitions.join(", ");
+        let column_names = column_names.join(", ");
+        let updates = updates.join(", ");
 
-        let on_conflict = match self.has_arbiter {
-            true => format!("ON CONFLICT ({key}) DO UPDATE SET {conflict_updates}"),
-            false => String::new(),
+        // Another writer may insert the row between the update and the insert.
+        let on_conflict = if self.supports_on_conflict {
+            format!(
+                "ON CONFLICT ({key}) DO UPDATE SET {}",
+                conflict_updates.join(", ")
+            )
+        } else {
+            String::new()
         };
 
         format!(
             "WITH given AS (SELECT * FROM json_to_record($2::text::json) AS given ({definitions})),
-             updated AS (UPDATE {name} t SET {updates} FROM given WHERE t.{key} = {stored_key} RETURNING t.{VERSION}),
+             updated AS (UPDATE {name} t SET {updates} FROM given WHERE t.{key} = {stored_key_query} RETURNING t.{VERSION_COLUMN}),
              inserted AS (
-                 INSERT INTO {name} AS t ({inserted}) OVERRIDING SYSTEM VALUE SELECT {inserted} FROM given
-                 WHERE given.{key} = {parameter} AND NOT EXISTS (SELECT FROM updated)
-                 {on_conflict} RETURNING t.{VERSION}
+                 INSERT INTO {name} AS t ({column_names}) OVERRIDING SYSTEM VALUE SELECT {column_names} FROM given
+                 WHERE given.{key} = {key_parameter} AND NOT EXISTS (SELECT FROM updated)
+                 {on_conflict} RETURNING t.{VERSION_COLUMN}
              )
              TABLE updated UNION ALL TABLE inserted"
         )
@@ -287,11 +303,11 @@ impl Table {
 
     /// Returns a subquery for the key of the row. It fails if several rows match, which no index rules out in
     /// a view, or across tables that inherit.
-    fn stored_key(&self) -> String {
+    fn stored_key_query(&self) -> String {
         let key = quote(&self.key);
         format!(
             "(SELECT s.{key} FROM {} s WHERE s.{key} = {})",
-            self.name, self.parameter
+            self.name, self.key_parameter
         )
     }
 }
@@ -300,32 +316,35 @@ impl Column {
     fn read(row: &Row) -> Result<Self> {
         let type_name: &str = column(OP, row, column_field::TYPE_NAME)?;
         let category: &str = column(OP, row, column_field::TYPE_CATEGORY)?;
-        let content = match (type_name, category) {
-            ("bytea", _) => Content::Bytes,
-            ("_bytea", _) => Content::ArrayOfBytes,
-            (_, "S") => Content::Text,
-            _ => Content::Other,
+        let kind = match (type_name, category) {
+            ("bytea", _) => ColumnKind::Bytes,
+            ("_bytea", _) => ColumnKind::ArrayOfBytes,
+            (_, STRING_CATEGORY) => ColumnKind::Text,
+            _ => ColumnKind::Other,
         };
 
         let base_type: &str = column(OP, row, column_field::BASE_TYPE)?;
         let has_exact_collation: bool = column(OP, row, column_field::HAS_EXACT_COLLATION)?;
 
-        let key_type = match category {
-            _ if !has_exact_collation => KeyType::Other,
-            "E" => KeyType::Text,
-            // `format_type` adds the schema if `citext` is outside the search path. `=` then compares it as
-            // text.
-            _ if type_name == "citext" && base_type != type_name => KeyType::Other,
-            _ => KeyType::from_type_name(type_name),
+        // `format_type` adds the schema if `citext` is outside the search path. `=` then compares it as text.
+        let is_citext_outside_path = type_name == "citext" && base_type != type_name;
+        let key_type = if !has_exact_collation {
+            KeyType::Other
+        } else if category == ENUM_CATEGORY {
+            KeyType::Text
+        } else if is_citext_outside_path {
+            KeyType::Other
+        } else {
+            KeyType::from_type_name(type_name)
         };
 
         let is_generated = column::<bool>(OP, row, column_field::IS_GENERATED)?
-            || column::<&str>(OP, row, column_field::NAME)? == VERSION;
-        let origin = match column::<&str>(OP, row, column_field::IDENTITY)? {
-            _ if is_generated => Origin::Database,
-            "" => Origin::Writer,
-            identity => Origin::Identity {
-                is_fixed: identity == "a",
+            || column::<&str>(OP, row, column_field::NAME)? == VERSION_COLUMN;
+        let set_by = match column::<&str>(OP, row, column_field::IDENTITY)? {
+            _ if is_generated => SetBy::Database,
+            "" => SetBy::Writer,
+            identity => SetBy::Identity {
+                is_generated_always: identity == "a",
             },
         };
 
@@ -333,49 +352,68 @@ impl Column {
             declared_type: column(OP, row, column_field::DECLARED_TYPE)?,
             base_type: base_type.to_owned(),
             key_type,
-            content,
-            origin,
-            is_immediate: column(OP, row, column_field::IS_IMMEDIATE)?,
+            kind,
+            set_by,
+            uniqueness: match column(OP, row, column_field::IS_IMMEDIATE)? {
+                None => Uniqueness::NotUnique,
+                Some(true) => Uniqueness::Immediate,
+                Some(false) => Uniqueness::Deferrable,
+            },
         })
     }
 
     pub(super) fn is_binary(&self) -> bool {
-        matches!(self.content, Content::Bytes | Content::ArrayOfBytes)
+        matches!(self.kind, ColumnKind::Bytes | ColumnKind::ArrayOfBytes)
     }
 }
 
+/// Returns the columns of the table with this `oid`, by name.
+async fn read_columns(postgres: &Postgres, oid: u32) -> Result<BTreeMap<String, Column>> {
+    let rows = postgres
+        .query(OP, DESCRIBE_COLUMNS, &[(&oid, Type::OID)])
+        .await
+        .map_err(Error::mark_idempotent)?;
+
+    let mut columns = BTreeMap::new();
+    for row in rows {
+        let name: String = column(OP, &row, column_field::NAME)?;
+        columns.insert(name, Column::read(&row)?);
+    }
+    Ok(columns)
+}
+
 /// The statement that adds the column of versions.
-pub(super) fn add_versions(table: &str) -> String {
-    format!("ALTER TABLE {table} ADD COLUMN {VERSION} bigint NOT NULL DEFAULT 1;")
+pub(super) fn add_version_column(table: &str) -> String {
+    format!("ALTER TABLE {table} ADD COLUMN {VERSION_COLUMN} bigint NOT NULL DEFAULT 1;")
 }
 
 /// The statement that adds the trigger which sets versions.
 pub(super) fn add_version_trigger(schema: &str, table: &str) -> String {
     format!(
-        "CREATE OR REPLACE TRIGGER {VERSION} BEFORE INSERT OR UPDATE ON {table} FOR EACH ROW EXECUTE FUNCTION {schema}.row_version1();"
+        "CREATE OR REPLACE TRIGGER {VERSION_COLUMN} BEFORE INSERT OR UPDATE ON {table} FOR EACH ROW EXECUTE FUNCTION {schema}.row_version1();"
     )
 }
 
-/// Checks the column of `versions` and its trigger. `without_trigger` names a table that lacks the trigger.
+/// Checks the column of `versions` and its trigger. `table_without_trigger` names a table that lacks the trigger.
 /// The error contains the SQL that repairs the table.
 fn check_versions(
     table: &str,
     schema: &str,
     versions: Option<&Column>,
-    without_trigger: Option<&str>,
+    table_without_trigger: Option<&str>,
 ) -> Result<()> {
-    let trigger = add_version_trigger(schema, without_trigger.unwrap_or(table));
-    let text = match (versions, without_trigger) {
+    let trigger = add_version_trigger(schema, table_without_trigger.unwrap_or(table));
+    let text = match (versions, table_without_trigger) {
         (None, _) => format!(
-            "{table} has no column {VERSION}; run: {} {trigger}",
-            add_versions(table)
+            "{table} has no column {VERSION_COLUMN}; run: {} {trigger}",
+            add_version_column(table)
         ),
         (_, Some(table)) => format!(
-            "no trigger of the cache sets {VERSION} in {table}; if another program uses this column, rename it, otherwise run: {trigger}"
+            "no trigger of the cache sets {VERSION_COLUMN} in {table}; if another program uses this column, rename it, otherwise run: {trigger}"
         ),
         (Some(column), None) if column.base_type != "bigint" => {
             format!(
-                "{VERSION} in {table} is not a bigint; run: ALTER TABLE {table} ALTER {VERSION} TYPE bigint;"
+                "{VERSION_COLUMN} in {table} is not a bigint; run: ALTER TABLE {table} ALTER {VERSION_COLUMN} TYPE bigint;"
             )
         }
         (Some(_), None) => return Ok(()),

@@ -1,4 +1,7 @@
 //! The builder of a [`CqlSource`], which creates the table and prepares its statements.
+//!
+//! A `CqlSource` is the database behind a cache: a table of keys and values in ScyllaDB or Cassandra. The
+//! timestamp of a write is the version of its row.
 
 use std::{marker::PhantomData, sync::Arc};
 
@@ -7,29 +10,27 @@ use backends::{Cql, Error, ErrorKind, Result, scylla_1::cql_error};
 use bytes::Bytes;
 
 use super::{
-    BACKEND, Consistency, CqlSource, consistency::in_one_datacentre, timestamps::Timestamps, values::Values,
+    BACKEND, Consistency, CqlSource, consistency::in_one_datacentre, timestamps::Timestamps,
+    values::ValueCodec,
 };
-use crate::{Codec, Key, Reads};
+use crate::{Codec, Key};
 
 /// Builds a [`CqlSource`].
 pub struct CqlSourceBuilder<V> {
     cql: Cql,
-    values: Values<V>,
-    reads: Consistency,
-    writes: Consistency,
+    codec: ValueCodec<V>,
+    read_consistency: Consistency,
+    write_consistency: Consistency,
     timestamps: Arc<Timestamps>,
 }
 
 impl CqlSourceBuilder<Bytes> {
     pub(super) fn new(cql: Cql) -> Self {
-        let reads = Consistency::Quorum;
-        let writes = Consistency::Quorum;
-
         Self {
             cql,
-            values: Values::plain(),
-            reads,
-            writes,
+            codec: ValueCodec::identity(),
+            read_consistency: Consistency::Quorum,
+            write_consistency: Consistency::Quorum,
             timestamps: Arc::default(),
         }
     }
@@ -46,36 +47,27 @@ impl<V> CqlSourceBuilder<V> {
         encode: impl Fn(&T, &mut Vec<u8>) -> Result<()> + Send + Sync + 'static,
         decode: impl Fn(Bytes) -> Option<T> + Send + Sync + 'static,
     ) -> CqlSourceBuilder<T> {
-        let Self {
-            cql,
-            reads,
-            writes,
-            timestamps,
-            ..
-        } = self;
-
-        let values = Values {
-            encode: Box::new(encode),
-            decode: Box::new(decode),
-        };
-
         CqlSourceBuilder {
-            cql,
-            values,
-            reads,
-            writes,
-            timestamps,
+            cql: self.cql,
+            codec: ValueCodec {
+                encode: Box::new(encode),
+                decode: Box::new(decode),
+            },
+            read_consistency: self.read_consistency,
+            write_consistency: self.write_consistency,
+            timestamps: self.timestamps,
         }
     }
 
-    /// Converts values with `codec`, as a store does. This is like [`values`](Self::values) without closures.
-    /// The fingerprint of the codec is not stored, because every release must be able to read a row.
+    /// Converts values to and from bytes with `codec`; see [`values`](Self::values) for the errors. The
+    /// codec's [`fingerprint`](Codec::fingerprint) is neither stored nor checked, so rows stay readable when
+    /// it changes.
     #[must_use]
     pub fn codec<T: 'static>(self, codec: impl Codec<T>) -> CqlSourceBuilder<T> {
-        let codec = Arc::new(codec);
-        let decoder = Arc::clone(&codec);
+        let encoder = Arc::new(codec);
+        let decoder = Arc::clone(&encoder);
         self.values(
-            move |value, out| codec.encode(value, out),
+            move |value, out| encoder.encode(value, out),
             move |bytes| decoder.decode(bytes),
         )
     }
@@ -88,8 +80,8 @@ impl<V> CqlSourceBuilder<V> {
     /// [`EachQuorum`](Consistency::EachQuorum) for writes to keep loads local.
     #[must_use]
     pub fn consistency(mut self, reads: Consistency, writes: Consistency) -> Self {
-        self.reads = reads;
-        self.writes = writes;
+        self.read_consistency = reads;
+        self.write_consistency = writes;
         self
     }
 
@@ -101,8 +93,10 @@ impl<V> CqlSourceBuilder<V> {
         self
     }
 
-    /// Declares that every write of a row comes from this source; see [`Timestamps::unique`]. A row can then
-    /// be cached immediately after a write. Otherwise it is loaded for each read while the floor lasts.
+    /// Declares that every write of a row comes from this source, so that no two have the same timestamp; see
+    /// [`Timestamps::unique`]. A row can then be cached immediately after a write. Otherwise the cache cannot
+    /// tell two writes with one timestamp apart, and loads the row for each read during the time set by
+    /// [`Builder::floor`](crate::Builder::floor).
     #[must_use]
     pub fn unique_timestamps(self) -> Self {
         self.timestamps(Timestamps::unique())
@@ -120,40 +114,40 @@ impl<V> CqlSourceBuilder<V> {
     ///
     /// A dropped call may have created the table.
     pub async fn create<K: Key>(self, table: &str) -> Result<CqlSource<K, V>> {
-        let invalid = |message| Err(Error::new(ErrorKind::Config, BACKEND, "create", message));
-        if self.reads == Consistency::EachQuorum {
-            return invalid("each_quorum is for writes: not every server supports it for reads");
+        let config_error = |message| Err(Error::new(ErrorKind::Config, BACKEND, "create", message));
+        if self.read_consistency == Consistency::EachQuorum {
+            return config_error("each_quorum is for writes: not every server supports it for reads");
         }
 
         let session = self.cql.connected("create").await?;
         let Some(keyspace) = session.get_keyspace() else {
-            return invalid("the url names no keyspace");
+            return config_error("the url names no keyspace");
         };
 
-        let name = self
+        // Create the table. The result is its name as statements need it.
+        let table_in_cql = self
             .cql
             .table("create", table, "(key blob PRIMARY KEY, value blob)")
             .await?;
-        let select = format!("SELECT value, WRITETIME(value) FROM {name} WHERE key = ?");
-        let insert = format!("INSERT INTO {name} (key, value) VALUES (?, ?) USING TIMESTAMP ?");
-        let delete = format!("DELETE FROM {name} USING TIMESTAMP ? WHERE key = ?");
+        let select = format!("SELECT value, WRITETIME(value) FROM {table_in_cql} WHERE key = ?");
+        let insert = format!("INSERT INTO {table_in_cql} (key, value) VALUES (?, ?) USING TIMESTAMP ?");
+        let delete = format!("DELETE FROM {table_in_cql} USING TIMESTAMP ? WHERE key = ?");
 
         Ok(CqlSource {
-            select: prepare(&session, select, self.reads).await?,
-            insert: prepare(&session, insert, self.writes).await?,
-            delete: prepare(&session, delete, self.writes).await?,
-            reads: self.reads(&session, &keyspace),
-            values: self.values,
+            select: prepare(&session, select, self.read_consistency).await?,
+            insert: prepare(&session, insert, self.write_consistency).await?,
+            delete: prepare(&session, delete, self.write_consistency).await?,
+            reads: Consistency::visibility(
+                self.read_consistency,
+                self.write_consistency,
+                in_one_datacentre(&session, &keyspace),
+            ),
+            codec: self.codec,
             timestamps: self.timestamps,
             table: table.to_owned(),
             cql: self.cql,
             keys: PhantomData,
         })
-    }
-
-    fn reads(&self, session: &Session, keyspace: &str) -> Reads {
-        self.reads
-            .visibility(self.writes, in_one_datacentre(session, keyspace))
     }
 }
 
@@ -168,9 +162,9 @@ async fn prepare(
         .prepare(statement)
         .await
         .map_err(|error| cql_error("create", error))?;
-    prepared.set_consistency(consistency.driver());
+    prepared.set_consistency(consistency.to_driver());
     prepared.set_is_idempotent(true);
     Ok(prepared)
 }
 
-backends::impl_debug!(<V> CqlSourceBuilder { cql, reads, writes, timestamps });
+backends::impl_debug!(<V> CqlSourceBuilder { cql, reads: read_consistency, writes: write_consistency, timestamps });

@@ -25,7 +25,7 @@ pub enum Consistency {
 }
 
 impl Consistency {
-    pub(super) const fn driver(self) -> statement::Consistency {
+    pub(super) const fn to_driver(self) -> statement::Consistency {
         match self {
             Self::One => statement::Consistency::One,
             Self::Quorum => statement::Consistency::Quorum,
@@ -35,10 +35,13 @@ impl Consistency {
         }
     }
 
-    /// Returns what reads with this consistency see of writes with `writes`, for any number of replicas. They
-    /// see the latest writes if every possible set of replicas for a read overlaps every one for a write.
-    pub(super) const fn visibility(self, writes: Self, one_datacentre: bool) -> Reads {
-        match (self.normalized(one_datacentre), writes.normalized(one_datacentre)) {
+    /// Returns whether loads with the level `reads` see all writes with the level `writes`, for any number of
+    /// replicas. They do if every possible set of replicas for a read overlaps every one for a write.
+    pub(super) const fn visibility(reads: Self, writes: Self, one_datacentre: bool) -> Reads {
+        match (
+            reads.normalized(one_datacentre),
+            writes.normalized(one_datacentre),
+        ) {
             (Self::All, _)
             | (_, Self::All)
             | (Self::Quorum, Self::Quorum | Self::EachQuorum)
@@ -69,11 +72,8 @@ pub(super) fn in_one_datacentre(session: &Session, keyspace: &str) -> bool {
         Some(Strategy::NetworkTopologyStrategy {
             datacenter_repfactors,
         }) => {
-            datacenter_repfactors
-                .values()
-                .filter(|replicas| **replicas > 0)
-                .count()
-                <= 1
+            let with_replicas = datacenter_repfactors.values().filter(|replicas| **replicas > 0);
+            with_replicas.count() <= 1
         }
         _ => false,
     }
@@ -86,24 +86,27 @@ mod tests {
 
     const LEVELS: [Consistency; 5] = [One, Quorum, LocalQuorum, EachQuorum, All];
 
-    /// Returns whether `replicas`, a bit mask, satisfy `level` for a coordinator in the datacentre `local`.
+    /// Each replica is a bit, so a set of replicas and a datacentre are bit masks.
+    ///
+    /// Returns whether `replicas` satisfy `level` for a coordinator in the datacentre `local`.
     fn satisfies(level: Consistency, replicas: u32, datacentres: &[u32], local: u32) -> bool {
         let majority = |of: u32| (replicas & of).count_ones() > of.count_ones() / 2;
-        let every = datacentres.iter().sum();
+        let all_replicas = datacentres.iter().sum();
 
         match level {
             One => replicas != 0,
-            Quorum => majority(every),
+            Quorum => majority(all_replicas),
             LocalQuorum => majority(local),
             EachQuorum => datacentres.iter().all(|datacentre| majority(*datacentre)),
-            All => replicas == every,
+            All => replicas == all_replicas,
         }
     }
 
     /// Returns whether all sets of replicas that satisfy `reads` overlap all those that satisfy `writes`.
     fn always_overlap(reads: Consistency, writes: Consistency, datacentres: &[u32]) -> bool {
-        let every: u32 = datacentres.iter().sum();
-        let sets = |level, local| (0..=every).filter(move |set| satisfies(level, *set, datacentres, local));
+        let all_replicas: u32 = datacentres.iter().sum();
+        let sets =
+            |level, local| (0..=all_replicas).filter(move |set| satisfies(level, *set, datacentres, local));
 
         datacentres.iter().all(|reader| {
             datacentres.iter().all(|writer| {
@@ -127,7 +130,7 @@ mod tests {
             for reads in LEVELS {
                 for writes in LEVELS {
                     let always = layouts.iter().all(|layout| always_overlap(reads, writes, layout));
-                    let claimed = reads.visibility(writes, one_datacentre) == Reads::Latest;
+                    let claimed = Consistency::visibility(reads, writes, one_datacentre) == Reads::Latest;
                     assert_eq!(
                         claimed, always,
                         "{reads:?}, {writes:?}, one datacentre: {one_datacentre}"

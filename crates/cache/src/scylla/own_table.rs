@@ -2,7 +2,8 @@ use backends::{Cql, scylla_1::cql_error};
 use cache::{Floor, Reads, Result, Row, Source, SourceError, Version, scylla::Timestamps};
 use scylla::statement::{Consistency, prepared::PreparedStatement};
 
-/// The table `users (id bigint PRIMARY KEY, name text, mail text)`, of which the names are cached.
+/// A source for a cache of the names in the table `users (id bigint PRIMARY KEY, name text, mail text)`. The
+/// timestamp of a write is the version of the name.
 #[derive(Debug)]
 pub struct Names {
     cql: Cql,
@@ -16,15 +17,8 @@ impl Names {
         let select = "SELECT name, WRITETIME(name) FROM users WHERE id = ?";
         let update = "UPDATE users USING TIMESTAMP ? SET name = ? WHERE id = ?";
 
-        let prepare = async |statement| {
-            let prepared = cql.session()?.prepare(statement).await;
-            let mut prepared = prepared.map_err(|error| cql_error("prepare", error))?;
-            prepared.set_consistency(Consistency::Quorum);
-            Ok::<PreparedStatement, backends::Error>(prepared)
-        };
-
-        let select = prepare(select).await?;
-        let update = prepare(update).await?;
+        let select = prepare(&cql, select).await?;
+        let update = prepare(&cql, update).await?;
 
         Ok(Self {
             cql,
@@ -33,6 +27,13 @@ impl Names {
             timestamps: Timestamps::new(),
         })
     }
+}
+
+async fn prepare(cql: &Cql, statement: &str) -> Result<PreparedStatement> {
+    let prepared = cql.session()?.prepare(statement).await;
+    let mut prepared = prepared.map_err(|error| cql_error("prepare", error))?;
+    prepared.set_consistency(Consistency::Quorum);
+    Ok(prepared)
 }
 
 impl Source<i64, String> for Names {
@@ -62,7 +63,8 @@ impl Source<i64, String> for Names {
         Ok(Row::new(name, version))
     }
 
-    /// Without a name, the user remains in the table.
+    /// Writes the name, and returns the floor: the highest version that is now stale or in doubt. `None` clears
+    /// the name, but keeps the user in the table.
     async fn store(&self, id: &i64, name: Option<&String>) -> Result<Floor, SourceError> {
         let session = self.cql.session()?;
         let timestamp = self.timestamps.next()?;

@@ -59,6 +59,7 @@ impl<K, V> CqlSource<K, V> {
 }
 
 impl<H: KeyHasher> Scan for KeyScan<H> {
+    /// Appends the hashes of the next page. Returns `false` if there are no more keys.
     fn next<'a>(&'a mut self, hashes: &'a mut Vec<u64>) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
             // A page may be empty without being the last one.
@@ -69,10 +70,11 @@ impl<H: KeyHasher> Scan for KeyScan<H> {
                     .await;
                 let (rows, next) = page.map_err(read_error)?;
                 let rows = rows.into_rows_result().map_err(corrupt)?;
-                let before = hashes.len();
+                let len_before = hashes.len();
 
                 for row in rows.rows::<(Bytes,)>().map_err(corrupt)? {
-                    hashes.push(self.hasher.hash(&row.map_err(corrupt)?.0));
+                    let (key,) = row.map_err(corrupt)?;
+                    hashes.push(self.hasher.hash(&key));
                 }
 
                 self.next_page = match next.into_paging_control_flow() {
@@ -80,7 +82,7 @@ impl<H: KeyHasher> Scan for KeyScan<H> {
                     ControlFlow::Break(()) => None,
                 };
 
-                if hashes.len() > before {
+                if hashes.len() > len_before {
                     return Ok(true);
                 }
             }

@@ -16,10 +16,16 @@ use crate::{Floor, Version};
 /// previous timestamp if the clock has not advanced or was set back.
 pub struct Timestamps {
     last: AtomicU64,
-    time: Box<dyn Fn() -> u64 + Send + Sync>,
-    /// `None` if other writers may use the same timestamps. Otherwise the remainder and the modulus of those
-    /// reserved for this writer.
-    reserved: Option<(u64, u64)>,
+    clock: Box<dyn Fn() -> u64 + Send + Sync>,
+    /// `None` if other writers may use the same timestamps.
+    reserved: Option<Reserved>,
+}
+
+/// The timestamps that only one writer uses: those that equal `index` modulo `writers`.
+#[derive(Clone, Copy, Debug)]
+struct Reserved {
+    index: u64,
+    writers: u64,
 }
 
 impl Timestamps {
@@ -29,7 +35,7 @@ impl Timestamps {
     pub fn new() -> Self {
         Self {
             last: AtomicU64::new(0),
-            time: Box::new(wall_clock_micros),
+            clock: Box::new(wall_clock_micros),
             reserved: None,
         }
     }
@@ -40,7 +46,7 @@ impl Timestamps {
     #[must_use]
     pub fn unique() -> Self {
         Self {
-            reserved: Some((0, 1)),
+            reserved: Some(Reserved { index: 0, writers: 1 }),
             ..Self::new()
         }
     }
@@ -59,7 +65,10 @@ impl Timestamps {
         }
 
         Ok(Self {
-            reserved: Some((index.into(), writers.into())),
+            reserved: Some(Reserved {
+                index: index.into(),
+                writers: writers.into(),
+            }),
             ..Self::new()
         })
     }
@@ -67,7 +76,7 @@ impl Timestamps {
     /// Sets the clock, in microseconds since 1970, for tests.
     #[must_use]
     pub fn time(mut self, time: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
-        self.time = Box::new(time);
+        self.clock = Box::new(time);
         self
     }
 
@@ -77,12 +86,13 @@ impl Timestamps {
     ///
     /// [`Invalid`](ErrorKind::Invalid) if the clock is beyond [`Version::MAX`].
     pub fn next(&self) -> Result<Version> {
-        let now = (self.time)();
+        let now = (self.clock)();
 
         // No other data depends on this number, so relaxed ordering is enough.
         let mut last = self.last.load(Ordering::Relaxed);
         loop {
-            let next = Version::new(self.at_or_after(now.max(last + 1))).ok_or_else(|| {
+            let earliest = now.max(last + 1);
+            let next = Version::new(self.at_or_after(earliest)).ok_or_else(|| {
                 Error::new(
                     ErrorKind::Invalid,
                     BACKEND,
@@ -112,9 +122,12 @@ impl Timestamps {
 
     /// Returns the first timestamp from `time` on that this writer may use.
     fn at_or_after(&self, time: u64) -> u64 {
-        self.reserved.map_or(time, |(index, writers)| {
-            time.saturating_add((index + writers - time % writers) % writers)
-        })
+        let Some(Reserved { index, writers }) = self.reserved else {
+            return time;
+        };
+
+        let distance_to_next = (index + writers - time % writers) % writers;
+        time.saturating_add(distance_to_next)
     }
 }
 
@@ -129,8 +142,8 @@ impl Default for Timestamps {
     reason = "writers in several processes must use the wall clock"
 )]
 fn wall_clock_micros() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since_epoch.as_micros()).unwrap_or(u64::MAX)
 }
 
 backends::impl_debug!(Timestamps { last, reserved });
@@ -146,15 +159,15 @@ mod tests {
         move || times[calls.fetch_add(1, Ordering::Relaxed).min(times.len() - 1)]
     }
 
-    fn taken(timestamps: &Timestamps, count: usize) -> Vec<u64> {
+    fn next_timestamps(timestamps: &Timestamps, count: usize) -> Vec<u64> {
         (0..count).map(|_| timestamps.next().unwrap().get()).collect()
     }
 
     #[test]
     fn grow_while_the_clock_stands_still_or_goes_back() {
         let timestamps = Timestamps::new().time(times(&[100, 100, 200, 50, 202, 300]));
-        assert_eq!(taken(&timestamps, 6), [100, 101, 200, 201, 202, 300]);
-        assert_eq!(taken(&Timestamps::new().time(|| 0), 2), [1, 2]);
+        assert_eq!(next_timestamps(&timestamps, 6), [100, 101, 200, 201, 202, 300]);
+        assert_eq!(next_timestamps(&Timestamps::new().time(|| 0), 2), [1, 2]);
     }
 
     #[test]
@@ -165,13 +178,13 @@ mod tests {
                 .time(times(&[100, 100, 107]))
         };
 
-        assert_eq!(taken(&writer(0), 3), [102, 105, 108]);
-        assert_eq!(taken(&writer(1), 3), [100, 103, 109]);
-        assert_eq!(taken(&writer(2), 3), [101, 104, 107]);
+        assert_eq!(next_timestamps(&writer(0), 3), [102, 105, 108]);
+        assert_eq!(next_timestamps(&writer(1), 3), [100, 103, 109]);
+        assert_eq!(next_timestamps(&writer(2), 3), [101, 104, 107]);
 
         let version = |version| Version::new(version).unwrap();
         assert_eq!(writer(1).floor(version(103)), Floor::at(version(102)));
-        assert_eq!(taken(&Timestamps::unique().time(|| 5), 3), [5, 6, 7]);
+        assert_eq!(next_timestamps(&Timestamps::unique().time(|| 5), 3), [5, 6, 7]);
 
         for (index, writers) in [(0, 0), (3, 3), (4, 3)] {
             assert_eq!(
@@ -200,7 +213,7 @@ mod tests {
         let threads: Vec<_> = (0..4)
             .map(|_| {
                 let timestamps = Arc::clone(&timestamps);
-                std::thread::spawn(move || taken(&timestamps, 1_000))
+                std::thread::spawn(move || next_timestamps(&timestamps, 1_000))
             })
             .collect();
 

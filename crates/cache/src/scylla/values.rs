@@ -7,14 +7,14 @@ type Encode<V> = dyn Fn(&V, &mut Vec<u8>) -> Result<()> + Send + Sync;
 type Decode<V> = dyn Fn(Bytes) -> Option<V> + Send + Sync;
 
 /// Converts values to and from bytes.
-pub(super) struct Values<V> {
+pub(super) struct ValueCodec<V> {
     pub(super) encode: Box<Encode<V>>,
     pub(super) decode: Box<Decode<V>>,
 }
 
-impl Values<Bytes> {
+impl ValueCodec<Bytes> {
     /// Returns the identity conversion for bytes.
-    pub(super) fn plain() -> Self {
+    pub(super) fn identity() -> Self {
         let encode = |value: &Bytes, out: &mut Vec<u8>| {
             out.extend_from_slice(value);
             Ok(())
@@ -27,8 +27,8 @@ impl Values<Bytes> {
     }
 }
 
-impl<V> Values<V> {
-    pub(super) fn bytes(&self, value: &V) -> Result<Vec<u8>> {
+impl<V> ValueCodec<V> {
+    pub(super) fn encode_to_vec(&self, value: &V) -> Result<Vec<u8>> {
         let mut bytes = Vec::new();
         (self.encode)(value, &mut bytes)?;
         Ok(bytes)

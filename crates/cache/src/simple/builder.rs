@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::{
     Inner, Location, SimpleCache,
     entries::Expiry,
-    memory::{ExpiryClock, MemoryEntries, Shared},
+    memory::{ExpiryClock, MemoryEntries, SharedStore},
 };
 use crate::{
     Codec, Key, Memory,
@@ -150,13 +150,14 @@ where
     pub fn build(mut self) -> SimpleCache<K, V> {
         // Without an expiry, no read needs the time.
         let expires = self.time_to_live.is_some() || self.time_to_idle.is_some();
-        let shared = self.memory(if expires {
+        let clock = if expires {
             ExpiryClock::Tokio(Instant::now())
         } else {
             ExpiryClock::Stopped
-        });
+        };
 
-        self.in_memory(shared, &self.name)
+        let shared = self.create_store(clock);
+        self.build_in_memory(shared, &self.name)
     }
 
     /// Opens the cache `name` on `backend`: in memory, or on Redis with values as JSON. Feature
@@ -231,31 +232,34 @@ where
             Storage::Memory => {
                 // Values in memory are not encoded.
                 drop(codec);
-                let make = || Ok(self.memory(ExpiryClock::Tokio(Instant::now())));
+
+                // The backend keeps one store for each name, and creates it on first use.
+                let always_healthy = |_| std::future::ready(Ok(()));
+                let create = || Ok(self.create_store(ExpiryClock::Tokio(Instant::now())));
                 let shared = backend
-                    .in_memory(valid_name.as_str(), |_| std::future::ready(Ok(())), make)
+                    .in_memory(valid_name.as_str(), always_healthy, create)
                     .await?;
 
-                Ok(self.in_memory(shared, name))
+                Ok(self.build_in_memory(shared, name))
             }
             #[cfg(feature = "redis")]
-            Storage::Redis(redis) => self.on_redis(redis, valid_name, codec),
+            Storage::Redis(redis) => self.build_on_redis(redis, valid_name, codec),
             other => Err(other.not_compiled("cache")),
         }
     }
 
-    /// Creates the store of a cache in memory. It uses `clock` unless the user has set one.
-    fn memory(&mut self, clock: ExpiryClock) -> Arc<Shared<K, V>> {
-        let clock = self.clock.take().map_or(clock, ExpiryClock::Custom);
-        let memory = Memory::clamped(self.max_capacity, clock, self.weight_limit.take());
+    /// Creates the store of a cache in memory. It takes the user's clock and weight limit out of the builder.
+    fn create_store(&mut self, default_clock: ExpiryClock) -> Arc<SharedStore<K, V>> {
+        let clock = self.clock.take().map_or(default_clock, ExpiryClock::Custom);
+        let memory = Memory::with_clamped_capacity(self.max_capacity, clock, self.weight_limit.take());
 
-        Arc::new(Shared {
+        Arc::new(SharedStore {
             memory,
             flights: Flights::new(),
         })
     }
 
-    fn in_memory(&self, shared: Arc<Shared<K, V>>, name: &str) -> SimpleCache<K, V> {
+    fn build_in_memory(&self, shared: Arc<SharedStore<K, V>>, name: &str) -> SimpleCache<K, V> {
         // A store holds at least one entry, so with a capacity of 0, entries expire at once.
         let time_to_live = match self.max_capacity {
             0 => Duration::ZERO,
@@ -267,11 +271,11 @@ where
             time_to_idle: self.time_to_idle,
         };
 
-        self.finish(Location::Memory(MemoryEntries::new(shared, expiry, name)))
+        self.build_with_location(Location::Memory(MemoryEntries::new(shared, expiry, name)))
     }
 
     #[cfg(feature = "redis")]
-    fn on_redis(
+    fn build_on_redis(
         &self,
         redis: &backends::Redis,
         name: Name<'_>,
@@ -282,7 +286,7 @@ where
     {
         use backends::{Error, ErrorKind};
 
-        use super::redis::{RedisEntries, Settings};
+        use super::redis::{CopyLimits, RedisEntries, Settings};
 
         if self.local_copies.is_some() && self.weight_limit.is_some() {
             let message = "local copies are limited by max_capacity, and cannot have a max_weight";
@@ -290,7 +294,13 @@ where
         }
 
         let time_to_live = self.time_to_live.unwrap_or(SERVER_TTL);
-        let max_age = self.local_copies.filter(|_| self.max_capacity > 0);
+        let copies = match self.local_copies {
+            Some(max_age) if self.max_capacity > 0 => Some(CopyLimits {
+                capacity: self.max_capacity,
+                max_age,
+            }),
+            _ => None,
+        };
 
         let settings = Settings {
             name,
@@ -299,21 +309,21 @@ where
                 time_to_idle: self.time_to_idle,
             },
             load_timeout: self.load_timeout,
-            copies: max_age.map(|max_age| (self.max_capacity, max_age)),
+            copies,
         };
 
-        Ok(self.finish(Location::Redis(RedisEntries::open(
-            redis.clone(),
-            codec,
-            settings,
-        )?)))
+        let entries = RedisEntries::open(redis.clone(), codec, settings)?;
+        Ok(self.build_with_location(Location::Redis(entries)))
     }
 
-    fn finish(&self, location: Location<K, V>) -> SimpleCache<K, V> {
-        SimpleCache(Arc::new(Inner {
+    fn build_with_location(&self, location: Location<K, V>) -> SimpleCache<K, V> {
+        let inner = Inner {
             location,
             load_timeout: self.load_timeout,
-        }))
+        };
+        SimpleCache {
+            inner: Arc::new(inner),
+        }
     }
 }
 

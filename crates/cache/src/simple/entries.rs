@@ -60,15 +60,18 @@ pub(super) struct Expiry {
 impl Expiry {
     /// Returns the entry for `value`. `keep` is the time to idle, by which each read postpones the expiry.
     /// `fresh` is the time to live, beyond which the expiry is never postponed.
-    pub(super) fn fill<V>(self, value: V) -> Fill<V> {
+    pub(super) fn to_fill<V>(self, value: V) -> Fill<V> {
+        let keep = match self.time_to_idle {
+            Some(idle) => idle.min(self.time_to_live),
+            None => self.time_to_live,
+        };
+
         Fill {
             value: Some(value),
-            // Values have no versions. This one is above every floor, so the lease alone decides.
+            // Values have no versions. The highest one is never refused as too old, so the lease alone decides.
             version: Version::MAX,
             fresh: self.time_to_live,
-            keep: self
-                .time_to_idle
-                .map_or(self.time_to_live, |idle| idle.min(self.time_to_live)),
+            keep,
             load_time: Duration::ZERO,
         }
     }

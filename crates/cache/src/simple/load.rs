@@ -32,9 +32,8 @@ pub(super) async fn get_or_load<K: Clone + Eq + Hash, V: Clone, E>(
         return Ok(value);
     }
 
-    let load = pin!(counted(entries.counters(), load));
+    let load = pin!(run_and_count(entries.counters(), load));
     let mut has_waited = false;
-
     let mut failures = 0;
 
     while failures < MAX_FAILURES {
@@ -57,7 +56,8 @@ pub(super) async fn get_or_load<K: Clone + Eq + Hash, V: Clone, E>(
             break;
         };
 
-        if !std::mem::replace(&mut has_waited, true) {
+        if !has_waited {
+            has_waited = true;
             entries.counters().coalesced.increment();
         }
 
@@ -105,8 +105,8 @@ async fn load_and_fill<K: Eq + Hash, V: Clone, E>(
 ) -> Result<(V, Step), E> {
     let lease = match entries.lease(leader).await {
         LeaseOutcome::Filled(Some(value), step) => return Ok((value, step)),
-        LeaseOutcome::Lease(lease) => Some(lease),
-        LeaseOutcome::Filled(None, _) | LeaseOutcome::None => None,
+        LeaseOutcome::Granted(lease) => Some(lease),
+        LeaseOutcome::Filled(None, _) | LeaseOutcome::NotGranted => None,
     };
 
     let before_load = leader.begin_step();
@@ -120,9 +120,9 @@ async fn load_and_fill<K: Eq + Hash, V: Clone, E>(
 
     // If the lease is still valid, there was no invalidation since the load began.
     let before_fill = leader.begin_step();
-    let was_valid = lease.fill(value.clone()).await;
+    let was_lease_valid = lease.fill(value.clone()).await;
 
-    Ok((value, if was_valid { before_fill } else { before_load }))
+    Ok((value, if was_lease_valid { before_fill } else { before_load }))
 }
 
 /// Runs `load`, and renews the lease while it waits.
@@ -134,13 +134,15 @@ async fn renew_during<V, L: Future>(lease: &(dyn Lease<V> + '_), deadline: Insta
         if let Poll::Ready(loaded) = load.as_mut().poll(context) {
             return Poll::Ready(loaded);
         }
+
+        // Renewals start only once the load has to wait, and never complete.
         let renewals = renewals.get_or_insert_with(|| lease.renew_until(deadline));
         renewals.as_mut().poll(context).map(|never| match never {})
     })
     .await
 }
 
-async fn counted<V, E>(counters: &Counters, load: impl Future<Output = Result<V, E>>) -> Result<V, E> {
+async fn run_and_count<V, E>(counters: &Counters, load: impl Future<Output = Result<V, E>>) -> Result<V, E> {
     let loaded = load.await;
     match loaded {
         Ok(_) => counters.loads.increment(),

@@ -25,20 +25,20 @@ use crate::{
     BoxFuture, FillResponse, LeaseToken, Memory,
     flights::{Flights, Leader},
     load::LeaseOutcome,
-    memory::{BACKEND, ms_down},
+    memory::{BACKEND, NO_IDLE_TIME, millis_rounded_down},
     stats::Counters,
 };
 
 pub(super) struct MemoryEntries<K, V> {
-    shared: Arc<Shared<K, V>>,
+    shared: Arc<SharedStore<K, V>>,
     expiry: Expiry,
-    /// The time to idle, or 0 if there is none.
+    /// The time to idle, in milliseconds.
     idle_ms: u64,
     counters: Box<Counters>,
 }
 
 /// What the caches of one name share.
-pub(super) struct Shared<K, V> {
+pub(super) struct SharedStore<K, V> {
     pub(super) memory: Memory<K, V, ExpiryClock>,
     pub(super) flights: Flights<K, V>,
 }
@@ -67,8 +67,8 @@ impl Clock for ExpiryClock {
 }
 
 impl<K: Clone + Eq + Hash, V: Clone> MemoryEntries<K, V> {
-    pub(super) fn new(shared: Arc<Shared<K, V>>, expiry: Expiry, name: &str) -> Self {
-        let idle_ms = expiry.time_to_idle.map_or(0, ms_down);
+    pub(super) fn new(shared: Arc<SharedStore<K, V>>, expiry: Expiry, name: &str) -> Self {
+        let idle_ms = expiry.time_to_idle.map_or(NO_IDLE_TIME, millis_rounded_down);
         Self {
             shared,
             expiry,
@@ -79,7 +79,7 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryEntries<K, V> {
 
     /// Returns the value of `key`, and counts the hit.
     #[inline]
-    pub(super) fn hit<Q: Eq + Hash + ?Sized>(&self, key: &Q) -> Option<V>
+    pub(super) fn get_from_memory<Q: Eq + Hash + ?Sized>(&self, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,
     {
@@ -102,7 +102,7 @@ where
         &self.counters
     }
 
-    /// Counts a miss. The caller has already tried `hit`, and there is no other place to look.
+    /// Counts a miss. The caller has already tried `get_from_memory`, and there is no other place to look.
     fn get<'a>(&'a self, _: &'a K) -> BoxFuture<'a, Option<V>> {
         self.counters.misses.increment();
         Box::pin(ready(None))
@@ -114,7 +114,7 @@ where
         let token = LeaseToken(NonZeroU64::MIN.saturating_add(leader.flight_id()));
         let step = leader.begin_step();
 
-        // Each key has one flight, so only a flight that was given up can hold the lease.
+        // Each key has one flight. If the lease is held, then by an earlier flight that has timed out.
         let outcome = match self.shared.memory.take_over_lease(key, token) {
             Some(entry) => LeaseOutcome::Filled(entry.value, step),
             None => {
@@ -124,10 +124,10 @@ where
                     leader,
                     token,
                     has_waited,
-                    has_ended: false,
+                    was_used: false,
                 };
 
-                LeaseOutcome::Lease(Box::new(lease) as BoxLease<'a, V>)
+                LeaseOutcome::Granted(Box::new(lease) as BoxLease<'a, V>)
             }
         };
 
@@ -136,7 +136,7 @@ where
 
     fn insert(&self, key: K, value: V) -> BoxFuture<'_, Result<()>> {
         self.shared.flights.detach(&key);
-        self.shared.memory.put_now(&key, self.expiry.fill(value));
+        self.shared.memory.put_now(&key, self.expiry.to_fill(value));
         Box::pin(ready(Ok(())))
     }
 
@@ -164,7 +164,8 @@ struct MemoryLease<'a, K: Clone + Eq + Hash, V: Clone> {
     token: LeaseToken,
     /// Whether the load had to wait, so that the leases of many others may have displaced this one.
     has_waited: AtomicBool,
-    has_ended: bool,
+    /// Whether a fill has used the lease up. Otherwise it is released when it is dropped.
+    was_used: bool,
 }
 
 impl<K: Clone + Eq + Hash, V: Clone> MemoryLease<'_, K, V> {
@@ -173,7 +174,7 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryLease<'_, K, V> {
     ///
     /// An insert or an invalidation detaches the flight before it revokes the lease. If the flight is still
     /// attached, a missing lease was therefore evicted.
-    fn restore(&self) {
+    fn restore_if_evicted(&self) {
         let memory = &self.entries.shared.memory;
         let key = self.leader.key();
 
@@ -206,16 +207,16 @@ impl<K: Clone + Eq + Hash + Send + Sync, V: Clone + Send + Sync> Lease<V> for Me
         } = self.entries;
 
         if self.has_waited.load(Relaxed) {
-            self.restore();
+            self.restore_if_evicted();
         }
 
         let filled = shared
             .memory
-            .fill_now(self.leader.key(), self.token, expiry.fill(value));
-        self.has_ended = true;
+            .fill_now(self.leader.key(), self.token, expiry.to_fill(value));
+        self.was_used = true;
 
         if let FillResponse::Refused(refusal) = filled {
-            counters.refused(refusal);
+            counters.count_refusal(refusal);
         }
         Box::pin(ready(filled == FillResponse::Stored))
     }
@@ -223,7 +224,7 @@ impl<K: Clone + Eq + Hash + Send + Sync, V: Clone + Send + Sync> Lease<V> for Me
 
 impl<K: Clone + Eq + Hash, V: Clone> Drop for MemoryLease<'_, K, V> {
     fn drop(&mut self) {
-        if !self.has_ended {
+        if !self.was_used {
             self.entries
                 .shared
                 .memory

@@ -34,17 +34,23 @@ pub(super) struct Settings<'a> {
     pub(super) name: Name<'a>,
     pub(super) expiry: Expiry,
     pub(super) load_timeout: Duration,
-    /// The maximum number and age of copies.
-    pub(super) copies: Option<(usize, Duration)>,
+    /// `None` if no copies are kept in memory.
+    pub(super) copies: Option<CopyLimits>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct CopyLimits {
+    pub(super) capacity: usize,
+    pub(super) max_age: Duration,
 }
 
 impl<K: Key, V: Clone + Send + Sync + 'static> RedisEntries<K, V> {
     pub(super) fn open(redis: Redis, codec: impl Codec<V>, settings: Settings<'_>) -> Result<Self> {
-        // No portable name has a slash, so these keys are apart from those of all other names and patterns.
+        // The portable form of a name has no slash, so these keys are apart from those of all other names and patterns.
         let builder = RedisStore::<K, V>::builder().prefix(format!("{}/cache", settings.name.portable()));
         let store = builder.codec(codec).build::<K, V>(redis).publishing_puts();
 
-        let Some((capacity, max_age)) = settings.copies else {
+        let Some(CopyLimits { capacity, max_age }) = settings.copies else {
             let server = Server::new(store, |store| store, None, settings)?;
             return Ok(Self {
                 server: Box::new(server),
@@ -53,10 +59,10 @@ impl<K: Key, V: Clone + Send + Sync + 'static> RedisEntries<K, V> {
         };
 
         // The server does not notice reads of a copy, so a copy must end long before its entry is idle.
-        let max_age = settings
-            .expiry
-            .time_to_idle
-            .map_or(max_age, |idle| max_age.min(idle / 10));
+        let max_age = match settings.expiry.time_to_idle {
+            Some(idle) => max_age.min(idle / 10),
+            None => max_age,
+        };
         let tiered = Tiered::new(store, capacity, max_age)?;
         let copies = Some(tiered.copies());
         let server = Server::new(tiered, Tiered::shared, copies.clone(), settings)?;
@@ -71,7 +77,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static> RedisEntries<K, V> {
 impl<K: Clone + Eq + Hash, V: Clone> RedisEntries<K, V> {
     /// Returns the value of the copy of `key`, and counts the hit.
     #[inline]
-    pub(super) fn hit<Q: Eq + Hash + ?Sized>(&self, key: &Q) -> Option<V>
+    pub(super) fn get_from_memory<Q: Eq + Hash + ?Sized>(&self, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,
     {
@@ -95,11 +101,11 @@ trait ServerEntries<K, V>: Entries<K, V> {
     fn has_queued_invalidations(&self) -> bool;
 }
 
-/// Entries in the store `T`, which is or contains a [`RedisStore`].
+/// Entries in the store `T`: a [`RedisStore`] with the codec `C`, or a [`Tiered`] store around one.
 struct Server<K: Key, V, C, T> {
     cache: Arc<Inner<K, V, NoSource, T>>,
     /// Returns the store on Redis within `T`.
-    redis: fn(&T) -> &RedisStore<K, V, C>,
+    get_redis: fn(&T) -> &RedisStore<K, V, C>,
     copies: Option<Arc<LocalCopies<K, V>>>,
     expiry: Expiry,
 }
@@ -107,16 +113,16 @@ struct Server<K: Key, V, C, T> {
 impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Server<K, V, C, T> {
     fn new(
         store: T,
-        redis: fn(&T) -> &RedisStore<K, V, C>,
+        get_redis: fn(&T) -> &RedisStore<K, V, C>,
         copies: Option<Arc<LocalCopies<K, V>>>,
         settings: Settings<'_>,
     ) -> Result<Self> {
         // A caller waits for another process for the duration of a lease, and then still needs time for its
         // own load.
         let lease = (settings.load_timeout / 2).clamp(MIN_DURATION, LEASE);
-        // Values have no versions, so the floor that an invalidation leaves refuses nothing, and can be
-        // short.
-        let Cache(cache) = Cache::builder(NoSource, store)
+        // The floor is the time for which an invalidation refuses old versions of a row. These values have no
+        // versions, so it can be short.
+        let Cache { inner: cache } = Cache::builder(NoSource, store)
             .name(settings.name.as_str())
             .lease(lease)
             .floor(MIN_DURATION)
@@ -124,10 +130,14 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Serv
 
         Ok(Self {
             cache,
-            redis,
+            get_redis,
             copies,
             expiry: settings.expiry,
         })
+    }
+
+    fn redis(&self) -> &RedisStore<K, V, C> {
+        (self.get_redis)(&self.cache.store)
     }
 
     async fn read(&self, key: &K) -> Result<Option<V>> {
@@ -142,9 +152,11 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Serv
 
         if let Some(idle) = self.expiry.time_to_idle
             && needs_touch(&entry, idle)
-            && (self.redis)(&self.cache.store).touch(key, idle).await.is_err()
         {
-            self.cache.counters.store_errors.increment();
+            let touched = self.redis().touch(key, idle).await;
+            if touched.is_err() {
+                self.cache.counters.store_errors.increment();
+            }
         }
 
         Ok(entry.value)
@@ -158,15 +170,18 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Serv
     ) -> Result<()> {
         run_to_completion(Box::pin(work))
             .await
-            .unwrap_or_else(|| Err(self.cache.closed(op, RUNTIME_ENDED)))
+            .unwrap_or_else(|| Err(self.cache.closed_error(op, RUNTIME_ENDED)))
     }
 }
 
-/// Returns whether a read should postpone the expiry of `entry`, which costs a write. It should if more than
-/// a tenth of `idle` has passed since the last one, and the time to live (`fresh_ms`) leaves room.
+/// Returns whether a read should *touch* `entry`: postpone its expiry by `idle`, which costs a write.
 fn needs_touch<V>(entry: &Entry<V>, idle: Duration) -> bool {
-    let expires_in = Duration::from_millis(entry.expires_ms);
-    expires_in < idle - idle / 10 && entry.expires_ms.cast_signed() < entry.fresh_ms
+    // Touch at most once in a tenth of the time to idle.
+    let was_touched_recently = Duration::from_millis(entry.expires_ms) >= idle - idle / 10;
+    // `fresh_ms` is what remains of the time to live, which no touch extends.
+    let can_be_extended = entry.expires_ms.cast_signed() < entry.fresh_ms;
+
+    !was_touched_recently && can_be_extended
 }
 
 impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> ServerEntries<K, V>
@@ -207,19 +222,19 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Entr
     fn lease<'a>(&'a self, leader: &'a Leader<K, V>) -> BoxFuture<'a, LeaseOutcome<BoxLease<'a, V>, V>> {
         Box::pin(async move {
             match self.cache.acquire_lease(leader).await {
-                LeaseOutcome::Lease(lease) => LeaseOutcome::Lease(Box::new(ServerLease {
+                LeaseOutcome::Granted(lease) => LeaseOutcome::Granted(Box::new(ServerLease {
                     lease,
                     expiry: self.expiry,
                 }) as BoxLease<'a, V>),
                 LeaseOutcome::Filled(value, step) => LeaseOutcome::Filled(value, step),
-                LeaseOutcome::None => LeaseOutcome::None,
+                LeaseOutcome::NotGranted => LeaseOutcome::NotGranted,
             }
         })
     }
 
     fn insert(&self, key: K, value: V) -> BoxFuture<'_, Result<()>> {
         let cache = Arc::clone(&self.cache);
-        let fill = self.expiry.fill(value);
+        let fill = self.expiry.to_fill(value);
 
         Box::pin(self.run_change("insert", async move {
             cache.flights.detach(&key);
@@ -251,7 +266,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Entr
     fn invalidate_all(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             self.cache.flights.detach_all();
-            let cleared = (self.redis)(&self.cache.store).clear().await;
+            let cleared = self.redis().clear().await;
 
             // The published message reaches this process only a moment later.
             if let Some(copies) = &self.copies {
@@ -277,7 +292,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V>> Lease<V> for Serv
     }
 
     fn fill(&mut self, value: V) -> BoxFuture<'_, bool> {
-        Box::pin(self.lease.fill(self.expiry.fill(value)))
+        Box::pin(self.lease.fill(self.expiry.to_fill(value)))
     }
 }
 
