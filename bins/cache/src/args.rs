@@ -1,16 +1,19 @@
 //! The command line flags, and the rules for their combinations.
 //!
 //! The *store* (`--backend`) holds the cache's *entries*. The *database* (`--db`) holds the *rows* of which
-//! they are copies.
+//! they are copies. A write changes the row, and then *invalidates* its entry.
+//!
+//! [`Args`](crate::Args), in `lib.rs`, has the flags `--backend`, `--url`, `--db`, `--db-url` and
+//! `--consistency`, and contains the three groups of this file as `cache`, `workload` and `faults`.
 
-use std::{fmt, path::PathBuf, str::FromStr, time::Duration};
+use std::{path::PathBuf, str::FromStr, time::Duration};
 
 use bench::{
     KeyDistribution, Report, RunArgs,
-    format::{parse_count, parse_duration, parse_share as share, percentage, seconds},
+    format::{parse_count, parse_duration, parse_share, percentage, seconds},
 };
 use cache::{Ack, Protocol};
-use cachekit::{EntryArgs, SizeArgs, check_conflicts, check_run, database::Db, parse_positive};
+use cachekit::{EntryArgs, SizeArgs, check_run, database::Db, parse_positive};
 use clap::Args;
 
 use crate::{backend::Backend, row::MIN_PAYLOAD, version_tracker::MAX_ROWS};
@@ -28,8 +31,8 @@ pub(crate) struct CacheArgs {
     pub(crate) stale_for: Duration,
     /// Where an invalidation must have arrived before a write returns: none, replicas:N, fsync:local or
     /// fsync:local+N
-    #[arg(long, default_value = "none")]
-    pub(crate) ack: AckFlag,
+    #[arg(long, default_value = "none", value_parser = parse_ack)]
+    pub(crate) ack: Ack,
     /// Trust the server when it reports an invalidation as on disk, without testing it at the start
     #[arg(long)]
     pub(crate) trust_fsync: bool,
@@ -37,7 +40,7 @@ pub(crate) struct CacheArgs {
 
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Rows and operations")]
-pub(crate) struct RowArgs {
+pub(crate) struct WorkloadArgs {
     /// Number of rows
     #[arg(long, default_value = "1M", value_name = "N", value_parser = parse_count)]
     pub(crate) rows: u64,
@@ -45,10 +48,10 @@ pub(crate) struct RowArgs {
     #[arg(long, default_value = "zipf:0.99")]
     pub(crate) distribution: KeyDistribution,
     /// Share of the operations that write
-    #[arg(long, value_name = "SHARE", default_value = "5%", value_parser = share)]
+    #[arg(long, value_name = "SHARE", default_value = "5%", value_parser = parse_share)]
     pub(crate) writes: f64,
     /// Share of the reads that ask for absent rows
-    #[arg(long, value_name = "SHARE", default_value = "0%", value_parser = share)]
+    #[arg(long, value_name = "SHARE", default_value = "0%", value_parser = parse_share)]
     pub(crate) absent: f64,
     #[command(flatten)]
     pub(crate) size: SizeArgs,
@@ -64,10 +67,10 @@ pub(crate) struct FaultArgs {
     #[arg(long, value_name = "SHARE:TIME")]
     pub(crate) replica_lag: Option<ReplicaLag>,
     /// Evict this many keys a second
-    #[arg(long, value_name = "N/s", value_parser = per_second)]
+    #[arg(long, value_name = "N/s", value_parser = parse_rate)]
     pub(crate) evict: Option<f64>,
     /// Lose this share of the invalidations on their way to the cache
-    #[arg(long, value_name = "SHARE", value_parser = share)]
+    #[arg(long, value_name = "SHARE", value_parser = parse_share)]
     pub(crate) lose_invalidations: Option<f64>,
     /// Start a Redis or a cluster for this run, on loopback, and stop it at the end
     #[arg(long)]
@@ -97,39 +100,29 @@ pub(crate) struct FaultArgs {
     pub(crate) cut_off: Option<Duration>,
 }
 
-/// An [`Ack`], as it is written in a flag.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct AckFlag(pub(crate) Ack);
+/// The most replicas that `--ack` may ask for.
+const MAX_ACK_REPLICAS: u32 = 1_000;
 
-impl FromStr for AckFlag {
-    type Err = String;
+/// Parses `--ack`. The flag accepts fewer levels than [`Ack`] has: `replicas:0` and an fsync only on replicas
+/// are refused.
+fn parse_ack(text: &str) -> Result<Ack, String> {
+    let invalid = || {
+        format!(
+            "{text:?} is not an acknowledgement level; use none, replicas:N, fsync:local or fsync:local+N"
+        )
+    };
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let ack = text.parse().ok().filter(|ack| match ack {
-            Ack::None
-            | Ack::Fsync {
-                local: true,
-                replicas: 0..=1_000,
-            }
-            | Ack::Replicas(1..=1_000) => true,
-            Ack::Replicas(_) | Ack::Fsync { .. } => false,
-        });
+    let ack = text.parse().map_err(|_| invalid())?;
+    let is_supported = match ack {
+        Ack::None => true,
+        Ack::Replicas(replicas) => (1..=MAX_ACK_REPLICAS).contains(&replicas),
+        Ack::Fsync { local, replicas } => local && replicas <= MAX_ACK_REPLICAS,
+    };
 
-        ack.map(Self).ok_or_else(|| {
-            format!(
-                "{text:?} is not an acknowledgement level; use none, replicas:N, fsync:local or fsync:local+N"
-            )
-        })
-    }
+    if is_supported { Ok(ack) } else { Err(invalid()) }
 }
 
-impl fmt::Display for AckFlag {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-/// A replica that is behind.
+/// The value of `--replica-lag`: a replica that is behind by `delay` serves this `share` of the loads.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct ReplicaLag {
     pub(crate) share: f64,
@@ -140,17 +133,18 @@ impl FromStr for ReplicaLag {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (loads, delay) = text
+        let (share, delay) = text
             .split_once(':')
             .ok_or_else(|| format!("{text:?}: write it like 50%:20ms"))?;
         Ok(Self {
-            share: share(loads)?,
+            share: parse_share(share)?,
             delay: parse_duration(delay)?,
         })
     }
 }
 
-fn per_second(text: &str) -> Result<f64, String> {
+/// Parses a rate such as `100/s`.
+fn parse_rate(text: &str) -> Result<f64, String> {
     let number = text
         .strip_suffix("/s")
         .ok_or_else(|| format!("{text:?}: write it like 100/s"))?;
@@ -166,25 +160,23 @@ impl crate::Args {
     pub(crate) fn check(&self) -> Result<(), String> {
         self.backend.check()?;
 
-        self.db.check(
-            "cache",
-            cfg!(feature = "scylla"),
-            Some(cfg!(feature = "postgres")),
-        )?;
+        let has_scylla = cfg!(feature = "scylla");
+        let has_postgres = cfg!(feature = "postgres");
+        self.db.check("cache", has_scylla, Some(has_postgres))?;
 
         check_run(&self.run)?;
         self.check_store_flags()?;
         self.check_database_flags()?;
         self.check_ack()?;
 
-        if !(1..=MAX_ROWS).contains(&self.rows.rows) {
+        if !(1..=MAX_ROWS).contains(&self.workload.rows) {
             return Err(format!(
                 "{} rows cannot be checked one by one; use 1 to {MAX_ROWS}",
-                self.rows.rows
+                self.workload.rows
             ));
         }
 
-        self.rows.size.check(MIN_PAYLOAD)
+        self.workload.size.check(MIN_PAYLOAD)
     }
 
     /// Refuses flags that the store of `--backend` does not support.
@@ -192,64 +184,54 @@ impl crate::Args {
         let backend = self.backend;
         let faults = &self.faults;
         let entries = &self.cache.entries;
-        let has_redis = matches!(backend, Backend::Redis | Backend::Tiered);
-        let is_cluster = backend == Backend::RedisCluster;
-        let has_memory = matches!(backend, Backend::Memory | Backend::Tiered);
+        let chosen = format!("--backend {backend}");
 
-        let use_server = "use --backend redis, redis-cluster or tiered";
-        let use_redis = "use --backend redis or tiered";
-        let use_cluster = "a replica takes the place of a master in a cluster; use --backend redis-cluster";
-        let use_memory = "the server decides how much it holds; use --backend memory or tiered";
+        if backend.is_memory() {
+            let conflict = Conflict {
+                chosen: &chosen,
+                advice: "use --backend redis, redis-cluster or tiered",
+            };
+            conflict.refuse_if_given("--url", self.url.is_some())?;
+            conflict.refuse_if_given("--spawn-store", faults.spawn_store)?;
+            conflict.refuse_if_given("--spawn-replica", faults.spawn_replica)?;
+            conflict.refuse_if_given("--redis-server", faults.redis_server.is_some())?;
+        }
 
-        // Each flag, whether it conflicts, and the advice if it does.
-        let flags = [
-            ("--url", self.url.is_some() && backend.is_memory(), use_server),
-            (
-                "--spawn-store",
-                faults.spawn_store && backend.is_memory(),
-                use_server,
-            ),
-            (
-                "--spawn-replica",
-                faults.spawn_replica && backend.is_memory(),
-                use_server,
-            ),
-            (
-                "--redis-server",
-                faults.redis_server.is_some() && backend.is_memory(),
-                use_server,
-            ),
-            (
-                "--kill-store",
-                faults.kill_store.is_some() && !has_redis,
-                use_redis,
-            ),
-            (
-                "--freeze-store",
-                faults.freeze_store.is_some() && !has_redis,
-                use_redis,
-            ),
-            (
-                "--fail-over",
-                faults.fail_over.is_some() && !is_cluster,
-                use_cluster,
-            ),
-            ("--cut-off", faults.cut_off.is_some() && !is_cluster, use_cluster),
-            (
-                "--capacity",
-                entries.capacity.is_some() && !has_memory,
-                use_memory,
-            ),
-            (
-                "--policy",
-                entries.policy.is_some() && !backend.is_memory(),
-                "use --backend memory",
-            ),
-        ];
+        if !matches!(backend, Backend::Redis | Backend::Tiered) {
+            let conflict = Conflict {
+                chosen: &chosen,
+                advice: "use --backend redis or tiered",
+            };
+            conflict.refuse_if_given("--kill-store", faults.kill_store.is_some())?;
+            conflict.refuse_if_given("--freeze-store", faults.freeze_store.is_some())?;
+        }
 
-        check_conflicts(&format!("--backend {backend}"), &flags)?;
+        if backend != Backend::RedisCluster {
+            let conflict = Conflict {
+                chosen: &chosen,
+                advice: "a replica takes the place of a master in a cluster; use --backend redis-cluster",
+            };
+            conflict.refuse_if_given("--fail-over", faults.fail_over.is_some())?;
+            conflict.refuse_if_given("--cut-off", faults.cut_off.is_some())?;
+        }
 
-        if self.spawns() && self.url.is_some() {
+        if !matches!(backend, Backend::Memory | Backend::Tiered) {
+            let conflict = Conflict {
+                chosen: &chosen,
+                advice: "the server decides how much it holds; use --backend memory or tiered",
+            };
+            conflict.refuse_if_given("--capacity", entries.capacity.is_some())?;
+        }
+
+        if !backend.is_memory() {
+            let conflict = Conflict {
+                chosen: &chosen,
+                advice: "use --backend memory",
+            };
+            conflict.refuse_if_given("--policy", entries.policy.is_some())?;
+        }
+
+        if self.starts_server() && self.url.is_some() {
             return Err(
                 "--url: faults act only on a server that this binary starts itself; leave the url out, \
                 or --spawn-store, --spawn-replica, --redis-server, --kill-store, --freeze-store, --fail-over \
@@ -265,34 +247,37 @@ impl crate::Args {
     fn check_database_flags(&self) -> Result<(), String> {
         let db = self.db;
         let faults = &self.faults;
-        let is_cql = matches!(db, Db::Scylla | Db::ScyllaCluster);
-        let use_database = "use --db postgres, scylla or scylla-cluster";
+        let chosen = format!("--db {db}");
 
-        let flags = [
-            ("--db-url", self.db_url.is_some() && db.is_memory(), use_database),
-            (
-                "--db-latency",
-                faults.db_latency.is_some() && !db.is_memory(),
-                "use --db memory",
-            ),
-            (
-                "--replica-lag",
-                faults.replica_lag.is_some() && !db.is_memory(),
-                "use --db memory",
-            ),
-            (
-                "--consistency",
-                self.consistency.is_some() && !is_cql,
-                "use --db scylla or scylla-cluster",
-            ),
-        ];
+        if db.is_memory() {
+            let conflict = Conflict {
+                chosen: &chosen,
+                advice: "use --db postgres, scylla or scylla-cluster",
+            };
+            conflict.refuse_if_given("--db-url", self.db_url.is_some())?;
+        } else {
+            let conflict = Conflict {
+                chosen: &chosen,
+                advice: "use --db memory",
+            };
+            conflict.refuse_if_given("--db-latency", faults.db_latency.is_some())?;
+            conflict.refuse_if_given("--replica-lag", faults.replica_lag.is_some())?;
+        }
 
-        check_conflicts(&format!("--db {db}"), &flags)
+        if !matches!(db, Db::Scylla | Db::ScyllaCluster) {
+            let conflict = Conflict {
+                chosen: &chosen,
+                advice: "use --db scylla or scylla-cluster",
+            };
+            conflict.refuse_if_given("--consistency", self.consistency.is_some())?;
+        }
+
+        Ok(())
     }
 
     /// Refuses acknowledgements that the store or the protocol cannot give.
     fn check_ack(&self) -> Result<(), String> {
-        if self.cache.ack.0 != Ack::None {
+        if self.cache.ack != Ack::None {
             if self.backend.is_memory() {
                 return Err(format!(
                     "--ack {}: the memory of a process has no replicas and no disk; use --backend redis",
@@ -308,22 +293,22 @@ impl crate::Args {
             }
         }
 
-        if self.cache.trust_fsync && !matches!(self.cache.ack.0, Ack::Fsync { .. }) {
+        if self.cache.trust_fsync && !matches!(self.cache.ack, Ack::Fsync { .. }) {
             return Err("--trust-fsync: this flag needs --ack fsync:local".to_owned());
         }
 
         Ok(())
     }
 
-    /// The flags of the runner, with the concurrency that loads the store and the database unless a flag sets
-    /// it.
+    /// Returns the flags of the benchmark runner. Unless `--concurrency` is given, it gets a default that
+    /// suits the slower of the store and the database.
     pub(crate) fn run_with_defaults(&self) -> RunArgs {
-        let waits_for_store = !self.backend.is_memory();
-        cachekit::run_with_defaults("cache", &self.run, waits_for_store, self.db, self.rows.size.batch)
+        let uses_redis = !self.backend.is_memory();
+        cachekit::run_with_defaults("cache", &self.run, uses_redis, self.db, self.workload.size.batch)
     }
 
-    /// Whether it starts a server.
-    pub(crate) const fn spawns(&self) -> bool {
+    /// Whether the run starts its own Redis, as every fault of a server requires.
+    pub(crate) const fn starts_server(&self) -> bool {
         let faults = &self.faults;
         faults.spawn_store
             || faults.spawn_replica
@@ -338,23 +323,24 @@ impl crate::Args {
         self.faults.fail_over.is_some() || self.faults.cut_off.is_some()
     }
 
+    /// The number of entries that a store in memory holds.
     pub(crate) fn capacity(&self) -> u64 {
-        self.cache.entries.capacity(self.rows.rows)
+        self.cache.entries.capacity(self.workload.rows)
     }
 
-    /// The flags that decide what is measured.
+    /// Lists the flags that decide what is measured in the report.
     pub(crate) fn describe(&self, report: &mut Report) {
         self.cache.entries.describe(report);
-        self.rows.size.describe(report);
+        self.workload.size.describe(report);
         report.add_flag("backend", self.backend);
         report.add_flag("db", self.db);
         report.add_flag("protocol", self.cache.protocol);
         report.add_flag("ack", self.cache.ack);
         report.add_flag("stale-for", seconds(self.cache.stale_for));
-        report.add_flag("rows", self.rows.rows);
-        report.add_flag("distribution", self.rows.distribution);
-        report.add_flag("writes", percentage(self.rows.writes));
-        report.add_flag("absent", percentage(self.rows.absent));
+        report.add_flag("rows", self.workload.rows);
+        report.add_flag("distribution", self.workload.distribution);
+        report.add_flag("writes", percentage(self.workload.writes));
+        report.add_flag("absent", percentage(self.workload.absent));
 
         if matches!(self.backend, Backend::Memory | Backend::Tiered) {
             report.add_flag("capacity", self.capacity());
@@ -364,6 +350,12 @@ impl crate::Args {
             report.add_flag("policy", self.cache.entries.policy_name());
         }
 
+        self.describe_faults(report);
+        report.add_switch("trust-fsync", self.cache.trust_fsync);
+        report.add_optional_flag("consistency", self.consistency);
+    }
+
+    fn describe_faults(&self, report: &mut Report) {
         let faults = &self.faults;
         report.add_optional_flag("db-latency", faults.db_latency.map(seconds));
 
@@ -376,14 +368,26 @@ impl crate::Args {
 
         report.add_optional_flag("evict", faults.evict.map(|count| format!("{count}/s")));
         report.add_optional_flag("lose-invalidations", faults.lose_invalidations.map(percentage));
-        report.add_switch("spawn-store", self.spawns());
+        report.add_switch("spawn-store", self.starts_server());
         report.add_switch("spawn-replica", faults.spawn_replica);
         report.add_optional_flag("kill-store", faults.kill_store.map(seconds));
         report.add_optional_flag("freeze-store", faults.freeze_store.map(seconds));
         report.add_optional_flag("fail-over", faults.fail_over.map(seconds));
         report.add_optional_flag("fail-over-lag", faults.fail_over_lag.map(seconds));
         report.add_optional_flag("cut-off", faults.cut_off.map(seconds));
-        report.add_switch("trust-fsync", self.cache.trust_fsync);
-        report.add_optional_flag("consistency", self.consistency);
+    }
+}
+
+/// A choice of store or database that some flags do not support.
+struct Conflict<'a> {
+    /// The choice as it is typed, such as `--backend memory`.
+    chosen: &'a str,
+    /// What to choose instead.
+    advice: &'a str,
+}
+
+impl Conflict<'_> {
+    fn refuse_if_given(&self, flag: &str, is_given: bool) -> Result<(), String> {
+        cachekit::check_conflicts(self.chosen, &[(flag, is_given, self.advice)])
     }
 }

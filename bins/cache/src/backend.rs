@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 
-const INSTEAD: &str = "run: cargo run --release --bin cache -- --backend memory --db memory";
+const SUGGESTED_COMMAND: &str = "run: cargo run --release --bin cache -- --backend memory --db memory";
 
 /// Where entries are stored. Backends that cannot store them are also parsed: users who try one get the
 /// reason instead of "invalid value".
@@ -28,7 +28,7 @@ pub(crate) enum Level {
 
 impl Backend {
     /// The URL at which `scripts/backends` starts the server.
-    pub(crate) const fn url(self) -> &'static str {
+    pub(crate) const fn default_url(self) -> &'static str {
         match self {
             Self::RedisCluster => binkit::Backend::RedisCluster.url(),
             _ => binkit::Backend::Redis.url(),
@@ -43,7 +43,7 @@ impl Backend {
     pub(crate) fn check(self) -> Result<(), String> {
         match self {
             Self::Kafka => Err(format!(
-                "kafka cannot store entries, since a log has no look-up by key; {INSTEAD}"
+                "kafka cannot store entries, since a log has no look-up by key; {SUGGESTED_COMMAND}"
             )),
             Self::Scylla => Err(
                 "scylla is a database here, not a store of entries; run: cargo run --release \

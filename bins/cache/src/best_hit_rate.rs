@@ -6,46 +6,50 @@ use bench::KeyDistribution;
 /// expiry are not included.
 pub(crate) fn hit_rate(rows: u64, entries: u64, distribution: KeyDistribution) -> f64 {
     let entries = entries.min(rows);
-    let held = entries as f64;
-    let all = rows as f64;
+    let cached_keys = entries as f64;
+    let all_keys = rows as f64;
 
     match distribution {
-        KeyDistribution::Uniform => held / all,
+        KeyDistribution::Uniform => cached_keys / all_keys,
         KeyDistribution::Hotspot { fraction, share } => {
-            let hot = (all * fraction).ceil().clamp(1.0, all);
-            if held <= hot {
-                share * held / hot
+            // The hot keys, a `fraction` of all, get `share` of the reads. The cache holds them first.
+            let hot_keys = (all_keys * fraction).ceil().clamp(1.0, all_keys);
+            if cached_keys <= hot_keys {
+                share * cached_keys / hot_keys
             } else {
-                share + (1.0 - share) * (held - hot) / (all - hot).max(1.0)
+                let cold_keys = (all_keys - hot_keys).max(1.0);
+                let cached_cold_keys = cached_keys - hot_keys;
+                share + (1.0 - share) * cached_cold_keys / cold_keys
             }
         }
-        KeyDistribution::Zipf { exponent } => weight(entries, exponent) / weight(rows, exponent),
+        KeyDistribution::Zipf { exponent } => zipf_weight(entries, exponent) / zipf_weight(rows, exponent),
     }
 }
 
 /// The sum of rank^-exponent up to `ranks`. The first terms, which matter most, are exact; the midpoint rule
 /// approximates the rest.
-fn weight(ranks: u64, exponent: f64) -> f64 {
-    const EXACT: u64 = 100_000;
+fn zipf_weight(ranks: u64, exponent: f64) -> f64 {
+    const EXACT_TERMS: u64 = 100_000;
 
-    let exact: f64 = (1..=ranks.min(EXACT))
+    let exact: f64 = (1..=ranks.min(EXACT_TERMS))
         .map(|rank| (rank as f64).powf(-exponent))
         .sum();
 
-    if ranks <= EXACT {
+    if ranks <= EXACT_TERMS {
         return exact;
     }
 
-    let from = EXACT as f64 + 0.5;
+    let from = EXACT_TERMS as f64 + 0.5;
     let to = ranks as f64 + 0.5;
 
-    let rest = if (exponent - 1.0).abs() < 1e-9 {
+    // The integral of x^-exponent, which is the logarithm for an exponent of 1.
+    let tail = if (exponent - 1.0).abs() < 1e-9 {
         (to / from).ln()
     } else {
         (to.powf(1.0 - exponent) - from.powf(1.0 - exponent)) / (1.0 - exponent)
     };
 
-    exact + rest
+    exact + tail
 }
 
 #[cfg(test)]
@@ -61,10 +65,10 @@ mod tests {
         let one = hit_rate(1_000_000, 500_000, KeyDistribution::Zipf { exponent: 1.0 });
         assert!((0.9..0.96).contains(&one), "{one}");
 
-        let is = |rate: f64, expected: f64| assert!((rate - expected).abs() < 1e-9, "{rate}");
-        is(hit_rate(1_000, 100, KeyDistribution::Uniform), 0.1);
+        let assert_near = |rate: f64, expected: f64| assert!((rate - expected).abs() < 1e-9, "{rate}");
+        assert_near(hit_rate(1_000, 100, KeyDistribution::Uniform), 0.1);
 
-        is(
+        assert_near(
             hit_rate(
                 1_000,
                 50,
@@ -76,6 +80,6 @@ mod tests {
             0.45,
         );
 
-        is(hit_rate(1_000, 2_000, KeyDistribution::Uniform), 1.0);
+        assert_near(hit_rate(1_000, 2_000, KeyDistribution::Uniform), 1.0);
     }
 }

@@ -1,4 +1,6 @@
 //! Measures the minimum cost of a read: the version of a row in a plain array.
+//!
+//! The report shows this throughput as a *ceiling*, which no cache can exceed.
 
 use std::{
     hint::black_box,
@@ -8,14 +10,15 @@ use std::{
 use bench::{Keys, Rng};
 use binkit::Part;
 
-/// The version of each row, without a cache or a database. Its [`Part`] is the read of one version.
+/// The version of each row, without a cache or a database. As a [`Part`], an operation that is measured
+/// alone, it reads one version.
 pub(crate) struct Versions {
     versions: Box<[AtomicU64]>,
     keys: Keys,
 }
 
 impl Versions {
-    pub(crate) fn of(keys: &Keys) -> Self {
+    pub(crate) fn new(keys: &Keys) -> Self {
         Self {
             versions: (0..keys.count()).map(|_| AtomicU64::new(1)).collect(),
             keys: keys.clone(),

@@ -18,7 +18,7 @@ use crate::{
 /// The number of rows that are checked in addition to the written ones, evenly spread over all rows.
 const SAMPLE_ROWS: u64 = 100_000;
 /// The number of keys that are read from a server at once.
-const BATCH: usize = 256;
+const BATCH_SIZE: usize = 256;
 /// How long to wait for the store to respond.
 const STORE_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(5);
@@ -29,8 +29,9 @@ const SHOWN_EXAMPLES: usize = 3;
 /// The results of the check.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FinalCheck {
-    /// The number of keys checked, and how many of them were written.
+    /// The number of keys that were checked.
     pub(crate) keys: u64,
+    /// How many of them the run has written.
     pub(crate) written: u64,
     /// The number of entries found in the store.
     pub(crate) entries: u64,
@@ -40,26 +41,26 @@ pub(crate) struct FinalCheck {
     pub(crate) unacknowledged: u64,
     pub(crate) examples: Vec<String>,
     /// The reason why the check could not be completed.
-    pub(crate) failed: Option<String>,
+    pub(crate) error: Option<String>,
 }
 
 impl FinalCheck {
     pub(crate) fn summary(&self) -> String {
-        let mut more = String::new();
+        let mut details = String::new();
         if self.unacknowledged > 0 {
-            more = format!(
+            details = format!(
                 "; {} of them by writes that reported less durability than requested",
                 grouped(self.unacknowledged)
             );
         }
 
         if !self.examples.is_empty() {
-            let named = self.examples.len().min(SHOWN_EXAMPLES);
-            more = format!("{more}; among them {}", self.examples[..named].join(", "));
+            let shown = self.examples.len().min(SHOWN_EXAMPLES);
+            details = format!("{details}; among them {}", self.examples[..shown].join(", "));
         }
 
         format!(
-            "{} of {} entries, under {} keys, of which {} were written{more}",
+            "{} of {} entries, under {} keys, of which {} were written{details}",
             grouped(self.stale),
             grouped(self.entries),
             grouped(self.keys),
@@ -67,7 +68,8 @@ impl FinalCheck {
         )
     }
 
-    pub(crate) fn none_stale(&self) -> Invariant {
+    pub(crate) fn no_stale_entries(&self) -> Invariant {
+        // Stale entries are permitted only after writes that were not acknowledged.
         let held = self.stale == self.unacknowledged;
         let name = match self.unacknowledged {
             0 => "no stale key is left",
@@ -78,20 +80,17 @@ impl FinalCheck {
 
     /// Lists the stale keys.
     pub(crate) fn list_stale(&self) -> String {
-        let more = self.stale.saturating_sub(self.examples.len() as u64);
-        let more = if more > 0 {
-            format!(", and {} more", grouped(more))
-        } else {
-            String::new()
-        };
-
-        format!("{}{more}", self.examples.join(", "))
+        let listed = self.examples.join(", ");
+        match self.stale.saturating_sub(self.examples.len() as u64) {
+            0 => listed,
+            unlisted => format!("{listed}, and {} more", grouped(unlisted)),
+        }
     }
 
-    pub(crate) fn complete(&self) -> Invariant {
-        let held = self.failed.is_none();
+    pub(crate) fn completion(&self) -> Invariant {
+        let held = self.error.is_none();
         let detail = self
-            .failed
+            .error
             .clone()
             .unwrap_or_else(|| format!("{} keys", grouped(self.keys)));
         Invariant::new("store and database were read after the run", held, detail)
@@ -99,74 +98,65 @@ impl FinalCheck {
 }
 
 /// Waits until no operation is in progress, and then compares entries and rows for all keys of `written` and
-/// a sample of all `rows`. If the store keeps local copies, the store `behind` it is compared as well.
+/// a sample of all `rows`. If the store keeps local copies, the `shared_store` behind it is compared as well.
 ///
 /// `min_version` returns the version of a key's last acknowledged write. A stale entry that has at least this
-/// version is counted as `unacknowledged`, which is no failure. With [`u64::MAX`], every stale entry is one.
+/// version is counted as `unacknowledged`, which is no failure. With [`u64::MAX`], every stale entry is a
+/// failure.
 pub(crate) async fn check<T: Store<u64, Value>>(
     cache: &Cache<u64, Value, Database, TimedStore<T>>,
-    behind: Option<&Arc<dyn DynStore<u64, Value>>>,
+    shared_store: Option<&Arc<dyn DynStore<u64, Value>>>,
     written: impl Iterator<Item = u64>,
     rows: u64,
     min_version: impl Fn(u64) -> u64,
 ) -> FinalCheck {
     let mut keys: Vec<u64> = written.collect();
-    let mut checked = FinalCheck {
+    let mut result = FinalCheck {
         written: keys.len() as u64,
         ..FinalCheck::default()
     };
+    // Add an evenly spread sample of all rows.
     let step = rows.div_ceil(SAMPLE_ROWS).max(1);
     keys.extend((0..rows).step_by(usize::try_from(step).unwrap_or(usize::MAX)));
     keys.sort_unstable();
     keys.dedup();
 
     if let Err(error) = settled(cache).await {
-        checked.failed = Some(error);
-        return checked;
+        result.error = Some(error);
+        return result;
     }
 
+    let store = &cache.store().inner;
+    let database = &cache.source().inner;
     let clock = PreciseClock::new();
     let began = clock.now();
-    let mut chunks = keys.chunks(BATCH);
-    let mut next = chunks.next();
 
-    while let Some(keys) = next {
-        // Count in a copy, so that a batch that is retried counts once.
-        let mut seen = checked.clone();
-        let compared = async {
-            compare(
-                &cache.store().inner,
-                &cache.source().inner,
-                keys,
-                &min_version,
-                &mut seen,
-            )
-            .await?;
+    for batch in keys.chunks(BATCH_SIZE) {
+        loop {
+            // Count in a copy, so that a batch that is retried counts once.
+            let mut attempt = result.clone();
+            let mut outcome = compare(store, database, batch, &min_version, &mut attempt).await;
+            if let (Ok(()), Some(shared_store)) = (&outcome, shared_store) {
+                outcome = compare(shared_store, database, batch, &min_version, &mut attempt).await;
+            }
 
-            match behind {
-                Some(behind) => compare(behind, &cache.source().inner, keys, &min_version, &mut seen).await,
-                None => Ok(()),
-            }
-        };
-
-        match compared.await {
-            Ok(()) => {
-                seen.keys += keys.len() as u64;
-                checked = seen;
-                next = chunks.next();
-            }
-            // Some clients may not have noticed yet that a server has gone.
-            Err(error) if error.retry() != Retry::Never && clock.now().since(began) < STORE_TIMEOUT => {
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
-            Err(error) => {
-                checked.failed = Some(error.to_string());
+            let Err(error) = outcome else {
+                result = attempt;
+                result.keys += batch.len() as u64;
                 break;
+            };
+
+            // Some clients may not have noticed yet that a server has gone.
+            let may_retry = error.retry() != Retry::Never && clock.now().since(began) < STORE_TIMEOUT;
+            if !may_retry {
+                result.error = Some(error.to_string());
+                return result;
             }
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    checked
+    result
 }
 
 /// Counts the entries that `store` has for `keys`, and those that are older than their row.
@@ -175,30 +165,40 @@ async fn compare<T: Store<u64, Value>>(
     database: &Rows,
     keys: &[u64],
     min_version: &impl Fn(u64) -> u64,
-    checked: &mut FinalCheck,
+    result: &mut FinalCheck,
 ) -> Result<()> {
-    let mut entries = Vec::new();
-    for (key, entry) in keys.iter().zip(store.get_many(keys).await) {
-        entries.extend(entry?.map(|entry| (*key, entry.value.map_or(0, |value| value.version))));
+    let mut cached_keys = Vec::new();
+    let mut cached_versions = Vec::new();
+    for (key, response) in keys.iter().zip(store.get_many(keys).await) {
+        if let Some(entry) = response? {
+            cached_keys.push(*key);
+            cached_versions.push(version_of(entry.value));
+        }
     }
+    result.entries += cached_keys.len() as u64;
 
-    checked.entries += entries.len() as u64;
-    let keys: Vec<u64> = entries.iter().map(|(key, _)| *key).collect();
+    let rows = database.latest_rows(&cached_keys).await?;
+    for ((key, cached), row) in cached_keys.into_iter().zip(cached_versions).zip(rows) {
+        let latest = version_of(row.value);
+        if cached >= latest {
+            continue;
+        }
 
-    let rows = database.latest_rows(&keys).await?;
-    for ((key, cached), row) in entries.into_iter().zip(rows) {
-        let version = row.value.map_or(0, |value| value.version);
-        if cached < version {
-            checked.stale += 1;
-            checked.unacknowledged += u64::from(cached >= min_version(key));
-
-            if checked.examples.len() < MAX_EXAMPLES {
-                checked
-                    .examples
-                    .push(format!("key {key} at version {cached} of {version}"));
-            }
+        result.stale += 1;
+        if cached >= min_version(key) {
+            result.unacknowledged += 1;
+        }
+        if result.examples.len() < MAX_EXAMPLES {
+            result
+                .examples
+                .push(format!("key {key} at version {cached} of {latest}"));
         }
     }
 
     Ok(())
+}
+
+/// An absent row has version 0.
+fn version_of(value: Option<Value>) -> u64 {
+    value.map_or(0, |value| value.version)
 }

@@ -1,4 +1,6 @@
 //! A private Redis Cluster, whose masters are killed or frozen.
+//!
+//! *Private* means that the run has started it. A *shard* is a master with its replica.
 
 use std::{path::Path, time::Duration};
 
@@ -10,14 +12,14 @@ const MASTERS: usize = 3;
 /// How long a master may be silent before it is replaced. This is longer than the delays on a busy machine.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a failover may take.
-const DEADLINE: Duration = Duration::from_secs(20);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Three masters on loopback, optionally with a replica each. Dropping this value stops them.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     nodes: RedisCluster,
     /// The number of the shard that loses its master next.
-    next: usize,
+    next_shard: usize,
 }
 
 /// The nodes of a shard, by their numbers in the cluster.
@@ -29,25 +31,26 @@ struct Shard {
 impl Cluster {
     /// Starts the nodes, and waits until they form a cluster and every replica follows its master.
     pub(crate) fn start(program: &Path, arguments: &[&str], with_replicas: bool) -> anyhow::Result<Self> {
-        let builder = RedisCluster::builder(program)
+        let replicas_per_master = usize::from(with_replicas);
+        let mut builder = RedisCluster::builder(program)
             .masters(MASTERS)
-            .replicas(usize::from(with_replicas));
-        let nodes = arguments
-            .iter()
-            .fold(builder, |builder, argument| builder.arg(*argument))
-            .start()?;
+            .replicas(replicas_per_master);
+        for argument in arguments {
+            builder = builder.arg(*argument);
+        }
 
+        let nodes = builder.start()?;
         nodes.set_node_timeout(NODE_TIMEOUT)?;
 
         for master in &nodes.nodes()[..MASTERS] {
-            poll(DEADLINE, || match master.online_replicas()? {
-                replicas if replicas == usize::from(with_replicas) => Ok(()),
+            poll(FAILOVER_TIMEOUT, || match master.online_replicas()? {
+                replicas if replicas == replicas_per_master => Ok(()),
                 replicas => bail!("{replicas} replicas are in sync"),
             })
             .with_context(|| format!("the replica of {} did not join", master.addr()))?;
         }
 
-        Ok(Self { nodes, next: 0 })
+        Ok(Self { nodes, next_shard: 0 })
     }
 
     /// A URL with the addresses of all nodes.
@@ -64,7 +67,7 @@ impl Cluster {
     /// Kills a master permanently, and waits until its replica has replaced it. The replica misses the writes
     /// of the time `lag` before. Returns `false` if no shard has a replica left.
     pub(crate) fn fail_over(&mut self, lag: Duration) -> anyhow::Result<bool> {
-        let Some(Shard { master, replica }) = self.next_shard()? else {
+        let Some(Shard { master, replica }) = self.pick_shard()? else {
             return Ok(false);
         };
 
@@ -81,17 +84,18 @@ impl Cluster {
     /// Freezes a master until its replica has replaced it, then lets it continue, and waits until it follows
     /// the new master. Returns `false` if no shard has a replica left.
     pub(crate) fn cut_off(&mut self) -> anyhow::Result<bool> {
-        let Some(Shard { master, replica }) = self.next_shard()? else {
+        let Some(Shard { master, replica }) = self.pick_shard()? else {
             return Ok(false);
         };
 
         let frozen = self.nodes.node(master);
         frozen.freeze()?;
+        // Thaw the master even if the promotion fails.
         let promoted = self.wait_for_promotion(replica);
         frozen.thaw()?;
         promoted?;
 
-        poll(DEADLINE, || match frozen.role()? {
+        poll(FAILOVER_TIMEOUT, || match frozen.role()? {
             role if !role.is_master && role.is_linked => Ok(()),
             role => bail!("{role:?}"),
         })
@@ -101,39 +105,41 @@ impl Cluster {
     }
 
     /// The next shard in turn whose two nodes both run. An earlier failover may have swapped their roles.
-    fn next_shard(&mut self) -> anyhow::Result<Option<Shard>> {
+    fn pick_shard(&mut self) -> anyhow::Result<Option<Shard>> {
         for _ in 0..MASTERS {
-            let first = self.next;
-            self.next = (self.next + 1) % MASTERS;
+            let first = self.next_shard;
+            self.next_shard = (self.next_shard + 1) % MASTERS;
             let second = self.nodes.replica_of(first);
 
-            let runs = |node: usize| {
-                self.nodes
-                    .nodes()
-                    .get(node)
-                    .is_some_and(|node| node.pid().is_some())
-            };
-
-            if runs(first) && runs(second) {
-                return Ok(Some(match self.nodes.node(first).role()?.is_master {
-                    true => Shard {
-                        master: first,
-                        replica: second,
-                    },
-                    false => Shard {
-                        master: second,
-                        replica: first,
-                    },
-                }));
+            if !self.is_running(first) || !self.is_running(second) {
+                continue;
             }
+
+            let shard = if self.nodes.node(first).role()?.is_master {
+                Shard {
+                    master: first,
+                    replica: second,
+                }
+            } else {
+                Shard {
+                    master: second,
+                    replica: first,
+                }
+            };
+            return Ok(Some(shard));
         }
 
         Ok(None)
     }
 
+    fn is_running(&self, index: usize) -> bool {
+        let node = self.nodes.nodes().get(index);
+        node.is_some_and(|node| node.pid().is_some())
+    }
+
     fn wait_for_promotion(&self, replica: usize) -> anyhow::Result<()> {
         let node: &RedisServer = self.nodes.node(replica);
-        poll(DEADLINE, || {
+        poll(FAILOVER_TIMEOUT, || {
             if node.role()?.is_master {
                 Ok(())
             } else {

@@ -8,6 +8,7 @@ use cachekit::TimedSource;
 
 use crate::{row::Value, table::Table};
 
+/// The rows, with a measurement of the time of each call.
 pub(crate) type Database = TimedSource<Rows>;
 
 #[derive(Debug)]
@@ -55,6 +56,8 @@ impl Source<u64, Value> for Rows {
         }
     }
 
+    /// Writes the row, and returns the floor: the highest version that is now stale. The writer learns the
+    /// new version through `value`.
     async fn store(&self, key: &u64, value: Option<&Value>) -> Result<Floor, SourceError> {
         let (version, floor) = match self {
             Self::Memory(table) => table.store(*key).await?,

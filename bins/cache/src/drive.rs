@@ -7,7 +7,7 @@
 use std::sync::{Arc, atomic::AtomicU64};
 
 use bench::{Ceiling, Config, ExitStatus, Fact, Keys, Report};
-use binkit::{Runtime, alone};
+use binkit::{Runtime, alone as measure_alone};
 use cache::Store;
 #[cfg(any(feature = "scylla", feature = "postgres"))]
 use cachekit::database::Db;
@@ -21,17 +21,21 @@ use crate::{
     faults::Faults,
     report,
     row::Value,
-    servers::{self, PrivateServers, SharedStore},
+    servers::{self, AnyStore, PrivateServers},
     table::Table,
     version_tracker::VersionTracker,
     workload::{CacheWorkload, RunState, record_hit},
 };
 
+/// The timing interval of a database on a server.
+#[cfg(any(feature = "scylla", feature = "postgres"))]
+const TIME_EVERY_CALL: u64 = 1;
+
 /// A store with its servers.
 struct StoreSetup<T> {
     store: T,
     /// For `--backend tiered`: the store on Redis, without the copies in memory.
-    behind: Option<SharedStore>,
+    shared_store: Option<AnyStore>,
     private_servers: PrivateServers,
     ceilings: Vec<Ceiling>,
 }
@@ -41,28 +45,39 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let config = args
         .run_with_defaults()
         .config(None)
-        .in_batches(args.rows.size.batch);
-    let keys = binkit::keys(args.rows.rows, args.rows.distribution)?;
+        .in_batches(args.workload.size.batch);
+    let keys = binkit::keys(args.workload.rows, args.workload.distribution)?;
 
     // Connections and faults outlive the run.
     let runtime = Runtime::with_threads(1)?;
     #[cfg(feature = "postgres")]
     if args.db == Db::Postgres {
-        let rows = Arc::new(runtime.block_on(crate::postgres::PostgresRows::open(args))?);
-        let driven = rows
-            .ceiling(&config, &keys, args.rows.size.batch)
-            .and_then(|ceiling| {
-                let database = Database::new(Rows::Postgres(Arc::clone(&rows)), 1);
-                let database = database.map_err(anyhow::Error::from_boxed)?;
-                drive_with(args, &config, &keys, &runtime, database, vec![ceiling])
-            });
-
-        runtime.block_on(rows.remove())?;
-        return driven;
+        return drive_on_postgres(args, &config, &keys, &runtime);
     }
 
-    let (database, ceilings) = runtime.block_on(database(args, &config))?;
+    let (database, ceilings) = runtime.block_on(open_database(args, &config))?;
     drive_with(args, &config, &keys, &runtime, database, ceilings)
+}
+
+/// Creates a table in PostgreSQL, runs the operations on it, and drops it even if the run fails.
+#[cfg(feature = "postgres")]
+fn drive_on_postgres(
+    args: &Args,
+    config: &Config,
+    keys: &Keys,
+    runtime: &Runtime,
+) -> anyhow::Result<ExitStatus> {
+    let rows = Arc::new(runtime.block_on(crate::postgres::PostgresRows::open(args))?);
+    let run = || {
+        let ceiling = rows.ceiling(config, keys, args.workload.size.batch)?;
+        let database = Database::new(Rows::Postgres(Arc::clone(&rows)), TIME_EVERY_CALL)
+            .map_err(anyhow::Error::from_boxed)?;
+        drive_with(args, config, keys, runtime, database, vec![ceiling])
+    };
+
+    let status = run();
+    runtime.block_on(rows.drop_table())?;
+    status
 }
 
 /// Opens the store, and runs the operations on it and on `database`.
@@ -76,18 +91,18 @@ fn drive_with(
 ) -> anyhow::Result<ExitStatus> {
     if args.backend.is_memory() {
         let entries = &args.cache.entries;
-        let rows = args.rows.rows;
+        let rows = args.workload.rows;
         let store = entries.memory(rows)?;
 
-        ceilings.push(alone(
+        ceilings.push(measure_alone(
             config,
             "reads of a bare array of versions",
-            Versions::of(keys),
+            Versions::new(keys),
         )?);
 
         let setup = StoreSetup {
             store: Arc::clone(&store),
-            behind: None,
+            shared_store: None,
             private_servers: PrivateServers::default(),
             ceilings,
         };
@@ -98,65 +113,76 @@ fn drive_with(
     }
 
     let private_servers = servers::spawn(args)?;
-    let remote = runtime.block_on(servers::connect(args, &private_servers))?;
-    ceilings.extend(remote.ceiling(args, config.concurrency));
+    let server_store = runtime.block_on(servers::connect(args, &private_servers))?;
+    ceilings.extend(server_store.ceiling(args, config.concurrency));
 
-    let value = |key| Value::new(key, 0, args.rows.size.payload, 1);
+    let sequence = 0;
+    let version = 1;
+    let value = |key| Value::new(key, sequence, args.workload.size.payload, version);
     let reads = runtime.block_on(EntryReads::of(
-        Arc::clone(&remote.store),
-        args.rows.size.batch,
+        Arc::clone(&server_store.store),
+        args.workload.size.batch,
         value,
     ))?;
 
-    ceilings.push(alone(config, "reads of one entry, by the same store", reads)?);
+    ceilings.push(measure_alone(
+        config,
+        "reads of one entry, by the same store",
+        reads,
+    )?);
 
     let setup = StoreSetup {
-        store: Arc::clone(&remote.store),
-        behind: remote.behind.clone(),
+        store: Arc::clone(&server_store.store),
+        shared_store: server_store.shared_store.clone(),
         private_servers,
         ceilings,
     };
 
     measure(args, config, keys, runtime, database, setup, || {
-        runtime.block_on(remote.facts())
+        runtime.block_on(server_store.facts())
     })
 }
 
 /// Opens the database, and measures its ceiling.
 #[cfg_attr(
     not(feature = "scylla"),
-    expect(unused_variables, reason = "only a server has a ceiling")
+    allow(
+        unused_variables,
+        clippy::unused_async,
+        reason = "only a server is awaited and has a ceiling"
+    )
 )]
-async fn database(args: &Args, config: &Config) -> anyhow::Result<(Database, Vec<Ceiling>)> {
-    let (rows, every, ceilings) = match args.db {
-        #[cfg(feature = "scylla")]
-        Db::Scylla | Db::ScyllaCluster => {
-            let rows = crate::scylla::CqlRows::open(args).await?;
-            let ceiling = rows
-                .table
-                .ceiling(config.concurrency, args.rows.size.batch)
-                .await?;
-            (Rows::Cql(Box::new(rows)), 1, vec![ceiling])
-        }
-        _ => std::future::ready(table_in_memory(args)).await,
-    };
+async fn open_database(args: &Args, config: &Config) -> anyhow::Result<(Database, Vec<Ceiling>)> {
+    #[cfg(feature = "scylla")]
+    if matches!(args.db, Db::Scylla | Db::ScyllaCluster) {
+        let rows = crate::scylla::CqlRows::open(args).await?;
+        let ceiling = rows
+            .table
+            .ceiling(config.concurrency, args.workload.size.batch)
+            .await?;
+        let database =
+            Database::new(Rows::Cql(Box::new(rows)), TIME_EVERY_CALL).map_err(anyhow::Error::from_boxed)?;
+        return Ok((database, vec![ceiling]));
+    }
 
-    Ok((
-        Database::new(rows, every).map_err(anyhow::Error::from_boxed)?,
-        ceilings,
-    ))
+    Ok((database_in_memory(args)?, Vec::new()))
 }
 
-/// Returns the rows, the `n` such that one call in `n` is timed, and an empty list of ceilings.
-fn table_in_memory(args: &Args) -> (Rows, u64, Vec<Ceiling>) {
+fn database_in_memory(args: &Args) -> anyhow::Result<Database> {
     let latency = args.faults.db_latency.unwrap_or_default();
-    let table = Table::new(args.rows.rows, args.rows.size.payload, latency, args.run.seed);
-    let table = match args.faults.replica_lag {
-        Some(lag) => table.with_lag(lag.share, lag.delay),
-        None => table,
-    };
+    let mut table = Table::new(
+        args.workload.rows,
+        args.workload.size.payload,
+        latency,
+        args.run.seed,
+    );
+    if let Some(lag) = args.faults.replica_lag {
+        table = table.with_lag(lag.share, lag.delay);
+    }
 
-    (Rows::Memory(table), timed_every(latency.is_zero()), Vec::new())
+    // Without a latency, reading the clock costs as much as a call, so only some calls are timed.
+    let timing_interval = timed_every(latency.is_zero());
+    Database::new(Rows::Memory(table), timing_interval).map_err(anyhow::Error::from_boxed)
 }
 
 /// Starts the faults, builds the cache, runs the workload, and writes the report. `extra_facts` is called
@@ -172,17 +198,16 @@ fn measure<T: Store<u64, Value> + Clone>(
 ) -> anyhow::Result<ExitStatus> {
     let StoreSetup {
         store,
-        behind,
+        shared_store,
         private_servers,
         ceilings,
     } = setup;
 
     let faults = Faults::start(args, runtime.handle(), &private_servers, &store, keys);
-    let store = TimedStore::new(store, timed_every(args.backend.is_memory()), record_hit);
-    let lose = args.faults.lose_invalidations.unwrap_or_default();
-    let store = store
+    let loss_share = args.faults.lose_invalidations.unwrap_or_default();
+    let store = TimedStore::new(store, timed_every(args.backend.is_memory()), record_hit)
         .map_err(anyhow::Error::from_boxed)?
-        .losing(lose, args.run.seed);
+        .losing(loss_share, args.run.seed);
 
     let cache = args
         .cache
@@ -190,31 +215,33 @@ fn measure<T: Store<u64, Value> + Clone>(
         .cache(database, store, args.run.seed)
         .protocol(args.cache.protocol)
         .stale_for(args.cache.stale_for)
-        .ack(args.cache.ack.0)
+        .ack(args.cache.ack)
         .build()?;
 
-    let shared = Arc::new(RunState {
+    let state = Arc::new(RunState {
         cache,
-        behind,
+        shared_store,
         keys: keys.clone(),
-        rows: args.rows.clone(),
+        args: args.workload.clone(),
         versions: VersionTracker::new(keys.count()),
         faults,
-        in_memory: args.backend.is_memory(),
-        has_private_server: args.spawns(),
+        is_in_memory: args.backend.is_memory(),
+        has_private_server: args.starts_server(),
         fails_over: args.fails_over(),
-        handle: runtime.handle().clone(),
+        runtime: runtime.handle().clone(),
         sequence: AtomicU64::new(1),
-        checked: Mutex::default(),
+        final_check: Mutex::default(),
     });
 
-    let workload = CacheWorkload(Arc::clone(&shared));
-    let complete = |report: &mut Report| {
+    let workload = CacheWorkload {
+        state: Arc::clone(&state),
+    };
+    let complete_report = |report: &mut Report| {
         args.describe(report);
         report.ceilings.extend(ceilings);
-        report::add(args, &shared, report);
+        report::add(args, &state, report);
         report.facts.extend(extra_facts());
     };
 
-    binkit::drive("cache", &args.run, config, workload, complete)
+    binkit::drive("cache", &args.run, config, workload, complete_report)
 }

@@ -21,10 +21,11 @@ use tokio::{
 
 use crate::{Args, cluster::Cluster, row::Value, servers::PrivateServers};
 
-/// The injected faults, which continue until [`end`](Self::end).
+/// The injected faults, which continue until [`stop`](Self::stop).
 pub(crate) struct Faults {
     seed: u64,
-    end: watch::Sender<bool>,
+    /// Becomes `true` when the faults are to stop.
+    stop_signal: watch::Sender<bool>,
     tasks: Mutex<Vec<JoinHandle<Result<(), String>>>>,
     counts: Arc<Counts>,
 }
@@ -39,7 +40,7 @@ struct Counts {
 }
 
 impl Faults {
-    /// Starts the faults that the flags request, on `store` and on the private servers.
+    /// Starts the faults that the flags request, on `store` and on the servers that the run has started.
     pub(crate) fn start<T: Store<u64, Value> + Clone>(
         args: &Args,
         runtime: &Handle,
@@ -47,63 +48,60 @@ impl Faults {
         store: &T,
         keys: &Keys,
     ) -> Self {
-        let end = watch::Sender::new(false);
-        let counts = Arc::default();
-
         let faults = Self {
             seed: args.run.seed,
-            end,
+            stop_signal: watch::Sender::new(false),
             tasks: Mutex::default(),
-            counts,
+            counts: Arc::default(),
         };
 
-        let intervals = &args.faults;
-        if let Some(per_second) = intervals.evict {
-            faults.evict(runtime, store.clone(), keys.clone(), per_second);
+        let flags = &args.faults;
+        if let Some(per_second) = flags.evict {
+            faults.start_evictions(runtime, store.clone(), keys.clone(), per_second);
         }
 
-        if let (Some(server), Some(every)) = (&servers.master, intervals.kill_store) {
-            faults.kill(runtime, Arc::clone(server), every);
+        if let (Some(server), Some(period)) = (&servers.master, flags.kill_store) {
+            faults.start_kills(runtime, Arc::clone(server), period);
         }
 
-        if let (Some(server), Some(every)) = (&servers.master, intervals.freeze_store) {
-            faults.freeze(runtime, Arc::clone(server), every);
+        if let (Some(server), Some(period)) = (&servers.master, flags.freeze_store) {
+            faults.start_freezes(runtime, Arc::clone(server), period);
         }
 
-        if let (Some(cluster), Some(every)) = (&servers.cluster, intervals.fail_over) {
-            let lag = intervals.fail_over_lag.unwrap_or_default();
-            faults.fail_over(runtime, Arc::clone(cluster), every, lag);
+        if let (Some(cluster), Some(period)) = (&servers.cluster, flags.fail_over) {
+            let lag = flags.fail_over_lag.unwrap_or_default();
+            faults.start_failovers(runtime, Arc::clone(cluster), period, lag);
         }
 
-        if let (Some(cluster), Some(every)) = (&servers.cluster, intervals.cut_off) {
-            faults.cut_off(runtime, Arc::clone(cluster), every);
+        if let (Some(cluster), Some(period)) = (&servers.cluster, flags.cut_off) {
+            faults.start_cut_offs(runtime, Arc::clone(cluster), period);
         }
         faults
     }
 
     /// Removes `per_second` keys each second from `store`, drawn from the distribution of the requests.
-    fn evict<T: Store<u64, Value>>(&self, runtime: &Handle, store: T, keys: Keys, per_second: f64) {
-        const STEP: Duration = Duration::from_millis(10);
+    fn start_evictions<T: Store<u64, Value>>(&self, runtime: &Handle, store: T, keys: Keys, per_second: f64) {
+        const TICK: Duration = Duration::from_millis(10);
 
         let counts = Arc::clone(&self.counts);
         let seed = self.seed;
 
-        let mut end = self.end.subscribe();
+        let mut stop_signal = self.stop_signal.subscribe();
         let task = runtime.spawn(async move {
-            let mut ticks = interval(STEP);
+            let mut ticks = interval(TICK);
             // The evictions that are owed; a fraction carries over to the next tick.
-            let mut due = 0.0;
+            let mut pending_evictions = 0.0;
 
             let mut index = 0;
             loop {
                 tokio::select! {
-                    _ = end.wait_for(|end| *end) => return Ok(()),
+                    _ = stop_signal.wait_for(|should_stop| *should_stop) => return Ok(()),
                     _ = ticks.tick() => {}
                 }
-                due += per_second * STEP.as_secs_f64();
+                pending_evictions += per_second * TICK.as_secs_f64();
 
-                while due >= 1.0 {
-                    due -= 1.0;
+                while pending_evictions >= 1.0 {
+                    pending_evictions -= 1.0;
                     index += 1;
                     // The constant, "evic" in ASCII, separates these draws from others with the same seed.
                     let key = keys.choose(&mut Rng::new(seed ^ 0x6576_6963, index));
@@ -120,17 +118,17 @@ impl Faults {
     }
 
     /// Kills and restarts `server` at an interval.
-    fn kill(&self, runtime: &Handle, server: Arc<Mutex<RedisServer>>, every: Duration) {
+    fn start_kills(&self, runtime: &Handle, server: Arc<Mutex<RedisServer>>, period: Duration) {
         let counts = Arc::clone(&self.counts);
         let fault = move || {
             counts.killed.fetch_add(1, Ordering::Relaxed);
             Ok(server.lock().restart()?)
         };
-        self.repeat(runtime, every, Arc::new(fault));
+        self.repeat(runtime, period, Arc::new(fault));
     }
 
     /// Freezes `server` for a while at an interval.
-    fn freeze(&self, runtime: &Handle, server: Arc<Mutex<RedisServer>>, every: Duration) {
+    fn start_freezes(&self, runtime: &Handle, server: Arc<Mutex<RedisServer>>, period: Duration) {
         const MAX_FREEZE: Duration = Duration::from_secs(1);
 
         let counts = Arc::clone(&self.counts);
@@ -139,40 +137,50 @@ impl Faults {
             let server = server.lock();
             counts.frozen.fetch_add(1, Ordering::Relaxed);
             server.freeze()?;
-            std::thread::sleep((every / 4).min(MAX_FREEZE));
+            std::thread::sleep((period / 4).min(MAX_FREEZE));
             Ok(server.thaw()?)
         };
 
-        self.repeat(runtime, every, Arc::new(fault));
+        self.repeat(runtime, period, Arc::new(fault));
     }
 
     /// Kills a master of `cluster` permanently at an interval, as long as a replica can replace it. The
     /// replica misses the writes of the time `lag` before.
-    fn fail_over(&self, runtime: &Handle, cluster: Arc<Mutex<Cluster>>, every: Duration, lag: Duration) {
+    fn start_failovers(
+        &self,
+        runtime: &Handle,
+        cluster: Arc<Mutex<Cluster>>,
+        period: Duration,
+        lag: Duration,
+    ) {
         let counts = Arc::clone(&self.counts);
         let fault = move || {
-            let done = cluster.lock().fail_over(lag)?;
-            counts.failed_over.fetch_add(u64::from(done), Ordering::Relaxed);
+            let has_happened = cluster.lock().fail_over(lag)?;
+            counts
+                .failed_over
+                .fetch_add(u64::from(has_happened), Ordering::Relaxed);
             Ok(())
         };
 
-        self.repeat(runtime, every, Arc::new(fault));
+        self.repeat(runtime, period, Arc::new(fault));
     }
 
     /// Freezes a master of `cluster` at an interval until its replica has replaced it.
-    fn cut_off(&self, runtime: &Handle, cluster: Arc<Mutex<Cluster>>, every: Duration) {
+    fn start_cut_offs(&self, runtime: &Handle, cluster: Arc<Mutex<Cluster>>, period: Duration) {
         let counts = Arc::clone(&self.counts);
         let fault = move || {
-            let done = cluster.lock().cut_off()?;
-            counts.cut_off.fetch_add(u64::from(done), Ordering::Relaxed);
+            let has_happened = cluster.lock().cut_off()?;
+            counts
+                .cut_off
+                .fetch_add(u64::from(has_happened), Ordering::Relaxed);
             Ok(())
         };
 
-        self.repeat(runtime, every, Arc::new(fault));
+        self.repeat(runtime, period, Arc::new(fault));
     }
 
     /// Whether a replica has replaced its master.
-    pub(crate) fn failed_over(&self) -> bool {
+    pub(crate) fn has_failed_over(&self) -> bool {
         let Counts {
             failed_over, cut_off, ..
         } = &*self.counts;
@@ -183,25 +191,25 @@ impl Faults {
     fn repeat(
         &self,
         runtime: &Handle,
-        every: Duration,
+        period: Duration,
         fault: Arc<dyn Fn() -> anyhow::Result<()> + Send + Sync>,
     ) {
-        let mut end = self.end.subscribe();
+        let mut stop_signal = self.stop_signal.subscribe();
         let task = runtime.spawn(async move {
-            let mut ticks = interval_at(Instant::now() + every, every);
+            let mut ticks = interval_at(Instant::now() + period, period);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
             loop {
                 tokio::select! {
-                    _ = end.wait_for(|end| *end) => return Ok(()),
+                    _ = stop_signal.wait_for(|should_stop| *should_stop) => return Ok(()),
                     _ = ticks.tick() => {}
                 }
 
                 let fault = Arc::clone(&fault);
-                let done = spawn_blocking(move || fault())
+                let result = spawn_blocking(move || fault())
                     .await
                     .map_err(|error| error.to_string())?;
-                done.map_err(|error| format!("{error:#}"))?;
+                result.map_err(|error| format!("{error:#}"))?;
             }
         });
 
@@ -209,12 +217,12 @@ impl Faults {
     }
 
     /// Stops the injection of faults.
-    pub(crate) fn end(&self) {
-        self.end.send_replace(true);
+    pub(crate) fn stop(&self) {
+        self.stop_signal.send_replace(true);
     }
 
     /// Waits until the last fault has ended and all servers run again.
-    pub(crate) async fn ended(&self) -> Result<(), String> {
+    pub(crate) async fn wait_until_stopped(&self) -> Result<(), String> {
         let tasks: Vec<_> = self.tasks.lock().drain(..).collect();
         for task in tasks {
             task.await.map_err(|error| error.to_string())??;

@@ -24,7 +24,7 @@ mod table;
 mod version_tracker;
 mod workload;
 
-use args::{CacheArgs, FaultArgs, RowArgs};
+use args::{CacheArgs, FaultArgs, WorkloadArgs};
 use backend::{Backend, Level};
 
 const EXAMPLES: &str = "\
@@ -73,7 +73,7 @@ pub struct Args {
     #[command(flatten)]
     cache: CacheArgs,
     #[command(flatten)]
-    rows: RowArgs,
+    workload: WorkloadArgs,
     #[command(flatten)]
     faults: FaultArgs,
     #[command(flatten)]

@@ -1,10 +1,10 @@
-//! Rows in PostgreSQL.
+//! The database behind the cache for `--db postgres`: a table that the run creates, fills and drops.
 
 use std::{fmt::Write, time::Duration};
 
 use backends::{
     Postgres,
-    tokio_postgres_0_7::{Value as Argument, column, tokio_postgres::types::Type},
+    tokio_postgres_0_7::{column, tokio_postgres::types::Type},
 };
 use bench::{Ceiling, Config, Keys, Rng};
 use binkit::{Backend, Part, servers};
@@ -45,30 +45,7 @@ impl PostgresRows {
         // This call fails, since the table is still missing. It is made for its side effect: it creates the
         // SQL function that sets the versions of rows.
         let _ = PostgresSource::<u64, Columns>::open(postgres.clone(), &table, "key").await;
-        let run = async |sql: &str, values: &[Argument<'_>]| postgres.query("fill", sql, values).await;
-        run(
-            &format!("CREATE TABLE {table} (key bigint PRIMARY KEY, bytes bytea NOT NULL)"),
-            &[],
-        )
-        .await?;
-
-        // The same bytes as `Value::new` with sequence 0: the key, the sequence, and `$2` filler bytes.
-        let fill = format!(
-            "INSERT INTO {table} SELECT key, int8send(key) || int8send(0)
-                || decode(repeat(lpad(to_hex(key * 31 & 255), 2, '0'), $2), 'hex')
-             FROM generate_series(0, $1 - 1) key"
-        );
-
-        let rows = args.rows.rows.cast_signed();
-        let filler = i32::try_from(args.rows.size.payload.saturating_sub(MIN_PAYLOAD)).unwrap_or(i32::MAX);
-        run(&fill, &[(&rows, Type::INT8), (&filler, Type::INT4)]).await?;
-
-        // Adds the column `row_version` and what maintains it.
-        for statement in PostgresSource::<u64, Columns>::versions("patterns", &table).split_inclusive(";\n") {
-            run(statement, &[]).await?;
-        }
-
-        run(&format!("ANALYZE {table}"), &[]).await?;
+        create_table(&postgres, &table, args).await?;
         let source = PostgresSource::open(postgres.clone(), &table, "key").await?;
 
         Ok(Self {
@@ -119,22 +96,24 @@ impl PostgresRows {
             .query("check", &sql, &[(&keys, Type::INT8_ARRAY)])
             .await?;
 
-        let row = |row| {
-            let version: Option<i64> = column("check", row, 0)?;
-            let Some(version) = version.and_then(|version| Version::new(version.unsigned_abs())) else {
-                return Ok(Row::ABSENT);
+        let mut latest = Vec::with_capacity(rows.len());
+        for row in &rows {
+            // The version is NULL for a key without a row.
+            let number: Option<i64> = column("check", row, 0)?;
+            let Some(version) = number.and_then(|number| Version::new(number.unsigned_abs())) else {
+                latest.push(Row::ABSENT);
+                continue;
             };
 
-            Ok(Row::new(
-                Value::from_bytes(column("check", row, 1)?, version.get()),
-                version,
-            ))
-        };
+            let value = Value::from_bytes(column("check", row, 1)?, version.get());
+            latest.push(Row::new(value, version));
+        }
 
-        rows.iter().map(row).collect()
+        Ok(latest)
     }
 
-    /// Measures the throughput of bare selects, where `batch` of them count as one operation.
+    /// Measures the *ceiling* of the database: the throughput of selects without the cache, where `batch` of
+    /// them count as one operation.
     pub(crate) fn ceiling(&self, config: &Config, keys: &Keys, batch: usize) -> anyhow::Result<Ceiling> {
         let select = format!("SELECT bytes FROM {} WHERE key = $1", self.table);
         let selects = Selects {
@@ -150,8 +129,7 @@ impl PostgresRows {
         })
     }
 
-    /// Removes the table.
-    pub(crate) async fn remove(&self) -> Result<()> {
+    pub(crate) async fn drop_table(&self) -> Result<()> {
         self.postgres
             .query("remove", &format!("DROP TABLE {}", self.table), &[])
             .await
@@ -159,6 +137,37 @@ impl PostgresRows {
     }
 }
 
+/// Creates `table` with all rows of the run.
+async fn create_table(postgres: &Postgres, table: &str, args: &Args) -> Result<()> {
+    const OP: &str = "fill";
+
+    let create = format!("CREATE TABLE {table} (key bigint PRIMARY KEY, bytes bytea NOT NULL)");
+    postgres.query(OP, &create, &[]).await?;
+
+    // The same bytes as `Value::new` with sequence 0: the key, the sequence, and `$2` filler bytes.
+    let insert = format!(
+        "INSERT INTO {table} SELECT key, int8send(key) || int8send(0)
+                || decode(repeat(lpad(to_hex(key * 31 & 255), 2, '0'), $2), 'hex')
+             FROM generate_series(0, $1 - 1) key"
+    );
+    let rows = args.workload.rows.cast_signed();
+    let filler_len =
+        i32::try_from(args.workload.size.payload.saturating_sub(MIN_PAYLOAD)).unwrap_or(i32::MAX);
+    postgres
+        .query(OP, &insert, &[(&rows, Type::INT8), (&filler_len, Type::INT4)])
+        .await?;
+
+    // Add the column `row_version` and the trigger that sets it.
+    let add_versions = PostgresSource::<u64, Columns>::versions("patterns", table);
+    for statement in add_versions.split_inclusive(";\n") {
+        postgres.query(OP, statement, &[]).await?;
+    }
+
+    postgres.query(OP, &format!("ANALYZE {table}"), &[]).await?;
+    Ok(())
+}
+
+/// Selects of random keys without the cache, for [`PostgresRows::ceiling`].
 struct Selects {
     postgres: Postgres,
     keys: Keys,

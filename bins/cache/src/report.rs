@@ -1,17 +1,32 @@
-//! The facts of the report about the cache.
+//! Adds the counters of the cache to the report, as *facts*: lines with a name and a text.
 
 use bench::{Report, format::grouped};
-use cache::Store;
+use cache::{Stats, Store};
 
 use crate::{Args, best_hit_rate, database::Rows, row::Value, workload::RunState};
 
 /// Adds the facts that only the cache knows.
-pub(crate) fn add<T: Store<u64, Value>>(args: &Args, shared: &RunState<T>, report: &mut Report) {
-    let stats = shared.cache.stats();
+pub(crate) fn add<T: Store<u64, Value>>(args: &Args, state: &RunState<T>, report: &mut Report) {
+    let stats = state.cache.stats();
+
+    add_hit_rate(args, &stats, report);
+    add_loads(&stats, state.cache.source().loads.calls(), report);
+    add_invalidations(&stats, report);
+    report.add_fact("store errors", grouped(stats.store_errors));
+    report.facts.extend(args.workload.size.keys_per_second(report));
+
+    add_faults(state, report);
+    report.facts.extend(state.cache.store().facts());
+    report.facts.extend(state.cache.source().facts());
+    add_stale_keys(state, report);
+    add_missing_guarantees(state, report);
+}
+
+fn add_hit_rate(args: &Args, stats: &Stats, report: &mut Report) {
     let reads = stats.hits + stats.misses;
 
-    let best = if args.backend.is_memory() {
-        let best = best_hit_rate::hit_rate(args.rows.rows, args.capacity(), args.rows.distribution);
+    let comparison = if args.backend.is_memory() {
+        let best = best_hit_rate::hit_rate(args.workload.rows, args.capacity(), args.workload.distribution);
         format!(
             "; {:.2} % if it held the hottest keys from the start, without writes",
             100.0 * best
@@ -21,17 +36,21 @@ pub(crate) fn add<T: Store<u64, Value>>(args: &Args, shared: &RunState<T>, repor
     };
 
     let hit_rate = format!(
-        "{:.2} % of {} reads{best}",
+        "{:.2} % of {} reads{comparison}",
         100.0 * stats.hit_rate(),
         grouped(reads)
     );
 
     report.add_fact("hit rate", hit_rate);
+}
 
-    let calls = shared.cache.source().loads.calls();
+/// A *load* reads a row from the database, and a *fill* stores it in the cache.
+fn add_loads(stats: &Stats, database_calls: u64, report: &mut Report) {
+    let reads = stats.hits + stats.misses;
+
     report.add_fact(
         "database calls saved",
-        share_of(reads.saturating_sub(calls), reads),
+        share_of(reads.saturating_sub(database_calls), reads),
     );
     report.add_fact(
         "loads",
@@ -66,7 +85,9 @@ pub(crate) fn add<T: Store<u64, Value>>(args: &Args, shared: &RunState<T>, repor
     );
 
     report.add_fact("refreshes", refreshes);
+}
 
+fn add_invalidations(stats: &Stats, report: &mut Report) {
     report.add_fact(
         "invalidations",
         format!(
@@ -78,15 +99,6 @@ pub(crate) fn add<T: Store<u64, Value>>(args: &Args, shared: &RunState<T>, repor
             grouped(stats.invalidations_under)
         ),
     );
-
-    report.add_fact("store errors", grouped(stats.store_errors));
-    report.facts.extend(args.rows.size.keys_per_second(report));
-
-    add_faults(shared, report);
-    report.facts.extend(shared.cache.store().facts());
-    report.facts.extend(shared.cache.source().facts());
-    add_stale_keys(shared, report);
-    add_missing_guarantees(shared, report);
 }
 
 /// Formats a count, and its share of all `reads`.
@@ -98,47 +110,47 @@ fn share_of(count: u64, reads: u64) -> String {
     )
 }
 
-fn add_faults<T: Store<u64, Value>>(shared: &RunState<T>, report: &mut Report) {
-    let lost = shared.cache.store().lost();
+fn add_faults<T: Store<u64, Value>>(state: &RunState<T>, report: &mut Report) {
+    let lost = state.cache.store().lost();
     if lost > 0 {
         report.add_fact("fault: invalidations lost", grouped(lost));
     }
 
-    if let Rows::Memory(table) = &shared.cache.source().inner
-        && table.lagging() > 0
+    if let Rows::Memory(table) = &state.cache.source().inner
+        && table.replica_loads() > 0
     {
-        report.add_fact("fault: loads from a replica", grouped(table.lagging()));
+        report.add_fact("fault: loads from a replica", grouped(table.replica_loads()));
     }
 
-    report.facts.extend(shared.faults.facts());
+    report.facts.extend(state.faults.facts());
 }
 
 /// Lists the stale keys that failovers have left.
-fn add_stale_keys<T: Store<u64, Value>>(shared: &RunState<T>, report: &mut Report) {
-    let checked = shared.checked.lock();
-    if shared.fails_over && checked.stale > 0 {
-        report.add_fact("stale keys, each", checked.list_stale());
+fn add_stale_keys<T: Store<u64, Value>>(state: &RunState<T>, report: &mut Report) {
+    let final_check = state.final_check.lock();
+    if state.fails_over && final_check.stale > 0 {
+        report.add_fact("stale keys, each", final_check.list_stale());
     }
 }
 
 /// Reports stale entries as a fact if the run gives no guarantee against them.
-fn add_missing_guarantees<T: Store<u64, Value>>(shared: &RunState<T>, report: &mut Report) {
-    let missing_guarantees = shared.missing_guarantees();
+fn add_missing_guarantees<T: Store<u64, Value>>(state: &RunState<T>, report: &mut Report) {
+    let missing_guarantees = state.missing_guarantees();
     if missing_guarantees.is_empty() {
         return;
     }
 
-    let checked = shared.checked.lock().clone();
-    let stale_reads = shared.versions.stale_reads();
-    let because = missing_guarantees.join("; ");
-    report.add_fact("no guarantee, since", &because);
-    report.add_fact("stale keys left", checked.summary());
+    let final_check = state.final_check.lock().clone();
+    let stale_reads = state.versions.stale_reads();
+    let reasons = missing_guarantees.join("; ");
+    report.add_fact("no guarantee, since", &reasons);
+    report.add_fact("stale keys left", final_check.summary());
     report.add_fact("reads that went back", grouped(stale_reads));
 
-    if checked.stale > 0 || stale_reads > 0 {
+    if final_check.stale > 0 || stale_reads > 0 {
         bench::print_error(&format!(
-            "cache: {} stale keys are left and {} reads returned an older row, which is expected: {because}",
-            grouped(checked.stale),
+            "cache: {} stale keys are left and {} reads returned an older row, which is expected: {reasons}",
+            grouped(final_check.stale),
             grouped(stale_reads)
         ));
     }

@@ -14,6 +14,8 @@ use std::sync::{
 
 /// A value begins with the key and the sequence number, followed by filler bytes.
 pub(crate) const MIN_PAYLOAD: usize = 16;
+const KEY_OFFSET: usize = 0;
+const SEQUENCE_OFFSET: usize = 8;
 
 /// A value in the cache: the bytes of a row, and the version that the database assigned to it.
 #[derive(Clone, Debug)]
@@ -23,7 +25,7 @@ pub(crate) struct Value {
     /// An `Arc` has its reference count beside the bytes, so a hit touches one allocation.
     pub(crate) bytes: Arc<[u8]>,
     /// For a value that is being written: where the database reports its version.
-    receipt: Option<AssignedVersion>,
+    assigned_version: Option<AssignedVersion>,
 }
 
 /// Receives the version that the database assigns to a write.
@@ -49,7 +51,7 @@ impl Value {
         Self {
             version,
             bytes: bytes.into(),
-            receipt: None,
+            assigned_version: None,
         }
     }
 
@@ -58,44 +60,46 @@ impl Value {
         Self {
             version,
             bytes: bytes.into(),
-            receipt: None,
+            assigned_version: None,
         }
     }
 
-    /// A value to write, and the receipt for its version.
+    /// A value to write, and the handle by which the writer learns its version afterwards.
     pub(crate) fn new_write(key: u64, sequence: u64, payload: usize) -> (Self, AssignedVersion) {
-        let receipt = AssignedVersion::default();
+        let assigned_version = AssignedVersion::default();
         let value = Self {
-            receipt: Some(receipt.clone()),
+            assigned_version: Some(assigned_version.clone()),
             ..Self::new(key, sequence, payload, 0)
         };
-        (value, receipt)
+        (value, assigned_version)
     }
 
     /// Records the version that the database assigned to the write.
     pub(crate) fn set_version(&self, version: u64) {
-        if let Some(receipt) = &self.receipt {
-            receipt.0.store(version, Ordering::Release);
+        if let Some(assigned_version) = &self.assigned_version {
+            assigned_version.0.store(version, Ordering::Release);
         }
     }
 
     /// Whether this is a complete value of the row `key`.
     pub(crate) fn belongs_to(&self, key: u64) -> bool {
-        let number = |at: usize| {
-            let bytes = self.bytes.get(at..at + 8)?;
-            Some(u64::from_be_bytes(bytes.try_into().ok()?))
-        };
-
-        let (Some(owner), Some(sequence)) = (number(0), number(8)) else {
+        let (Some(stored_key), Some(sequence)) = (self.u64_at(KEY_OFFSET), self.u64_at(SEQUENCE_OFFSET))
+        else {
             return false;
         };
 
         let filler = filler(key, sequence);
         // Unlike `all`, a fold never stops early, so the compiler can vectorize it.
-        let damaged = self.bytes[MIN_PAYLOAD..]
+        let wrong_bits = self.bytes[MIN_PAYLOAD..]
             .iter()
-            .fold(0, |damaged, byte| damaged | (byte ^ filler));
-        owner == key && damaged == 0
+            .fold(0, |bits, byte| bits | (byte ^ filler));
+        stored_key == key && wrong_bits == 0
+    }
+
+    #[inline]
+    fn u64_at(&self, offset: usize) -> Option<u64> {
+        let bytes = self.bytes.get(offset..offset + 8)?;
+        Some(u64::from_be_bytes(bytes.try_into().ok()?))
     }
 }
 
@@ -121,9 +125,9 @@ mod tests {
 
     #[test]
     fn a_write_learns_its_version() {
-        let (value, receipt) = Value::new_write(1, 1, 16);
-        assert_eq!(receipt.version(), 0);
+        let (value, assigned_version) = Value::new_write(1, 1, 16);
+        assert_eq!(assigned_version.version(), 0);
         value.clone().set_version(9);
-        assert_eq!(receipt.version(), 9);
+        assert_eq!(assigned_version.version(), 9);
     }
 }

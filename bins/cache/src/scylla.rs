@@ -1,4 +1,4 @@
-//! Rows in ScyllaDB or Cassandra.
+//! The database behind the cache for `--db scylla`: a table in ScyllaDB or Cassandra.
 
 use std::sync::Arc;
 
@@ -15,17 +15,18 @@ use crate::{Args, backend::Level, row::Value};
 /// A table of rows.
 #[derive(Debug)]
 pub(crate) struct CqlRows {
-    rows: Arc<CqlSource<u64, Bytes>>,
+    /// Reads and writes with the level of `--consistency`.
+    source: Arc<CqlSource<u64, Bytes>>,
     /// Reads from all replicas: the reference for the check.
-    all: Arc<CqlSource<u64, Bytes>>,
+    all_replicas: Arc<CqlSource<u64, Bytes>>,
     pub(crate) table: CqlTable,
 }
 
 impl CqlRows {
     /// Connects to the server, creates the keyspace and the table if necessary, and writes missing rows.
     pub(crate) async fn open(args: &Args) -> anyhow::Result<Self> {
-        let rows = args.rows.rows;
-        let payload = args.rows.size.payload;
+        let rows = args.workload.rows;
+        let payload = args.workload.size.payload;
         let table = CqlTable::open(args.db, args.db_url.as_deref(), "cache_bench", rows, payload).await?;
 
         let level = match args.consistency {
@@ -33,21 +34,27 @@ impl CqlRows {
             _ => Consistency::Quorum,
         };
 
-        let all = table.source(Consistency::All, Consistency::Quorum).await?;
-        let rows = table.source(level, level).await?;
-        let value = move |key| Bytes::from_owner(Value::new(key, 0, payload, 0).bytes);
-        table
-            .fill(&all, value, (!args.run.quiet).then_some("cache"))
-            .await?;
-        Ok(Self { rows, all, table })
+        let all_replicas = table.source(Consistency::All, Consistency::Quorum).await?;
+        let source = table.source(level, level).await?;
+
+        // An initial value has the sequence number 0, and no version yet.
+        let initial_value = move |key| Bytes::from_owner(Value::new(key, 0, payload, 0).bytes);
+        let progress_prefix = if args.run.quiet { None } else { Some("cache") };
+        table.fill(&all_replicas, initial_value, progress_prefix).await?;
+
+        Ok(Self {
+            source,
+            all_replicas,
+            table,
+        })
     }
 
     pub(crate) fn reads(&self) -> Reads {
-        Source::reads(&*self.rows)
+        Source::reads(&*self.source)
     }
 
     pub(crate) async fn load(&self, key: u64) -> Result<Row<Value>> {
-        Ok(with_version(self.rows.load(&key).await?))
+        Ok(with_version(self.source.load(&key).await?))
     }
 
     /// Writes a row; also returns its new version.
@@ -57,7 +64,7 @@ impl CqlRows {
         value: Option<&Value>,
     ) -> std::result::Result<(u64, Floor), SourceError> {
         let bytes = value.map(|value| Bytes::from_owner(Arc::clone(&value.bytes)));
-        let floor = self.rows.store(&key, bytes.as_ref()).await?;
+        let floor = self.source.store(&key, bytes.as_ref()).await?;
         // The version of a row is the timestamp of its write. The floor (the version up to which loads are
         // outdated) is just below it, since timestamps are unique.
         Ok((floor.version().get() + 1, floor))
@@ -72,8 +79,8 @@ impl CqlRows {
         // Keep up to `IN_FLIGHT` loads running: top them up, then wait for one.
         loop {
             for (index, key) in keys.by_ref().take(IN_FLIGHT - loads.len()) {
-                let all = Arc::clone(&self.all);
-                loads.spawn(async move { (index, all.load(&key).await) });
+                let all_replicas = Arc::clone(&self.all_replicas);
+                loads.spawn(async move { (index, all_replicas.load(&key).await) });
             }
 
             match loads.join_next().await {

@@ -21,7 +21,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{Args, backend::Backend, cluster::Cluster, row::Value};
 
-pub(crate) type SharedStore = Arc<dyn DynStore<u64, Value>>;
+pub(crate) type AnyStore = Arc<dyn DynStore<u64, Value>>;
 type TieredStore = Tiered<u64, Value, RedisStore<u64, Value, ValueCodec>>;
 
 /// A short timeout: operations query the database instead of waiting for a server that was killed or frozen.
@@ -44,9 +44,9 @@ pub(crate) struct PrivateServers {
 
 /// A store on a server.
 pub(crate) struct ServerStore {
-    pub(crate) store: SharedStore,
+    pub(crate) store: AnyStore,
     /// For `--backend tiered`: a second connection to the store on Redis, without the copies in memory.
-    pub(crate) behind: Option<SharedStore>,
+    pub(crate) shared_store: Option<AnyStore>,
     /// The local copies, for their statistics.
     pub(crate) copies: Option<Arc<TieredStore>>,
     config: Config,
@@ -75,43 +75,48 @@ impl Codec<Value> for ValueCodec {
 
 /// Starts the private servers that the flags require.
 pub(crate) fn spawn(args: &Args) -> anyhow::Result<PrivateServers> {
-    if !args.spawns() {
+    if !args.starts_server() {
         return Ok(PrivateServers::default());
     }
 
-    let program = program(args.faults.redis_server.as_deref()).map_err(Usage)?;
-    let persistence: &[&str] = match args.cache.ack.0 {
+    let program = find_program(args.faults.redis_server.as_deref()).map_err(Usage)?;
+    let persistence_args: &[&str] = match args.cache.ack {
         Ack::Fsync { .. } => &["--appendonly", "yes", "--appendfsync", "always"],
         _ => &["--appendonly", "no"],
     };
 
     if args.backend == Backend::RedisCluster {
         let with_replicas = args.faults.spawn_replica || args.fails_over();
-        let cluster = Cluster::start(&program, persistence, with_replicas)?;
+        let cluster = Cluster::start(&program, persistence_args, with_replicas)?;
         return Ok(PrivateServers {
             cluster: Some(Arc::new(Mutex::new(cluster))),
             ..PrivateServers::default()
         });
     }
 
-    let server = || {
-        persistence
-            .iter()
-            .fold(RedisServer::builder(&program), |server, arg| server.arg(*arg))
+    let master = server_builder(&program, persistence_args).start()?;
+    let replica = if args.faults.spawn_replica {
+        Some(start_replica(
+            server_builder(&program, persistence_args),
+            &master,
+        )?)
+    } else {
+        None
     };
-
-    let master = server().start()?;
-    let replica = args
-        .faults
-        .spawn_replica
-        .then(|| start_replica(server(), &master))
-        .transpose()?;
 
     Ok(PrivateServers {
         master: Some(Arc::new(Mutex::new(master))),
         _replica: replica,
         cluster: None,
     })
+}
+
+fn server_builder(program: &Path, arguments: &[&str]) -> RedisBuilder {
+    let mut builder = RedisServer::builder(program);
+    for argument in arguments {
+        builder = builder.arg(*argument);
+    }
+    builder
 }
 
 /// Starts a replica of `master`, and waits until it has all data.
@@ -131,7 +136,7 @@ fn start_replica(server: RedisBuilder, master: &RedisServer) -> anyhow::Result<R
 
 /// The path of the server program: `given`, or one that is installed, or the one that `scripts/backends`
 /// downloaded.
-fn program(given: Option<&Path>) -> Result<PathBuf, String> {
+fn find_program(given: Option<&Path>) -> Result<PathBuf, String> {
     let Some(given) = given else {
         return launcher::find("redis-server").or_else(|| launcher::find("valkey-server")).ok_or_else(|| {
             "no redis-server or valkey-server of 7.2 or later on the path; name one by --redis-server, or run: \
@@ -149,72 +154,84 @@ fn program(given: Option<&Path>) -> Result<PathBuf, String> {
 
 /// Connects to the private servers, or else to those of the flags.
 pub(crate) async fn connect(args: &Args, private: &PrivateServers) -> anyhow::Result<ServerStore> {
-    let url = match (&private.master, &private.cluster, &args.url) {
-        (Some(master), ..) => master.lock().url(),
-        (_, Some(cluster), _) => cluster.lock().url(),
-        (.., Some(url)) => url.clone(),
-        _ => args.backend.url().to_owned(),
+    let url = if let Some(master) = &private.master {
+        master.lock().url()
+    } else if let Some(cluster) = &private.cluster {
+        cluster.lock().url()
+    } else {
+        args.url
+            .as_deref()
+            .unwrap_or(args.backend.default_url())
+            .to_owned()
     };
 
     let mut config = servers::config("--url", &url)?;
-    if args.faults.kill_store.is_some() || args.faults.freeze_store.is_some() || args.fails_over() {
+    let has_server_faults = args.faults.kill_store.is_some() || args.faults.freeze_store.is_some();
+    if has_server_faults || args.fails_over() {
         config = config.request_timeout(FAULT_TIMEOUT);
     }
 
     let prefix = servers::run_name("cache-bench");
-    let store = async || -> anyhow::Result<_> {
-        let redis = Redis::connect(&config).await?;
-        let ack_timeout = if args.fails_over() {
-            FAULT_TIMEOUT
-        } else {
-            ACK_TIMEOUT
-        };
-
-        let builder = RedisStore::<u64, Value>::builder()
-            .prefix(&prefix)
-            .codec(ValueCodec)
-            .ack_timeout(ack_timeout);
-
-        Ok(match args.cache.ack.0 {
-            Ack::Fsync { .. } if !args.cache.trust_fsync => {
-                let built = builder.build_with_fsync(redis).await;
-                built.map_err(|error| unverified(args, &url, error))?
-            }
-            Ack::Fsync { .. } => builder.trust_fsync().build(redis),
-            _ => builder.build(redis),
-        })
-    };
-
-    let shared = store().await?;
+    let redis_store = open_store(args, &config, &url, &prefix).await?;
     if args.backend != Backend::Tiered {
         return Ok(ServerStore {
-            store: Arc::new(shared),
-            behind: None,
+            store: Arc::new(redis_store),
+            shared_store: None,
             copies: None,
             config,
         });
     }
 
     let capacity = usize::try_from(args.capacity())?;
-    let tiered = Arc::new(Tiered::new(shared, capacity, args.cache.entries.ttl)?);
-    let behind: SharedStore = Arc::new(store().await?);
+    let tiered = Arc::new(Tiered::new(redis_store, capacity, args.cache.entries.ttl)?);
+    let shared_store: AnyStore = Arc::new(open_store(args, &config, &url, &prefix).await?);
 
     Ok(ServerStore {
         store: Arc::new(Arc::clone(&tiered)),
-        behind: Some(behind),
+        shared_store: Some(shared_store),
         copies: Some(tiered),
         config,
     })
 }
 
+/// Opens a connection of its own to the entries under `prefix`. `url` is for error messages.
+async fn open_store(
+    args: &Args,
+    config: &Config,
+    url: &str,
+    prefix: &str,
+) -> anyhow::Result<RedisStore<u64, Value, ValueCodec>> {
+    let redis = Redis::connect(config).await?;
+    let ack_timeout = if args.fails_over() {
+        FAULT_TIMEOUT
+    } else {
+        ACK_TIMEOUT
+    };
+    let builder = RedisStore::<u64, Value>::builder()
+        .prefix(prefix)
+        .codec(ValueCodec)
+        .ack_timeout(ack_timeout);
+
+    match args.cache.ack {
+        Ack::Fsync { .. } if args.cache.trust_fsync => Ok(builder.trust_fsync().build(redis)),
+        Ack::Fsync { .. } => {
+            let built = builder.build_with_fsync(redis).await;
+            built.map_err(|error| explain_unverified_fsync(args, url, error))
+        }
+        _ => Ok(builder.build(redis)),
+    }
+}
+
 impl ServerStore {
+    /// Measures the throughput of plain reads on the server, which the cache cannot exceed.
     pub(crate) fn ceiling(&self, args: &Args, concurrency: usize) -> Option<Ceiling> {
-        args.rows.size.ceiling(&self.config, concurrency)
+        args.workload.size.ceiling(&self.config, concurrency)
     }
 
     /// The statistics of the local copies, and the memory of each node as reported by the node.
     pub(crate) async fn facts(&self) -> Vec<Fact> {
-        let copies = self.copies.iter().map(|copies| {
+        let mut facts = Vec::new();
+        if let Some(copies) = &self.copies {
             let stats = copies.stats();
             let value = format!(
                 "{} now; {} hits, {} misses, {} evicted; the link was lost {} times",
@@ -225,15 +242,16 @@ impl ServerStore {
                 copies.subscriptions_lost()
             );
 
-            Fact::new("copies in memory", value)
-        });
+            facts.push(Fact::new("copies in memory", value));
+        }
 
-        copies.chain(servers::memory(&self.config).await).collect()
+        facts.extend(servers::memory(&self.config).await);
+        facts
     }
 }
 
 /// Explains which flags help if the guarantees of a server cannot be verified.
-fn unverified(args: &Args, url: &str, error: cache::Error) -> anyhow::Error {
+fn explain_unverified_fsync(args: &Args, url: &str, error: cache::Error) -> anyhow::Error {
     if error.kind() != cache::ErrorKind::Unsupported {
         return error.into();
     }

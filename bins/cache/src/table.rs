@@ -2,7 +2,7 @@
 //! that lags.
 //!
 //! The replica stores no rows. Its version of a row is the current one, minus the number of the row's writes
-//! within the lag. The hexadecimal constants that are mixed into seeds only separate the random sequences.
+//! within the lag.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -24,8 +24,8 @@ pub(crate) struct Table {
     latency: Duration,
     seed: u64,
     /// The number of simulated network delays so far, which seeds the next one.
-    delays: AtomicU64,
-    lag: Option<LaggingReplica>,
+    delay_count: AtomicU64,
+    replica: Option<LaggingReplica>,
 }
 
 /// A replica that lags by `delay` and serves a share of the loads.
@@ -36,11 +36,11 @@ struct LaggingReplica {
     seed: u64,
     /// The number of all loads so far, which seeds the next draw.
     loads: AtomicU64,
-    /// The number of loads that the replica answered.
-    lagging: AtomicU64,
+    /// The number of loads that the replica served.
+    served_loads: AtomicU64,
     clock: PreciseClock,
     /// The recent write times of each row, in `SHARDS` maps that are locked separately.
-    written: Box<[Mutex<WriteTimes>]>,
+    write_times: Box<[Mutex<WriteTimes>]>,
 }
 
 /// For each key, the times of the writes that the replica may not have yet: in nanoseconds, oldest first.
@@ -49,6 +49,10 @@ type WriteTimes = HashMap<u64, VecDeque<u64>>;
 /// The initial version of every row.
 const FIRST_VERSION: u64 = 1;
 const SHARDS: u64 = 64;
+
+// These are mixed into the seed, so that each kind of draw has its own random sequence.
+const DELAY_SALT: u64 = 0x7761_7973;
+const REPLICA_SALT: u64 = 0x6c61_6721;
 
 impl Table {
     /// Creates a table. A load or a write takes between 0.5 and 1.5 times `latency`.
@@ -59,8 +63,8 @@ impl Table {
             payload,
             latency,
             seed,
-            delays: AtomicU64::new(0),
-            lag: None,
+            delay_count: AtomicU64::new(0),
+            replica: None,
         }
     }
 
@@ -68,27 +72,27 @@ impl Table {
     pub(crate) fn with_lag(self, share: f64, delay: Duration) -> Self {
         let seed = self.seed;
         let loads = AtomicU64::new(0);
-        let lagging = AtomicU64::new(0);
-        let written = (0..SHARDS).map(|_| Mutex::default()).collect();
+        let served_loads = AtomicU64::new(0);
+        let write_times = (0..SHARDS).map(|_| Mutex::default()).collect();
 
-        let lag = LaggingReplica {
+        let replica = LaggingReplica {
             share,
             delay,
             seed,
             loads,
-            lagging,
+            served_loads,
             clock: PreciseClock::new(),
-            written,
+            write_times,
         };
 
         Self {
-            lag: Some(lag),
+            replica: Some(replica),
             ..self
         }
     }
 
     pub(crate) const fn reads(&self) -> Reads {
-        if self.lag.is_some() {
+        if self.replica.is_some() {
             Reads::MayLag
         } else {
             Reads::Latest
@@ -96,16 +100,18 @@ impl Table {
     }
 
     /// The number of loads that the replica served.
-    pub(crate) fn lagging(&self) -> u64 {
-        self.lag
+    pub(crate) fn replica_loads(&self) -> u64 {
+        self.replica
             .as_ref()
-            .map_or(0, |lag| lag.lagging.load(Ordering::Relaxed))
+            .map_or(0, |replica| replica.served_loads.load(Ordering::Relaxed))
     }
 
     pub(crate) async fn load(&self, key: u64) -> Row<Value> {
         self.network_delay().await;
-        let row = match &self.lag {
-            Some(lag) if lag.answers_next() => self.row(key, |row| lag.version(key, row)),
+        let row = match &self.replica {
+            Some(replica) if replica.serves_next_load() => {
+                self.row(key, |counter| replica.version(key, counter))
+            }
             _ => self.latest(key),
         };
 
@@ -115,7 +121,7 @@ impl Table {
 
     /// The current row, without a delay.
     pub(crate) fn latest(&self, key: u64) -> Row<Value> {
-        self.row(key, |row| row.load(Ordering::Acquire))
+        self.row(key, |counter| counter.load(Ordering::Acquire))
     }
 
     /// Increments the version of the row. Returns the new version, and the floor just below it: loads that
@@ -123,7 +129,7 @@ impl Table {
     pub(crate) async fn store(&self, key: u64) -> Result<(u64, Floor)> {
         self.network_delay().await;
 
-        let Some(row) = self.counter(key) else {
+        let Some(counter) = self.counter(key) else {
             return Err(Error::new(
                 ErrorKind::Invalid,
                 "table",
@@ -132,30 +138,29 @@ impl Table {
             ));
         };
 
-        // Both arms return the previous version.
-        let version = 1 + match &self.lag {
-            Some(lag) => lag.write(key, row),
-            None => row.fetch_add(1, Ordering::AcqRel),
+        let previous_version = match &self.replica {
+            Some(replica) => replica.write(key, counter),
+            None => counter.fetch_add(1, Ordering::AcqRel),
         };
         self.network_delay().await;
 
         // The version is unique to this write.
-        Ok((
-            version,
-            Floor::below(Version::new(version).unwrap_or(Version::MAX)),
-        ))
+        let version = previous_version + 1;
+        let floor = Floor::below(Version::new(version).unwrap_or(Version::MAX));
+        Ok((version, floor))
     }
 
     fn counter(&self, key: u64) -> Option<&AtomicU64> {
         self.versions.get(usize::try_from(key).ok()?)
     }
 
-    fn row(&self, key: u64, version: impl FnOnce(&AtomicU64) -> u64) -> Row<Value> {
-        let Some(row) = self.counter(key) else {
+    /// Generates the row for the version that `read_version` derives from its counter.
+    fn row(&self, key: u64, read_version: impl FnOnce(&AtomicU64) -> u64) -> Row<Value> {
+        let Some(counter) = self.counter(key) else {
             return Row::ABSENT;
         };
 
-        let number = version(row);
+        let number = read_version(counter);
         match Version::new(number) {
             Some(version) => Row::new(Value::new(key, number, self.payload, number), version),
             None => Row::ABSENT,
@@ -166,62 +171,64 @@ impl Table {
     /// overtake each other.
     async fn network_delay(&self) {
         if !self.latency.is_zero() {
-            let number = self.delays.fetch_add(1, Ordering::Relaxed);
-            let part = 0.5 + Rng::new(self.seed ^ 0x7761_7973, number).unit();
-            tokio::time::sleep((self.latency / 2).mul_f64(part)).await;
+            let number = self.delay_count.fetch_add(1, Ordering::Relaxed);
+            let factor = 0.5 + Rng::new(self.seed ^ DELAY_SALT, number).unit();
+            tokio::time::sleep((self.latency / 2).mul_f64(factor)).await;
         }
     }
 }
 
 impl LaggingReplica {
-    /// Whether the replica serves this load.
-    fn answers_next(&self) -> bool {
+    /// Draws whether the replica serves this load, and counts it if so.
+    fn serves_next_load(&self) -> bool {
         let load = self.loads.fetch_add(1, Ordering::Relaxed);
-        let is_lagging = Rng::new(self.seed ^ 0x6c61_6721, load).unit() < self.share;
-        self.lagging.fetch_add(u64::from(is_lagging), Ordering::Relaxed);
-        is_lagging
+        let is_served = Rng::new(self.seed ^ REPLICA_SALT, load).unit() < self.share;
+        self.served_loads
+            .fetch_add(u64::from(is_served), Ordering::Relaxed);
+        is_served
     }
 
     /// Increments the version, and returns the previous one.
-    fn write(&self, key: u64, row: &AtomicU64) -> u64 {
-        let mut written = self.shard(key).lock();
-        let times = written.entry(key).or_default();
+    fn write(&self, key: u64, counter: &AtomicU64) -> u64 {
+        let mut write_times = self.shard(key).lock();
+        let times = write_times.entry(key).or_default();
         let now = self.clock.now().as_nanos();
-        drop_replicated(times, self.horizon(now));
+        drop_replicated(times, self.replicated_until(now));
         times.push_back(now);
-        row.fetch_add(1, Ordering::AcqRel)
+        counter.fetch_add(1, Ordering::AcqRel)
     }
 
     /// The version that the replica has.
-    fn version(&self, key: u64, row: &AtomicU64) -> u64 {
-        let mut written = self.shard(key).lock();
-        let Some(times) = written.get_mut(&key) else {
-            return row.load(Ordering::Acquire);
+    fn version(&self, key: u64, counter: &AtomicU64) -> u64 {
+        let mut write_times = self.shard(key).lock();
+        let Some(times) = write_times.get_mut(&key) else {
+            return counter.load(Ordering::Acquire);
         };
 
-        drop_replicated(times, self.horizon(self.clock.now().as_nanos()));
-        let behind = times.len() as u64;
-        if behind == 0 {
-            written.remove(&key);
+        drop_replicated(times, self.replicated_until(self.clock.now().as_nanos()));
+        let missing_writes = times.len() as u64;
+        if missing_writes == 0 {
+            write_times.remove(&key);
         }
 
-        row.load(Ordering::Acquire)
-            .saturating_sub(behind)
+        counter
+            .load(Ordering::Acquire)
+            .saturating_sub(missing_writes)
             .max(FIRST_VERSION)
     }
 
     /// The replica has received all writes before this time.
-    fn horizon(&self, now: u64) -> u64 {
+    fn replicated_until(&self, now: u64) -> u64 {
         now.saturating_sub(u64::try_from(self.delay.as_nanos()).unwrap_or(u64::MAX))
     }
 
     fn shard(&self, key: u64) -> &Mutex<WriteTimes> {
-        &self.written[(key % SHARDS) as usize]
+        &self.write_times[(key % SHARDS) as usize]
     }
 }
 
-fn drop_replicated(times: &mut VecDeque<u64>, horizon: u64) {
-    while times.front().is_some_and(|time| *time <= horizon) {
+fn drop_replicated(times: &mut VecDeque<u64>, replicated_until: u64) {
+    while times.front().is_some_and(|time| *time <= replicated_until) {
         times.pop_front();
     }
 }
@@ -232,7 +239,7 @@ backends::impl_debug!(Table { rows: versions.len() });
 mod tests {
     use super::*;
 
-    fn now<T>(future: impl Future<Output = T>) -> T {
+    fn block_on<T>(future: impl Future<Output = T>) -> T {
         tokio::runtime::Builder::new_current_thread()
             .build()
             .unwrap()
@@ -246,27 +253,27 @@ mod tests {
     #[test]
     fn each_write_has_a_version_of_its_own() {
         let table = Table::new(10, 100, Duration::ZERO, 1);
-        assert_eq!(version(now(table.load(3))), 1);
+        assert_eq!(version(block_on(table.load(3))), 1);
 
-        let (version_of_write, floor) = now(table.store(3)).unwrap();
+        let (version_of_write, floor) = block_on(table.store(3)).unwrap();
         assert_eq!((version_of_write, floor.version().get()), (2, 1));
-        assert_eq!(version(now(table.load(3))), 2);
-        assert_eq!(now(table.load(10)).value.map(|value| value.version), None);
-        assert!(now(table.store(10)).is_err());
+        assert_eq!(version(block_on(table.load(3))), 2);
+        assert_eq!(block_on(table.load(10)).value.map(|value| value.version), None);
+        assert!(block_on(table.store(10)).is_err());
     }
 
     #[test]
     fn a_replica_is_behind_by_the_writes_of_its_delay() {
         let hour = Table::new(10, 100, Duration::ZERO, 1).with_lag(1.0, Duration::from_secs(3600));
         for _ in 0..3 {
-            now(hour.store(3)).unwrap();
+            block_on(hour.store(3)).unwrap();
         }
 
-        assert_eq!((version(now(hour.load(3))), version(hour.latest(3))), (1, 4));
-        assert_eq!((hour.reads(), hour.lagging()), (Reads::MayLag, 1));
+        assert_eq!((version(block_on(hour.load(3))), version(hour.latest(3))), (1, 4));
+        assert_eq!((hour.reads(), hour.replica_loads()), (Reads::MayLag, 1));
 
         let none = Table::new(10, 100, Duration::ZERO, 1).with_lag(1.0, Duration::ZERO);
-        now(none.store(3)).unwrap();
-        assert_eq!(version(now(none.load(3))), 2, "nothing is on its way");
+        block_on(none.store(3)).unwrap();
+        assert_eq!(version(block_on(none.load(3))), 2, "nothing is on its way");
     }
 }

@@ -56,9 +56,12 @@ impl VersionTracker {
     }
 
     /// Checks a read that began when `min_version` was the confirmed version.
-    pub(crate) fn check(&self, key: u64, min_version: u64, value: Option<&Value>) {
+    pub(crate) fn check_read(&self, key: u64, min_version: u64, value: Option<&Value>) {
         let version = value.map_or(0, |value| value.version);
-        if value.is_some_and(|value| !value.belongs_to(key) || min_version == 0) {
+        let row_exists = min_version > 0;
+        let is_wrong = value.is_some_and(|value| !value.belongs_to(key) || !row_exists);
+
+        if is_wrong {
             self.wrong_values.fetch_add(1, Ordering::Relaxed);
         } else if version < min_version {
             self.stale_reads.fetch_add(1, Ordering::Relaxed);
@@ -115,8 +118,8 @@ mod tests {
 
         let before = versions.min_version(70);
         versions.confirm(70, 2);
-        versions.check(70, before, Some(&version(1)));
-        versions.check(70, versions.min_version(70), Some(&version(2)));
+        versions.check_read(70, before, Some(&version(1)));
+        versions.check_read(70, versions.min_version(70), Some(&version(2)));
 
         assert_eq!(
             held(&versions),
@@ -124,7 +127,7 @@ mod tests {
             "one began before, the other is the latest"
         );
 
-        versions.check(70, versions.min_version(70), Some(&version(1)));
+        versions.check_read(70, versions.min_version(70), Some(&version(1)));
         assert_eq!(held(&versions), (false, true));
         assert_eq!(versions.written_keys().collect::<Vec<_>>(), [70]);
     }
@@ -133,7 +136,7 @@ mod tests {
     fn rows_that_are_not_there_and_those_of_others_are_found() {
         let read = |key: u64, value: Option<&Value>| {
             let versions = VersionTracker::new(100);
-            versions.check(key, versions.min_version(key), value);
+            versions.check_read(key, versions.min_version(key), value);
             held(&versions)
         };
 

@@ -22,7 +22,7 @@ use cachekit::TimedStore;
 use tokio::runtime::Handle;
 
 use crate::{
-    args::RowArgs,
+    args::WorkloadArgs,
     check::{self, FinalCheck},
     database::Database,
     faults::Faults,
@@ -32,39 +32,41 @@ use crate::{
 
 tokio::task_local! {
     /// Whether the store had the entry that this operation requested.
-    static HIT: Cell<bool>;
+    static WAS_HIT: Cell<bool>;
 }
 
 /// Marks the read that runs in this task as a hit. The store calls it when it finds an entry.
 pub(crate) fn record_hit() {
     // A background refresh belongs to no operation.
-    let _ = HIT.try_with(|hit| hit.set(true));
+    let _ = WAS_HIT.try_with(|hit| hit.set(true));
 }
 
 /// Reads and writes of keys drawn from a distribution.
-pub(crate) struct CacheWorkload<T: Store<u64, Value>>(pub(crate) Arc<RunState<T>>);
+pub(crate) struct CacheWorkload<T: Store<u64, Value>> {
+    pub(crate) state: Arc<RunState<T>>,
+}
 
 /// The state of a run, which the report also uses.
 pub(crate) struct RunState<T: Store<u64, Value>> {
     pub(crate) cache: Cache<u64, Value, Database, TimedStore<T>>,
     /// For `--backend tiered`: the store on Redis, without the copies in memory.
-    pub(crate) behind: Option<Arc<dyn DynStore<u64, Value>>>,
+    pub(crate) shared_store: Option<Arc<dyn DynStore<u64, Value>>>,
     pub(crate) keys: Keys,
     /// The composition of the operations.
-    pub(crate) rows: RowArgs,
+    pub(crate) args: WorkloadArgs,
     pub(crate) versions: VersionTracker,
     pub(crate) faults: Faults,
     /// Whether the run uses no server that could fail.
-    pub(crate) in_memory: bool,
+    pub(crate) is_in_memory: bool,
     /// Whether the run has started the server itself, so that it knows of every failover.
     pub(crate) has_private_server: bool,
     /// Whether replicas replace their masters during the run, so that only acknowledged writes are confirmed.
     pub(crate) fails_over: bool,
     /// The handle of the runtime that runs the connections.
-    pub(crate) handle: Handle,
+    pub(crate) runtime: Handle,
     /// The number of writes so far, which identifies the next one.
     pub(crate) sequence: AtomicU64,
-    pub(crate) checked: parking_lot::Mutex<FinalCheck>,
+    pub(crate) final_check: parking_lot::Mutex<FinalCheck>,
 }
 
 #[derive(Hash)]
@@ -81,14 +83,23 @@ pub(crate) enum Output {
         value: Result<Option<Value>>,
     },
     Write(Result<Acks, WriteError>),
-    Batch {
-        min_version: Vec<u64>,
-        values: Vec<Result<Option<Value>>>,
-        writes: Vec<Result<Acks, WriteError>>,
-    },
+    Batch(BatchOutput),
 }
 
-/// The outcomes of an operation. A run uses a prefix of them; see `IN_MEMORY` and `SINGLE`.
+/// `min_versions` and `values` have an element for each key that was read.
+pub(crate) struct BatchOutput {
+    min_versions: Vec<u64>,
+    values: Vec<Result<Option<Value>>>,
+    writes: Vec<Result<Acks, WriteError>>,
+}
+
+/// A read or a write of one key.
+enum Request {
+    Read(u64),
+    Write(u64),
+}
+
+/// The outcomes of an operation. A run uses only the first ones, as far as they can occur in it.
 ///
 /// With "written", the row is in the database, but its invalidation is queued for a retry, has fewer
 /// acknowledgements than requested ("under"), or is lost.
@@ -130,12 +141,13 @@ const CLASSES: [Class; 9] = [
         kind: ClassKind::Success,
     },
 ];
-/// How many of `CLASSES` single operations can have: in memory, and with a server.
-const IN_MEMORY: usize = 5;
-const SINGLE: usize = 8;
+/// How many of `CLASSES` can occur without batches: in memory, where no invalidation fails, and with a
+/// server.
+const CLASSES_IN_MEMORY: usize = 5;
+const CLASSES_WITHOUT_BATCHES: usize = 8;
 
 // Indexes into `CLASSES`.
-const HIT_CLASS: u8 = 0;
+const HIT: u8 = 0;
 const MISS: u8 = 1;
 const WRITE: u8 = 2;
 const READ_FAILED: u8 = 3;
@@ -148,20 +160,21 @@ const BATCH: u8 = 8;
 impl<T: Store<u64, Value>> RunState<T> {
     async fn read(&self, key: u64) -> Output {
         let min_version = self.versions.min_version(key);
-        HIT.scope(Cell::new(false), async {
-            let value = self.cache.get(&key).await;
-            Output::Read {
-                hit: HIT.with(Cell::get),
-                min_version,
-                value,
-            }
-        })
-        .await
+        WAS_HIT
+            .scope(Cell::new(false), async {
+                let value = self.cache.get(&key).await;
+                Output::Read {
+                    hit: WAS_HIT.with(Cell::get),
+                    min_version,
+                    value,
+                }
+            })
+            .await
     }
 
     async fn write(&self, key: u64) -> Result<Acks, WriteError> {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
-        let (value, receipt) = Value::new_write(key, sequence, self.rows.size.payload);
+        let (value, assigned_version) = Value::new_write(key, sequence, self.args.size.payload);
         self.versions.begin_write(key);
 
         let written = self.cache.write(&key, value).await;
@@ -176,16 +189,71 @@ impl<T: Store<u64, Value>> RunState<T> {
         };
 
         if is_confirmed {
-            self.versions.confirm(key, receipt.version());
+            self.versions.confirm(key, assigned_version.version());
         }
         written
+    }
+
+    async fn run_batch(&self, reads: &[u64], writes: &[u64]) -> BatchOutput {
+        let min_versions = reads.iter().map(|key| self.versions.min_version(*key)).collect();
+        let values = self.cache.get_many(reads).await;
+
+        let mut results = Vec::with_capacity(writes.len());
+        for key in writes {
+            results.push(self.write(*key).await);
+        }
+
+        BatchOutput {
+            min_versions,
+            values,
+            writes: results,
+        }
+    }
+
+    /// Checks every read of a batch. The outcome is that of its last failed read, or else of its first write
+    /// that did not fully succeed.
+    fn check_batch(&self, reads: Vec<u64>, output: BatchOutput) -> Outcome {
+        let mut last_error = None;
+        for ((key, min_version), value) in reads.into_iter().zip(output.min_versions).zip(output.values) {
+            if let Some(message) = self.check_read(key, min_version, value) {
+                last_error = Some(message);
+            }
+        }
+
+        if let Some(message) = last_error {
+            return Outcome::Error(READ_FAILED, message);
+        }
+
+        for written in output.writes {
+            let outcome = write_outcome(written);
+            if outcome != Outcome::Class(WRITE) {
+                return outcome;
+            }
+        }
+        Outcome::Class(BATCH)
+    }
+
+    #[inline]
+    fn draw_request(&self, rng: &mut Rng) -> Request {
+        let is_write = rng.unit() < self.args.writes;
+        let key = self.keys.choose(rng);
+
+        // Prefetch the version into the CPU cache, so that the timed operation does not wait for it.
+        black_box(self.versions.min_version(key));
+        if is_write {
+            return Request::Write(key);
+        }
+
+        // The keys of absent rows follow the existing ones, with the same distribution.
+        let is_absent = self.args.absent > 0.0 && rng.unit() < self.args.absent;
+        Request::Read(if is_absent { self.keys.count() + key } else { key })
     }
 
     /// Checks the result of a read; returns the message of a failure.
     fn check_read(&self, key: u64, min_version: u64, value: Result<Option<Value>>) -> Option<Box<str>> {
         match value {
             Ok(value) => {
-                self.versions.check(key, min_version, value.as_ref());
+                self.versions.check_read(key, min_version, value.as_ref());
                 None
             }
             Err(error) => Some(error.to_string().into()),
@@ -197,33 +265,41 @@ impl<T: Store<u64, Value>> RunState<T> {
         let stats = self.cache.stats();
         // The risk of a failover counts only if one may have happened. For a private server, that is known; a
         // restart does no harm, since it leaves the server empty. For another server, any error may be one.
-        let failed = if self.has_private_server {
-            self.faults.failed_over()
+        let may_have_failed_over = if self.has_private_server {
+            self.faults.has_failed_over()
         } else {
             stats.store_errors > 0
         };
 
-        let gaps = self.cache.stale_risks().into_iter();
-        let gaps = gaps
-            .filter(|gap| failed || *gap != cache::StaleRisk::Failover)
-            .map(|gap| gap.to_string());
-        let lost = self.cache.store().lost();
-        let lost = (lost > 0).then(|| format!("{lost} invalidations were lost on purpose"));
-        let dropped = stats.invalidations_dropped;
-        let dropped = (dropped > 0).then(|| format!("{dropped} invalidations did not fit into the queue"));
+        let mut reasons = Vec::new();
+        for risk in self.cache.stale_risks() {
+            if risk != cache::StaleRisk::Failover || may_have_failed_over {
+                reasons.push(risk.to_string());
+            }
+        }
 
-        gaps.chain(lost).chain(dropped).collect()
+        let lost = self.cache.store().lost();
+        if lost > 0 {
+            reasons.push(format!("{lost} invalidations were lost on purpose"));
+        }
+
+        let dropped = stats.invalidations_dropped;
+        if dropped > 0 {
+            reasons.push(format!("{dropped} invalidations did not fit into the queue"));
+        }
+
+        reasons
     }
 
     /// Ends all faults, and compares the entries of the store with the rows of the database.
-    fn check(&self) -> FinalCheck {
-        self.faults.end();
+    fn run_final_check(&self) -> FinalCheck {
+        self.faults.stop();
         self.cache.store().recover();
 
-        wait_on(&self.handle, async {
-            if let Err(error) = self.faults.ended().await {
+        wait_on(&self.runtime, async {
+            if let Err(error) = self.faults.wait_until_stopped().await {
                 return FinalCheck {
-                    failed: Some(error),
+                    error: Some(error),
                     ..FinalCheck::default()
                 };
             }
@@ -240,7 +316,7 @@ impl<T: Store<u64, Value>> RunState<T> {
 
             check::check(
                 &self.cache,
-                self.behind.as_ref(),
+                self.shared_store.as_ref(),
                 self.versions.written_keys(),
                 rows,
                 min_version,
@@ -256,15 +332,15 @@ impl<T: Store<u64, Value>> Workload for CacheWorkload<T> {
     type Output = Output;
 
     fn classes(&self) -> &'static [Class] {
-        match self.0.rows.size.batch {
-            1 if self.0.in_memory => &CLASSES[..IN_MEMORY],
-            1 => &CLASSES[..SINGLE],
+        match self.state.args.size.batch {
+            1 if self.state.is_in_memory => &CLASSES[..CLASSES_IN_MEMORY],
+            1 => &CLASSES[..CLASSES_WITHOUT_BATCHES],
             _ => &CLASSES,
         }
     }
 
     fn unit(&self) -> Unit {
-        Unit::new("requests").in_batches_of(self.0.rows.size.batch)
+        Unit::new("requests").in_batches_of(self.state.args.size.batch)
     }
 
     async fn worker(&self, _id: usize) -> Result<(), BoxError> {
@@ -272,36 +348,20 @@ impl<T: Store<u64, Value>> Workload for CacheWorkload<T> {
     }
 
     fn input(&self, _index: u64, rng: &mut Rng) -> Input {
-        let RunState {
-            keys, rows, versions, ..
-        } = &*self.0;
-
-        let mut draw_request = || {
-            let writes = rng.unit() < rows.writes;
-            let key = keys.choose(rng);
-
-            // Prefetch the version into the CPU cache, so that the timed operation does not wait for it.
-            black_box(versions.min_version(key));
-            // The absent rows follow the existing ones, with the same distribution.
-            let absent = !writes && rows.absent > 0.0 && rng.unit() < rows.absent;
-            (writes, if absent { keys.count() + key } else { key })
-        };
-
-        if rows.size.batch == 1 {
-            return match draw_request() {
-                (true, key) => Input::Write(key),
-                (false, key) => Input::Read(key),
+        let batch = self.state.args.size.batch;
+        if batch == 1 {
+            return match self.state.draw_request(rng) {
+                Request::Read(key) => Input::Read(key),
+                Request::Write(key) => Input::Write(key),
             };
         }
 
-        let mut reads = Vec::with_capacity(rows.size.batch);
+        let mut reads = Vec::with_capacity(batch);
         let mut writes = Vec::new();
-        for _ in 0..rows.size.batch {
-            let (is_write, key) = draw_request();
-            if is_write {
-                writes.push(key);
-            } else {
-                reads.push(key);
+        for _ in 0..batch {
+            match self.state.draw_request(rng) {
+                Request::Read(key) => reads.push(key),
+                Request::Write(key) => writes.push(key),
             }
         }
 
@@ -309,33 +369,16 @@ impl<T: Store<u64, Value>> Workload for CacheWorkload<T> {
     }
 
     async fn op(&self, (): &mut (), input: &Input) -> Output {
-        let shared = &*self.0;
+        let state = &*self.state;
         match input {
-            Input::Read(key) => shared.read(*key).await,
-            Input::Write(key) => Output::Write(shared.write(*key).await),
-            Input::Batch { reads, writes } => {
-                let min_version = reads
-                    .iter()
-                    .map(|key| shared.versions.min_version(*key))
-                    .collect();
-                let values = shared.cache.get_many(reads).await;
-
-                let mut written = Vec::with_capacity(writes.len());
-                for key in writes {
-                    written.push(shared.write(*key).await);
-                }
-
-                Output::Batch {
-                    min_version,
-                    values,
-                    writes: written,
-                }
-            }
+            Input::Read(key) => state.read(*key).await,
+            Input::Write(key) => Output::Write(state.write(*key).await),
+            Input::Batch { reads, writes } => Output::Batch(state.run_batch(reads, writes).await),
         }
     }
 
+    /// Checks and classifies the result of an operation.
     fn settle(&self, (): &mut (), input: Input, output: Output) -> Outcome {
-        let shared = &*self.0;
         match (input, output) {
             (
                 Input::Read(key),
@@ -344,67 +387,49 @@ impl<T: Store<u64, Value>> Workload for CacheWorkload<T> {
                     min_version,
                     value,
                 },
-            ) => match shared.check_read(key, min_version, value) {
+            ) => match self.state.check_read(key, min_version, value) {
                 Some(message) => Outcome::Error(READ_FAILED, message),
-                None => Outcome::Class(if hit { HIT_CLASS } else { MISS }),
+                None => Outcome::Class(if hit { HIT } else { MISS }),
             },
-            (
-                Input::Batch { reads, .. },
-                Output::Batch {
-                    min_version,
-                    values,
-                    writes,
-                },
-            ) => {
-                let mut failed = None;
-                for ((key, min_version), value) in reads.into_iter().zip(min_version).zip(values) {
-                    failed = shared.check_read(key, min_version, value).or(failed);
-                }
-
-                if let Some(message) = failed {
-                    return Outcome::Error(READ_FAILED, message);
-                }
-
-                let written = writes.into_iter().map(write_outcome);
-                written
-                    .into_iter()
-                    .find(|outcome| *outcome != Outcome::Class(WRITE))
-                    .unwrap_or(Outcome::Class(BATCH))
-            }
+            (Input::Batch { reads, .. }, Output::Batch(output)) => self.state.check_batch(reads, output),
             (_, Output::Write(written)) => write_outcome(written),
-            _ => unreachable!("an operation gives back what its input asked for"),
+            _ => unreachable!("an output has the kind of its input"),
         }
     }
 
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
-        let shared = &*self.0;
-        let checked = shared.check();
-        let has_guarantees = shared.missing_guarantees().is_empty();
+        let state = &*self.state;
+        let final_check = state.run_final_check();
+        let has_guarantees = state.missing_guarantees().is_empty();
 
-        let mut invariants = vec![shared.versions.no_wrong_values()];
+        let mut invariants = vec![state.versions.no_wrong_values()];
         if has_guarantees {
-            invariants.push(shared.versions.no_stale_reads());
+            invariants.push(state.versions.no_stale_reads());
             // Put this first, since the report begins with it.
-            invariants.insert(0, checked.none_stale());
+            invariants.insert(0, final_check.no_stale_entries());
         }
 
         // After an interruption, writes and their invalidations may still be in progress.
-        if !run.interrupted || checked.failed.is_none() {
-            invariants.push(checked.complete());
+        if !run.interrupted || final_check.error.is_none() {
+            invariants.push(final_check.completion());
         }
 
-        *shared.checked.lock() = checked;
+        *state.final_check.lock() = final_check;
         invariants
     }
 
     fn measures(&self) -> Vec<Measurement> {
-        let shared = &*self.0;
-        let stats = shared.cache.stats();
+        let state = &*self.state;
+        let stats = state.cache.stats();
 
         vec![
             Measurement::share("hit_rate", "hit rate", stats.hits, stats.hits + stats.misses),
-            Measurement::count("stale_entries", "stale entries left", shared.checked.lock().stale),
-            Measurement::count("stale_reads", "stale reads", shared.versions.stale_reads()),
+            Measurement::count(
+                "stale_entries",
+                "stale entries left",
+                state.final_check.lock().stale,
+            ),
+            Measurement::count("stale_reads", "stale reads", state.versions.stale_reads()),
         ]
     }
 }

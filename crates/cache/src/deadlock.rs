@@ -47,8 +47,8 @@ pub(crate) fn is_loading() -> bool {
     CURRENT_FLIGHT.try_with(|_| ()).is_ok()
 }
 
-/// Records that the load in the current task waits for the flight `awaited`, until the returned guard is dropped. Returns
-/// `None` outside of a load.
+/// Records that the load in the current task waits for the flight `awaited`, until the returned guard is
+/// dropped. Returns `None` outside of a load.
 ///
 /// Returns an error that names the keys if this would create a cycle.
 pub(crate) fn begin_wait(awaited: u64, key: &impl fmt::Debug) -> Result<Option<WaitGuard>, String> {

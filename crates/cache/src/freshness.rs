@@ -6,8 +6,8 @@ use std::time::Duration;
 const MAX_RANDOM_FACTOR: f64 = 37.0;
 
 /// Returns whether an entry that is fresh for another `fresh_ms` should be refreshed now (XFetch; Vattani,
-/// Chierichetti and Lowenstein, VLDB 2015). This is more likely near its end, and if its load takes long.
-/// A higher `beta` refreshes earlier. `random` returns a number above zero and at most one, and is called only
+/// Chierichetti and Lowenstein, VLDB 2015). This is more likely near its end, and if its load takes long. A
+/// higher `beta` refreshes earlier. `random` returns a number above zero and at most one, and is called only
 /// if it matters.
 #[inline]
 pub(crate) fn should_refresh(fresh_ms: i64, load_ms: u32, beta: f64, random: impl FnOnce() -> f64) -> bool {

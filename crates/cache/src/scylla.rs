@@ -70,7 +70,7 @@ const BACKEND: &str = "scylla";
 /// use cache::{Raw, Source, scylla::CqlSource};
 ///
 /// let config = backends::Config::parse("scylla://127.0.0.1/shop")?;
-/// // ValueCodec are bytes, unless the builder says otherwise.
+/// // Values are bytes, unless the builder says otherwise.
 /// let users = CqlSource::builder(backends::Cql::connect(&config).await?)
 ///     .codec::<String>(Raw)
 ///     .create::<u64>("users")

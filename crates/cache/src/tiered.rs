@@ -213,7 +213,7 @@ async fn apply_invalidations<K: Key, V: Clone + Send + Sync + 'static, C: Clock>
     while let Some(event) = events.next().await {
         match event {
             InvalidationEvent::Invalidated { key, floor } => {
-                copies.memory.invalidate_now(&key, floor, FLOOR_DURATION)
+                copies.memory.invalidate_now(&key, floor, FLOOR_DURATION);
             }
             InvalidationEvent::Linked => {
                 // The subscription is active. A running read may have begun before that.

@@ -1,4 +1,7 @@
 //! The flags that `cache` and `cache-filter` share.
+//!
+//! Both programs benchmark a cache. Its *store* holds *entries*, which are copies of the *rows* of a
+//! database.
 
 use std::{str::FromStr, sync::Arc, time::Duration};
 
@@ -17,6 +20,8 @@ use crate::database::Db;
 
 /// Enough for the writes during a restart of a server.
 const MAX_PENDING_INVALIDATIONS: usize = 1 << 16;
+const MAX_PAYLOAD: usize = 1 << 20;
+const MAX_BATCH: usize = 10_000;
 
 /// How long entries last, and how many there can be in memory.
 #[derive(Args, Clone, Debug)]
@@ -68,7 +73,8 @@ impl EntryArgs {
         ))
     }
 
-    /// The number of entries in a store that [`memory`](Self::memory) has created for this many rows.
+    /// Returns a line for the report with the number of entries in a store that [`memory`](Self::memory) has
+    /// created for this many rows.
     #[must_use]
     pub fn fact<V: Clone + Send + Sync + 'static>(&self, rows: u64, store: &Memory<u64, V>) -> Fact {
         let stats = store.stats();
@@ -83,9 +89,15 @@ impl EntryArgs {
 
     /// Configures a cache between a database and a store.
     pub fn cache<S, T>(&self, source: S, store: T, seed: u64) -> Builder<S, T> {
+        let negative_ttl = if self.negative_ttl.is_zero() {
+            None
+        } else {
+            Some(self.negative_ttl)
+        };
+
         Cache::builder(source, store)
             .ttl(self.ttl)
-            .negative_ttl((!self.negative_ttl.is_zero()).then_some(self.negative_ttl))
+            .negative_ttl(negative_ttl)
             .max_pending(MAX_PENDING_INVALIDATIONS)
             .seed(seed)
     }
@@ -114,13 +126,13 @@ impl SizeArgs {
     ///
     /// Returns one line for the user.
     pub fn check(&self, min_payload: usize) -> Result<(), String> {
-        if !(min_payload..=1 << 20).contains(&self.payload) {
+        if !(min_payload..=MAX_PAYLOAD).contains(&self.payload) {
             return Err(format!(
                 "--payload: from {min_payload} bytes, for the key, to 1,048,576"
             ));
         }
 
-        if !(1..=10_000).contains(&self.batch) {
+        if !(1..=MAX_BATCH).contains(&self.batch) {
             return Err("--batch: from 1 to 10,000 keys".to_owned());
         }
         Ok(())
@@ -132,7 +144,8 @@ impl SizeArgs {
         report.add_flag("payload", self.payload);
     }
 
-    /// Measures bare reads on a Redis server, with as many in flight as this many workers have.
+    /// Measures a *ceiling*, a throughput that the cache cannot exceed: that of plain `GET` commands on a
+    /// Redis server, with one batch in flight for each of `concurrency` workers.
     #[must_use]
     pub fn ceiling(&self, server: &Config, concurrency: usize) -> Option<Ceiling> {
         resp::gets(
@@ -166,7 +179,8 @@ pub fn run_with_defaults(command: &str, run: &RunArgs, uses_redis: bool, db: Db,
         _ => Backend::Memory,
     };
 
-    defaults::concurrency_and_batch(command, slowest, run, Some(batch)).0
+    let (run, _batch) = defaults::concurrency_and_batch(command, slowest, run, Some(batch));
+    run
 }
 
 /// Checks the flags of the runner.
@@ -179,15 +193,15 @@ pub fn check_run(args: &RunArgs) -> Result<(), String> {
     args.require_real_time("loads and leases take the time of a real clock")
 }
 
-/// Refuses the first of `flags` that conflicts with the flag `other`. Each has its name, whether it
+/// Refuses the first of `flags` that conflicts with the flag `chosen_flag`. Each has its name, whether it
 /// conflicts, and advice.
 ///
 /// # Errors
 ///
 /// Returns one line for the user.
-pub fn check_conflicts(other: &str, flags: &[(&str, bool, &str)]) -> Result<(), String> {
+pub fn check_conflicts(chosen_flag: &str, flags: &[(&str, bool, &str)]) -> Result<(), String> {
     match flags.iter().find(|(_, conflicts, _)| *conflicts) {
-        Some((flag, _, advice)) => Err(format!("{flag} does not go with {other}: {advice}")),
+        Some((flag, _, advice)) => Err(format!("{flag} does not go with {chosen_flag}: {advice}")),
         None => Ok(()),
     }
 }
@@ -219,12 +233,13 @@ impl FromStr for Capacity {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        match text.strip_suffix('%') {
-            Some(_) => Ok(Self::Share(parse_share(text)?)),
-            None => match parse_count(text)? {
-                0 => Err("the capacity must be at least one entry".to_owned()),
-                entries => Ok(Self::Entries(entries)),
-            },
+        if text.ends_with('%') {
+            return Ok(Self::Share(parse_share(text)?));
+        }
+
+        match parse_count(text)? {
+            0 => Err("the capacity must be at least one entry".to_owned()),
+            entries => Ok(Self::Entries(entries)),
         }
     }
 }

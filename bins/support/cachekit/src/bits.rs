@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub struct Bits(Box<[AtomicU64]>);
 
 impl Bits {
-    /// Creates room for the numbers below `count`, rounded up to a multiple of 64.
+    /// Creates a set for the numbers below `count`, rounded up to a multiple of 64.
     #[must_use]
     pub fn new(count: u64) -> Self {
         Self((0..count.div_ceil(64)).map(|_| AtomicU64::new(0)).collect())
     }
 
-    /// Sets the bit of a number; returns `false` if there is no room for it.
+    /// Sets the bit of a number; returns `false` if it is out of range.
     pub fn set(&self, number: u64) -> bool {
         let Some(word) = self.word(number) else {
             return false;
@@ -30,7 +30,7 @@ impl Bits {
             .is_some_and(|word| word.load(Ordering::Acquire) & (1 << (number % 64)) != 0)
     }
 
-    /// One past the highest number for which there is room.
+    /// One past the highest number that the set can hold.
     #[must_use]
     pub const fn end(&self) -> u64 {
         self.0.len() as u64 * 64

@@ -43,22 +43,22 @@ impl Db {
     ///
     /// Returns one line for the user.
     pub fn check(self, binary: &str, has_scylla: bool, has_postgres: Option<bool>) -> Result<(), String> {
-        let run = format!("run: cargo run --release --bin {binary}");
+        let suggestion = format!("run: cargo run --release --bin {binary}");
         match self {
             Self::Redis => Err(format!(
-                "redis stores entries here, and cannot be the database; {run} -- --backend redis"
+                "redis stores entries here, and cannot be the database; {suggestion} -- --backend redis"
             )),
             Self::Kafka => Err(format!(
-                "kafka cannot be the database, since a log has no look-up by key; {run} -- --backend memory --db memory"
+                "kafka cannot be the database, since a log has no look-up by key; {suggestion} -- --backend memory --db memory"
             )),
             Self::Scylla | Self::ScyllaCluster if !has_scylla => Err(format!(
-                "scylla is not built in; {run} --features scylla -- --db {self}"
+                "scylla is not built in; {suggestion} --features scylla -- --db {self}"
             )),
-            Self::Postgres if has_postgres.is_none() => {
-                Err(format!("{binary} has no rows in postgres; {run} -- --db memory"))
-            }
+            Self::Postgres if has_postgres.is_none() => Err(format!(
+                "{binary} has no rows in postgres; {suggestion} -- --db memory"
+            )),
             Self::Postgres if has_postgres == Some(false) => Err(format!(
-                "postgres is not built in; {run} --features postgres -- --db postgres"
+                "postgres is not built in; {suggestion} --features postgres -- --db postgres"
             )),
             Self::Memory | Self::Scylla | Self::ScyllaCluster | Self::Postgres => Ok(()),
         }

@@ -18,31 +18,24 @@ pub struct EntryReads<T, V> {
 
 /// A key without a row, which the run never requests.
 const KEY: u64 = u64::MAX - 1;
+/// How long the entry is kept.
+const LIFETIME: Duration = Duration::from_secs(60);
 
 impl<V, T: Store<u64, V>> EntryReads<T, V> {
-    /// Stores the entry for a limited time.
+    /// Stores the entry, with the result of `value` for its key. Each operation reads it `batch` times.
     ///
     /// # Errors
     ///
     /// The errors of the store.
     pub async fn of(store: T, batch: usize, value: impl FnOnce(u64) -> V) -> cache::Result<Self> {
-        let fresh = Duration::from_secs(60);
-        let load_time = Duration::ZERO;
-        let value = Some(value(KEY));
-        let version = Version::default();
-
-        store
-            .put(
-                &KEY,
-                Fill {
-                    value,
-                    version,
-                    fresh,
-                    keep: fresh,
-                    load_time,
-                },
-            )
-            .await?;
+        let fill = Fill {
+            value: Some(value(KEY)),
+            version: Version::default(),
+            fresh: LIFETIME,
+            keep: LIFETIME,
+            load_time: Duration::ZERO,
+        };
+        store.put(&KEY, fill).await?;
 
         Ok(Self {
             store,

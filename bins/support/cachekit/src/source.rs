@@ -18,21 +18,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub struct TimedSource<S> {
     /// The database without measurements.
     pub inner: S,
-    /// The loads of rows.
+    /// Counts and times the loads of rows.
     pub loads: Stage,
     writes: Stage,
     failed_writes: AtomicU64,
 }
 
 impl<S> TimedSource<S> {
-    /// Times every `every`th call.
+    /// Times one in `sample_interval` calls.
     ///
     /// # Errors
     ///
     /// Returns an error if there is not enough memory for the histograms.
-    pub fn new(inner: S, every: u64) -> Result<Self, BoxError> {
-        let loads = Stage::new(every)?;
-        let writes = Stage::new(every)?;
+    pub fn new(inner: S, sample_interval: u64) -> Result<Self, BoxError> {
+        let loads = Stage::new(sample_interval)?;
+        let writes = Stage::new(sample_interval)?;
 
         Ok(Self {
             inner,
@@ -85,24 +85,34 @@ where
     let began = clock.now();
 
     loop {
-        // An interrupted run leaves writes in progress. Such a write has reached the database, but the cache
-        // counts it only after its invalidation. So the difference of the two counts is still outstanding.
-        let source = cache.source();
-        let written = source
-            .writes
-            .calls()
-            .saturating_sub(source.failed_writes.load(Ordering::Relaxed));
-        let waiting = cache.pending() as u64 + written.saturating_sub(cache.stats().writes);
-
+        let undelivered = undelivered_invalidations(cache);
         match cache.health().await {
-            Ok(()) if waiting == 0 => return Ok(()),
+            Ok(()) if undelivered == 0 => return Ok(()),
             _ if clock.now().since(began) < SETTLE_TIMEOUT => tokio::time::sleep(POLL_INTERVAL).await,
             Ok(()) => {
                 return Err(format!(
-                    "{waiting} invalidations were not delivered within {SETTLE_TIMEOUT:?}"
+                    "{undelivered} invalidations were not delivered within {SETTLE_TIMEOUT:?}"
                 ));
             }
             Err(error) => return Err(format!("the store does not answer: {error}")),
         }
     }
+}
+
+/// Returns the number of invalidations that are queued, or whose write is still in progress.
+fn undelivered_invalidations<V, S, T>(cache: &Cache<u64, V, TimedSource<S>, T>) -> u64
+where
+    V: Clone + Send + Sync + 'static,
+    S: Source<u64, V>,
+    T: Store<u64, V>,
+{
+    let source = cache.source();
+    let write_calls = source.writes.calls();
+    let database_writes = write_calls.saturating_sub(source.failed_writes.load(Ordering::Relaxed));
+    let queued = cache.pending() as u64;
+
+    // An interrupted run leaves writes in progress. Such a write has reached the database, but the cache
+    // counts it only after its invalidation.
+    let in_progress = database_writes.saturating_sub(cache.stats().writes);
+    queued + in_progress
 }

@@ -16,9 +16,9 @@ use cache::{
 pub struct TimedStore<T> {
     /// The store without measurements and faults.
     pub inner: T,
-    /// The reads of entries.
+    /// Counts and times the reads of entries.
     pub reads: Stage,
-    /// The leases and fills.
+    /// Counts and times the requests for leases, and the stores of loaded rows.
     pub fills: Stage,
     invalidations: Stage,
     /// Called when `get` has found an entry.
@@ -32,19 +32,20 @@ struct Loss {
     share: f64,
     seed: u64,
     /// The number of random draws so far, which seeds the next one.
-    drawn: AtomicU64,
+    draws: AtomicU64,
     lost: AtomicU64,
     has_ended: AtomicBool,
 }
 
 impl<T> TimedStore<T> {
-    /// Times every `every`th call. Calls `on_hit` in the task that reads a single entry, if the store has it.
+    /// Times one in `sample_interval` calls. Calls `on_hit` in the task that reads a single entry, if the
+    /// store has it.
     ///
     /// # Errors
     ///
     /// Returns an error if there is not enough memory for the histograms.
-    pub fn new(inner: T, every: u64, on_hit: fn()) -> Result<Self, BoxError> {
-        let stage = || Stage::new(every);
+    pub fn new(inner: T, sample_interval: u64, on_hit: fn()) -> Result<Self, BoxError> {
+        let stage = || Stage::new(sample_interval);
         let loss = Loss::default();
 
         Ok(Self {
@@ -92,12 +93,13 @@ impl<T> TimedStore<T> {
 }
 
 impl Loss {
-    fn loses_next(&self) -> bool {
+    /// Draws whether the next invalidation is lost, and counts it if so.
+    fn draw_loss(&self) -> bool {
         if self.share <= 0.0 || self.has_ended.load(Ordering::Relaxed) {
             return false;
         }
 
-        let draw = self.drawn.fetch_add(1, Ordering::Relaxed);
+        let draw = self.draws.fetch_add(1, Ordering::Relaxed);
         // The constant, "lose" in ASCII, separates these draws from others with the same seed.
         let lost = Rng::new(self.seed ^ 0x6c6f_7365, draw).unit() < self.share;
         self.lost.fetch_add(u64::from(lost), Ordering::Relaxed);
@@ -122,8 +124,8 @@ impl<V: Send + Sync + 'static, T: Store<u64, V>> Store<u64, V> for TimedStore<T>
         self.reads.time(self.inner.get_many(keys)).await
     }
 
-    async fn lease(&self, key: &u64, wish: LeaseRequest) -> Result<LeaseResponse<Entry<V>>> {
-        self.fills.time(self.inner.lease(key, wish)).await
+    async fn lease(&self, key: &u64, request: LeaseRequest) -> Result<LeaseResponse<Entry<V>>> {
+        self.fills.time(self.inner.lease(key, request)).await
     }
 
     async fn fill(&self, key: &u64, token: LeaseToken, fill: Fill<V>) -> Result<FillResponse> {
@@ -139,7 +141,7 @@ impl<V: Send + Sync + 'static, T: Store<u64, V>> Store<u64, V> for TimedStore<T>
     }
 
     async fn invalidate(&self, key: &u64, floor: Floor, keep: Duration, ack: Ack) -> Result<Acks> {
-        if self.loss.loses_next() {
+        if self.loss.draw_loss() {
             // Claim every replica and the disk, so that any requested acknowledgement seems to be met.
             return Ok(Acks::new(u32::MAX, true));
         }
@@ -153,7 +155,7 @@ impl<V: Send + Sync + 'static, T: Store<u64, V>> Store<u64, V> for TimedStore<T>
     }
 
     async fn remove(&self, key: &u64) -> Result<()> {
-        if self.loss.loses_next() {
+        if self.loss.draw_loss() {
             return Ok(());
         }
         self.invalidations.time(self.inner.remove(key)).await

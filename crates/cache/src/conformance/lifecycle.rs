@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::{Case, Fixture, MINUTE, SECOND, kind_of, no_row, row, token, version};
 use crate::{
-    Ack, Capability, Entry, ErrorKind, Fill, Floor, LeaseRequest, LeaseResponse,
+    Ack, Capability, Entry, ErrorKind, Fill, Floor, LeaseRequest,
     slot::{Content, Slot},
 };
 

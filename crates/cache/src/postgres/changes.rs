@@ -194,11 +194,11 @@ where
     /// those that it has queued.
     async fn invalidate_each(self, invalidations: Vec<(K, Floor)>) -> Result<()> {
         for (key, floor) in invalidations {
-            match self.invalidate(&key, floor).await {
-                Err(WriteError::Closed(error) | WriteError::NotInvalidated { error, queued: false }) => {
-                    return Err(error);
-                }
-                _ => {}
+            let result = self.invalidate(&key, floor).await;
+            if let Err(WriteError::Closed(error) | WriteError::NotInvalidated { error, queued: false }) =
+                result
+            {
+                return Err(error);
             }
         }
 

@@ -394,8 +394,8 @@ pub(super) fn add_version_trigger(schema: &str, table: &str) -> String {
     )
 }
 
-/// Checks the column of `versions` and its trigger. `table_without_trigger` names a table that lacks the trigger.
-/// The error contains the SQL that repairs the table.
+/// Checks the column of `versions` and its trigger. `table_without_trigger` names a table that lacks the
+/// trigger. The error contains the SQL that repairs the table.
 fn check_versions(
     table: &str,
     schema: &str,

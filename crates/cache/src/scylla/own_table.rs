@@ -63,8 +63,8 @@ impl Source<i64, String> for Names {
         Ok(Row::new(name, version))
     }
 
-    /// Writes the name, and returns the floor: the highest version that is now stale or in doubt. `None` clears
-    /// the name, but keeps the user in the table.
+    /// Writes the name, and returns the floor: the highest version that is now stale or in doubt. `None`
+    /// clears the name, but keeps the user in the table.
     async fn store(&self, id: &i64, name: Option<&String>) -> Result<Floor, SourceError> {
         let session = self.cql.session()?;
         let timestamp = self.timestamps.next()?;

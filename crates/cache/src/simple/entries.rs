@@ -68,7 +68,8 @@ impl Expiry {
 
         Fill {
             value: Some(value),
-            // Values have no versions. The highest one is never refused as too old, so the lease alone decides.
+            // Values have no versions. The highest one is never refused as too old, so the lease alone
+            // decides.
             version: Version::MAX,
             fresh: self.time_to_live,
             keep,

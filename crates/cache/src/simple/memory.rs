@@ -114,7 +114,7 @@ where
         let token = LeaseToken(NonZeroU64::MIN.saturating_add(leader.flight_id()));
         let step = leader.begin_step();
 
-        // Each key has one flight. If the lease is held, then by an earlier flight that has timed out.
+        // Each key has one flight. If the lease is held, then by an earlier one that was replaced.
         let outcome = match self.shared.memory.take_over_lease(key, token) {
             Some(entry) => LeaseOutcome::Filled(entry.value, step),
             None => {

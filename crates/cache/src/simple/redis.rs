@@ -46,7 +46,8 @@ pub(super) struct CopyLimits {
 
 impl<K: Key, V: Clone + Send + Sync + 'static> RedisEntries<K, V> {
     pub(super) fn open(redis: Redis, codec: impl Codec<V>, settings: Settings<'_>) -> Result<Self> {
-        // The portable form of a name has no slash, so these keys are apart from those of all other names and patterns.
+        // The portable form of a name has no slash, so these keys are apart from those of all other names and
+        // patterns.
         let builder = RedisStore::<K, V>::builder().prefix(format!("{}/cache", settings.name.portable()));
         let store = builder.codec(codec).build::<K, V>(redis).publishing_puts();
 

@@ -35,6 +35,8 @@ const PROGRESS_KEY: u64 = u64::MAX;
 const WARMUP: Duration = Duration::from_secs(1);
 /// The length of the measurement.
 const MEASURING_TIME: Duration = Duration::from_millis(500);
+/// The maximum number of selects in flight during the measurement.
+const MAX_READERS: usize = 10_000;
 
 /// A table in ScyllaDB or Cassandra whose keys are numbers.
 #[derive(Debug)]
@@ -65,16 +67,18 @@ impl CqlTable {
             Backend::Scylla
         };
 
-        let default = format!("{}/{keyspace}", server.url());
-        let url = url.unwrap_or(&default);
+        let default_url = format!("{}/{keyspace}", server.url());
+        let url = url.unwrap_or(&default_url);
         let config = servers::config("--db-url", url)?;
 
-        let (server, Some(keyspace)) = keyspace::split(url) else {
-            let text = format!("--db-url: the url names no keyspace, like {default}");
+        let (server_url, Some(keyspace)) = keyspace::split(url) else {
+            let text = format!("--db-url: the url names no keyspace, like {default_url}");
             return Err(Usage(text).into());
         };
 
-        keyspace::create(&server, keyspace).await?.0.close().await;
+        let (connection, _) = keyspace::create(&server_url, keyspace).await?;
+        connection.close().await;
+
         // The name includes the number and the length of rows, so that other tables are not reused.
         Ok(Self {
             config,
@@ -98,8 +102,8 @@ impl CqlTable {
         Ok(Arc::new(builder.unique_timestamps().create(&self.name).await?))
     }
 
-    /// Writes the missing rows, continuing where an earlier run stopped. `binary` prefixes the progress
-    /// messages; with `None`, there are none.
+    /// Writes the missing rows, continuing where an earlier run stopped. `progress_prefix` prefixes the
+    /// progress messages; with `None`, there are none.
     ///
     /// # Errors
     ///
@@ -108,16 +112,16 @@ impl CqlTable {
         &self,
         source: &Arc<CqlSource<u64, Bytes>>,
         value: impl Fn(u64) -> Bytes + Copy + Send + 'static,
-        binary: Option<&str>,
+        progress_prefix: Option<&str>,
     ) -> anyhow::Result<()> {
         let progress = source.load(&PROGRESS_KEY).await?.value;
-        let mut done = progress
+        let mut rows_written = progress
             .and_then(|bytes| Some(u64::from_be_bytes(*bytes.first_chunk()?)))
             .unwrap_or(0);
 
-        while done < self.rows {
-            let end = (done + ROWS_PER_STEP).min(self.rows);
-            let values = (done..end).map(move |key| (key, value(key)));
+        while rows_written < self.rows {
+            let end = (rows_written + ROWS_PER_STEP).min(self.rows);
+            let values = (rows_written..end).map(move |key| (key, value(key)));
             source
                 .store_many(values, IN_FLIGHT)
                 .await
@@ -128,12 +132,14 @@ impl CqlTable {
                 .store(&PROGRESS_KEY, Some(&bytes))
                 .await
                 .context("cannot write the rows")?;
-            done = end;
+            rows_written = end;
 
-            if let Some(binary) = binary {
-                let done = grouped(done);
+            if let Some(progress_prefix) = progress_prefix {
+                let rows_written = grouped(rows_written);
                 let rows = grouped(self.rows);
-                bench::print_error(&format!("{binary}: {done} of {rows} rows written"));
+                bench::print_error(&format!(
+                    "{progress_prefix}: {rows_written} of {rows} rows written"
+                ));
             }
         }
 
@@ -149,9 +155,9 @@ impl CqlTable {
     pub async fn ceiling(&self, concurrency: usize, batch: usize) -> anyhow::Result<Ceiling> {
         let in_flight = concurrency * batch;
         let cql = Cql::connect(&self.config).await?;
-        self.select(&cql, in_flight, WARMUP).await?;
+        self.measure_selects(&cql, in_flight, WARMUP).await?;
 
-        let rate = self.select(&cql, in_flight, MEASURING_TIME).await?;
+        let rate = self.measure_selects(&cql, in_flight, MEASURING_TIME).await?;
         let name = format!("bare selects, {in_flight} in flight");
         Ok(Ceiling {
             name,
@@ -159,27 +165,28 @@ impl CqlTable {
         })
     }
 
-    /// Runs selects for `time`, with `in_flight` at once; returns the selects per second.
-    async fn select(&self, cql: &Cql, in_flight: usize, time: Duration) -> anyhow::Result<f64> {
+    /// Runs selects for `duration`, with `in_flight` at once; returns the selects per second.
+    async fn measure_selects(&self, cql: &Cql, in_flight: usize, duration: Duration) -> anyhow::Result<f64> {
         let session = cql.session()?;
         let select = session
             .prepare(format!("SELECT value FROM {} WHERE key = ?", self.name))
             .await?;
-        let next = Arc::new(AtomicU64::new(0));
+        let select_count = Arc::new(AtomicU64::new(0));
         let clock = PreciseClock::new();
         let began = clock.now();
 
         let mut readers = JoinSet::new();
-        for _ in 0..in_flight.min(10_000) {
+        for _ in 0..in_flight.min(MAX_READERS) {
             let session = Arc::clone(&session);
             let select = select.clone();
-            let next = Arc::clone(&next);
+            let select_count = Arc::clone(&select_count);
             let clock = clock.clone();
             let rows = self.rows;
 
             readers.spawn(async move {
-                while clock.now().since(began) < time {
-                    let key = next.fetch_add(1, Ordering::Relaxed) % rows;
+                while clock.now().since(began) < duration {
+                    let key = select_count.fetch_add(1, Ordering::Relaxed) % rows;
+                    // The table stores a key as its decimal digits.
                     session
                         .execute_unpaged(&select, (key.to_string().into_bytes(),))
                         .await?;
@@ -192,6 +199,6 @@ impl CqlTable {
         while let Some(reader) = readers.join_next().await {
             reader??;
         }
-        Ok(next.load(Ordering::Relaxed) as f64 / clock.now().since(began).as_secs_f64())
+        Ok(select_count.load(Ordering::Relaxed) as f64 / clock.now().since(began).as_secs_f64())
     }
 }
