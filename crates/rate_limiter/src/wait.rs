@@ -16,48 +16,6 @@ use tokio::{
 
 use crate::{Decision, RateLimiter, Request, Store};
 
-/// A queue for each key with waiting requests: first come, first served.
-#[derive(Debug, Default)]
-pub(crate) struct WaitQueues(Mutex<HashMap<Vec<u8>, Arc<Semaphore>>>);
-
-/// A position in the queue of a key. Dropping the last one removes the queue.
-struct QueueTicket<'a> {
-    queues: &'a WaitQueues,
-    key: &'a [u8],
-    queue: Arc<Semaphore>,
-}
-
-impl WaitQueues {
-    fn ticket<'a>(&'a self, key: &'a [u8]) -> QueueTicket<'a> {
-        let mut queues = self.0.lock();
-        let queue = match queues.get(key) {
-            Some(queue) => Arc::clone(queue),
-            None => Arc::clone(
-                queues
-                    .entry(key.to_vec())
-                    .or_insert_with(|| Arc::new(Semaphore::new(1))),
-            ),
-        };
-
-        QueueTicket {
-            queues: self,
-            key,
-            queue,
-        }
-    }
-}
-
-impl Drop for QueueTicket<'_> {
-    fn drop(&mut self) {
-        let mut queues = self.queues.0.lock();
-        // The two references are the map's and this one, so there are no other waiters, and none can come
-        // while the map is locked.
-        if Arc::strong_count(&self.queue) == 2 {
-            queues.remove(self.key);
-        }
-    }
-}
-
 impl<S: Store> RateLimiter<S> {
     /// Takes `cost` tokens from `key`, waiting for up to `max_wait`.
     ///
@@ -87,37 +45,29 @@ impl<S: Store> RateLimiter<S> {
 
             // `None` if the time is beyond the range of the clock.
             let deadline = Instant::now().checked_add(max_wait);
-            let is_in_time = |wait: Duration| match (Instant::now().checked_add(wait), deadline) {
-                (Some(end), Some(deadline)) => end <= deadline,
-                (None, Some(_)) => false,
-                (_, None) => true,
-            };
 
             let turn = match deadline {
-                Some(deadline) => timeout_at(deadline, ticket.queue.acquire()).await.ok(),
-                None => Some(ticket.queue.acquire().await),
+                Some(deadline) => timeout_at(deadline, ticket.turn.acquire()).await.ok(),
+                None => Some(ticket.turn.acquire().await),
             };
 
             if turn.is_none() {
-                // The turn did not come in time. A peek finds out when to try again.
-                return Ok(match self.peek(key, cost).await? {
-                    Decision::Allowed { reset_after, .. } => Decision::Denied {
-                        retry_after: reset_after,
-                    },
-                    refusal => refusal,
-                });
+                return self.deny_after_timeout(key, cost).await;
             }
 
             loop {
                 let response = self.decide(key, Request::Take(cost)).await?;
                 match self.apply_shadow(response.decision) {
-                    Decision::Denied { retry_after } if is_in_time(retry_after) => sleep(retry_after).await,
+                    Decision::Denied { retry_after } if ends_in_time(retry_after, deadline) => {
+                        sleep(retry_after).await;
+                    }
                     Decision::Allowed {
                         delay,
                         remaining,
                         reset_after,
                     } if !delay.is_zero() => {
-                        if !is_in_time(delay) {
+                        if !ends_in_time(delay, deadline) {
+                            // A leaky bucket as a queue has admitted the request, but for too late a time.
                             self.store().refund(key, self.limit(), cost, response.at).await?;
                             return Ok(Decision::Denied { retry_after: delay });
                         }
@@ -138,4 +88,92 @@ impl<S: Store> RateLimiter<S> {
             }
         }
     }
+
+    /// The denial of a request whose turn did not come in time. A peek finds out when to try again.
+    async fn deny_after_timeout(&self, key: &[u8], cost: u32) -> Result<Decision> {
+        Ok(match self.peek(key, cost).await? {
+            Decision::Allowed { reset_after, .. } => Decision::Denied {
+                retry_after: reset_after,
+            },
+            refusal => refusal,
+        })
+    }
+}
+
+/// Whether a `wait` that begins now is over by the deadline, if there is one.
+fn ends_in_time(wait: Duration, deadline: Option<Instant>) -> bool {
+    let Some(deadline) = deadline else { return true };
+    Instant::now()
+        .checked_add(wait)
+        .is_some_and(|end| end <= deadline)
+}
+
+/// A queue for each key with waiting requests: first come, first served.
+#[derive(Debug, Default)]
+pub(crate) struct WaitQueues(Mutex<HashMap<Vec<u8>, Queue>>);
+
+#[derive(Debug)]
+struct Queue {
+    /// Has one permit, which the request at the head of the queue holds.
+    turn: Arc<Semaphore>,
+    /// The number of tickets. The count of the `Arc` cannot replace it: a dropped ticket releases its
+    /// reference only after it has unlocked the map.
+    tickets: usize,
+}
+
+/// A position in the queue of a key. Dropping the last one removes the queue.
+struct QueueTicket<'a> {
+    queues: &'a WaitQueues,
+    key: &'a [u8],
+    turn: Arc<Semaphore>,
+}
+
+impl WaitQueues {
+    fn ticket<'a>(&'a self, key: &'a [u8]) -> QueueTicket<'a> {
+        let mut queues = self.0.lock();
+        let queue = match queues.get_mut(key) {
+            Some(queue) => queue,
+            None => queues.entry(key.to_vec()).or_insert_with(|| Queue {
+                turn: Arc::new(Semaphore::new(1)),
+                tickets: 0,
+            }),
+        };
+        queue.tickets += 1;
+
+        QueueTicket {
+            queues: self,
+            key,
+            turn: Arc::clone(&queue.turn),
+        }
+    }
+}
+
+impl Drop for QueueTicket<'_> {
+    fn drop(&mut self) {
+        let mut queues = self.queues.0.lock();
+        let Some(queue) = queues.get_mut(self.key) else {
+            return;
+        };
+
+        queue.tickets -= 1;
+        if queue.tickets == 0 {
+            queues.remove(self.key);
+        }
+    }
+}
+
+#[test]
+fn two_tickets_that_are_dropped_at_once_remove_their_queue() {
+    let queues = WaitQueues::default();
+    let first = queues.ticket(b"key");
+    let second = queues.ticket(b"key");
+
+    // The thread of the first ticket has unlocked the map, and still holds its reference.
+    let reference = Arc::clone(&first.turn);
+    drop(first);
+    assert_eq!(queues.0.lock().len(), 1);
+
+    drop(second);
+    drop(reference);
+    assert!(queues.0.lock().is_empty());
 }
