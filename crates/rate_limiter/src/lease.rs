@@ -3,8 +3,8 @@
 //! A *permit* is one token of a quota. A batch of permits is taken from the key's quota before any of it is
 //! granted, so all processes together never admit more than the quota. Permits that a process holds and does
 //! not use are unavailable to the others. After the lease has ended, they are given back with the next batch
-//! request for the key, or when the store is closed. This affects at most one batch for each process and key.
-//! The size of a batch adapts to the demand.
+//! request for the key, or when the store is closed; a full store may evict the lease first. This affects at
+//! most one batch for each process and key. The size of a batch adapts to the demand.
 //!
 //! Raghavan et al., "Cloud control with distributed rate limiting" (SIGCOMM 2007), also divide a limit by
 //! demand, but approximately and by gossip. Here the store always decides.
@@ -15,15 +15,17 @@ use backends::{Error, ErrorKind, Result};
 use clock::{Clock, PreciseClock};
 
 use self::{
+    fetch::Fetch,
     leases::{Leases, Lookup, MAX_BATCH_WAITS},
-    permit_request::PermitRequest,
 };
 use crate::{Capability, Decision, Limit, Request, Response, Store, store::no_cost};
 
+mod fetch;
 mod leases;
-mod permit_request;
 
 const BACKEND: &str = "lease";
+/// The length of the id of a limit, with which the key of a lease ends.
+const LIMIT_ID_LEN: usize = size_of::<u64>();
 
 /// A source of permits. Every [`Store`] is one.
 pub trait PermitSource: fmt::Debug + Send + Sync + 'static {
@@ -164,7 +166,8 @@ impl<C: Clock> LeaseBuilder<C> {
         }
     }
 
-    /// Sets the maximum number of keys with leases. Requests for further keys go to the source.
+    /// Sets the maximum number of keys with leases. Requests for further keys go to the source. A lease
+    /// that has ended makes way for a new key, and its unused permits count as [lost](LeaseStats::lost).
     #[must_use]
     pub fn max_keys(self, keys: usize) -> Self {
         Self {
@@ -240,7 +243,7 @@ impl<S: PermitSource, C: Clock> Leased<S, C> {
         &self.shared.source
     }
 
-    /// Decides from the lease if possible, and starts a request for the next batch if one is due.
+    /// Decides from the lease if possible, and starts to fetch the next batch if that is needed.
     fn lookup(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Lookup> {
         if request.cost() == 0 {
             return Err(no_cost(BACKEND));
@@ -249,12 +252,13 @@ impl<S: PermitSource, C: Clock> Leased<S, C> {
         let shared = &self.shared;
         let now = shared.clock.now().as_micros();
 
-        let (found, new_request) =
-            with_lease_key(key, limit, |lease| shared.leases.lookup(lease, now, request))?;
-        if let Some(notifier) = new_request {
-            PermitRequest::start(shared, key, limit, request.cost(), notifier);
+        let (lookup, new_fetch) = with_lease_key(key, limit, |lease_key| {
+            shared.leases.lookup(lease_key, now, request)
+        })?;
+        if let Some(notifier) = new_fetch {
+            Fetch::start(shared, key, limit, request.cost(), notifier);
         }
-        Ok(found)
+        Ok(lookup)
     }
 }
 
@@ -269,8 +273,11 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
     async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
         // A request that costs more than a batch goes to the source. A batch is at least one permit, so the
         // usual cost of 1 needs no check.
-        let is_too_large =
-            matches!(request, Request::Take(cost @ 2..) if cost > self.shared.batch_limit(limit));
+        let is_too_large = match request {
+            Request::Take(cost) => cost > 1 && cost > self.shared.batch_limit(limit),
+            Request::TakeUpTo(_) | Request::Peek(_) => false,
+        };
+
         // Other requests may use up a new batch before this one sees it.
         let max_waits = if is_too_large { 0 } else { MAX_BATCH_WAITS };
         for _ in 0..max_waits {
@@ -288,7 +295,9 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
         let now = self.shared.clock.now().as_micros();
-        if with_lease_key(key, limit, |lease| self.shared.leases.put_back(lease, now, cost))? {
+        let leases = &self.shared.leases;
+        let is_back_in_lease = with_lease_key(key, limit, |lease_key| leases.put_back(lease_key, now, cost))?;
+        if is_back_in_lease {
             return Ok(());
         }
         self.shared.source.refund(key, limit, cost, taken_at).await
@@ -303,18 +312,18 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
         for unused in self.shared.leases.close() {
             let key = request_key(&unused.key);
             self.shared
-                .give_back(key, &unused.limit, unused.permits, unused.at)
+                .give_back(key, &unused.limit, unused.permits, unused.taken_at)
                 .await;
         }
 
-        // Requests in progress bring permits that have to be given back, which a closed source would refuse.
-        self.shared.leases.requests_ended().await;
+        // Fetches in progress bring permits that have to be given back, which a closed source would refuse.
+        self.shared.leases.wait_for_fetches().await;
         self.shared.source.close().await
     }
 }
 
 impl<S: PermitSource, C: Clock> Inner<S, C> {
-    /// A hundredth of the permits that flow in per second, but no more than the quota can hold.
+    /// The largest batch: a hundredth of the permits that flow in per second, and at most the burst.
     fn batch_limit(&self, limit: &Limit) -> u32 {
         let of_part = |part: &crate::Part| {
             let quota = part.quota();
@@ -338,18 +347,18 @@ impl<S: PermitSource, C: Clock> Inner<S, C> {
 /// have separate leases, even without names.
 fn with_lease_key<T>(key: &[u8], limit: &Limit, f: impl FnOnce(&[u8]) -> T) -> T {
     /// Longer keys need an allocation.
-    const MAX_INLINE_LEN: usize = 120;
+    const MAX_STACK_KEY_LEN: usize = 120;
 
     let limit_id = limit_id(limit).to_le_bytes();
-    let end = key.len();
-    if end > MAX_INLINE_LEN {
+    if key.len() > MAX_STACK_KEY_LEN {
         return f(&[key, &limit_id].concat());
     }
 
-    let mut buffer = [0; MAX_INLINE_LEN + 8];
-    buffer[..end].copy_from_slice(key);
-    buffer[end..end + 8].copy_from_slice(&limit_id);
-    f(&buffer[..end + 8])
+    let len = key.len() + LIMIT_ID_LEN;
+    let mut buffer = [0; MAX_STACK_KEY_LEN + LIMIT_ID_LEN];
+    buffer[..key.len()].copy_from_slice(key);
+    buffer[key.len()..len].copy_from_slice(&limit_id);
+    f(&buffer[..len])
 }
 
 /// The name of a limit, or a hash of its quotas.
@@ -370,6 +379,7 @@ fn limit_id(limit: &Limit) -> u64 {
             quota.burst(),
             quota.period().as_nanos() as u64,
         ] {
+            // A multiplicative hash, by 2^64 divided by the golden ratio.
             limit_id = (limit_id ^ word)
                 .wrapping_mul(0x9e37_79b9_7f4a_7c15)
                 .rotate_left(29);
@@ -381,7 +391,7 @@ fn limit_id(limit: &Limit) -> u64 {
 
 /// The key of the request: `lease_key` without the 8 bytes that identify the limit.
 fn request_key(lease_key: &[u8]) -> &[u8] {
-    &lease_key[..lease_key.len().saturating_sub(8)]
+    &lease_key[..lease_key.len().saturating_sub(LIMIT_ID_LEN)]
 }
 
 backends::impl_debug!(<S: fmt::Debug, C> Leased { source: shared.source });

@@ -1,16 +1,15 @@
 //! The leases of all keys.
 //!
-//! A lease is a batch of permits that this process has taken from a remote store, the source, and grants
-//! locally. At most one request for the next batch of a key is in progress; callers that find too few permits
-//! wait for it.
+//! A lease is a batch of permits that this process has taken from a remote store, the *source*, and grants
+//! locally. A *fetch* gets the next batch of a key from the source. At most one is in progress for a key;
+//! callers that find too few permits wait for it.
 //!
-//! A `Request` is what a caller asks for. Every other "request" here is one to the source, for a batch. It
-//! runs in a task (`permit_request.rs`), and passes through these calls:
+//! A fetch runs in a task (`fetch.rs`), and passes through these calls:
 //!
 //! 1. `lookup` marks it as in progress, and returns its notifier.
-//! 2. `begin_request` chooses the size of the batch.
-//! 3. `finish_request` stores the permits, and wakes the callers. A dropped task calls `abandon_request`.
-//! 4. `end_request` tells `requests_ended` that nothing is left to give back.
+//! 2. `prepare_fetch` chooses the size of the batch.
+//! 3. `store_batch` stores the permits, and wakes the callers. A dropped task calls `abandon_fetch` instead.
+//! 4. `end_fetch` notes that the task is over, which `wait_for_fetches` waits for.
 
 use std::{
     collections::HashMap,
@@ -39,8 +38,9 @@ pub(super) struct Leases {
     hasher: hashbrown::DefaultHashBuilder,
     shard_capacity: usize,
     closed: AtomicBool,
-    /// Number of requests in progress. It is changed under the lock of a shard.
-    in_progress: watch::Sender<usize>,
+    /// Number of fetches in progress. It is changed under the lock of a shard.
+    fetches_in_progress: watch::Sender<usize>,
+    // The counters of `LeaseStats`, which explains them.
     trips: AtomicU64,
     leased: AtomicU64,
     direct: AtomicU64,
@@ -51,28 +51,29 @@ pub(super) struct Leases {
 
 type Shard = Mutex<HashMap<Box<[u8]>, Lease>>;
 
-/// The lease of a key. Times are microseconds on the clock of this process, except for `at`.
+/// The lease of a key. Times are microseconds on the clock of this process, except for `taken_at`.
 struct Lease {
     /// The permits that are left to grant.
     permits: u32,
     /// When the permits were taken, on the clock of the source.
-    at: u64,
-    /// The limit that they were taken under; `None` before the first request.
+    taken_at: u64,
+    /// The limit that they were taken under; `None` before the first fetch.
     limit: Option<Limit>,
+    /// The permits are not granted from this time on.
     ends_at: u64,
     /// The source has no permits before this time.
     denied_until: u64,
     /// The number of permits in a batch, which adapts to the demand.
-    size: u32,
+    batch_size: u32,
     /// When the last batch arrived.
     leased_at: u64,
-    /// Set while a request is in progress.
-    request: Option<RequestNotifier>,
+    /// Set while a fetch is in progress.
+    fetch: Option<FetchNotifier>,
 }
 
-/// Announces the end of a request, and whether it failed.
+/// Announces the end of a fetch, and whether it failed.
 #[derive(Clone)]
-pub(super) struct RequestNotifier(watch::Sender<Outcome>);
+pub(super) struct FetchNotifier(watch::Sender<Outcome>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
@@ -81,14 +82,14 @@ pub(super) enum Outcome {
     Failed(ErrorKind),
 }
 
-/// Waits for a request in progress.
-pub(super) struct RequestWaiter(watch::Receiver<Outcome>);
+/// Waits for a fetch in progress.
+pub(super) struct FetchWaiter(watch::Receiver<Outcome>);
 
 /// The result of a look-up.
 pub(super) enum Lookup {
     Decided(Response),
-    /// Look again after this request.
-    InProgress(RequestWaiter),
+    /// Look again after this fetch.
+    InProgress(FetchWaiter),
     /// The source has to be called.
     Miss,
 }
@@ -98,72 +99,7 @@ pub(super) struct UnusedPermits {
     pub(super) key: Box<[u8]>,
     pub(super) limit: Limit,
     pub(super) permits: u32,
-    pub(super) at: u64,
-}
-
-impl RequestWaiter {
-    pub(super) async fn finished(mut self) -> Result<()> {
-        let outcome = self.0.wait_for(|outcome| *outcome != Outcome::InProgress).await;
-        match outcome.map(|outcome| *outcome) {
-            Ok(Outcome::Finished | Outcome::InProgress) => Ok(()),
-            Ok(Outcome::Failed(kind)) => Err(no_lease(kind)),
-            // The runtime was shut down.
-            Err(_) => Err(no_lease(ErrorKind::Unavailable)),
-        }
-    }
-}
-
-fn no_lease(kind: ErrorKind) -> Error {
-    Error::new(
-        kind,
-        BACKEND,
-        "acquire",
-        "the source of permits could not be reached",
-    )
-    .with_retry(backends::Retry::Safe)
-}
-
-impl RequestNotifier {
-    pub(super) fn notify(&self, outcome: Outcome) {
-        self.0.send_replace(outcome);
-    }
-}
-
-impl Lease {
-    const fn new() -> Self {
-        Self {
-            permits: 0,
-            at: 0,
-            limit: None,
-            ends_at: 0,
-            denied_until: 0,
-            size: 1,
-            leased_at: 0,
-            request: None,
-        }
-    }
-
-    /// Grants `request` from the permits of this lease, if there are enough.
-    fn try_grant(&self, request: Request) -> Option<Response> {
-        let available = self.permits;
-        let taken = match request {
-            Request::Take(cost) | Request::Peek(cost) => (cost <= available).then_some(cost)?,
-            Request::TakeUpTo(max) => (available > 0).then_some(max.min(available))?,
-        };
-
-        let decision = Decision::allowed((available - taken).into(), Duration::ZERO);
-        let taken = if matches!(request, Request::Peek(_)) {
-            0
-        } else {
-            taken
-        };
-
-        Some(Response {
-            decision,
-            taken,
-            at: self.at,
-        })
-    }
+    pub(super) taken_at: u64,
 }
 
 impl Leases {
@@ -173,7 +109,7 @@ impl Leases {
             hasher: hashbrown::DefaultHashBuilder::default(),
             shard_capacity: max_keys.div_ceil(SHARDS),
             closed: AtomicBool::new(false),
-            in_progress: watch::Sender::new(0),
+            fetches_in_progress: watch::Sender::new(0),
             trips: AtomicU64::new(0),
             leased: AtomicU64::new(0),
             direct: AtomicU64::new(0),
@@ -195,13 +131,13 @@ impl Leases {
         &self.shards[self.hasher.hash_one(key) as usize % SHARDS]
     }
 
-    /// Decides from the lease of `key`. Returns a [`RequestNotifier`] if a request has to start.
+    /// Decides from the lease of `key`. If it also returns a notifier, the caller has to run a fetch.
     pub(super) fn lookup(
         &self,
         key: &[u8],
         now: u64,
         request: Request,
-    ) -> Result<(Lookup, Option<RequestNotifier>)> {
+    ) -> Result<(Lookup, Option<FetchNotifier>)> {
         let is_peek = matches!(request, Request::Peek(_));
         let mut shard = self.shard(key).lock();
 
@@ -213,12 +149,8 @@ impl Leases {
             None if is_peek => return Ok((Lookup::Miss, None)),
             None => {
                 if shard.len() >= self.shard_capacity {
-                    // Remove the leases that hold nothing.
-                    shard.retain(|_, lease| {
-                        lease.request.is_some() || lease.permits > 0 || lease.denied_until > now
-                    });
+                    self.evict_idle(&mut shard, now);
                 }
-
                 if shard.len() >= self.shard_capacity {
                     return Ok((Lookup::Miss, None));
                 }
@@ -227,16 +159,15 @@ impl Leases {
         };
 
         if now < lease.ends_at
-            && let Some(response) = lease.try_grant(request)
+            && let Some(response) = lease.response_to(request)
         {
             lease.permits -= response.taken;
-            // Fetch the next batch before this one is used up.
-            let is_low =
-                lease.permits < lease.size / 2 && lease.request.is_none() && lease.denied_until <= now;
-            return Ok((
-                Lookup::Decided(response),
-                is_low.then(|| lease.start_request(&self.in_progress)),
-            ));
+
+            let mut new_fetch = None;
+            if lease.needs_prefetch(now) {
+                new_fetch = Some(lease.start_fetch(&self.fetches_in_progress));
+            }
+            return Ok((Lookup::Decided(response), new_fetch));
         }
 
         if is_peek {
@@ -245,21 +176,31 @@ impl Leases {
 
         if now < lease.denied_until {
             let retry_after = Duration::from_micros(lease.denied_until - now);
-            return Ok((Lookup::Decided(Response::denied(retry_after, lease.at)), None));
+            return Ok((
+                Lookup::Decided(Response::denied(retry_after, lease.taken_at)),
+                None,
+            ));
         }
 
-        let (notifier, is_new) = match &lease.request {
-            Some(notifier) => (notifier.clone(), false),
-            None => (lease.start_request(&self.in_progress), true),
-        };
+        if let Some(running) = &lease.fetch {
+            return Ok((Lookup::InProgress(running.waiter()), None));
+        }
 
-        let wait = RequestWaiter(notifier.0.subscribe());
-        Ok((Lookup::InProgress(wait), is_new.then_some(notifier)))
+        let new_fetch = lease.start_fetch(&self.fetches_in_progress);
+        Ok((Lookup::InProgress(new_fetch.waiter()), Some(new_fetch)))
     }
 
-    /// Begins a request. Returns the rest of a lease that has ended, which has to be given back, and how many
-    /// permits to take.
-    pub(super) fn begin_request(
+    /// Removes the leases that are no longer needed, and counts their permits as lost.
+    #[cold]
+    fn evict_idle(&self, shard: &mut HashMap<Box<[u8]>, Lease>, now: u64) {
+        for (_, lease) in shard.extract_if(|_, lease| lease.is_idle(now)) {
+            self.lost.fetch_add(lease.permits.into(), Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the unused permits of a lease that has ended, which have to be given back, and how many
+    /// permits to fetch.
+    pub(super) fn prepare_fetch(
         &self,
         key: &[u8],
         now: u64,
@@ -272,14 +213,7 @@ impl Leases {
             return (None, cost);
         };
 
-        // Adapt the size to how long the last batch has lasted.
-        let age = now.saturating_sub(lease.leased_at);
-        lease.size = match age {
-            age if age < TARGET_BATCH_MICROS => lease.size.saturating_mul(2),
-            age if age > 4 * TARGET_BATCH_MICROS => lease.size / 2,
-            _ => lease.size,
-        }
-        .clamp(1, max_batch);
+        lease.adapt_batch_size(now, max_batch);
 
         let has_ended = now >= lease.ends_at && lease.permits > 0;
         let unused = match &lease.limit {
@@ -287,7 +221,7 @@ impl Leases {
                 key: key.into(),
                 limit: limit.clone(),
                 permits: lease.permits,
-                at: lease.at,
+                taken_at: lease.taken_at,
             }),
             _ => None,
         };
@@ -295,12 +229,12 @@ impl Leases {
         if has_ended {
             lease.permits = 0;
         }
-        (unused, lease.size.max(cost))
+        (unused, lease.batch_size.max(cost))
     }
 
-    /// Stores the result of a request, and wakes its waiters. Returns `false` if the store was closed in the
+    /// Stores the result of a fetch, and wakes its waiters. Returns `false` if the store was closed in the
     /// meantime; the caller must then give the permits back.
-    pub(super) fn finish_request(
+    pub(super) fn store_batch(
         &self,
         key: &[u8],
         limit: &Limit,
@@ -314,25 +248,27 @@ impl Leases {
         }
 
         let mut shard = self.shard(key).lock();
-        let is_closed = self.closed.load(Ordering::Relaxed);
-        let Some(lease) = shard.get_mut(key).filter(|_| !is_closed) else {
+        if self.closed.load(Ordering::Relaxed) {
+            return false;
+        }
+        let Some(lease) = shard.get_mut(key) else {
             return false;
         };
 
-        let notifier = lease.request.take();
+        let notifier = lease.fetch.take();
         let outcome = match result {
             Ok(response) => {
                 lease.permits = lease.permits.saturating_add(response.taken);
-                lease.at = response.at;
+                lease.taken_at = response.at;
                 lease.limit = Some(limit.clone());
                 lease.leased_at = now;
                 lease.ends_at = now + capped_micros(lease_duration.as_micros());
 
                 if response.taken < requested {
                     // The quota is used up. Do not call the source again for each token that flows in.
-                    let wait = response.decision.retry_after().unwrap_or_default();
-                    lease.denied_until =
-                        now + capped_micros(wait.as_micros()).max(time_for(limit, lease.size));
+                    let retry_after = response.decision.retry_after().unwrap_or_default();
+                    let batch_refill = refill_micros(limit, lease.batch_size);
+                    lease.denied_until = now + capped_micros(retry_after.as_micros()).max(batch_refill);
                 }
 
                 Outcome::Finished
@@ -350,22 +286,26 @@ impl Leases {
         true
     }
 
-    /// Ends a request without a response, because its task was dropped.
-    pub(super) fn abandon_request(&self, key: &[u8]) {
+    /// Ends a fetch without a response, because its task was dropped.
+    pub(super) fn abandon_fetch(&self, key: &[u8]) {
         if let Some(lease) = self.shard(key).lock().get_mut(key) {
-            lease.request = None;
+            lease.fetch = None;
         }
     }
 
-    /// Notes that a request is over, including everything that it had to give back.
-    pub(super) fn end_request(&self) {
-        self.in_progress.send_modify(|count| *count -= 1);
+    /// Notes that a fetch is over, including everything that it had to give back.
+    pub(super) fn end_fetch(&self) {
+        self.fetches_in_progress.send_modify(|count| *count -= 1);
     }
 
-    /// Waits until no request is in progress.
-    pub(super) async fn requests_ended(&self) {
+    /// Waits until no fetch is in progress.
+    pub(super) async fn wait_for_fetches(&self) {
         // The sender lives as long as `self`.
-        let _ = self.in_progress.subscribe().wait_for(|count| *count == 0).await;
+        let _ = self
+            .fetches_in_progress
+            .subscribe()
+            .wait_for(|count| *count == 0)
+            .await;
     }
 
     /// Adds `cost` permits back to the lease of `key`. Returns `false` if it has no lease that is still
@@ -402,25 +342,27 @@ impl Leases {
     /// Ends all leases, and returns the permits that have to be given back.
     pub(super) fn close(&self) -> Vec<UnusedPermits> {
         self.closed.store(true, Ordering::Relaxed);
-        let mut all = Vec::new();
+        let mut unused = Vec::new();
         for shard in &self.shards {
             for (key, lease) in shard.lock().drain() {
-                if let Some(notifier) = &lease.request {
+                if let Some(notifier) = &lease.fetch {
                     notifier.notify(Outcome::Failed(ErrorKind::Closed));
                 }
 
-                if let Some(limit) = lease.limit.filter(|_| lease.permits > 0) {
-                    all.push(UnusedPermits {
+                if lease.permits > 0
+                    && let Some(limit) = lease.limit
+                {
+                    unused.push(UnusedPermits {
                         key,
                         limit,
                         permits: lease.permits,
-                        at: lease.at,
+                        taken_at: lease.taken_at,
                     });
                 }
             }
         }
 
-        all
+        unused
     }
 
     pub(super) fn stats(&self) -> LeaseStats {
@@ -437,18 +379,149 @@ impl Leases {
 }
 
 impl Lease {
-    fn start_request(&mut self, in_flight: &watch::Sender<usize>) -> RequestNotifier {
-        in_flight.send_modify(|count| *count += 1);
-        let notifier = RequestNotifier(watch::Sender::new(Outcome::InProgress));
-        self.request = Some(notifier.clone());
+    const fn new() -> Self {
+        Self {
+            permits: 0,
+            taken_at: 0,
+            limit: None,
+            ends_at: 0,
+            denied_until: 0,
+            batch_size: 1,
+            leased_at: 0,
+            fetch: None,
+        }
+    }
+
+    /// The response that grants `request`, if the permits suffice. The caller subtracts them.
+    fn response_to(&self, request: Request) -> Option<Response> {
+        let cost = match request {
+            Request::Take(cost) | Request::Peek(cost) if cost <= self.permits => cost,
+            Request::TakeUpTo(max) if self.permits > 0 => max.min(self.permits),
+            _ => return None,
+        };
+
+        let is_peek = matches!(request, Request::Peek(_));
+        Some(Response {
+            decision: Decision::allowed((self.permits - cost).into(), Duration::ZERO),
+            taken: if is_peek { 0 } else { cost },
+            at: self.taken_at,
+        })
+    }
+
+    /// Whether the next batch should be fetched now, before this one is used up.
+    #[inline]
+    const fn needs_prefetch(&self, now: u64) -> bool {
+        let is_low = self.permits < self.batch_size / 2;
+        is_low && self.fetch.is_none() && self.denied_until <= now
+    }
+
+    /// Whether the lease may be evicted. One with permits left stays after its end, so that they can be given
+    /// back, but only for the time in which the quota refills that many by itself.
+    fn is_idle(&self, now: u64) -> bool {
+        if self.fetch.is_some() || now < self.denied_until {
+            return false;
+        }
+
+        match &self.limit {
+            Some(limit) if self.permits > 0 => {
+                now >= self.ends_at.saturating_add(refill_micros(limit, self.permits))
+            }
+            _ => true,
+        }
+    }
+
+    /// Doubles the size of a batch if the last one was used up quickly, and halves it if that took long.
+    fn adapt_batch_size(&mut self, now: u64, max_batch: u32) {
+        let batch_age = now.saturating_sub(self.leased_at);
+        if batch_age < TARGET_BATCH_MICROS {
+            self.batch_size = self.batch_size.saturating_mul(2);
+        } else if batch_age > 4 * TARGET_BATCH_MICROS {
+            self.batch_size /= 2;
+        }
+
+        self.batch_size = self.batch_size.clamp(1, max_batch);
+    }
+
+    fn start_fetch(&mut self, fetches_in_progress: &watch::Sender<usize>) -> FetchNotifier {
+        fetches_in_progress.send_modify(|count| *count += 1);
+        let notifier = FetchNotifier(watch::Sender::new(Outcome::InProgress));
+        self.fetch = Some(notifier.clone());
         notifier
     }
 }
 
+impl FetchWaiter {
+    pub(super) async fn finished(mut self) -> Result<()> {
+        let outcome = self.0.wait_for(|outcome| *outcome != Outcome::InProgress).await;
+        match outcome.map(|outcome| *outcome) {
+            Ok(Outcome::Finished | Outcome::InProgress) => Ok(()),
+            Ok(Outcome::Failed(kind)) => Err(source_failed(kind)),
+            // The runtime was shut down.
+            Err(_) => Err(source_failed(ErrorKind::Unavailable)),
+        }
+    }
+}
+
+fn source_failed(kind: ErrorKind) -> Error {
+    Error::new(
+        kind,
+        BACKEND,
+        "acquire",
+        "the source of permits could not be reached",
+    )
+    .with_retry(backends::Retry::Safe)
+}
+
+impl FetchNotifier {
+    fn waiter(&self) -> FetchWaiter {
+        FetchWaiter(self.0.subscribe())
+    }
+
+    pub(super) fn notify(&self, outcome: Outcome) {
+        self.0.send_replace(outcome);
+    }
+}
+
 /// Microseconds in which `permits` refill under the slowest quota of `limit`.
-fn time_for(limit: &Limit, permits: u32) -> u64 {
+fn refill_micros(limit: &Limit, permits: u32) -> u64 {
     let of_part = |part: &crate::Part| {
         part.quota().period().as_micros() * u128::from(permits) / u128::from(part.quota().tokens())
     };
     capped_micros(limit.parts().map(of_part).max().unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: u64 = 1_000_000;
+
+    /// Leases 10 permits for a second, at the time 0. Does nothing if the shard of `key` is full.
+    fn lease(leases: &Leases, key: &[u8], limit: &Limit) {
+        if let (_, Some(_)) = leases.lookup(key, 0, Request::Take(1)).unwrap() {
+            let batch = Response {
+                decision: Decision::allowed(0, Duration::ZERO),
+                taken: 10,
+                at: 0,
+            };
+            assert!(leases.store_batch(key, limit, 0, Duration::from_secs(1), &Ok(batch), 10));
+            leases.end_fetch();
+        }
+    }
+
+    #[test]
+    fn an_ended_lease_is_evicted_once_its_permits_have_refilled() {
+        let limit: Limit = "10/s".parse().unwrap();
+        let leases = Leases::new(SHARDS);
+        for key in 0..10_000_u32 {
+            lease(&leases, &key.to_be_bytes(), &limit);
+        }
+
+        let lookup_new_key = |now| leases.lookup(b"new", now, Request::Take(1)).unwrap().0;
+        assert!(matches!(lookup_new_key(2 * SECOND - 1), Lookup::Miss));
+        assert_eq!(leases.stats().lost, 0);
+
+        assert!(matches!(lookup_new_key(2 * SECOND), Lookup::InProgress(_)));
+        assert_eq!(leases.stats().lost, 10);
+    }
 }

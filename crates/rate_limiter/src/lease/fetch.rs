@@ -1,4 +1,4 @@
-//! A request for a batch of permits (tokens of a quota) to the remote store, the *source*. It runs in a task
+//! Fetches a batch of permits (tokens of a quota) from the remote store, the *source*. A fetch runs in a task
 //! of its own, so that a caller that is dropped loses no permits.
 
 use std::sync::Arc;
@@ -7,42 +7,43 @@ use clock::Clock;
 
 use super::{
     Inner, PermitSource,
-    leases::{Outcome, RequestNotifier},
+    leases::{FetchNotifier, Outcome},
     with_lease_key,
 };
 use crate::Limit;
 
-/// A request in progress. Dropping it ends the request, so that no caller waits for it any longer.
-pub(super) struct PermitRequest<S: PermitSource, C: Clock> {
+/// A fetch in progress. Dropping it ends the fetch, so that no caller waits for it any longer.
+pub(super) struct Fetch<S: PermitSource, C: Clock> {
+    /// The source, and the leases of all keys.
     shared: Arc<Inner<S, C>>,
     key: Box<[u8]>,
     /// The key of the lease: `key`, followed by the id of the limit.
-    lease: Box<[u8]>,
+    lease_key: Box<[u8]>,
     /// Wakes the callers that wait for the batch. `None` once the source has responded.
-    notifier: Option<RequestNotifier>,
+    notifier: Option<FetchNotifier>,
 }
 
-impl<S: PermitSource, C: Clock> PermitRequest<S, C> {
-    /// Starts a request for at least `cost` permits, in a task of its own.
+impl<S: PermitSource, C: Clock> Fetch<S, C> {
+    /// Starts a fetch of at least `cost` permits, in a task of its own.
     pub(super) fn start(
         shared: &Arc<Inner<S, C>>,
         key: &[u8],
         limit: &Limit,
         cost: u32,
-        notifier: RequestNotifier,
+        notifier: FetchNotifier,
     ) {
-        let lease = with_lease_key(key, limit, |lease| Box::from(lease));
-        let request = Self {
+        let lease_key = with_lease_key(key, limit, |lease_key| Box::from(lease_key));
+        let fetch = Self {
             shared: Arc::clone(shared),
             key: key.into(),
-            lease,
+            lease_key,
             notifier: Some(notifier),
         };
 
         match tokio::runtime::Handle::try_current() {
-            Ok(runtime) => drop(runtime.spawn(request.run(limit.clone(), cost))),
+            Ok(runtime) => drop(runtime.spawn(fetch.run(limit.clone(), cost))),
             // Without a runtime, the next request tries again.
-            Err(_) => drop(request),
+            Err(_) => drop(fetch),
         }
     }
 
@@ -50,27 +51,27 @@ impl<S: PermitSource, C: Clock> PermitRequest<S, C> {
         let shared = Arc::clone(&self.shared);
         let max_batch = shared.batch_limit(&limit);
         let now = || shared.clock.now().as_micros();
-        let (ended, requested) =
+        let (unused, requested) =
             shared
                 .leases
-                .begin_request(&self.lease, now(), cost.min(max_batch), max_batch);
+                .prepare_fetch(&self.lease_key, now(), cost.min(max_batch), max_batch);
 
-        if let Some(unused) = ended {
+        if let Some(unused) = unused {
             shared
-                .give_back(&self.key, &unused.limit, unused.permits, unused.at)
+                .give_back(&self.key, &unused.limit, unused.permits, unused.taken_at)
                 .await;
         }
 
         let result = shared.source.lease(&self.key, &limit, requested).await;
 
-        // From here on, `finish_request` notifies the waiting callers, not `drop`.
+        // From here on, `store_batch` notifies the waiting callers, not `drop`.
         self.notifier = None;
 
         let duration = shared.options.lease_duration;
         let is_stored =
             shared
                 .leases
-                .finish_request(&self.lease, &limit, now(), duration, &result, requested);
+                .store_batch(&self.lease_key, &limit, now(), duration, &result, requested);
 
         if !is_stored
             && let Ok(response) = result
@@ -84,12 +85,12 @@ impl<S: PermitSource, C: Clock> PermitRequest<S, C> {
     }
 }
 
-impl<S: PermitSource, C: Clock> Drop for PermitRequest<S, C> {
+impl<S: PermitSource, C: Clock> Drop for Fetch<S, C> {
     fn drop(&mut self) {
         if let Some(notifier) = self.notifier.take() {
-            self.shared.leases.abandon_request(&self.lease);
+            self.shared.leases.abandon_fetch(&self.lease_key);
             notifier.notify(Outcome::Failed(backends::ErrorKind::Unavailable));
         }
-        self.shared.leases.end_request();
+        self.shared.leases.end_fetch();
     }
 }
